@@ -7,15 +7,15 @@
 //! `quorate bench consensus` measures real processes with journals and TLS.
 
 use quorate_backtest::{
-    Plant, PlantFailure, Settings, agent_key,
-    protocol::{Order, PlantAnswer, Span, VERSION},
+    BacktestPlant, BacktestSettings, PlantFailure, agent_key,
+    protocol::{PlantAnswer, PlantOrder, StepRange, VERSION},
     run,
 };
 use quorate_bench::{Durations, Quantiles};
-use quorate_config::{Completion, POLICY_EXAMPLE, PolicyFile};
+use quorate_config::{GenesisDefaults, POLICY_EXAMPLE, PolicyFile};
 use quorate_consensus::{
-    Caution, Command,
-    local::{Behaviour, Conditions, LocalCommittee, Traffic},
+    Command, TimerAdjustment,
+    local::{Conditions, LocalCommittee, LocalReplicaBehaviour, TrafficTotals},
 };
 use quorate_documents::rules::Rules;
 use quorate_types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
@@ -27,17 +27,17 @@ use std::{
 };
 
 /// A network where messages take 1 to 50 ms, as between data centres on one continent.
-const WIDE: Conditions = Conditions { lost: 0, garbled: 0, delay: Millis::new(50), queue: usize::MAX };
+const WIDE_AREA: Conditions = Conditions { lost: 0, garbled: 0, delay: Millis::new(50), queue: usize::MAX };
 
 /// Returns the number of sequential commands per measurement. Large committees use fewer, because each
 /// command needs more messages.
-const fn commands(replicas: u16) -> u16 {
+const fn command_count(replicas: u16) -> u16 {
     if replicas <= 7 { 200 } else { 400 / replicas }
 }
 
 /// How the honest replicas respond to the faulty ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Response {
+enum FaultResponse {
     None,
     /// The view timer is halved, as at threat level `high`.
     HalfTimer,
@@ -51,22 +51,22 @@ fn command(number: u16) -> Result<Command, Box<dyn Error>> {
 
 /// Returns the quantiles of command latency, from submission to commit at all honest replicas, and the total
 /// traffic per command.
-fn agree(
+fn measure_agreement(
     protocol: Protocol,
     replicas: u16,
-    (behaviour, response): (Behaviour, Response),
+    (behaviour, response): (LocalReplicaBehaviour, FaultResponse),
     network: Conditions,
     count: u16,
-) -> Result<(Quantiles, Traffic), Box<dyn Error>> {
+) -> Result<(Quantiles, TrafficTotals), Box<dyn Error>> {
     let mut committee = LocalCommittee::new(protocol, replicas, network, 1)?;
     let size = CommitteeSize::new(usize::from(replicas))?;
     // The faulty replicas include the leader of the first view.
-    let others = if behaviour == Behaviour::Honest { 0 } else { size.faults() };
+    let others = if behaviour == LocalReplicaBehaviour::Honest { 0 } else { size.faults() };
     let faulty: Vec<_> = committee.committee().replicas().skip(1).step_by(2).take(others).collect();
     faulty.iter().for_each(|replica| committee.behave(*replica, behaviour));
-    committee.heed(&Caution {
-        halves_timer: response != Response::None,
-        distrusted: faulty.iter().copied().filter(|_| response == Response::LessInfluence).collect(),
+    committee.set_caution(&TimerAdjustment {
+        halves_timer: response != FaultResponse::None,
+        distrusted: faulty.iter().copied().filter(|_| response == FaultResponse::LessInfluence).collect(),
     });
     let honest: Vec<_> =
         committee.committee().replicas().filter(|replica| !faulty.contains(replica)).collect();
@@ -84,30 +84,55 @@ fn agree(
     let each = |sent: u64| sent / u64::from(count);
     Ok((
         taken.quantiles(),
-        Traffic { messages: each(after.messages - before.messages), bytes: each(after.bytes - before.bytes) },
+        TrafficTotals {
+            messages: each(after.messages - before.messages),
+            bytes: each(after.bytes - before.bytes),
+        },
     ))
 }
 
 /// Prints a table of all protocols, committee sizes and behaviours.
 #[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
-fn compare() -> Result<(), Box<dyn Error>> {
-    let near = Conditions { delay: Millis::new(1), ..WIDE };
+fn compare_protocols() -> Result<(), Box<dyn Error>> {
+    let near = Conditions { delay: Millis::new(1), ..WIDE_AREA };
     for protocol in Protocol::ALL {
-        let (silent, _) = agree(protocol, 4, (Behaviour::Silent, Response::None), near, 1_000)?;
+        let (silent, _) = measure_agreement(
+            protocol,
+            4,
+            (LocalReplicaBehaviour::Silent, FaultResponse::None),
+            near,
+            1_000,
+        )?;
         println!("{} on one machine, one of four silent: p99 {} ms", protocol.name(), silent.p99_us / 1_000);
     }
     println!("\n| protocol | n | messages | KB | p50 | p99 | p50, f silent | p99 | p50, f late | p99 |");
     println!("|---|---|---|---|---|---|---|---|---|---|");
     for replicas in [4, 7, 10, 16, 31] {
-        let count = commands(replicas);
+        let count = command_count(replicas);
         for protocol in Protocol::ALL {
-            let (calm, Traffic { messages, bytes }) =
-                agree(protocol, replicas, (Behaviour::Honest, Response::None), WIDE, count)?;
-            let (silent, _) = agree(protocol, replicas, (Behaviour::Silent, Response::None), WIDE, count)?;
+            let (calm, TrafficTotals { messages, bytes }) = measure_agreement(
+                protocol,
+                replicas,
+                (LocalReplicaBehaviour::Honest, FaultResponse::None),
+                WIDE_AREA,
+                count,
+            )?;
+            let (silent, _) = measure_agreement(
+                protocol,
+                replicas,
+                (LocalReplicaBehaviour::Silent, FaultResponse::None),
+                WIDE_AREA,
+                count,
+            )?;
             // With this delay, a late replica's messages take effect just before the first timer of a view
             // expires.
-            let (late, _) =
-                agree(protocol, replicas, (Behaviour::Late(Millis::new(700)), Response::None), WIDE, count)?;
+            let (late, _) = measure_agreement(
+                protocol,
+                replicas,
+                (LocalReplicaBehaviour::Late(Millis::new(700)), FaultResponse::None),
+                WIDE_AREA,
+                count,
+            )?;
             let times =
                 [calm, silent, late].map(|of| format!("{} ms | {} ms", of.p50_us / 1_000, of.p99_us / 1_000));
             let (name, kilobytes) = (protocol.name(), bytes / 1_000);
@@ -121,18 +146,23 @@ fn compare() -> Result<(), Box<dyn Error>> {
 /// Prints the benefit of the response that each threat level recommends. Late replicas choose, for the given
 /// timer, the delay that is worst for the median.
 #[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
-fn under_attack() -> Result<(), Box<dyn Error>> {
-    let late = |delays: &[u64]| delays.iter().map(|ms| Behaviour::Late(Millis::new(*ms))).collect();
+fn compare_under_attack() -> Result<(), Box<dyn Error>> {
+    let late =
+        |delays: &[u64]| delays.iter().map(|ms| LocalReplicaBehaviour::Late(Millis::new(*ms))).collect();
     println!(
         "| f replicas are | timer | n = 4: `hotstuff-2` | `pbft` | n = 7: `hotstuff-2` | `pbft` |\n|---|---|---|---|---|---|"
     );
     for (name, behaviours, response) in [
-        ("honest | usual", vec![Behaviour::Honest], Response::None),
-        ("honest | half", vec![Behaviour::Honest], Response::HalfTimer),
-        ("silent | usual", vec![Behaviour::Silent], Response::None),
-        ("late | usual", late(&[600, 700, 800]), Response::None),
-        ("late | half", late(&[200, 250, 300, 350]), Response::HalfTimer),
-        ("late offenders | half, and less influence", late(&[25, 50, 100, 350]), Response::LessInfluence),
+        ("honest | usual", vec![LocalReplicaBehaviour::Honest], FaultResponse::None),
+        ("honest | half", vec![LocalReplicaBehaviour::Honest], FaultResponse::HalfTimer),
+        ("silent | usual", vec![LocalReplicaBehaviour::Silent], FaultResponse::None),
+        ("late | usual", late(&[600, 700, 800]), FaultResponse::None),
+        ("late | half", late(&[200, 250, 300, 350]), FaultResponse::HalfTimer),
+        (
+            "late offenders | half, and less influence",
+            late(&[25, 50, 100, 350]),
+            FaultResponse::LessInfluence,
+        ),
     ] {
         let mut times = Vec::new();
         for (replicas, protocol) in
@@ -140,7 +170,13 @@ fn under_attack() -> Result<(), Box<dyn Error>> {
         {
             let mut worst = (0, 0);
             for behaviour in &behaviours {
-                let (taken, _) = agree(protocol, replicas, (*behaviour, response), WIDE, commands(replicas))?;
+                let (taken, _) = measure_agreement(
+                    protocol,
+                    replicas,
+                    (*behaviour, response),
+                    WIDE_AREA,
+                    command_count(replicas),
+                )?;
                 worst = worst.max((taken.p50_us / 1_000, taken.p99_us / 1_000));
             }
             times.push(format!("{} / {}", worst.0, worst.1));
@@ -157,7 +193,7 @@ fn under_attack() -> Result<(), Box<dyn Error>> {
     clippy::disallowed_methods,
     reason = "a benchmark measures time and prints its results"
 )]
-fn time(what: &str, times: usize, mut run: impl FnMut()) {
+fn print_timing(what: &str, times: usize, mut run: impl FnMut()) {
     let mut taken = Durations::default();
     for _ in 0..times {
         let began = Instant::now();
@@ -169,22 +205,22 @@ fn time(what: &str, times: usize, mut run: impl FnMut()) {
 }
 
 /// A plant that produces no samples.
-struct Idle;
+struct IdlePlant;
 
-impl Plant for Idle {
-    fn step(&mut self, order: &Order, _: Span) -> Result<PlantAnswer, PlantFailure> {
+impl BacktestPlant for IdlePlant {
+    fn step(&mut self, order: &PlantOrder, _: StepRange) -> Result<PlantAnswer, PlantFailure> {
         Ok(PlantAnswer { v: VERSION, now_ms: order.now_ms, ..PlantAnswer::default() })
     }
 }
 
-fn processor_time() -> Result<(), Box<dyn Error>> {
+fn measure_cpu_time() -> Result<(), Box<dyn Error>> {
     for replicas in [4, 31] {
         let mut committee = LocalCommittee::new(Protocol::HotStuff2, replicas, Conditions::CALM, 1)?;
         let decided = committee.agree(ReplicaIndex::new(0), &command(1)?)?;
-        time(&format!("verify the certificate of a block, n = {replicas}"), 200, || {
+        print_timing(&format!("verify the certificate of a block, n = {replicas}"), 200, || {
             drop(black_box(decided.certificate.clone().verify(committee.committee())));
         });
-        time(&format!("encode and decode that block, n = {replicas}"), 1_000, || {
+        print_timing(&format!("encode and decode that block, n = {replicas}"), 1_000, || {
             let bytes = borsh::to_vec(&decided).expect("writing to memory does not fail");
             let _ = black_box(borsh::from_slice::<quorate_consensus::CommittedBlock>(&bytes));
         });
@@ -192,7 +228,7 @@ fn processor_time() -> Result<(), Box<dyn Error>> {
     for protocol in Protocol::ALL {
         let mut committee = LocalCommittee::new(protocol, 4, Conditions::CALM, 1)?;
         let mut number = 0;
-        time(&format!("a single command on all four replicas, {}", protocol.name()), 200, || {
+        print_timing(&format!("a single command on all four replicas, {}", protocol.name()), 200, || {
             number += 1;
             let command = command(number).expect("the command is within the size limit");
             committee.agree(ReplicaIndex::new(0), &command).expect("the network loses no messages");
@@ -201,17 +237,18 @@ fn processor_time() -> Result<(), Box<dyn Error>> {
     let file = PolicyFile::parse("the example", POLICY_EXAMPLE)?;
     let agents =
         file.targets().map(|target| (target.clone(), agent_key(target).public())).collect::<BTreeMap<_, _>>();
-    let genesis = file.genesis(&Completion { agents, owner: Some("me".to_owned()), rules: Rules::NEWEST })?;
+    let genesis =
+        file.genesis(&GenesisDefaults { agents, owner: Some("me".to_owned()), rules: Rules::NEWEST })?;
     let window = genesis.parameters.window;
-    let settings = Settings { replicas: 4, step: window, at_most: window.times(100) };
-    time("100 control cycles of four replicas", 5, || {
-        let _ = black_box(run(&genesis, settings, &mut Idle, &mut |_| {}));
+    let settings = BacktestSettings { replicas: 4, step: window, at_most: window.times(100) };
+    print_timing("100 control cycles of four replicas", 5, || {
+        let _ = black_box(run(&genesis, settings, &mut IdlePlant, &mut |_| {}));
     });
     Ok(())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    under_attack()?;
-    compare()?;
-    processor_time()
+    compare_under_attack()?;
+    compare_protocols()?;
+    measure_cpu_time()
 }

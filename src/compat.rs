@@ -6,19 +6,22 @@
 #[cfg(feature = "service")]
 pub mod agent {
     pub use quorate_agent::{
-        Agent, AgentError, AgentSettings, AgentStatus, AgentTrace, Engine, Event, FaultKind, FleetAgent,
-        FleetSettings, Insight, Replicas, ReplicasError, StateFile, StateFileError, StateFolder, TargetEvent,
-        TargetStatus, Targets,
+        Agent, AgentError, AgentEvent as Event, AgentReplicaClient as Replicas, AgentSettings,
+        AgentStateDir as StateFolder, AgentStatus, AgentStatusHandle as Insight,
+        AgentTargetStatus as TargetStatus, AgentTrace, EngineLimiter as Engine, FleetAgent, FleetSettings,
+        ReplicasError, ResponseFaultKind as FaultKind, StateFile, StateFileError, TargetEvent,
+        TargetProvider as Targets,
     };
     pub mod actuator {
         pub use quorate_agent::actuator::{
-            Actuator, ActuatorError, Airflow, AirflowLogin, AirflowSettings, AirflowSettingsError,
-            AirflowTarget, AnyActuator, Exec, Http, HttpFile, PASSWORD_VARIABLE, PoolMetrics, SecretError,
-            SecretSource, WorkerPool, WorkerPoolError, WorkerPoolSettings,
+            Actuator, ActuatorError, AirflowActuator as Airflow, AirflowLogin, AirflowSettings,
+            AirflowSettingsError, AirflowTarget, AnyActuator, ExecActuator as Exec, HttpActuator as Http,
+            HttpFile, PASSWORD_VARIABLE, PoolMetrics, SecretError, SecretSource, WorkerPool, WorkerPoolError,
+            WorkerPoolSettings,
         };
     }
     pub mod config {
-        pub use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, FileTargets, Pattern};
+        pub use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, FileTargets, TargetPattern as Pattern};
     }
 }
 
@@ -26,94 +29,120 @@ pub mod analyze {
     pub use quorate_analyze::Analyzer;
     pub mod series {
         pub use quorate_analyze::series::{
-            Backlog, BurnRate, Completed, Detector, Explanation, FOUND, Hindrance, Holt, Incidents,
-            LevelShift, Limit, MAX_STATE_BYTES, Method, NoObjective, Novelty, Outlier, Range, SOON, Sample,
-            Seen, Stall, Verdict,
+            Anomaly as Seen, BacklogState as Backlog, BurnRate, CompletionState as Completed,
+            DEFAULT_HORIZON as SOON, DetectionMethod as Method, DetectorNotReady as Hindrance,
+            DetectorVerdict as Verdict, Explanation, FINDING_THRESHOLD as FOUND, Holt, Incidents,
+            InvalidObjective as NoObjective, LevelShift, LimitForecast as Limit, MAX_STATE_BYTES, Novelty,
+            Outlier, RangeDetector as Range, SeriesDetector as Detector, SeriesSample as Sample, Stall,
         };
         pub mod clean {
-            pub use quorate_analyze::series::clean::{Clean, CleanSeries as Kind, CleanSeries};
+            pub use quorate_analyze::series::clean::{
+                CleanSamples as Clean, CleanSeries as Kind, CleanSeries,
+            };
         }
     }
 }
 
 pub mod backtest {
     pub use quorate_backtest::{
-        Ended, Event, Finished, OWNER, Plant, PlantFailure, Settings, SettingsError, agent_key, run,
+        BacktestEndReason as Ended, BacktestEvent as Event, BacktestPlant as Plant,
+        BacktestResult as Finished, BacktestSettings as Settings, OWNER, PlantFailure, SettingsError,
+        agent_key, run,
     };
     pub mod arrivals {
-        pub use quorate_backtest::arrivals::{Job, MAX_JOBS, Work, parse};
+        pub use quorate_backtest::arrivals::{JobDurationModel as Work, MAX_JOBS, WorkloadJob as Job, parse};
     }
     pub mod baseline {
-        pub use quorate_backtest::baseline::{Measured, Rule, TargetTracking, World};
+        pub use quorate_backtest::baseline::{
+            BaselineResult as Measured, BaselineScenario as World, ScalingRule as Rule, TargetTracking,
+        };
     }
     pub mod protocol {
         pub use quorate_backtest::protocol::{
-            Account, AnswerError, Attribute, Desired, MAX_LINE_BYTES, Order, PlantAnswer, Sample, SampleKind,
-            Span, VERSION,
+            AnswerError, CostAndViolations as Account, MAX_LINE_BYTES, OrderedTargetState as Desired,
+            PlantAnswer, PlantAttribute as Attribute, PlantOrder as Order, PlantSample as Sample,
+            PlantSampleKind as SampleKind, StepRange as Span, VERSION,
         };
     }
     pub mod queue {
-        pub use quorate_backtest::queue::{Queue, QueueSettings, Totals};
+        pub use quorate_backtest::queue::{PoolTotals as Totals, QueuePlant as Queue, QueueSettings};
     }
 }
 
 pub mod bench {
     #[cfg(feature = "service")]
-    pub use quorate_bench::{Durations, FolderError, Quantiles, TemporaryFolder, Usage, UsageError};
+    pub use quorate_bench::{
+        BenchTempDir as TemporaryFolder, BenchTempDirError as FolderError, Durations, ProcessUsage as Usage,
+        Quantiles, UsageError,
+    };
     #[cfg(feature = "service")]
     pub mod consensus {
         pub use quorate_bench::consensus::{
-            BenchError, Figures, ReplicaError, Said, Seat, Setting, measure, run,
+            BenchError, BenchReplicaConfig as Seat, BenchReplicaError as ReplicaError,
+            BenchReplicaMessage as Said, ConsensusBenchConfig as Setting, ConsensusBenchResults as Figures,
+            measure, run,
         };
     }
     #[cfg(feature = "service")]
     pub mod cycle {
-        pub use quorate_bench::cycle::{CycleBenchError, CycleFigures, CycleSetting, measure_cycles};
+        pub use quorate_bench::cycle::{
+            CycleBenchConfig as CycleSetting, CycleBenchError, CycleBenchResults as CycleFigures,
+            measure_cycles,
+        };
     }
     pub mod detectors {
         pub use quorate_analyze::series::clean::CleanSeries;
         #[cfg(feature = "service")]
-        pub use quorate_bench::detectors::{Figures, measure};
+        pub use quorate_bench::detectors::{DetectorBenchResults as Figures, measure};
     }
     #[cfg(feature = "service")]
     pub mod edges {
-        pub use quorate_bench::edges::{Figures, measure};
+        pub use quorate_bench::circuit_breaker::{BreakerBenchResults as Figures, measure};
     }
     #[cfg(feature = "service")]
     pub mod evidence {
-        pub use quorate_bench::evidence::{Figures, measure};
+        pub use quorate_bench::evidence::{EvidenceBenchResults as Figures, measure};
     }
     #[cfg(feature = "service")]
     pub mod fleet {
         pub use quorate_bench::fleet::{
-            AgentCost, Burst, Cost, Figures, FleetError, FleetSetting, Growth, Row, measure,
+            AgentCost, DatabaseGrowth as Growth, FleetBenchConfig as FleetSetting,
+            FleetBenchResults as Figures, FleetError, FleetScenario as Row, PlanBurstResults as Burst,
+            ReplicaCost as Cost, measure,
         };
     }
     #[cfg(feature = "service")]
     pub mod footprint {
-        pub use quorate_bench::footprint::{Footprint, FootprintError, FootprintSetting, measure_footprint};
+        pub use quorate_bench::footprint::{
+            Footprint, FootprintBenchConfig as FootprintSetting, FootprintError, measure_footprint,
+        };
     }
     #[cfg(feature = "service")]
     pub mod ingest {
         pub use quorate_bench::ingest::{
-            AloneFigures, DoorAddress, DoorFigures, IngestBenchError, POINTS_PER_REQUEST, SERIES,
-            measure_alone, measure_door, serve_door,
+            DecodeBenchResults as AloneFigures, EndpointAddress as DoorAddress,
+            EndpointBenchResults as DoorFigures, IngestBenchError, POINTS_PER_REQUEST, SERIES,
+            measure_decoding as measure_alone, measure_endpoint as measure_door,
+            serve_endpoint as serve_door,
         };
     }
     #[cfg(feature = "service")]
     pub mod lineage {
-        pub use quorate_bench::lineage::{LineageFigures, measure};
+        pub use quorate_bench::lineage::{LineageBenchResults as LineageFigures, measure};
     }
     #[cfg(feature = "service")]
     pub mod paced {
-        pub use quorate_bench::paced::{PacedFigures, measure_paced};
+        pub use quorate_bench::fixed_rate::{
+            FixedRateBenchResults as PacedFigures, measure_fixed_rate as measure_paced,
+        };
     }
 }
 
 pub mod certify {
     pub use quorate_consensus::certify::{
-        Certification, Collector, Endorsement, EndorsementError, MAX_SUBJECT_NAME_BYTES,
-        MAX_UNFOUNDED_PER_PEER, Subject, SubjectKind, pledge_bytes,
+        Certification, Endorsement, EndorsementCollector as Collector, EndorsementError,
+        EndorsementSubject as Subject, MAX_SUBJECT_NAME_BYTES,
+        MAX_UNMATCHED_PER_PEER as MAX_UNFOUNDED_PER_PEER, SubjectKind, pledge_bytes,
     };
 }
 
@@ -121,120 +150,125 @@ pub mod certify {
 pub mod cli {
     pub use quorate_cli::{ClientFlags, ExitCode, Failure, main};
     pub mod agent {
-        pub use quorate_cli::services::agent::{Arguments, run};
+        pub use quorate_cli::services::agent::{AgentArgs as Arguments, run};
     }
     pub mod analyze {
-        pub use quorate_cli::tools::analyze::{Arguments, run};
+        pub use quorate_cli::tools::analyze::{AnalyzeArgs as Arguments, run};
     }
     pub mod api {
-        pub use quorate_cli::inspect::api::{Arguments, run};
+        pub use quorate_cli::inspect::api::{ApiArgs as Arguments, run};
     }
     pub mod backtest {
-        pub use quorate_cli::tools::backtest::{Arguments, run};
+        pub use quorate_cli::tools::backtest::{BacktestArgs as Arguments, run};
     }
     pub mod bench {
-        pub use quorate_cli::tools::bench::{Arguments, run};
+        pub use quorate_cli::tools::bench::{BenchArgs as Arguments, run};
     }
     pub mod committee {
-        pub use quorate_cli::cluster::{Arguments, run};
+        pub use quorate_cli::cluster::{ClusterArgs as Arguments, run};
     }
     pub mod config {
-        pub use quorate_cli::setup::config::{Arguments, run};
+        pub use quorate_cli::setup::config::{ConfigArgs as Arguments, run};
     }
     pub mod debug {
-        pub use quorate_cli::inspect::debug::{Arguments, run};
+        pub use quorate_cli::inspect::debug::{DebugArgs as Arguments, run};
     }
     pub mod dev {
-        pub use quorate_cli::services::dev::{Arguments, run};
+        pub use quorate_cli::services::dev::{DevArgs as Arguments, run};
     }
     pub mod draft {
-        pub use quorate_cli::cluster::draft::{Arguments, run};
+        pub use quorate_cli::cluster::draft::{DraftArgs as Arguments, run};
     }
     pub mod evidence {
-        pub use quorate_cli::inspect::evidence::{Arguments, run};
+        pub use quorate_cli::inspect::evidence::{EvidenceArgs as Arguments, run};
     }
     pub mod hazards {
-        pub use quorate_cli::tools::hazards::{Arguments, run};
+        pub use quorate_cli::tools::hazards::{HazardsArgs as Arguments, run};
     }
     pub mod init {
-        pub use quorate_cli::setup::init::{Arguments, run};
+        pub use quorate_cli::setup::init::{InitArgs as Arguments, run};
     }
     pub mod inspect_otlp {
-        pub use quorate_cli::tools::inspect_otlp::{Arguments, run};
+        pub use quorate_cli::tools::inspect_otlp::{InspectOtlpArgs as Arguments, run};
     }
     pub mod join {
-        pub use quorate_cli::setup::join::{Arguments, run};
+        pub use quorate_cli::setup::join::{JoinArgs as Arguments, run};
     }
     pub mod key {
-        pub use quorate_cli::setup::key::{Arguments, run};
+        pub use quorate_cli::setup::key::{KeyArgs as Arguments, run};
     }
     pub mod output {
-        pub use quorate_cli::output::{Format, Output, OutputError, complain};
+        pub use quorate_cli::output::{
+            CliOutput as Output, OutputError, OutputFormat as Format, print_error as complain,
+        };
     }
     pub mod plan {
-        pub use quorate_cli::inspect::plan::{Arguments, run};
+        pub use quorate_cli::inspect::plan::{PlanArgs as Arguments, run};
     }
     pub mod plans {
-        pub use quorate_cli::inspect::plans::{Arguments, run};
+        pub use quorate_cli::inspect::plans::{PlanListArgs as Arguments, run};
     }
     pub mod policy {
-        pub use quorate_cli::operate::policy::{Arguments, run};
+        pub use quorate_cli::operate::policy::{PolicyArgs as Arguments, run};
     }
     pub mod relay {
-        pub use quorate_cli::services::relay::{Arguments, run};
+        pub use quorate_cli::services::relay::{RelayArgs as Arguments, run};
     }
     pub mod replay_otlp {
-        pub use quorate_cli::tools::replay_otlp::{Arguments, run};
+        pub use quorate_cli::tools::replay_otlp::{ReplayOtlpArgs as Arguments, run};
     }
     pub mod resume {
-        pub use quorate_cli::operate::resume::{Arguments, run};
+        pub use quorate_cli::operate::resume::{ResumeArgs as Arguments, run};
     }
     pub mod root {
-        pub use quorate_cli::setup::root::{Arguments, run};
+        pub use quorate_cli::setup::root::{RootArgs as Arguments, run};
     }
     pub mod run {
-        pub use quorate_cli::services::run::{Arguments, run};
+        pub use quorate_cli::services::run::{RunArgs as Arguments, run};
     }
     pub mod status {
-        pub use quorate_cli::inspect::status::{Arguments, run};
+        pub use quorate_cli::inspect::status::{StatusArgs as Arguments, run};
     }
     pub mod stop {
-        pub use quorate_cli::operate::stop::{Arguments, run};
+        pub use quorate_cli::operate::stop::{StopArgs as Arguments, run};
     }
     pub mod targets {
-        pub use quorate_cli::operate::targets::{Arguments, run};
+        pub use quorate_cli::operate::targets::{TargetsArgs as Arguments, run};
     }
     pub mod token {
-        pub use quorate_cli::setup::token::{Arguments, run};
+        pub use quorate_cli::setup::token::{TokenArgs as Arguments, run};
     }
     pub mod verify {
-        pub use quorate_cli::inspect::verify::{Arguments, run};
+        pub use quorate_cli::inspect::verify::{VerifyPlanArgs as Arguments, run};
     }
 }
 
 #[cfg(feature = "service")]
 pub mod client {
     pub use quorate_api::client::{
-        AwaitingPlan, Committed, Handed, InForce, OperatorClient, OperatorClientError, ServedRoot,
-        Surroundings,
+        ActiveStops as InForce, AwaitingPlan, ClusterTopology as Surroundings, CommittedRequest as Committed,
+        OperatorClient, OperatorClientError, ServedRoot, SubmitResponse as Handed,
     };
 }
 
 #[cfg(feature = "service")]
 pub mod config {
     pub use quorate_config::{
-        Checked, Completion, DatabaseUrl, Difference, DifferenceKind, IncompleteTarget, POLICY_EXAMPLE,
-        PolicyDiff, PolicyFile, REPLICA_EXAMPLE, ReplicaConfig, ReplicaFlags, Speed, SpeedError, check_file,
-        policy_text, scaled,
+        DatabaseUrl, DifferenceKind, GenesisDefaults as Completion, IncompleteTarget, POLICY_EXAMPLE,
+        PolicyDiff, PolicyDiffEntry as Difference, PolicyFile, REPLICA_EXAMPLE, ReplaySpeed as Speed,
+        ReplicaConfig, ReplicaFlags, SpeedError, ValidatedFile as Checked, check_file, policy_text, scaled,
     };
-    pub use quorate_runtime::config_file::{ConfigError, Place, parse_span};
+    pub use quorate_runtime::config_file::{ConfigError, FilePosition as Place, parse_span};
     pub mod draft {
-        pub use quorate_config::draft::{Draft, DraftError, NoRecovery, Role};
+        pub use quorate_config::draft::{
+            Draft, DraftError, DraftRecoveryError as NoRecovery, KeyRole as Role,
+        };
     }
     pub mod founding {
-        pub use quorate_config::founding::{
-            AgentKeys, Founding, FoundingError, Layout, ReplicaFile, ReplicaPlace, check_parameters, found,
-            found_with, write_replica_files,
+        pub use quorate_config::bootstrap::{
+            AgentKeys, BootstrapConfig as Founding, BootstrapError as FoundingError, Layout, ReplicaFile,
+            ReplicaLocation as ReplicaPlace, check_parameters, create_cluster as found,
+            create_cluster_with_agent_keys as found_with, write_replica_files,
         };
     }
     pub mod key_file {
@@ -247,25 +281,32 @@ pub mod config {
 
 pub(crate) mod consensus {
     pub use quorate_consensus::{
-        ArchiveError, Asked, BASE, Base, BlockRequest, BlockResponse, Buffered, CLOSED, Caution,
-        CertificateError, Certificates, Checkpoint, CheckpointCertificate, CheckpointVote, ChunkRequest,
-        Chunks, Closing, EpochEnd, Gone, Header, Heirs, History, HistoryError, HotStuffSafety,
-        InvalidProposal, Kept, NOTE, NewView, PbftMessage, PbftRecord, PbftSafety, PeerAnswer, PrePrepare,
-        Prepared, Proposal, ProvenChunk, RECORD, Record, Recovered, Recovery, RecoveryError, Restated,
-        RestatedSafety, SignedTimeoutView, Slot, Snapshot, SnapshotId, SnapshotTooLarge, StableCheckpoint,
-        Status, StoredProposal, Timeout, TimeoutCertificate, TransferProgress, ViewChange, ViewTimes, Vote,
+        ArchiveError, BlockRequest, BlockResponse, BufferUsage as Buffered, CHECKPOINT_RECORD as BASE,
+        CLOSED, CatchUpRequest as Asked, Certificates, Checkpoint, CheckpointCertificate,
+        CheckpointRecord as Base, CheckpointVote, ChunkRequest, Chunks, ClosingStatement as Closing,
+        ConsensusBlockHeader as Header, ConsensusHistory as History, ConsensusRecord as Record,
+        ConsensusVerifyError as CertificateError, ContinuingMembers as Heirs, CoreRecovery as Recovery,
+        EpochEnd, GoneResponse as Gone, HistoryOpenError as HistoryError, HistoryStats as Kept,
+        HotStuffSafety, InvalidProposal, NOTE, NewView, PbftMessage, PbftRecord, PbftSafety,
+        PbftStatus as Status, PeerAnswer, PrePrepare, PreparedBlock as Prepared, Proposal,
+        ProtocolSafetyState as RestatedSafety, ProvenChunk, RECORD, RecoveredHistory as Recovered,
+        RecoveryError, SavedConsensusState as Restated, SignedTimeoutView, Slot, SnapshotId,
+        SnapshotTooLarge, StableCheckpoint, StateSnapshot as Snapshot, StoredProposal, Timeout,
+        TimeoutCertificate, TimerAdjustment as Caution, TransferProgress, ViewChange, ViewTimes, Vote,
         VoteEntry, read_batch,
     };
     pub mod batches {
         pub use quorate_consensus::batches::{
-            BatchMessage, BatchOutput, Batches, LEAST_NAMED_BYTES, Outline, Run,
+            BatchMessage, BatchOutput, Batches, CommandRun as Run,
+            MIN_REFERENCED_BATCH_BYTES as LEAST_NAMED_BYTES, Outline,
         };
     }
     pub mod hotstuff {}
     pub mod journal {
         pub use quorate_consensus::journal::{
-            BEGUN_FILE, Damage, Entry, EntryLocation, Identity, Journal, JournalConfig, JournalError,
-            MAX_ENTRY_BYTES, OpenError, Recovery, SEGMENT_BYTES, TornTail,
+            EntryLocation, Identity, JOURNAL_MARKER_FILE as BEGUN_FILE, Journal, JournalConfig,
+            JournalDamage as Damage, JournalEntry as Entry, JournalError, JournalOpenError as OpenError,
+            JournalRecovery as Recovery, MAX_ENTRY_BYTES, SEGMENT_BYTES, TornTail,
         };
         pub use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
         #[cfg(feature = "service")]
@@ -275,58 +316,69 @@ pub(crate) mod consensus {
         pub use quorate_consensus::limits::{
             BATCH_BYTES, CHECKPOINT_RESEND_INTERVAL, CHUNK_CREDIT, COMMITTED_BLOCKS_IN_MEMORY,
             COMMITTED_BYTES_IN_MEMORY, FETCH_ANSWER_BYTES_PER_MS, FETCH_ANSWER_INTERVAL, FETCH_DEADLINE,
-            KEPT_CHECKPOINT_VOTES, LEAST_BLOCK_ROOM, LEAST_CHECKPOINT_INTERVAL, MAX_BLOCK_BYTES,
-            MAX_BLOCK_COMMANDS, MAX_CHECKPOINT_RESENDS, MAX_CHECKPOINTS_WHILE_SENT, MAX_COMMAND_BYTES,
-            MAX_FETCH_DOUBLINGS, MAX_FETCHED_BLOCKS, MAX_FETCHED_BYTES, MAX_GOSSIP_BYTES,
-            MAX_GOSSIP_COMMANDS, MAX_KEPT_BYTES, MAX_KEPT_CHECKPOINTS, MAX_NAMED_SNAPSHOTS,
+            KEPT_CHECKPOINT_VOTES, MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_CHECKPOINT_RESENDS,
+            MAX_CHECKPOINTS_WHILE_SENT, MAX_COMMAND_BYTES, MAX_FETCH_DOUBLINGS, MAX_FETCHED_BLOCKS,
+            MAX_FETCHED_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_KEPT_BYTES, MAX_KEPT_CHECKPOINTS,
             MAX_OPEN_CHECKPOINTS, MAX_ORDINARY_BYTES, MAX_ORDINARY_COMMANDS, MAX_PENDING_BYTES,
             MAX_PENDING_COMMANDS, MAX_READ_BLOCKS, MAX_READ_BYTES, MAX_SENT_CHUNKS, MAX_SENT_CHUNKS_BYTES,
-            MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_CHUNKS, MAX_TREE_BLOCKS, MAX_URGENT_BYTES, MAX_URGENT_COMMANDS,
-            MAX_WAITING_BLOCKS, MAX_WAITING_BYTES, PBFT_WINDOW, REMEMBERED_BLOCKS, REMEMBERED_COMMANDS,
-            SNAPSHOT_CHUNK_BYTES, STALE_ANSWER_INTERVAL, TRANSFER_DEADLINE,
+            MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_CHUNKS, MAX_TREE_BLOCKS,
+            MAX_UNCERTIFIED_SNAPSHOTS as MAX_NAMED_SNAPSHOTS, MAX_URGENT_BYTES, MAX_URGENT_COMMANDS,
+            MAX_WAITING_BLOCKS, MAX_WAITING_BYTES, MIN_BLOCK_SIZE_LIMIT as LEAST_BLOCK_ROOM,
+            MIN_CHECKPOINT_INTERVAL as LEAST_CHECKPOINT_INTERVAL, PBFT_WINDOW, REMEMBERED_BLOCKS,
+            REMEMBERED_COMMANDS, SNAPSHOT_CHUNK_BYTES, STALE_ANSWER_INTERVAL, TRANSFER_DEADLINE,
         };
     }
     pub mod local {
-        pub use quorate_consensus::local::{Behaviour, Conditions, LocalCommittee, NotCommitted, Traffic};
+        pub use quorate_consensus::local::{
+            Conditions, LocalCommittee, LocalReplicaBehaviour as Behaviour, NotCommitted,
+            TrafficTotals as Traffic,
+        };
     }
     pub mod pbft {
         pub use quorate_consensus::{
-            NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, ViewChange,
+            NewView, PbftMessage, PbftRecord, PbftSafety, PbftStatus as Status, PrePrepare,
+            PreparedBlock as Prepared, ViewChange,
         };
     }
     #[cfg(feature = "service")]
     pub mod task {
         pub use quorate_consensus_io::task::{
-            ConsensusRequest, ConsensusStatus, Ends, Event, Frame, Handles, Hindrance, Opened, StartError,
-            batch_in, begin, channels, open, read_past, run,
+            ConsensusEvent as Event, ConsensusHandles as Handles, ConsensusRequest, ConsensusStatus,
+            InjectedFaults as Hindrance, OpenedConsensus as Opened, PeerPayload as Frame, StartError,
+            TaskChannels as Ends, channels, decode_batch as batch_in, init_journal as begin, open, run,
+            serve_past_epoch_reads as read_past,
         };
     }
     #[cfg(feature = "service")]
     pub mod transport {
         pub use quorate_consensus_io::transport::{
-            AskError, Class, Frame, FrameError, Greeting, Hello, INCOMING_BYTES, INCOMING_FRAMES, Inbound,
-            Inbox, LinkSender, LinkStatus, Links, LinksConfig, LinksError, LinksStatus, MAX_ENDING_BYTES,
-            MAX_FRAME_BYTES, OUTGOING_BYTES, OUTGOING_FRAMES, Past, Process, SILENCE, SendError,
-            ask_how_it_ended,
+            FrameError, Greeting, Hello, INCOMING_BYTES, INCOMING_FRAMES, Inbound, LinkFrame as Frame,
+            LinkInbox as Inbox, LinkSender, LinkStatus, LinksConfig, LinksError, LinksStatus,
+            MAX_ENDING_BYTES, MAX_FRAME_BYTES, OUTGOING_BYTES, OUTGOING_FRAMES, PastEpochs as Past,
+            PeerLinks as Links, ProbeError as AskError, ProcessId as Process, SILENCE, SendError,
+            SendPriority as Class, ask_how_it_ended,
         };
     }
 }
 
 pub mod cycle {
     pub use quorate_cycle::{
-        Alarm, Cycle, CycleConfig, Decided, Ending, EndingError, Folded, Output, Reporting, Seal, Withheld,
+        Cycle, CycleAlarm as Alarm, CycleConfig, CycleOutput as Output, CycleResult as Decided, EndingError,
+        EpochEndProof as Ending, FoldedBlock as Folded, ReportSchedule as Reporting, SigningRecord as Seal,
+        WithheldEndorsements as Withheld,
     };
 }
 
 #[cfg(feature = "service")]
 pub mod dev {
     pub use quorate_dev::{
-        Asked, DatabaseTemplate, DatabaseTemplateError, DevCluster, DevConfig, DevDatabaseError, DevError,
-        DevFolder, DevFolderError, DevPlan, DevPlanError, PortsTaken, ReadyInfo, Shown, SpawnError,
-        TakenPort,
+        DatabaseTemplate, DatabaseTemplateError, DevCluster, DevClusterUpdate as Shown, DevConfig,
+        DevDatabaseError, DevDirectory as DevFolder, DevDirectoryError as DevFolderError, DevError,
+        DevOptions as Asked, DevSettings as DevPlan, DevSettingsError as DevPlanError,
+        PortsInUseError as PortsTaken, ReadyInfo, SpawnError, TakenPort,
     };
     pub mod plant {
-        pub use quorate_dev::plant::{ProcessPlant, Stopper};
+        pub use quorate_dev::plant::{PlantStopHandle as Stopper, ProcessPlant};
     }
     pub mod postgres {
         pub use quorate_dev::postgres::{EnsureDatabaseError, PostgresError, PrivatePostgres};
@@ -336,15 +388,18 @@ pub mod dev {
 pub mod execute {
     pub mod agent {
         pub use quorate_execute::agent::{
-            Account, AgentState, Aim, Attempt, DocumentRefusal, Equivocation, Freshness, HeadMark,
-            HeadRefusal, Idle, PlanMark, Progress, Settlement, Situation, StateError, Step, Trust,
-            admit_head, judge, keeps_mark, newest_head, verify_head,
+            AcceptedPlan as PlanMark, AgentState, AgentStep as Step, ApplyGoal as Aim,
+            DecisionInputs as Situation, DocumentRefusal, Equivocation, Freshness,
+            HeadHighWaterMark as HeadMark, HeadRefusal, IdleReason as Idle, PlanAttempt as Attempt,
+            PlanProgress as Progress, ReadBackResult as Settlement, ReceiptDetails as Account, StateError,
+            TrustConfig as Trust, admit_head, check_high_water_mark as keeps_mark, judge, newest_head,
+            verify_head,
         };
     }
     pub mod feed {
         pub use quorate_execute::feed::{
-            AGENT_HEADER, BUNDLE_BYTES_KEPT, BUNDLES_KEPT, Feed, HEADS_HEADER, PLANS_KEPT_PER_TARGET,
-            PLANS_PER_ANSWER, Recalled, TARGET_HEADER,
+            AGENT_HEADER, BUNDLE_BYTES_KEPT, Feed, HEADS_HEADER, MAX_BUNDLES as BUNDLES_KEPT,
+            PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, RestoredDocuments as Recalled, TARGET_HEADER,
         };
     }
     pub mod offline {
@@ -358,36 +413,40 @@ pub mod execute {
 pub mod http {
     pub mod client {
         pub use quorate_runtime::http::client::{
-            Bounds, ClientSettings, ClientSettingsError, HttpAnswer, HttpClient, HttpError, end_attempt,
-            is_confidential,
+            ClientSettings, ClientSettingsError, HttpClient, HttpError, HttpResponse as HttpAnswer,
+            ResponseLimits as Bounds, end_attempt, is_confidential,
         };
     }
     pub mod entrance {
-        pub use quorate_api::entrance::{
-            Entrance, EntranceConfig, EntranceError, EntranceFlags, EntranceMetrics, Expiry, Unprotected,
+        pub use quorate_api::listener::{
+            ApiListener as Entrance, Expiry, ListenerConfig as EntranceConfig,
+            ListenerFlags as EntranceFlags, ListenerMetrics as EntranceMetrics,
+            ListenerSetupError as EntranceError, UnprotectedAddress as Unprotected,
         };
     }
     pub mod server {
         pub use quorate_runtime::http::server::{
-            Bounds, Cut, HttpCounters, HttpMetrics, ListenError, Server, Tls, TlsError, TlsFiles, listen,
-            serve,
+            HttpCounters, HttpMetrics, ListenError, Server, ServerLimits as Bounds, TerminationReason as Cut,
+            Tls, TlsError, TlsFiles, listen, serve,
         };
         pub mod bounds {
             pub use quorate_runtime::http::server::{
-                Bounds,
+                ServerLimits as Bounds,
                 bounds::{
                     ANSWER_STALL_TIMEOUT, ANSWER_TIMEOUT, BODY_STALL_TIMEOUT, BODY_TIMEOUT, DRAIN_TIMEOUT,
                     HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT, LINGER_BYTES, LINGER_TIMEOUT,
                     LONG_POLL_TIMEOUT, MAX_BODY_BYTES, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS,
-                    MAX_HEAD_BYTES, MAX_HEADERS, MAX_TARGET_BYTES, MAX_TURNED_AWAY, REQUEST_TIMEOUT,
+                    MAX_HEAD_BYTES, MAX_HEADERS, MAX_PENDING_REJECTIONS as MAX_TURNED_AWAY, MAX_TARGET_BYTES,
+                    REQUEST_TIMEOUT,
                 },
             };
         }
     }
     pub mod tokens {
         pub use quorate_api::tokens::{
-            Denial, Guard, GuardCounters, ListFileError, ListedToken, NoRandomness, Scope, Token, TokenName,
-            TokenNameError, Tokens, add_token, read_tokens, revoke_token, scopes_for,
+            Denial, Guard, GuardCounters, ListedToken, NoRandomness, Token, TokenFileError as ListFileError,
+            TokenName, TokenNameError, TokenScope as Scope, Tokens, add_token, read_tokens, revoke_token,
+            scopes_for,
         };
     }
 }
@@ -405,7 +464,10 @@ pub mod knowledge {
         pub use quorate_documents::certified::{CertificateError, Certified, QuorumDocument};
     }
     pub mod change {
-        pub use quorate_knowledge::log::change::{Change, ClosedWindow, Effect, PolicyChange, Regret, Turn};
+        pub use quorate_knowledge::log::change::{
+            AdviceOutcome as Regret, FoldChange as Change, MergedWindow as ClosedWindow,
+            PlanEffect as Effect, PolicyChange, ReceiptOrder as Turn,
+        };
     }
     pub mod command {
         pub use quorate_knowledge::log::command::{
@@ -414,46 +476,54 @@ pub mod knowledge {
     }
     pub mod conduct {
         pub use quorate_knowledge::conduct::{
-            CASE_TYPE, Case, CaseError, ConductHeader, ConductSettings, ConductStatement, Drill, DrillEnd,
-            DrillRecord, Fact, LONGEST_DELAY, LONGEST_DRILL, MAX_CASE_BYTES, Motion, NotedPattern, Offence,
-            OpenMotion, Overview, Pattern, Reach, ReplicaSummary, Response, SignedConduct, Standby, Threat,
-            ThreatChange, ThreatLevel, Trouble, VerifiedCase, listed,
+            ActivePattern as NotedPattern, CASE_TYPE, CaseError, ConductCase as Case, ConductFact as Fact,
+            ConductHeader, ConductOverview as Overview, ConductPattern as Pattern,
+            ConductResponse as Response, ConductSettings, ConductStatement, Drill, DrillEnd,
+            DrillFault as Trouble, DrillRecord, LONGEST_DELAY, LONGEST_DRILL, LoggedOffence as Offence,
+            MAX_CASE_BYTES, Motion, OpenMotion, Reachability as Reach, ReplicaSummary, SignedConduct,
+            StandbyRootSummary as Standby, Threat, ThreatChange, ThreatLevel, VerifiedCase,
+            comma_separated as listed,
         };
     }
     pub mod evidence {
         pub use quorate_knowledge::evidence::{
             EVIDENCE_TYPE, EvidenceClaim, EvidenceError, EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES,
-            MAX_PROOFS, Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
+            MAX_PROOFS, StatementSlot as Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
         };
     }
     pub mod expression {
         pub use quorate_documents::policy::expression::{
-            Comparison, Expression, ExpressionError, MAX_INPUTS, MAX_STEPS, MAX_TEXT_BYTES, Range, Step,
-            Truth, Value, is_name,
+            Comparison, Expression, ExpressionError, ExpressionStep as Step, MAX_INPUTS, MAX_STEPS,
+            MAX_TEXT_BYTES, StepValue as Value, Truth, ValueRange as Range, is_name,
         };
     }
     pub mod finding {
-        pub use quorate_documents::finding::{Certainty, Claim, Finding, Interval, Symptom};
+        pub use quorate_documents::finding::{
+            Certainty, ContradictedClaim as Claim, Finding, Interval, Symptom,
+        };
     }
     pub mod fold {
         pub use quorate_knowledge::fold::{
-            Adoption, Applied, Conduct, Consent, EvidenceLog, MAX_BOUND_KEYS, MAX_COUNTER_JUMP,
-            MAX_KEYS_EVER_BOUND, MAX_REPORT_BODY_BYTES, Newest, Operations, Parties, Permit, PolicySignature,
-            PolicySignatures, Proof, Proven, RestoreError, State, Stop, check_ordered, is_standby,
-            judge_root, owners_needed, wanted_digest,
+            AppliedChanges as Applied, ConductState as Conduct, EpochContext as Parties, EvidenceLog,
+            MAX_BOUND_KEYS, MAX_COUNTER_JUMP, MAX_KEYS_EVER_BOUND, MAX_REPORT_BODY_BYTES,
+            NewestOperatorRequest as Newest, OperatorState as Operations, PlanApprovals as Consent,
+            PolicyAdoption as Adoption, PolicySignature, PolicySignatures, Proof, ProvenOffence as Proven,
+            ReplicatedState as State, RestoreError, Stop, TargetControls as Permit, check_ordered,
+            is_standby, judge_root, owners_needed, wanted_digest,
         };
         pub mod conduct {
-            pub use quorate_knowledge::fold::{Conduct, is_standby};
+            pub use quorate_knowledge::fold::{ConductState as Conduct, is_standby};
         }
     }
     pub mod genesis {
         pub use quorate_documents::genesis::{
-            CHECKPOINT_INTERVAL, Changing, Genesis, GenesisError, Instances, LONGEST_EXPIRY,
-            MAX_CONSERVATION_WINDOWS, MAX_INSTANCES, MAX_OPERATORS, MAX_PLANS_PER_HOUR, MAX_POLICIES,
-            MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES, MAX_SEEN_SERIES, MAX_SOURCES, MAX_TARGETS,
-            MAX_UNIT_BYTES, MAX_WITNESSES, MOST_CHOICES, MOST_RETRIES, Parameters, REMEMBERED, Template,
-            asked_policy, check_capacity, check_detection, check_fallback, check_kind, check_labels,
-            check_over, check_witness, policies_digest, some_names,
+            CHECKPOINT_INTERVAL, ChangingTargets as Changing, Genesis, GenesisError, Instances,
+            LONGEST_EXPIRY, MAX_CHOICES as MOST_CHOICES, MAX_CONSERVATION_WINDOWS, MAX_INSTANCES,
+            MAX_OPERATORS, MAX_PLANS_PER_HOUR, MAX_POLICIES, MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES,
+            MAX_RETRIED_TASKS as MOST_RETRIES, MAX_SEEN_SERIES, MAX_SOURCES, MAX_TARGETS, MAX_UNIT_BYTES,
+            MAX_WITNESSES, PLAN_HISTORY_RETENTION as REMEMBERED, Parameters, Template, check_capacity,
+            check_detection, check_fallback, check_kind, check_labels, check_over, check_witness,
+            policies_digest, referenced_policy as asked_policy, some_names,
         };
     }
     pub mod head {
@@ -461,36 +531,43 @@ pub mod knowledge {
     }
     pub mod merge {
         pub use quorate_knowledge::windows::{
-            merge::{ByReport, CountedReports, Merged, Weighted, says_something},
+            merge::{
+                CountedReports, MergeOutcome as Merged, PerReportValues as ByReport, ReportGroup as Weighted,
+                has_enough_reports as says_something,
+            },
             selection::selects,
         };
     }
     pub mod observation {
         pub use quorate_documents::observation::{
-            AttributeValue, Attributes, Missed, MissedSources, ReportHeader, SeriesKey, SeriesSummary,
-            SignedReport, SignedTick, Tick, Unheard, WindowSummary,
+            AttributeValue, Attributes, MissedSamples as Missed, MissedSources, ReportHeader, SeriesKey,
+            SeriesSummary, SignedReport, SignedTick, Tick, UnconfirmedSources as Unheard, WindowSummary,
         };
     }
     pub mod operator_request {
         pub use quorate_knowledge::operator_request::{
-            All, MAX_TARGET_CHANGE_BYTES, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorAction as Request,
-            OperatorRequest, OperatorRequestError, Selection, StopMode, VerifiedOperatorRequest,
+            AllTargets as All, MAX_TARGET_CHANGE_BYTES, OPERATOR_REQUEST_TYPE, OperatorAction,
+            OperatorAction as Request, OperatorRequest, OperatorRequestError, StopMode,
+            TargetSelection as Selection, VerifiedOperatorRequest,
         };
     }
     pub mod plan {
         pub use quorate_documents::plan::{
-            DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Risk, Verify,
-            VerifyElse, VerifyOp,
+            DecimalValue as Measure, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason as Reason,
+            PlanVerification as Verify, Preconditions, Risk, VerifyElse, VerifyOp,
         };
     }
     pub mod policy {
         pub use quorate_documents::{
             plan::Risk,
             policy::{
-                Action, Approvals, BoundSource, Capacity, Change, Combine, Condition, Controls, Detection,
-                Direction, Fallback, ForEach, IfWorse, Indicator, Judged, Labels, Mode, OwnersApproval,
-                Policy, Selector, Side, Statistic, Target, TargetKind, Tunable, Way, instance_name, matches,
-                notice_name, split_instance_name,
+                ActionKind as Change, Approvals, BoundSource, CapacityModelSpec as Capacity, Condition,
+                DetectorSpec as Detection, DirectionLimits as Direction, DirectionState as Way, Fallback,
+                ForEach, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction as Action,
+                PolicyControls as Controls, PolicyMode as Mode, Selector, SeriesAggregation as Combine,
+                Statistic, SuccessCriterion as Judged, Target, TargetKind, TargetLabels as Labels,
+                ThresholdSide as Side, TunableDetector as Tunable, instance_name, matches, notice_name,
+                split_instance_name,
             },
         };
     }
@@ -499,20 +576,21 @@ pub mod knowledge {
     }
     pub mod receipt {
         pub use quorate_documents::receipt::{
-            Outcome, RECEIPT_TYPE, Receipt, ReceiptError, Refusal, VerifiedReceipt, claimed_target,
+            RECEIPT_TYPE, Receipt, ReceiptError, ReceiptOutcome as Outcome, Refusal, VerifiedReceipt,
+            claimed_target,
         };
     }
     pub mod refusal {
         pub use quorate_knowledge::log::refusal::{
-            EvidenceRefusal, NotAwaited, OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal,
-            RootRefusal,
+            ApprovalRefusal as NotAwaited, EvidenceRefusal, OperatorRefusal, PlanRefusal, ReceiptRefusal,
+            ReportRefusal, RootRefusal,
         };
     }
     pub mod root {
         pub use quorate_documents::root::{
-            Before, EpochParameters, GenesisMismatch, Operator, Operators, ROOT_TYPE, Recovery, Root,
-            RootError, RootOperator, RootOwner, RootReplica, Roots, UnsignedRootError, VerifiedRoot,
-            is_address,
+            EpochParameters, GenesisMismatch, Operator, Operators, PredecessorRoot as Before, ROOT_TYPE,
+            RecoveryPoint as Recovery, Root, RootError, RootOperator, RootOwner, RootReplica, Roots,
+            UnsignedRootError, VerifiedRoot, is_address,
         };
     }
     pub mod rules {
@@ -524,50 +602,56 @@ pub mod knowledge {
         };
     }
     pub mod snapshot {
-        pub use quorate_documents::reading::Reading;
+        pub use quorate_documents::reading::IndicatorReading as Reading;
         pub use quorate_knowledge::windows::snapshot::{
-            AdviceRecord, Contradiction, FailedPlan, Finality, Judging, RecentPlan, Seen, Snapshot,
-            StandingAdvice, TargetState, TrackRecord,
+            AdviceRecord, Contradiction, FailedPlan, Finality, IndicatorObservation as Seen,
+            PendingAdvice as StandingAdvice, PendingEvaluation as Judging, RecentPlan, Snapshot, TargetState,
+            TrackRecord,
         };
     }
     pub mod source_owners {
         pub use quorate_knowledge::operator_request::source_owners::SourceChange;
     }
     pub mod store {
-        pub use quorate_knowledge::StoreTrouble;
+        pub use quorate_knowledge::StoreFailureKind as StoreTrouble;
         #[cfg(feature = "service")]
         pub use quorate_store::{
-            AHEAD_DAYS, AppliedBlock, AppliedHeight, ApplyError, ApplyOutcome, BlockHeader, Budget,
-            ConnectError, CorruptRow, LogGap, NewestDocuments, ReadError, RecordHeadError, StatementError,
-            StoreBase, StoreIdentity, Swept, Writer, connect_options,
+            AHEAD_DAYS, AppliedBlock, AppliedHeight, ApplyError, ApplyOutcome, BlockHeader, ConnectError,
+            CorruptRow, LogGap, NewestDocuments, RecordHeadError, StatementError, StorageBudget as Budget,
+            StoreCheckpoint as StoreBase, StoreIdentity, StoreReadError as ReadError, StoreWriter as Writer,
+            SweepOutcome as Swept, connect_options,
         };
     }
     pub mod target_list {
         pub use quorate_knowledge::operator_request::target_list::{
-            OwnersAsked, TargetChange, TargetList, TargetListError,
+            RequiredOwners as OwnersAsked, TargetChange, TargetList, TargetListError,
         };
     }
     pub mod times_change {
-        pub use quorate_knowledge::operator_request::times_change::TimesChange;
+        pub use quorate_knowledge::operator_request::times_change::TimingChange as TimesChange;
     }
 }
 
 #[cfg(feature = "service")]
 pub mod lineage {
     pub use quorate_lineage::{
-        BadBody, BadEvent, Confidence, Dataset, Event, Examined, Flaw, Flawed, Flaws, Gauge, Hazard,
-        HazardKind, Inbox, LAG, Measured, Moment, Party, Tracker, Untimely, decode, examine,
+        BadBody, BadEvent, Confidence, Dataset, EventInbox as Inbox, EventTimeError as Untimely, Flaw,
+        FlawCount as Flawed, Flaws, Gauge, Hazard, HazardKind, HazardRun as Party, LAG,
+        LineageEvent as Event, LineageMeasurement as Measured, RecordingAnalysis as Examined,
+        TimelineEntry as Moment, Tracker, decode, examine,
     };
 }
 
 pub mod monitor {
     pub use quorate_monitor::{
-        AlreadyClosed, Amount, Batch, Closed, Example, Examples, Ingested, MAX_BATCH_BYTES,
-        MAX_DELTAS_PER_SERIES, MAX_IDENTITY_BYTES, MAX_OPEN_WINDOWS, MAX_POINTS, MAX_SERIES_PER_SOURCE,
-        MAX_SOURCES, MAX_STREAMS, MAX_SUMMARY_BYTES, Measure, MetricKind as Kind, MetricKind, Monitor,
-        MonitorParameters, OverQuota, OverQuotas, PROCESS_ATTRIBUTES, Point, Reason, Refused,
-        RefusedBySource, SAMPLES_PER_STREAM, SERIES_IDLE, Sample, ShareLimits, SourceCounts, Tally,
-        Temporality, UnixNanos, Unseen, UnselectedSeries, names_a_process,
+        AlreadyClosed, Amount, Batch, BatchPoint as Point, IngestOutcome as Ingested, IngestTally as Tally,
+        MAX_BATCH_BYTES, MAX_DELTAS_PER_SERIES, MAX_IDENTITY_BYTES, MAX_OPEN_WINDOWS, MAX_POINTS,
+        MAX_SERIES_PER_SOURCE, MAX_SOURCES, MAX_STREAMS, MAX_SUMMARY_BYTES, MetricKind as Kind, MetricKind,
+        MetricSample as Sample, Monitor, MonitorParameters, OverQuota, OverQuotas, PROCESS_ATTRIBUTES,
+        PartitionLimits as ShareLimits, RefusalCounts as Refused, RefusalExample as Example,
+        RefusalExamples as Examples, RefusalReason as Reason, RefusedBySource, SAMPLES_PER_STREAM,
+        SERIES_IDLE, SampleValue as Measure, SourceCounts, Temporality, UnixNanos, UnseenSources as Unseen,
+        UnselectedSeries, WindowResult as Closed, names_a_process,
     };
     pub mod body {
         #[cfg(feature = "service")]
@@ -579,32 +663,33 @@ pub mod monitor {
     #[cfg(feature = "service")]
     pub mod door {
         pub use quorate_ingest::{
-            door::{
-                ANSWER_PATIENCE, BODY_TIMEOUT, DoorCounters, MAX_BODIES_BYTES, QUICK_BYTES, patient_routes,
-                routes,
+            endpoint::{
+                BODY_TIMEOUT, EndpointCounters as DoorCounters, INGEST_RESULT_TIMEOUT as ANSWER_PATIENCE,
+                MAX_BODIES_BYTES, QUICK_BYTES, routes, routes_with_timeout as patient_routes,
             },
-            places::SpeaksFor,
+            permits::AllowedSources as SpeaksFor,
         };
         pub mod answer {
-            pub use quorate_ingest::door::answer::{
-                RETRY_AFTER_SECONDS, RETRY_SOON_SECONDS, Told, overloaded, refusal, status_of, success,
-                unavailable,
+            pub use quorate_ingest::endpoint::response::{
+                IngestProgress as Told, RETRY_AFTER_SECONDS, RETRY_SOON_SECONDS, overloaded, refusal,
+                status_of, success, unavailable,
             };
         }
     }
     #[cfg(feature = "service")]
     pub mod form {
-        pub use quorate_ingest::form::{Form, Protocol};
+        pub use quorate_ingest::form::{BodyFormat as Form, IngestProtocol as Protocol};
     }
     #[cfg(feature = "service")]
     pub mod lineage {
-        pub use quorate_ingest::lineage::{Lineage, Saved};
+        pub use quorate_ingest::lineage::{Lineage, SavePoint as Saved};
         pub use quorate_runtime::http::server::LINEAGE_PATHS;
     }
     #[cfg(feature = "service")]
     pub mod otlp {
         pub use quorate_ingest::otlp::{
-            DROPPED_PATHS, Format, METRICS_PATHS, Rename, decode, decode_within, map_times, rewrite,
+            DROPPED_PATHS, METRICS_PATHS, OtlpFormat as Format, Renamer as Rename, decode, decode_within,
+            map_times, rewrite,
         };
     }
     #[cfg(feature = "service")]
@@ -614,28 +699,30 @@ pub mod monitor {
     #[cfg(feature = "service")]
     pub mod relays {
         pub use quorate_ingest::relays::{
-            CARRIED, CarriedSource, Delivered, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer, MAX_CARRIED,
-            MAX_RELAY_BYTES,
+            CarriedSource, DeliveryConfirmation as Delivered, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer,
+            MAX_RELAY_BYTES, MAX_RELAYED_SOURCES as MAX_CARRIED, SOURCE_LISTING_TTL as CARRIED,
         };
     }
     #[cfg(feature = "service")]
     pub mod task {
         pub use quorate_ingest::task::{
-            CloseError, Closing, IngestError, MAX_QUEUED_BATCHES, MAX_QUEUED_BYTES, MonitorCounters,
-            MonitorHandle, spawn, spawn_with,
+            CloseError, IngestError, MAX_QUEUED_BATCHES, MAX_QUEUED_BYTES, MonitorCounters, MonitorHandle,
+            PendingClose as Closing, spawn, spawn_with,
         };
     }
     #[cfg(feature = "service")]
     pub mod totals {
-        pub use quorate_ingest::totals::{LEAD, Totals, totals};
+        pub use quorate_ingest::totals::{LEAD, RecordingTotals as Totals, totals};
     }
 }
 
 pub mod plan {
     pub use quorate_plan::{
-        BundleError, Decision, EvidenceBundle, Facts, Hold, Limit, MAX_BUNDLE_BYTES, MOST_FAILURES, Planned,
-        PlanningReport, PolicyReport, Precedence, Quiet, Shadow, Unwitnessed, Violation, check, check_with,
-        plan, witnessed,
+        BundleError, ChangeLimit as Limit, CheckContext as Facts, EvidenceBundle, HoldReason as Hold,
+        MAX_BUNDLE_BYTES, MAX_CONSECUTIVE_FAILURES as MOST_FAILURES, PlanViolation as Violation,
+        PlanningReport, PlanningResult as Planned, PolicyDecision as Decision, PolicyReport, Precedence,
+        QuietReason as Quiet, ShadowReason as Shadow, WitnessError as Unwitnessed, check, check_with, plan,
+        witnessed,
     };
 }
 
@@ -648,18 +735,27 @@ pub mod process {
         pub use quorate_runtime::clock::{Stopwatch, wall_clock};
     }
     pub mod durable {
-        pub use quorate_runtime::durable::{Readers, create_file, replace_file, replace_private_file};
+        pub use quorate_runtime::durable::{
+            ReadPermission as Readers, create_file, replace_file, replace_private_file,
+        };
     }
     pub mod edge {
-        pub use quorate_runtime::edge::{Attempt, Edge, EdgeLimits, EdgeState};
+        pub use quorate_runtime::circuit_breaker::{
+            AttemptToken as Attempt, CircuitBreaker as Edge, CircuitBreakerLimits as EdgeLimits, EdgeState,
+        };
     }
     pub mod edges {
-        pub use quorate_runtime::edges::{EdgeStatus, SharedEdge, UnderWay, encode_edges};
+        pub use quorate_runtime::dependencies::{
+            EdgeStatus, InFlightAttempt as UnderWay, SharedCircuitBreaker as SharedEdge,
+            encode_dependency_metrics as encode_edges,
+        };
     }
     pub mod lifecycle {
         pub use quorate_runtime::lifecycle::{
-            Asked, END_WITH_PARENT, asked_to_end, asked_to_reload, end_requests, parent_ended,
-            reload_requests, tell_ready, until,
+            END_WITH_PARENT, ShutdownRequests as Asked, notify_ready as tell_ready, reload_requests,
+            shutdown_requests as end_requests, wait_for_reload_request as asked_to_reload,
+            wait_for_request_count as until, wait_for_shutdown_request as asked_to_end,
+            watch_parent_exit as parent_ended,
         };
     }
     pub mod secret_file {
@@ -667,8 +763,8 @@ pub mod process {
     }
     pub mod telemetry {
         pub use quorate_runtime::telemetry::{
-            CycleTracer, LogFormat, LogsError, Stage, Telemetry, TelemetryConfig, TelemetryError,
-            TracesError, init, system_time, trace_id,
+            CycleStage as Stage, CycleTracer, LogFormat, LogsError, TelemetryConfig, TelemetryError,
+            TelemetryHandle as Telemetry, TracesError, init, system_time, trace_id,
         };
     }
 }
@@ -676,7 +772,8 @@ pub mod process {
 #[cfg(feature = "service")]
 pub mod relay {
     pub use quorate_relay::{
-        DoorStatus, QueueHealth, Reach, Relay, RelayConfig, RelayError, RelayStatus, Replica, ReplicaStatus,
+        QueueHealth, Relay, RelayConfig, RelayDestination as Replica, RelayEndpointStatus as DoorStatus,
+        RelayError, RelayStatus, ReplicaReachability as Reach, ReplicaStatus,
     };
     #[cfg(feature = "kafka")]
     pub mod kafka {
@@ -684,8 +781,11 @@ pub mod relay {
     }
     pub mod queue {
         pub use quorate_relay::queue::{
-            Damage, Dropped, Kept, LEAST_QUEUE_BYTES, Lag, LaneStatus, MAX_SPEAKERS, OpenError, Outcome,
-            Queue, QueueConfig, QueueStatus, Recovery, Speaker, SpeakerProgress, Taken, Wanted,
+            ClientProgress as SpeakerProgress, DamagedRange as Damage, DeliveryOutcome as Outcome,
+            DroppedBodies as Dropped, LEAST_QUEUE_BYTES, Lag, MAX_QUEUE_CLIENTS as MAX_SPEAKERS,
+            QueueClient as Speaker, QueueConfig, QueueEntry as Taken, QueueOpenError as OpenError,
+            QueueRecovery as Recovery, QueueStatus, QueuedRequest as Kept, RelayQueue as Queue,
+            ReplicaQueueStatus as LaneStatus, TakeLimits as Wanted,
         };
     }
 }
@@ -693,47 +793,52 @@ pub mod relay {
 #[cfg(feature = "service")]
 pub mod replica {
     pub use quorate_replica::{
-        Appointment, Epochs, Membership, Participation, Replica, ReplicaError, ReplicaEvent, StoreStartError,
-        seen,
+        EpochHistory as Epochs, Membership, Participation, PendingMember as Appointment, Replica,
+        ReplicaError, ReplicaEvent, StoreStartError, format_observation as seen,
     };
     pub mod api {
         pub use quorate_api::{
-            HeadMark, Outcome, ProvenOffences, RequestOutcome, SeriesList, ServedPolicies, ServedSeries,
+            HeadMark, ProvenOffences, RequestEffect as Outcome, RequestOutcome, SeriesList, ServedPolicies,
+            ServedSeries,
         };
         pub use quorate_replica::api::{
-            AgentApi, ClosedEpoch, DocumentKind, HeardAgents, InForce, KnownSeries, LONGEST_WAIT_SECONDS,
-            Members, OPENAPI, RefusedDocuments, RequestLog, Stage, Submission, Submissions, Submitter,
-            Waiting, queues, router,
+            ActivePolicies as InForce, AgentActivity as HeardAgents, AgentApi, ClosedEpoch,
+            CommandSubmission as Submission, EpochMembers as Members, KnownSeries, LONGEST_WAIT_SECONDS,
+            OPENAPI, PendingDocuments as Waiting, RefusedDocuments, RejectionStage as Stage, RequestLog,
+            SubmissionKind as DocumentKind, Submissions, Submitter, queues, router,
         };
     }
     pub mod health {
         pub use quorate_replica::health::router;
     }
     pub mod metrics {
-        pub use quorate_replica::metrics::{Metrics, Sources, router};
+        pub use quorate_replica::metrics::{MetricSources as Sources, Metrics, router};
     }
     pub mod status {
         pub use quorate_api::status::{
-            AboveShare, AdviceStatus, Alarm, AlarmKind, ApprovalStatus, AwaitedApprovals, CheckpointStatus,
-            DrillReport, EvidenceStatus, FindingStatus, GapStatus, HeadStatus, HinderedPolicyStatus, Margin,
-            NotReady, NotReadyReason, Pace, PeerStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus,
-            RefusedStatus, SourceStatus, StandingStatus, StatusSnapshot, StopStatus, StoreState, StoreStatus,
-            TargetStatus, TransferStatus, Vital, VitalKind, WindowStatus, Working,
+            AdviceStatus, Alarm, AlarmKind, ApprovalStatus, AwaitedApprovals,
+            BlockedPolicyStatus as HinderedPolicyStatus, CheckpointStatus, DrillMeasurements as Pace,
+            DrillReport, EvidenceStatus, FindingStatus, GapStatus, HeadStatus, Margin, NotReady,
+            NotReadyReason, PeerStatus, PendingAdviceStatus as StandingStatus, PoliciesStatus,
+            PolicySignatureStatus, QuotaLoss as AboveShare, RecordStatus, RefusedStatus,
+            ServiceLevel as Working, SourceStatus, StatusSnapshot, StopStatus, StoreState, StoreStatus,
+            TargetStatus, TransferStatus, Vital, VitalKind, WindowStatus,
         };
         pub use quorate_replica::status::router;
     }
 }
 
 pub mod tables {
-    pub use quorate_tables::{Row, Table, TableError};
+    pub use quorate_tables::{CsvRow as Row, CsvTable as Table, TableError};
 }
 
 pub(crate) mod types {
     pub use quorate_types::{
-        CommitteeSize, CommitteeSizeError, ConductCounter, ConductCounts, Domain, Evidence, Hasher,
-        InclusionProof, InvalidReplicaName, InvalidShortName, MAX_CERTIFICATES_BYTES, MAX_DOCUMENT_BYTES,
-        MAX_ENVELOPE_BYTES, MAX_REPLICAS, MerkleTree, Origin, ParseDigestError, ProofTree, SPAN_UNITS,
-        Sensitivity, Shard, ShortName, Signed, SignedStatement, Statement, StatementKind, StrictJsonError,
-        Utc, WindowIndex, from_strict_json, leaf_hash, pae, span_text, statement_bytes,
+        CommitteeSize, CommitteeSizeError, ConductCounter, ConductCounts, DURATION_UNITS as SPAN_UNITS,
+        Domain, EpochOrigin as Origin, Evidence, Hasher, InclusionProof, InvalidReplicaName,
+        InvalidShortName, MAX_CERTIFICATES_BYTES, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, MAX_REPLICAS,
+        MerkleTree, ParseDigestError, ParsedStatement as Statement, ProofTree, Sensitivity, Shard, ShortName,
+        SignedStatement, StatementKind, StrictJsonError, Utc, VerifiedPayload as Signed, WindowIndex,
+        format_duration as span_text, from_strict_json, leaf_hash, pae, statement_bytes,
     };
 }

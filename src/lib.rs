@@ -59,12 +59,12 @@ pub mod documents {
     pub use quorate_documents::{
         certified::{CertificateError, Certified},
         head::{Head, HeadEntry, Mode},
-        plan::{DesiredState, Limits, OnStale, Plan, Preconditions, Reason, Verify},
-        receipt::{Outcome, Receipt, ReceiptError, VerifiedReceipt},
+        plan::{DesiredState, Limits, OnStale, Plan, PlanReason, PlanVerification, Preconditions},
+        receipt::{Receipt, ReceiptError, ReceiptOutcome, VerifiedReceipt},
         root::{Root, RootError, Roots, VerifiedRoot},
     };
     pub use quorate_execute::offline::{DocumentsRefusal, VerifiedDocuments, verify_by, verify_documents};
-    pub use quorate_plan::{BundleError, EvidenceBundle, Planned};
+    pub use quorate_plan::{BundleError, EvidenceBundle, PlanningResult};
 }
 
 /// Byzantine consensus on commands, which are opaque bytes.
@@ -77,9 +77,9 @@ pub mod consensus {
     #[doc(hidden)]
     pub use crate::compat::consensus::*;
     pub use quorate_consensus::{
-        Block, BlockId, Command, CommandError, CommittedBlock, Config, Core, Input, Message, Output, Payload,
-        QuorumCertificate, Rejected, Share, Verified,
-        local::{Behaviour, Conditions, LocalCommittee, NotCommitted},
+        Block, BlockId, Command, CommandClass, CommandError, CommittedBlock, Config, Core, Input,
+        InputRejection, Message, Output, Payload, QuorumCertificate, Verified,
+        local::{Conditions, LocalCommittee, LocalReplicaBehaviour, NotCommitted},
     };
 
     /// One replica with a journal on disk and TLS links to its peers.
@@ -88,8 +88,11 @@ pub mod consensus {
     #[cfg(feature = "service")]
     pub mod tcp {
         pub use quorate_consensus_io::{
-            task::{ConsensusRequest, Ends, Event, Handles, Opened, StartError, channels, open, run},
-            transport::{Inbox, LinkSender, Links, LinksConfig, LinksError, Past},
+            task::{
+                ConsensusEvent, ConsensusHandles, ConsensusRequest, OpenedConsensus, StartError,
+                TaskChannels, channels, open, run,
+            },
+            transport::{LinkInbox, LinkSender, LinksConfig, LinksError, PastEpochs, PeerLinks},
         };
         pub use quorate_disk::{SALT_BYTES, Salt};
         pub use quorate_runtime::clock::wall_clock;
@@ -116,8 +119,8 @@ pub mod consensus {
 /// ```
 pub mod detectors {
     pub use quorate_analyze::series::{
-        BurnRate, Detector, Explanation, Holt, LevelShift, Limit, NoObjective, Novelty, Outlier, Range, SOON,
-        Sample, Stall, Verdict,
+        BurnRate, DEFAULT_HORIZON, DetectorVerdict, Explanation, Holt, InvalidObjective, LevelShift,
+        LimitForecast, Novelty, Outlier, RangeDetector, SeriesDetector, SeriesSample, Stall,
     };
 }
 
@@ -144,22 +147,26 @@ pub mod recordings {
         body::DecodeError,
         otlp::decode,
         recording::{RecordedRequest, RecordingError, pack, parse, read},
-        totals::{Totals, totals},
+        totals::{RecordingTotals, totals},
     };
-    pub use quorate_monitor::{Batch, Measure, MetricKind, Point, Sample};
+    pub use quorate_monitor::{Batch, BatchPoint, MetricKind, MetricSample, SampleValue};
 }
 
-/// The production control loop on virtual time, against a [`Plant`](control_loop::Plant): your model of the controlled system.
+/// The production control loop on virtual time, against a [`BacktestPlant`](control_loop::BacktestPlant): your model of the controlled system.
 ///
 #[cfg_attr(feature = "service", doc = concat!("```\n", include_str!("../examples/control_loop.rs"), "```"))]
 pub mod control_loop {
     pub use quorate_backtest::{
-        Ended, Event, Finished, Plant, PlantFailure, Settings, SettingsError, agent_key,
-        protocol::{Account, Attribute, Desired, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
+        BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, PlantFailure,
+        SettingsError, agent_key,
+        protocol::{
+            CostAndViolations, OrderedTargetState, PlantAnswer, PlantAttribute, PlantOrder, PlantSample,
+            PlantSampleKind, StepRange, VERSION,
+        },
         run,
     };
     #[cfg(feature = "service")]
-    pub use quorate_config::{Completion, PolicyFile};
+    pub use quorate_config::{GenesisDefaults, PolicyFile};
     pub use quorate_documents::{finding::Finding, genesis::Genesis, rules::Rules};
     #[cfg(feature = "service")]
     pub use quorate_runtime::config_file::ConfigError;

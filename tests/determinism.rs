@@ -14,8 +14,8 @@ mod transcript;
 use std::collections::BTreeMap;
 
 use quorate_backtest::{
-    Event, Plant, PlantFailure, Settings,
-    protocol::{Attribute, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
+    BacktestEvent, BacktestPlant, BacktestSettings, PlantFailure,
+    protocol::{PlantAnswer, PlantAttribute, PlantOrder, PlantSample, PlantSampleKind, StepRange, VERSION},
 };
 use quorate_documents::{
     finding::Finding,
@@ -23,8 +23,8 @@ use quorate_documents::{
     observation::{AttributeValue, Attributes},
     plan::OnStale,
     policy::{
-        Action, Change, Combine, Condition, Controls, Detection, Indicator, Mode, Policy, Risk, Selector,
-        Side, Statistic, Target, TargetKind,
+        ActionKind, Condition, DetectorSpec, Indicator, Policy, PolicyAction, PolicyControls, PolicyMode,
+        Risk, Selector, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
     rules::Rules,
 };
@@ -35,24 +35,29 @@ const WINDOW: Millis = Millis::from_secs(10);
 const AIRFLOW: &str = include_str!("determinism/airflow.csv");
 
 /// A plant that replays a recording several times. Each step returns the samples of the next window.
-struct Recording {
-    columns: Vec<Sample>,
+struct ReplayPlant {
+    columns: Vec<PlantSample>,
     rows: Vec<Vec<Option<f64>>>,
     /// The index of the next row, counted across all repetitions.
     next: usize,
-    times: usize,
+    repetitions: usize,
 }
 
-impl Recording {
-    fn of(text: &str, times: usize) -> Self {
+impl ReplayPlant {
+    fn from_csv(text: &str, repetitions: usize) -> Self {
         let mut lines = text.lines().map(|line| line.split(',').skip(1));
         let columns = lines.next().expect("a header").map(column).collect();
         let value = |field: &str| (!field.is_empty()).then(|| field.parse().expect("a number"));
-        Self { columns, rows: lines.map(|fields| fields.map(value).collect()).collect(), next: 0, times }
+        Self {
+            columns,
+            rows: lines.map(|fields| fields.map(value).collect()).collect(),
+            next: 0,
+            repetitions,
+        }
     }
 
     /// Returns how much a counter increases in one repetition.
-    fn rise(&self, column: usize) -> f64 {
+    fn increase_per_repetition(&self, column: usize) -> f64 {
         self.rows.iter().filter_map(|row| row[column]).fold(0.0, f64::max)
     }
 }
@@ -60,7 +65,7 @@ impl Recording {
 /// Generates 4,000 windows of a noisy latency near 45 ms, with two spikes, a dip, a level shift and an outage.
 ///
 /// The arithmetic is in whole microseconds, so the input is the same on every machine.
-fn generated_latency() -> Recording {
+fn generated_latency() -> ReplayPlant {
     let mut state = 1_u64;
     let mut noise = || {
         // Knuth's MMIX linear congruential generator.
@@ -80,41 +85,45 @@ fn generated_latency() -> Recording {
         vec![Some(f64::from(micros) / 1_000.0)]
     };
     let rows = (0..4_000).map(row).collect();
-    Recording { columns: vec![column("gauge request.latency")], rows, next: 0, times: 1 }
+    ReplayPlant { columns: vec![column("gauge request.latency")], rows, next: 0, repetitions: 1 }
 }
 
 /// Parses a column header: the kind, the name and an optional attribute.
-fn column(header: &str) -> Sample {
+fn column(header: &str) -> PlantSample {
     let mut words = header.split(' ');
     let kind = match words.next() {
-        Some("counter") => SampleKind::Counter,
-        Some("gauge") => SampleKind::Gauge,
+        Some("counter") => PlantSampleKind::Counter,
+        Some("gauge") => PlantSampleKind::Gauge,
         other => panic!("{other:?} is not a sample kind"),
     };
     let name = words.next().expect("a name").to_owned();
     let attributes = words.map(|word| {
         let (name, value) = word.split_once('=').expect("an attribute");
-        (name.to_owned(), Attribute::Text(value.to_owned()))
+        (name.to_owned(), PlantAttribute::Text(value.to_owned()))
     });
     let source = SourceId::new("recorded").expect("a valid name");
-    Sample { source, name, kind, value: 0.0, attributes: attributes.collect(), at_ms: None }
+    PlantSample { source, name, kind, value: 0.0, attributes: attributes.collect(), at_ms: None }
 }
 
-impl Plant for Recording {
-    fn step(&mut self, order: &Order, _: Span) -> Result<PlantAnswer, PlantFailure> {
+impl BacktestPlant for ReplayPlant {
+    fn step(&mut self, order: &PlantOrder, _: StepRange) -> Result<PlantAnswer, PlantFailure> {
         let (time, row) = (self.next / self.rows.len(), self.next % self.rows.len());
         self.next += 1;
         let before = f64::from(u32::try_from(time).expect("the repetition count fits in u32"));
         let sample = |(place, value): (usize, &Option<f64>)| {
             let column = &self.columns[place];
-            let rise = if column.kind == SampleKind::Counter { before * self.rise(place) } else { 0.0 };
-            value.map(|value| Sample { value: value + rise, ..column.clone() })
+            let rise = if column.kind == PlantSampleKind::Counter {
+                before * self.increase_per_repetition(place)
+            } else {
+                0.0
+            };
+            value.map(|value| PlantSample { value: value + rise, ..column.clone() })
         };
         Ok(PlantAnswer {
             v: VERSION,
             now_ms: order.now_ms,
             samples: self.rows[row].iter().enumerate().filter_map(sample).collect(),
-            done: self.next == self.rows.len() * self.times,
+            done: self.next == self.rows.len() * self.repetitions,
             account: None,
         })
     }
@@ -124,11 +133,11 @@ fn indicator(name: &str, attribute: Option<(&str, &str)>, statistic: Statistic) 
     let attribute = attribute.map(|(name, value)| (name.to_owned(), AttributeValue::Text(value.to_owned())));
     let attributes: Attributes = attribute.into_iter().collect();
     let selector = Selector { source: None, name: name.to_owned(), attributes };
-    Indicator { selector, statistic, combine: Combine::Sum }
+    Indicator { selector, statistic, combine: SeriesAggregation::Sum }
 }
 
-fn policy(name: &str, indicator: Indicator, condition: Condition, change: Option<Change>) -> Policy {
-    let action = change.map(|change| Action {
+fn policy(name: &str, indicator: Indicator, condition: Condition, change: Option<ActionKind>) -> Policy {
+    let action = change.map(|change| PolicyAction {
         target: TargetId::new("pool").expect("a valid name"),
         change,
         cooldown: Millis::from_secs(300),
@@ -136,13 +145,13 @@ fn policy(name: &str, indicator: Indicator, condition: Condition, change: Option
         risk: Risk::Low,
         on_stale: OnStale::Hold,
         verify_within: Millis::from_secs(300),
-        controls: Controls::ACTING,
+        controls: PolicyControls::ACTING,
         witnesses: Vec::new(),
     });
     Policy { name: name.to_owned(), indicator, condition, action, for_each: None, over: None }
 }
 
-const fn detects(detection: Box<Detection>, hold: Millis) -> Condition {
+const fn detection_condition(detection: Box<DetectorSpec>, hold: Millis) -> Condition {
     Condition::Detection { detection, hold }
 }
 
@@ -158,7 +167,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
         agent,
         seen: Vec::new(),
         labels: Default::default(),
-        mode: Mode::Act,
+        mode: PolicyMode::Act,
     };
     Genesis {
         rules: Rules::NEWEST,
@@ -172,7 +181,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
 
 /// Returns a genesis with the policies of `examples/policies/airflow.toml`, a policy that releases slots, and
 /// detectors on finished tasks.
-fn airflow() -> Genesis {
+fn airflow_genesis() -> Genesis {
     let scheduled =
         || indicator("airflow.pool.scheduled_slots", Some(("pool_name", "extract_pool")), Statistic::Last);
     let open = indicator("airflow.pool.open_slots", Some(("pool_name", "extract_pool")), Statistic::Last);
@@ -184,49 +193,52 @@ fn airflow() -> Genesis {
         leave: Quantity::from_i64(leave),
         hold: Millis::from_secs(hold),
     };
-    let burns = Detection::BurnRate {
+    let burns = DetectorSpec::BurnRate {
         objective: Quantity::from_nanos(999_900_000),
         of: indicator("airflow.ti.finish", None, Statistic::Increase),
     };
-    let limit = Detection::Limit { limit: Quantity::from_i64(100), within: Millis::from_secs(3600) };
+    let limit = DetectorSpec::Limit { limit: Quantity::from_i64(100), within: Millis::from_secs(3600) };
     genesis(vec![
-        policy("backlog", scheduled(), past(Side::Above, 20, 5, 0), Some(Change::AddSlots(3))),
-        policy("idle", open, past(Side::Above, 4, 3, 60), Some(Change::AddSlots(-2))),
+        policy("backlog", scheduled(), past(ThresholdSide::Above, 20, 5, 0), Some(ActionKind::AddSlots(3))),
+        policy("idle", open, past(ThresholdSide::Above, 4, 3, 60), Some(ActionKind::AddSlots(-2))),
         policy("silent", heartbeat, Condition::Absence { after_milli_intervals: 1500 }, None),
-        policy("burns", finished("failed"), detects(Box::new(burns), Millis::ZERO), None),
-        policy("fills", scheduled(), detects(Box::new(limit), Millis::ZERO), None),
+        policy("burns", finished("failed"), detection_condition(Box::new(burns), Millis::ZERO), None),
+        policy("fills", scheduled(), detection_condition(Box::new(limit), Millis::ZERO), None),
         policy(
             "stalls",
             finished("success"),
-            detects(Box::new(Detection::Stall { backlog: scheduled() }), Millis::from_secs(20)),
+            detection_condition(
+                Box::new(DetectorSpec::Stall { backlog: scheduled() }),
+                Millis::from_secs(20),
+            ),
             None,
         ),
     ])
 }
 
 /// Returns a genesis with every detector that learns a baseline. Two of the policies have an action.
-fn latency() -> Genesis {
+fn latency_genesis() -> Genesis {
     let detector = |name, detection, change| {
         let latency = indicator("request.latency", None, Statistic::Last);
-        policy(name, latency, detects(Box::new(detection), Millis::ZERO), change)
+        policy(name, latency, detection_condition(Box::new(detection), Millis::ZERO), change)
     };
     genesis(vec![
-        detector("novelty", Detection::Novelty, Some(Change::AddSlots(2))),
-        detector("holt", Detection::Holt, None),
-        detector("range", Detection::Range, None),
-        detector("level-shift", Detection::LevelShift, Some(Change::SetSlots(2))),
+        detector("novelty", DetectorSpec::Novelty, Some(ActionKind::AddSlots(2))),
+        detector("holt", DetectorSpec::Holt, None),
+        detector("range", DetectorSpec::Range, None),
+        detector("level-shift", DetectorSpec::LevelShift, Some(ActionKind::SetSlots(2))),
     ])
 }
 
 /// A readable log of a backtest: every plan, and the start and end of every finding.
 #[derive(Default)]
-struct Log {
+struct BacktestLog {
     lines: Vec<String>,
     /// The latest finding for each policy and symptom of the previous cycle.
     active: BTreeMap<(String, &'static str), String>,
 }
 
-impl Log {
+impl BacktestLog {
     fn push(&mut self, at: Millis, text: &str) {
         self.lines.push(format!("{:>6} s  {text}", at.as_millis() / 1_000));
     }
@@ -252,26 +264,26 @@ fn check(
     name: &str,
     rules: Rules,
     genesis: Genesis,
-    mut recording: Recording,
+    mut recording: ReplayPlant,
     replicas: usize,
 ) -> (String, String) {
     let genesis = &Genesis { rules, ..genesis };
-    let settings = Settings { replicas, step: WINDOW, at_most: Millis::from_secs(1_000_000) };
+    let settings = BacktestSettings { replicas, step: WINDOW, at_most: Millis::from_secs(1_000_000) };
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     let mut findings_digest = Digest::ZERO;
-    let mut log = Log::default();
-    let mut watch = |event: Event<'_>| match event {
-        Event::Decided(at, decided) => {
+    let mut log = BacktestLog::default();
+    let mut watch = |event: BacktestEvent<'_>| match event {
+        BacktestEvent::Decided(at, decided) => {
             for finding in &decided.findings {
                 *counts.entry(finding.symptom.as_str()).or_default() += 1;
             }
             findings_digest = Digest::of_value(&(findings_digest, &decided.findings));
             log.update_findings(at, &decided.findings);
         }
-        Event::Logged(at, plan) => {
+        BacktestEvent::Logged(at, plan) => {
             log.push(at, &format!("plan  {}: {} (rollback: {})", plan.target, plan.desired, plan.rollback));
         }
-        Event::Answered(..) => {}
+        BacktestEvent::Answered(..) => {}
     };
     let finished =
         quorate_backtest::run(genesis, settings, &mut recording, &mut watch).expect("the settings are valid");
@@ -292,7 +304,8 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
         (Rules::Three, "d9edce212936fc4f806390c"),
     ];
     for (rules, expected) in pinned {
-        let (totals, digest) = check("airflow", rules, airflow(), Recording::of(AIRFLOW, 12), 4);
+        let (totals, digest) =
+            check("airflow", rules, airflow_genesis(), ReplayPlant::from_csv(AIRFLOW, 12), 4);
         assert_eq!(totals, "18 plans; 48 absence, 271 burn-rate, 264 threshold", "{rules}");
         assert_eq!(digest, expected, "{rules}");
     }
@@ -306,7 +319,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
         (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "856192791f25c55165c03bd"),
     ];
     for (rules, totals, digest) in pinned {
-        let found = check("latency", rules, latency(), generated_latency(), 1);
+        let found = check("latency", rules, latency_genesis(), generated_latency(), 1);
         assert_eq!(found, (totals.to_owned(), digest.to_owned()), "{rules}");
     }
 }

@@ -19,20 +19,20 @@ use tokio::{
 use crate::actuator::ActuatorError;
 
 /// The longest `Retry-After` delay that is honored.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// The default rate of routine reads. At this rate, 500 targets are all read within 25 s.
 const READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(20).expect("not zero");
 
 /// The concurrency and rate limiter for one engine. Clones share the same limits.
 #[derive(Clone, Debug)]
-pub struct Engine {
+pub struct EngineLimiter {
     name: Arc<str>,
-    turns: Arc<Semaphore>,
-    low_turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    low_priority_permits: Arc<Semaphore>,
     paused_until: Arc<Mutex<Option<Instant>>>,
     /// The minimum interval between two routine reads.
-    read_gap: Duration,
+    read_interval: Duration,
     /// The earliest start time of the next routine read. Readers queue on this lock.
     next_read: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
@@ -46,11 +46,11 @@ pub(crate) enum Priority {
 
 /// A permit for one target to send requests to the engine. It is released on drop.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct EnginePermit {
     _permits: (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
 }
 
-impl Engine {
+impl EngineLimiter {
     /// Creates a limiter that allows at most `at_once` concurrent requests. `name` appears in status output
     /// and metrics.
     #[must_use]
@@ -58,10 +58,10 @@ impl Engine {
         let at_once = usize::from(at_once.get());
         Self {
             name: name.into(),
-            turns: Arc::new(Semaphore::new(at_once)),
-            low_turns: Arc::new(Semaphore::new((at_once / 2).max(1))),
+            permits: Arc::new(Semaphore::new(at_once)),
+            low_priority_permits: Arc::new(Semaphore::new((at_once / 2).max(1))),
             paused_until: Arc::default(),
-            read_gap: Duration::from_secs(1) / u32::from(READS_PER_SECOND.get()),
+            read_interval: Duration::from_secs(1) / u32::from(READS_PER_SECOND.get()),
             next_read: Arc::default(),
         }
     }
@@ -69,21 +69,21 @@ impl Engine {
     /// Sets the maximum number of routine reads started per second. The limit does not apply to plans.
     #[must_use]
     pub fn with_reads_per_second(self, reads: NonZeroU16) -> Self {
-        Self { read_gap: Duration::from_secs(1) / u32::from(reads.get()), ..self }
+        Self { read_interval: Duration::from_secs(1) / u32::from(reads.get()), ..self }
     }
 
     /// Waits until the rate limit allows the next routine read, then acquires a permit.
-    pub(crate) async fn routine_turn(&self) -> Turn {
+    pub(crate) async fn acquire_for_routine_read(&self) -> EnginePermit {
         let mut next_read = self.next_read.lock().await;
         if let Some(at) = *next_read {
             tokio::time::sleep_until(at).await;
         }
-        let turn = self.turn(Priority::Low).await;
-        *next_read = Some(Instant::now() + self.read_gap);
+        let turn = self.acquire_permit(Priority::Low).await;
+        *next_read = Some(Instant::now() + self.read_interval);
         turn
     }
 
-    pub(crate) fn of_one_target() -> Self {
+    pub(crate) fn for_single_target() -> Self {
         Self::new("engine", NonZeroU16::MIN)
     }
 
@@ -92,21 +92,21 @@ impl Engine {
     }
 
     /// Acquires a permit. Waiters are served in FIFO order.
-    pub(crate) async fn turn(&self, priority: Priority) -> Turn {
+    pub(crate) async fn acquire_permit(&self, priority: Priority) -> EnginePermit {
         let low = match priority {
-            Priority::Low => Some(acquire(&self.low_turns).await),
+            Priority::Low => Some(acquire(&self.low_priority_permits).await),
             Priority::Normal => None,
         };
-        let permit = acquire(&self.turns).await;
+        let permit = acquire(&self.permits).await;
         let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(until) = paused_until {
             tokio::time::sleep_until(until).await;
         }
-        Turn { _permits: (permit, low) }
+        EnginePermit { _permits: (permit, low) }
     }
 
     /// Pauses requests for all targets of the engine if the error is a 429 with `Retry-After`.
-    pub(crate) fn heed(&self, error: &ActuatorError) {
+    pub(crate) fn apply_retry_after(&self, error: &ActuatorError) {
         if let ActuatorError::EngineRefused {
             status: StatusCode::TOO_MANY_REQUESTS,
             retry_after: Some(pause),
@@ -114,7 +114,7 @@ impl Engine {
         } = error
         {
             let mut until = self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
-            *until = (*until).max(Some(Instant::now() + LONGEST_PAUSE.min(*pause)));
+            *until = (*until).max(Some(Instant::now() + MAX_RETRY_AFTER.min(*pause)));
         }
     }
 }
@@ -129,27 +129,33 @@ mod tests {
 
     use axum::http::StatusCode;
 
-    use super::{ActuatorError, Engine, Priority, Turn};
+    use super::{ActuatorError, EngineLimiter, EnginePermit, Priority};
 
-    async fn at_once(engine: &Engine, priority: Priority) -> Option<Turn> {
-        tokio::time::timeout(Duration::ZERO, engine.turn(priority)).await.ok()
+    async fn try_acquire(engine: &EngineLimiter, priority: Priority) -> Option<EnginePermit> {
+        tokio::time::timeout(Duration::ZERO, engine.acquire_permit(priority)).await.ok()
     }
 
     #[tokio::test]
-    async fn failing_targets_leave_half_of_the_turns_and_a_rate_limit_holds_for_all() {
-        let engine = Engine::new("engine", NonZeroU16::new(4).expect("not zero"));
+    async fn failing_targets_use_at_most_half_the_permits_and_a_rate_limit_applies_to_all() {
+        let engine = EngineLimiter::new("engine", NonZeroU16::new(4).expect("not zero"));
         let mut turns = Vec::new();
         for priority in [[Priority::Low; 3], [Priority::Normal; 3]].concat() {
-            turns.push(at_once(&engine, priority).await);
+            turns.push(try_acquire(&engine, priority).await);
         }
         let given: Vec<bool> = turns.into_iter().map(|turn| turn.is_some()).collect();
         assert_eq!(given, [true, true, false, true, true, false]);
         for (status, goes_on) in
             [(StatusCode::SERVICE_UNAVAILABLE, true), (StatusCode::TOO_MANY_REQUESTS, false)]
         {
-            let (doing, said, retry_after) = (String::new(), String::new(), Some(Duration::from_secs(60)));
-            engine.heed(&ActuatorError::EngineRefused { doing, status, said, next: "", retry_after });
-            assert_eq!(at_once(&engine, Priority::Normal).await.is_some(), goes_on, "{status}");
+            let (doing, output, retry_after) = (String::new(), String::new(), Some(Duration::from_secs(60)));
+            engine.apply_retry_after(&ActuatorError::EngineRefused {
+                doing,
+                status,
+                said: output,
+                next: "",
+                retry_after,
+            });
+            assert_eq!(try_acquire(&engine, Priority::Normal).await.is_some(), goes_on, "{status}");
         }
     }
 }

@@ -5,14 +5,14 @@
 use serde::{Deserialize, Serialize};
 use std::{fmt, path::PathBuf};
 
-use crate::fault::FaultKind;
+use crate::fault::ResponseFaultKind;
 use quorate_documents::{plan::DesiredState, receipt::Refusal};
 use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, TargetId};
 
 /// An event emitted by a running agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub enum Event {
+pub enum AgentEvent {
     /// A single-target agent has started.
     Started {
         /// The target that the agent serves.
@@ -54,7 +54,7 @@ pub enum Event {
         /// The address of the replica.
         replica: String,
         /// The kind of fault.
-        kind: FaultKind,
+        kind: ResponseFaultKind,
         /// The number of occurrences since the agent started.
         count: u64,
         /// The details of this occurrence.
@@ -116,7 +116,7 @@ pub enum Event {
         /// The plan's sequence number.
         seq: CycleNumber,
         /// The reason for the rollback.
-        why: TakenBack,
+        why: RollbackReason,
         /// The target's state after the rollback.
         state: DesiredState,
     },
@@ -180,14 +180,14 @@ pub enum Event {
 pub struct TargetEvent {
     /// The event itself.
     #[serde(flatten)]
-    pub event: Event,
+    pub event: AgentEvent,
     /// The target that the event concerns, or `None` if it concerns all targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<TargetId>,
 }
 
-impl From<Event> for TargetEvent {
-    fn from(event: Event) -> Self {
+impl From<AgentEvent> for TargetEvent {
+    fn from(event: AgentEvent) -> Self {
         Self { event, target: None }
     }
 }
@@ -202,14 +202,14 @@ impl fmt::Display for TargetEvent {
 /// The reason why a plan was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum TakenBack {
+pub enum RollbackReason {
     /// Heads are stale, and the plan's `on_stale` requires a rollback.
     Stale,
     /// After the change, the target was in neither its previous state nor the requested one.
     LandedElsewhere,
 }
 
-impl fmt::Display for Event {
+impl fmt::Display for AgentEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Started { target, replicas, needed } => {
@@ -218,7 +218,9 @@ impl fmt::Display for Event {
                     "agent of {target}: polling {replicas} replicas, acting once {needed} have responded"
                 )
             }
-            Self::Serving { targets, others, unmatched } => serving(f, *targets, *others, unmatched),
+            Self::Serving { targets, others, unmatched } => {
+                write_serving_summary(f, *targets, *others, unmatched)
+            }
             Self::NotServed { error } => write!(f, "not served: {error}"),
             Self::Warning { message } => write!(f, "warning: {message}"),
             Self::Answers { answered, needed } => {
@@ -245,11 +247,11 @@ impl fmt::Display for Event {
             Self::AlreadyThere { seq, state } => {
                 write!(f, "plan {seq} changes nothing: the target already has {}", state)
             }
-            Self::PlanRefused { seq, why } => write!(f, "refused plan {seq}: {}", refusal(*why)),
+            Self::PlanRefused { seq, why } => write!(f, "refused plan {seq}: {}", describe_refusal(*why)),
             Self::TakenBack { seq, why, state } => {
                 let why = match why {
-                    TakenBack::Stale => "heads are stale",
-                    TakenBack::LandedElsewhere => "the target ended up in an unexpected state",
+                    RollbackReason::Stale => "heads are stale",
+                    RollbackReason::LandedElsewhere => "the target ended up in an unexpected state",
                 };
                 write!(f, "rolled back plan {seq} because {why}: the target's state is now {}", state)
             }
@@ -272,17 +274,22 @@ impl fmt::Display for Event {
                 write!(f, "too many unsent receipts: dropped the oldest ({lost} dropped so far)")
             }
             Self::Idle { why } => f.write_str(why),
-            Self::Equivocation { contradiction, folder } => write!(
+            Self::Equivocation { contradiction, folder: directory } => write!(
                 f,
                 "stopping: the quorum signed two different documents with the same sequence number \
                  (contradiction {contradiction}, saved in {})",
-                folder.display()
+                directory.display()
             ),
         }
     }
 }
 
-fn serving(f: &mut fmt::Formatter<'_>, targets: usize, others: usize, unmatched: &[String]) -> fmt::Result {
+fn write_serving_summary(
+    f: &mut fmt::Formatter<'_>,
+    targets: usize,
+    others: usize,
+    unmatched: &[String],
+) -> fmt::Result {
     if targets + others == 0 {
         return f.write_str("waiting for the first heads, which list the targets");
     }
@@ -296,7 +303,7 @@ fn serving(f: &mut fmt::Formatter<'_>, targets: usize, others: usize, unmatched:
     }
 }
 
-const fn refusal(why: Refusal) -> &'static str {
+const fn describe_refusal(why: Refusal) -> &'static str {
     match why {
         Refusal::Expired => "it has expired",
         Refusal::Precondition => "the target is not in the state that the plan requires as its precondition",
@@ -308,13 +315,13 @@ const fn refusal(why: Refusal) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::Event;
+    use super::AgentEvent;
     use quorate_documents::plan::DesiredState;
     use quorate_types::{CycleNumber, Digest, HeadNumber};
 
     #[test]
-    fn people_and_programs_read_the_same_event() {
-        let verified = Event::Verified {
+    fn events_format_as_text_and_as_json() {
+        let verified = AgentEvent::Verified {
             seq: CycleNumber::new(37),
             signers: vec![Digest::ZERO, Digest::ZERO],
             replicas: 4,
@@ -324,7 +331,7 @@ mod tests {
             verified.to_string(),
             "verified plan 37 under head 8 (2 of 4 signatures: 00000000.. 00000000..)"
         );
-        let applied = Event::Applied {
+        let applied = AgentEvent::Applied {
             seq: CycleNumber::new(37),
             before: DesiredState::Slots { slots: 3 },
             state: DesiredState::Slots { slots: 6 },

@@ -16,7 +16,7 @@ const QUOTED_CHARS: usize = 200;
 /// The kinds of faulty replica response, ranging from no response to a signed contradiction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum FaultKind {
+pub enum ResponseFaultKind {
     /// The replica is unreachable, has an untrusted certificate, closed the connection, or does not speak
     /// HTTP.
     Unreachable,
@@ -44,7 +44,7 @@ pub enum FaultKind {
     Contradiction,
 }
 
-impl FaultKind {
+impl ResponseFaultKind {
     pub(crate) const fn of_certificate(error: &CertificateError) -> Self {
         match error {
             CertificateError::Envelope(_) | CertificateError::Body(_) => Self::Uncertified,
@@ -70,7 +70,7 @@ impl FaultKind {
     }
 }
 
-impl fmt::Display for FaultKind {
+impl fmt::Display for ResponseFaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unreachable => "no response",
@@ -90,14 +90,14 @@ impl fmt::Display for FaultKind {
 
 /// A faulty replica response, with its kind and an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) kind: FaultKind,
+pub(crate) struct ResponseFault {
+    pub(crate) kind: ResponseFaultKind,
     pub(crate) why: String,
 }
 
-impl Fault {
-    pub(crate) fn new(kind: FaultKind, why: impl fmt::Display) -> Self {
-        Self { kind, why: quoted(&why.to_string()) }
+impl ResponseFault {
+    pub(crate) fn new(kind: ResponseFaultKind, why: impl fmt::Display) -> Self {
+        Self { kind, why: sanitize(&why.to_string()) }
     }
 
     pub(crate) fn of_http(error: &HttpError) -> Self {
@@ -106,9 +106,9 @@ impl Fault {
             | HttpError::TokenInClear(_)
             | HttpError::Untrusted { .. }
             | HttpError::MediaType(_)
-            | HttpError::Unreachable { .. } => FaultKind::Unreachable,
-            HttpError::Timeout { .. } => FaultKind::Slow,
-            HttpError::TooLarge { .. } => FaultKind::TooLarge,
+            | HttpError::Unreachable { .. } => ResponseFaultKind::Unreachable,
+            HttpError::Timeout { .. } => ResponseFaultKind::Slow,
+            HttpError::TooLarge { .. } => ResponseFaultKind::TooLarge,
         };
         Self::new(kind, error)
     }
@@ -116,13 +116,13 @@ impl Fault {
 
 /// The number of faults per replica and kind since the agent started.
 #[derive(Debug, Default)]
-pub(crate) struct Tally(BTreeMap<(Arc<str>, FaultKind), u64>);
+pub(crate) struct ResponseFaultCounts(BTreeMap<(Arc<str>, ResponseFaultKind), u64>);
 
-impl Tally {
+impl ResponseFaultCounts {
     /// Counts one fault. Returns the new count if it should be logged, which is at 1, 2, 4, 8 and so on. A
     /// replica whose every response is faulty then cannot flood the log, and the log still shows its count
     /// within a factor of two.
-    pub(crate) fn count(&mut self, replica: &Arc<str>, kind: FaultKind) -> Option<u64> {
+    pub(crate) fn count(&mut self, replica: &Arc<str>, kind: ResponseFaultKind) -> Option<u64> {
         let count = self.0.entry((Arc::clone(replica), kind)).or_default();
         *count = count.saturating_add(1);
         Some(*count).filter(|count| count.is_power_of_two())
@@ -130,7 +130,7 @@ impl Tally {
 }
 
 /// Truncates untrusted text and replaces its control characters with spaces.
-fn quoted(words: &str) -> String {
+fn sanitize(words: &str) -> String {
     let plain = |char: char| if char.is_control() { ' ' } else { char };
     let mut quoted: String = words.chars().take(QUOTED_CHARS).map(plain).collect();
     if words.chars().nth(QUOTED_CHARS).is_some() {
@@ -141,23 +141,24 @@ fn quoted(words: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Fault, FaultKind, QUOTED_CHARS, Tally};
+    use super::{QUOTED_CHARS, ResponseFault, ResponseFaultCounts, ResponseFaultKind};
     use std::sync::Arc;
 
     #[test]
-    fn a_count_is_told_at_powers_of_two_for_each_replica_and_kind() {
-        let (mut tally, a, b) = (Tally::default(), Arc::from("a"), Arc::from("b"));
-        let told: Vec<u64> = (0..10).filter_map(|_| tally.count(&a, FaultKind::Slow)).collect();
-        assert_eq!(told, [1, 2, 4, 8]);
-        assert_eq!(tally.count(&a, FaultKind::Status), Some(1));
-        assert_eq!(tally.count(&b, FaultKind::Slow), Some(1));
+    fn counts_are_reported_at_powers_of_two_per_replica_and_kind() {
+        let (mut tally, a, b) = (ResponseFaultCounts::default(), Arc::from("a"), Arc::from("b"));
+        let reported: Vec<u64> = (0..10).filter_map(|_| tally.count(&a, ResponseFaultKind::Slow)).collect();
+        assert_eq!(reported, [1, 2, 4, 8]);
+        assert_eq!(tally.count(&a, ResponseFaultKind::Status), Some(1));
+        assert_eq!(tally.count(&b, ResponseFaultKind::Slow), Some(1));
     }
 
     #[test]
-    fn a_strangers_words_are_cut_and_move_no_cursor() {
-        let fault = Fault::new(FaultKind::Malformed, format!("\u{1b}[2J\n{}", "x".repeat(10_000)));
+    fn untrusted_text_is_truncated_and_stripped_of_control_characters() {
+        let fault =
+            ResponseFault::new(ResponseFaultKind::Malformed, format!("\u{1b}[2J\n{}", "x".repeat(10_000)));
         assert!(fault.why.starts_with(" [2J xxx"), "{}", fault.why);
         assert_eq!(fault.why.chars().count(), QUOTED_CHARS + 1);
-        assert_eq!(Fault::new(FaultKind::Malformed, "short").why, "short");
+        assert_eq!(ResponseFault::new(ResponseFaultKind::Malformed, "short").why, "short");
     }
 }

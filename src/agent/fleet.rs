@@ -14,18 +14,18 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use self::assignment::Assignment;
+use self::assignment::WorkerAssignment;
 use crate::{
     actuator::Actuator,
-    common::{Common, CommonSettings, Scope},
-    engine::Engine,
+    context::{AgentContext, AgentContextSettings, AgentScope},
+    engine::EngineLimiter,
     error::AgentError,
     event::TargetEvent,
-    follow::{Follower, Wanted},
-    insight::Insight,
-    listener::Listener,
-    pull::Replicas,
-    state_file::StateFolder,
+    event_sink::AgentEventSink,
+    follow::{HeadFollower, HeadSubscription},
+    insight::AgentStatusHandle,
+    pull::AgentReplicaClient,
+    state_file::AgentStateDir,
     supervise::supervise,
 };
 use quorate_documents::root::VerifiedRoot;
@@ -39,7 +39,7 @@ pub struct FleetSettings {
     /// The key that signs the receipts of all targets.
     pub key: SecretKey,
     /// The client for the replicas that the agent polls.
-    pub replicas: Replicas,
+    pub replicas: AgentReplicaClient,
     /// The time without a higher head number after which heads are considered stale.
     pub stale_after: Millis,
     /// The maximum allowed difference between the wall clock and a head's time.
@@ -52,13 +52,13 @@ pub struct FleetSettings {
 }
 
 /// Selects the targets that an agent serves and creates their actuators.
-pub trait Targets {
+pub trait TargetProvider {
     /// The type of actuator that changes the targets.
     type Actuator: Actuator + 'static;
 
     /// Returns the target's actuator and engine limiter, or an error if they cannot be created. Returns
     /// `None` if the target is not selected.
-    fn actuator(&mut self, target: &TargetId) -> Option<Result<(Self::Actuator, Engine), String>>;
+    fn actuator(&mut self, target: &TargetId) -> Option<Result<(Self::Actuator, EngineLimiter), String>>;
 
     /// Works like [`Self::actuator`], but also receives the target's labels. This is the method that the
     /// agent calls.
@@ -66,7 +66,7 @@ pub trait Targets {
         &mut self,
         target: &TargetId,
         labels: &BTreeMap<String, String>,
-    ) -> Option<Result<(Self::Actuator, Engine), String>> {
+    ) -> Option<Result<(Self::Actuator, EngineLimiter), String>> {
         let _ = labels;
         self.actuator(target)
     }
@@ -90,7 +90,7 @@ pub trait Targets {
 /// An agent that serves many targets.
 #[derive(Debug)]
 pub struct FleetAgent {
-    follower: Follower,
+    follower: HeadFollower,
 }
 
 impl FleetAgent {
@@ -105,35 +105,36 @@ impl FleetAgent {
             replicas,
             stale_after,
             clock_tolerance,
-            state_folder,
-            envelopes_folder,
+            state_folder: state_directory,
+            envelopes_folder: envelopes_dir,
         } = settings;
-        let folder = StateFolder::open(&state_folder, &root)?;
-        let settings = CommonSettings {
-            scope: Scope::Many,
-            insight: Insight::new(None, replicas.needed(), replicas.edges().collect()),
-            listener: Listener::ByTarget(events),
-            contradiction: folder.contradiction()?,
+        let directory = AgentStateDir::open(&state_directory, &root)?;
+        let settings = AgentContextSettings {
+            scope: AgentScope::Many,
+            status: AgentStatusHandle::new(None, replicas.needed(), replicas.breakers().collect()),
+            event_sink: AgentEventSink::ByTarget(events),
+            contradiction: directory.contradiction()?,
             replicas: replicas.for_many_targets(),
             key,
             stale_after,
             clock_tolerance,
-            envelopes_folder,
+            envelopes_dir,
         };
-        let (common, marks) = (Arc::new(Common::new(settings, &folder)), folder.heads()?);
-        Ok(Self { follower: Follower::new(common, folder, Wanted::All, marks) })
+        let (common, marks) =
+            (Arc::new(AgentContext::new(settings, &directory)), directory.read_head_marks()?);
+        Ok(Self { follower: HeadFollower::new(common, directory, HeadSubscription::All, marks) })
     }
 
     /// Treats the configured `stale_after` as a default, so that the cluster's value replaces it even when it
     /// is shorter.
     pub fn use_cluster_stale_after(&mut self) {
-        self.follower.common().is_stale_after_default.store(true, Relaxed);
+        self.follower.context().is_stale_after_default.store(true, Relaxed);
     }
 
     /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
-    pub fn insight(&self) -> Insight {
-        self.follower.common().insight.clone()
+    pub fn insight(&self) -> AgentStatusHandle {
+        self.follower.context().status.clone()
     }
 
     /// Runs until `stop` completes. Changes that are in progress are finished first.
@@ -141,8 +142,12 @@ impl FleetAgent {
     /// # Errors
     /// Returns [`AgentError`] on a fatal error. An agent that has recorded a contradiction fails this way at
     /// every start.
-    pub async fn run(self, targets: impl Targets, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
-        let mut assignment = Assignment::new(Arc::clone(self.follower.common()), targets)?;
+    pub async fn run(
+        self,
+        targets: impl TargetProvider,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), AgentError> {
+        let mut assignment = WorkerAssignment::new(Arc::clone(self.follower.context()), targets)?;
         Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)).await
     }
 }

@@ -24,33 +24,33 @@ use prometheus_client::{
 };
 use serde::Serialize;
 
-use crate::event::Event;
+use crate::event::AgentEvent;
 use quorate_api::{
-    entrance::{EntranceMetrics, encode_expiries},
+    listener::{ListenerMetrics, encode_expiries},
     routes,
 };
 use quorate_runtime::{
-    edge::EdgeState,
-    edges::{EdgeStatus, SharedEdge, encode_edges},
+    circuit_breaker::EdgeState,
+    dependencies::{EdgeStatus, SharedCircuitBreaker, encode_dependency_metrics},
 };
 use quorate_types::{CycleNumber, TargetId};
 
 /// A shared handle to the status of a running agent.
 #[derive(Clone, Debug)]
-pub struct Insight(Arc<Inner>);
+pub struct AgentStatusHandle(Arc<SharedAgentStatus>);
 
 #[derive(Debug)]
-struct Inner {
+struct SharedAgentStatus {
     /// The target of a single-target agent.
     target: Option<TargetId>,
     needed: usize,
-    replicas: Vec<SharedEdge>,
-    targets: Mutex<BTreeMap<TargetId, (TargetStatus, Option<SharedEdge>)>>,
+    replicas: Vec<SharedCircuitBreaker>,
+    targets: Mutex<BTreeMap<TargetId, (AgentTargetStatus, Option<SharedCircuitBreaker>)>>,
 }
 
 /// A snapshot of the status of one of an agent's targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct TargetStatus {
+pub struct AgentTargetStatus {
     /// The latest plan that this process applied to the target or found already in effect. Zero if there is
     /// none.
     pub plan: CycleNumber,
@@ -79,17 +79,17 @@ pub struct AgentStatus {
     /// The status of the agent's dependencies: the replicas and the engines.
     pub edges: Vec<EdgeStatus>,
     /// The status of each of the agent's targets.
-    pub targets: BTreeMap<TargetId, TargetStatus>,
+    pub targets: BTreeMap<TargetId, AgentTargetStatus>,
 }
 
-impl Insight {
-    pub(crate) fn new(target: Option<TargetId>, needed: usize, replicas: Vec<SharedEdge>) -> Self {
-        Self(Arc::new(Inner { target, needed, replicas, targets: Mutex::default() }))
+impl AgentStatusHandle {
+    pub(crate) fn new(target: Option<TargetId>, needed: usize, replicas: Vec<SharedCircuitBreaker>) -> Self {
+        Self(Arc::new(SharedAgentStatus { target, needed, replicas, targets: Mutex::default() }))
     }
 
     /// Adds a target with its circuit breaker, which is named after the target's engine.
-    pub(crate) fn add(&self, target: TargetId, edge: SharedEdge) {
-        self.targets().insert(target, (TargetStatus::default(), Some(edge)));
+    pub(crate) fn add(&self, target: TargetId, edge: SharedCircuitBreaker) {
+        self.targets().insert(target, (AgentTargetStatus::default(), Some(edge)));
     }
 
     /// Removes a target that is no longer served.
@@ -98,14 +98,14 @@ impl Insight {
     }
 
     /// Updates the target's status from an event.
-    pub(crate) fn note(&self, target: &TargetId, event: &Event) {
+    pub(crate) fn record_event(&self, target: &TargetId, event: &AgentEvent) {
         let mut targets = self.targets();
         let (line, _) = targets.entry(target.clone()).or_default();
-        if let Event::Applied { seq, .. } | Event::AlreadyThere { seq, .. } = event {
+        if let AgentEvent::Applied { seq, .. } | AgentEvent::AlreadyThere { seq, .. } = event {
             line.plan = *seq;
-        } else if let Event::Idle { why } = event {
+        } else if let AgentEvent::Idle { why } = event {
             line.idle = Some(why.clone());
-        } else if let Event::NotServed { error } = event {
+        } else if let AgentEvent::NotServed { error } = event {
             line.trouble = Some(error.clone());
         }
     }
@@ -113,17 +113,20 @@ impl Insight {
     /// Returns a snapshot of the agent's current status.
     #[must_use]
     pub fn status(&self) -> AgentStatus {
-        let Inner { target, needed, replicas, .. } = &*self.0;
+        let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;
         let (mut targets, mut engines) = (BTreeMap::new(), BTreeMap::<String, EdgeStatus>::new());
         let known = self.targets().clone();
         for (name, (mut line, edge)) in known {
-            if let Some(edge) = edge.as_ref().map(SharedEdge::status) {
-                line.trouble = line.trouble.or_else(|| trouble(&edge));
-                engines.entry(edge.name.clone()).and_modify(|engine| join(engine, &edge)).or_insert(edge);
+            if let Some(edge) = edge.as_ref().map(SharedCircuitBreaker::status) {
+                line.trouble = line.trouble.or_else(|| error_if_down(&edge));
+                engines
+                    .entry(edge.name.clone())
+                    .and_modify(|engine| merge_into_engine(engine, &edge))
+                    .or_insert(edge);
             }
             targets.insert(name, line);
         }
-        let answering = replicas.iter().filter(|replica| !replica.is_away()).count();
+        let answering = replicas.iter().filter(|replica| !replica.is_down()).count();
         let mut reasons = Vec::new();
         if answering < *needed {
             reasons.push(format!("{answering} replicas are responding, {needed} are needed"));
@@ -131,10 +134,12 @@ impl Insight {
         if targets.is_empty() {
             reasons.push("no head has listed any of the agent's targets yet".to_owned());
         }
-        for (engine, trouble) in engines.iter().filter_map(|(name, engine)| Some((name, trouble(engine)?))) {
+        for (engine, failure) in
+            engines.iter().filter_map(|(name, engine)| Some((name, error_if_down(engine)?)))
+        {
             reasons.push(match target {
-                Some(_) => format!("the target cannot be read or changed: {trouble}"),
-                None => format!("no target of {engine} can be read or changed: {trouble}"),
+                Some(_) => format!("the target cannot be read or changed: {failure}"),
+                None => format!("no target of {engine} can be read or changed: {failure}"),
             });
         }
         AgentStatus {
@@ -144,16 +149,16 @@ impl Insight {
             reasons,
             plan: targets.values().map(|line| line.plan).max().unwrap_or_default(),
             idle: target.as_ref().and_then(|target| targets.get(target)?.idle.clone()),
-            edges: replicas.iter().map(SharedEdge::status).chain(engines.into_values()).collect(),
+            edges: replicas.iter().map(SharedCircuitBreaker::status).chain(engines.into_values()).collect(),
             targets,
         }
     }
 
     /// Returns the router for the status endpoints. `/metrics` also includes the HTTP listener's metrics.
-    pub fn routes(&self, entrance: EntranceMetrics) -> Router {
+    pub fn routes(&self, listener: ListenerMetrics) -> Router {
         let mut registry = Registry::with_prefix("quorate");
-        registry.register_collector(Box::new(entrance.clone()));
-        registry.register_collector(Box::new(Figures(self.clone(), entrance)));
+        registry.register_collector(Box::new(listener.clone()));
+        registry.register_collector(Box::new(AgentMetricsCollector(self.clone(), listener)));
         let metrics = Router::new().route(routes::METRICS, get(metrics)).with_state(Arc::new(registry));
         Router::new()
             .route(routes::STATUS, get(async |State(insight): State<Self>| Json(insight.status())))
@@ -163,20 +168,22 @@ impl Insight {
             .merge(metrics)
     }
 
-    fn targets(&self) -> MutexGuard<'_, BTreeMap<TargetId, (TargetStatus, Option<SharedEdge>)>> {
+    fn targets(
+        &self,
+    ) -> MutexGuard<'_, BTreeMap<TargetId, (AgentTargetStatus, Option<SharedCircuitBreaker>)>> {
         // Every update leaves the map consistent, so a poisoned lock is safe to use.
         self.0.targets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn trouble(edge: &EdgeStatus) -> Option<String> {
+fn error_if_down(edge: &EdgeStatus) -> Option<String> {
     matches!(edge.state, EdgeState::Away | EdgeState::Probing)
         .then(|| edge.trouble.clone().unwrap_or_default())
 }
 
 /// Merges a target's circuit breaker status into its engine's. The engine gets the best state of any target
 /// that was tried.
-fn join(engine: &mut EdgeStatus, target: &EdgeStatus) {
+fn merge_into_engine(engine: &mut EdgeStatus, target: &EdgeStatus) {
     let (attempts, failures) = (engine.attempts + target.attempts, engine.failures + target.failures);
     if engine.state != EdgeState::Up && target.state != EdgeState::Untried {
         *engine = target.clone();
@@ -184,7 +191,7 @@ fn join(engine: &mut EdgeStatus, target: &EdgeStatus) {
     (engine.attempts, engine.failures) = (attempts, failures);
 }
 
-async fn ready(State(insight): State<Insight>) -> (StatusCode, Json<serde_json::Value>) {
+async fn ready(State(insight): State<AgentStatusHandle>) -> (StatusCode, Json<serde_json::Value>) {
     let AgentStatus { ready, reasons, .. } = insight.status();
     let code = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, Json(serde_json::json!({"ready": ready, "reasons": reasons})))
@@ -202,9 +209,9 @@ async fn metrics(State(registry): State<Arc<Registry>>) -> Response {
 }
 
 #[derive(Debug)]
-struct Figures(Insight, EntranceMetrics);
+struct AgentMetricsCollector(AgentStatusHandle, ListenerMetrics);
 
-impl Collector for Figures {
+impl Collector for AgentMetricsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let status = self.0.status();
         let failing = status.targets.values().filter(|line| line.trouble.is_some()).count();
@@ -230,7 +237,7 @@ impl Collector for Figures {
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
         encode_expiries(&mut encoder, &self.1.expiries())?;
-        encode_edges(&mut encoder, &status.edges)
+        encode_dependency_metrics(&mut encoder, &status.edges)
     }
 }
 
@@ -241,19 +248,19 @@ pub mod testing;
 #[cfg(test)]
 mod tests {
     use super::testing::{ask, insight};
-    use crate::event::Event;
+    use crate::event::AgentEvent;
     use quorate_documents::{fixtures::target, plan::DesiredState};
-    use quorate_runtime::edges::SharedEdge;
+    use quorate_runtime::dependencies::SharedCircuitBreaker;
     use quorate_types::CycleNumber;
 
     #[tokio::test]
-    async fn an_agent_is_ready_while_enough_replicas_and_its_target_answer() {
+    async fn an_agent_is_ready_while_enough_replicas_and_its_target_respond() {
         let insight = insight();
         let state = DesiredState::Slots { slots: 3 };
-        insight.note(&target(), &Event::AlreadyThere { seq: CycleNumber::new(7), state });
-        insight.note(&target(), &Event::Idle { why: "up to date".to_owned() });
-        let fails = |edge: &SharedEdge| {
-            edge.begin().expect("the circuit breaker allows an attempt").failed("it is down", None)
+        insight.record_event(&target(), &AgentEvent::AlreadyThere { seq: CycleNumber::new(7), state });
+        insight.record_event(&target(), &AgentEvent::Idle { why: "up to date".to_owned() });
+        let fails = |edge: &SharedCircuitBreaker| {
+            edge.try_start().expect("the circuit breaker allows an attempt").failed("it is down", None)
         };
         fails(&insight.0.replicas[0]);
         assert_eq!(ask(&insight, "/readyz").await, (200, r#"{"ready":true,"reasons":[]}"#.to_owned()));

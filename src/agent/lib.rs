@@ -9,16 +9,16 @@
 //! is performed, and every receipt before it is sent.
 
 pub mod actuator;
-mod common;
 pub mod config;
+mod context;
 mod engine;
 mod error;
 mod event;
+mod event_sink;
 mod fault;
 mod fleet;
 mod follow;
 pub mod insight;
-mod listener;
 mod pull;
 mod reporter;
 mod roster;
@@ -28,13 +28,13 @@ mod supervise;
 mod trace;
 mod worker;
 
-pub use engine::Engine;
+pub use engine::EngineLimiter;
 pub use error::AgentError;
-pub use event::{Event, TargetEvent};
-pub use fault::FaultKind;
-pub use fleet::{FleetAgent, FleetSettings, Targets};
-pub use insight::{AgentStatus, Insight, TargetStatus};
-pub use pull::{Replicas, ReplicasError};
+pub use event::{AgentEvent, TargetEvent};
+pub use fault::ResponseFaultKind;
+pub use fleet::{FleetAgent, FleetSettings, TargetProvider};
+pub use insight::{AgentStatus, AgentStatusHandle, AgentTargetStatus};
+pub use pull::{AgentReplicaClient, ReplicasError};
 pub use run::{Agent, AgentSettings};
-pub use state_file::{StateFile, StateFileError, StateFolder};
+pub use state_file::{AgentStateDir, StateFile, StateFileError};
 pub use trace::AgentTrace;

@@ -7,9 +7,9 @@
 //! Invariant: no result is returned until f + 1 distinct replicas have sent valid responses, so at least one
 //! of them is honest. A replica that lies, stalls or is down has no other effect.
 
-mod side;
+mod background;
 
-pub(crate) use side::FetchedRoster;
+pub(crate) use background::FetchedRoster;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,14 +27,14 @@ use axum::{
 use serde::Serialize;
 use tokio::{sync::Semaphore, task::JoinSet};
 
-use crate::fault::{Fault, FaultKind};
+use crate::fault::{ResponseFault, ResponseFaultKind};
 use quorate_api::{Heads, Plans};
 use quorate_documents::rules::Rules;
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::{
-    edge::EdgeLimits,
-    edges::{SharedEdge, UnderWay},
-    http::client::{Bounds, HttpAnswer, HttpClient, end_attempt},
+    circuit_breaker::CircuitBreakerLimits,
+    dependencies::{InFlightAttempt, SharedCircuitBreaker},
+    http::client::{HttpClient, HttpResponse, ResponseLimits, end_attempt},
 };
 use quorate_types::{
     CommitteeSize, CycleNumber, Digest, Envelope, Epoch, HeadNumber, KeyId, MAX_ENVELOPE_BYTES, Millis,
@@ -43,52 +43,52 @@ use quorate_types::{
 
 /// The maximum number of concurrent plan fetches, and of concurrent receipt submissions. At 50 ms each, this
 /// allows 160 per second.
-const DOCUMENTS_AT_ONCE: u32 = 8;
+const MAX_CONCURRENT_DOCUMENTS: u32 = 8;
 /// The size limit for a response with plans. Replicas send at most
 /// [`PLANS_PER_ANSWER`](quorate_execute::feed::PLANS_PER_ANSWER) plans per response.
-const PLANS_BYTES: usize = quorate_execute::feed::PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES;
+const MAX_PLANS_RESPONSE_BYTES: usize = quorate_execute::feed::PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES;
 /// The size limit for a replica's response to a receipt, which is a single line.
-const RECEIPT_ANSWER_BYTES: usize = 4 * 1024;
+const MAX_RECEIPT_RESPONSE_BYTES: usize = 4 * 1024;
 
 /// Returns the circuit breaker limits for a replica. Its recovery is noticed within 5 s. Unreachable replicas
 /// together are retried at most once per second, so larger committees back off for longer. When one replica
 /// recovers, the others are retried immediately.
-fn limits(replicas: usize) -> EdgeLimits {
+fn breaker_limits(replicas: usize) -> CircuitBreakerLimits {
     let longest = Millis::from_secs(5).max(Millis::new(1_250 * replicas as u64));
     // Allow concurrent requests for heads, a plan and receipts.
-    EdgeLimits { at_once: 4, first: Millis::new(500), longest, longest_asked: Millis::from_secs(5) }
+    CircuitBreakerLimits { at_once: 4, first: Millis::new(500), longest, longest_asked: Millis::from_secs(5) }
 }
 
 /// A client that sends an agent's requests to all replicas.
 #[derive(Debug)]
-pub struct Replicas {
+pub struct AgentReplicaClient {
     client: HttpClient,
-    peers: Vec<Peer>,
-    plans: Lane,
-    receipts: Lane,
+    peers: Vec<ReplicaEndpoint>,
+    plans: DocumentRequestQueue,
+    receipts: DocumentRequestQueue,
     /// The same replicas with separate circuit breakers for rosters and state reports, whose failures must
     /// not delay heads, plans or receipts.
-    side: Vec<Peer>,
+    background_peers: Vec<ReplicaEndpoint>,
     needed: AtomicUsize,
 }
 
 /// The queue of requests for one kind of document, shared by all targets.
 #[derive(Debug)]
-struct Lane {
-    peers: Vec<Peer>,
-    turns: Semaphore,
+struct DocumentRequestQueue {
+    peers: Vec<ReplicaEndpoint>,
+    permits: Semaphore,
     /// Whether outstanding requests run to completion after enough replicas have responded. Cancelling a
     /// request closes its connection.
-    finishes: bool,
+    completes_requests: bool,
 }
 
-impl Lane {
-    fn new(peers: Vec<Peer>, finishes: bool) -> Self {
-        Self { peers, turns: Semaphore::new(DOCUMENTS_AT_ONCE as usize), finishes }
+impl DocumentRequestQueue {
+    fn new(peers: Vec<ReplicaEndpoint>, completes_requests: bool) -> Self {
+        Self { peers, permits: Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize), completes_requests }
     }
 
-    fn end(&self, mut asked: JoinSet<Asked>) {
-        if self.finishes {
+    fn finish_round(&self, mut asked: JoinSet<ReplicaRequestResult>) {
+        if self.completes_requests {
             asked.detach_all();
         }
     }
@@ -96,9 +96,9 @@ impl Lane {
 
 /// A replica's address and circuit breaker.
 #[derive(Clone, Debug)]
-struct Peer {
+struct ReplicaEndpoint {
     address: Arc<str>,
-    edge: SharedEdge,
+    breaker: SharedCircuitBreaker,
 }
 
 /// An error in the list of replica addresses.
@@ -122,32 +122,32 @@ pub enum ReplicasError {
 
 /// The result of one round of requests to the replicas.
 #[derive(Debug)]
-pub(crate) struct Round<T> {
+pub(crate) struct RequestRoundResult<T> {
     /// The documents that passed validation.
     pub(crate) accepted: Vec<T>,
     /// The number of distinct replicas that sent a valid response.
     pub(crate) answered: usize,
     /// The faulty responses, each with the replica's address.
-    pub(crate) faults: Vec<(Arc<str>, Fault)>,
+    pub(crate) faults: Vec<(Arc<str>, ResponseFault)>,
 }
 
 /// The result of validating a replica's head.
 #[derive(Debug)]
-pub(crate) enum Admission<T> {
+pub(crate) enum HeadAdmission<T> {
     /// The head is valid and new.
     Admitted(T),
     /// The head was new when it was requested, but other replicas delivered it first.
     NoNews,
     /// The head is not newer than the number in the request. The replica still counts as having responded.
-    Old(Fault),
+    Old(ResponseFault),
     /// The head is invalid. The replica does not count as having responded.
-    Refused(Fault),
+    Refused(ResponseFault),
 }
 
 /// A long-poll request for heads.
 #[derive(Debug)]
-pub(crate) struct HeadQuestion {
-    pub(crate) shards: Shards,
+pub(crate) struct HeadPollRequest {
+    pub(crate) shards: RequestedShards,
     /// The latest known head number of each shard. Only a higher number is new.
     pub(crate) after: BTreeMap<Shard, HeadNumber>,
     /// The maximum time that a replica may wait for a new head.
@@ -157,13 +157,13 @@ pub(crate) struct HeadQuestion {
 /// The shards to request, and the requester's identity. Replicas use the identity to detect that an agent has
 /// stopped polling.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Shards {
+pub(crate) enum RequestedShards {
     Of { target: TargetId, shard: Shard },
     First { agent: KeyId, count: u16 },
 }
 
-impl Shards {
-    pub(crate) fn has(&self, shard: Shard) -> bool {
+impl RequestedShards {
+    pub(crate) fn contains(&self, shard: Shard) -> bool {
         match self {
             Self::Of { shard: only, .. } => *only == shard,
             Self::First { count, .. } => shard < Shard::new(*count),
@@ -171,19 +171,19 @@ impl Shards {
     }
 }
 
-impl HeadQuestion {
+impl HeadPollRequest {
     pub(crate) fn after(&self, shard: Shard) -> HeadNumber {
         self.after.get(&shard).copied().unwrap_or(HeadNumber::ZERO)
     }
 
-    fn request(&self) -> (String, HeaderMap, Bounds) {
+    fn request(&self) -> (String, HeaderMap, ResponseLimits) {
         let (query, headers, heads) = match &self.shards {
-            Shards::Of { target, shard } => (
+            RequestedShards::Of { target, shard } => (
                 format!("shard={shard}&after={}&", self.after(*shard)),
                 vec![(TARGET_HEADER, target.to_string())],
                 1,
             ),
-            Shards::First { agent, count } => {
+            RequestedShards::First { agent, count } => {
                 let after: Vec<String> =
                     (0..*count).map(|shard| self.after(Shard::new(shard)).to_string()).collect();
                 let headers = vec![(AGENT_HEADER, agent.to_string()), (HEADS_HEADER, after.join(","))];
@@ -197,9 +197,9 @@ impl HeadQuestion {
                 HeaderValue::try_from(value).expect("names and numbers are ASCII"),
             )
         });
-        let timeout = Duration::from_secs(self.wait_seconds) + ANSWER_TIMEOUT;
+        let timeout = Duration::from_secs(self.wait_seconds) + RESPONSE_TIMEOUT;
         // The extra envelope allows for the JSON around the heads.
-        let bounds = Bounds { timeout, body_bytes: (heads + 1) * MAX_ENVELOPE_BYTES };
+        let bounds = ResponseLimits { timeout, body_bytes: (heads + 1) * MAX_ENVELOPE_BYTES };
         (format!("/v1/heads?{query}wait={}", self.wait_seconds), headers.collect(), bounds)
     }
 }
@@ -208,26 +208,26 @@ impl HeadQuestion {
 /// response arrives. A slow replica therefore costs one connection, and its response is counted even if
 /// enough others responded first.
 #[derive(Debug, Default)]
-pub(crate) struct HeadQuestions {
-    about: Option<Shards>,
-    open: BTreeSet<Arc<str>>,
-    answers: JoinSet<HeadAnswer>,
+pub(crate) struct PendingHeadRequests {
+    shards: Option<RequestedShards>,
+    in_flight: BTreeSet<Arc<str>>,
+    responses: JoinSet<HeadPollResponse>,
 }
 
 #[derive(Debug)]
-struct HeadAnswer {
-    peer: Peer,
+struct HeadPollResponse {
+    peer: ReplicaEndpoint,
     /// Whether the replica was down before this response.
-    is_back: bool,
-    asked: Arc<HeadQuestion>,
-    answer: Result<HttpAnswer, Fault>,
+    has_recovered: bool,
+    request: Arc<HeadPollRequest>,
+    response: Result<HttpResponse, ResponseFault>,
 }
 
-impl HeadQuestions {
-    async fn next(&mut self) -> Option<HeadAnswer> {
-        match self.answers.join_next().await? {
+impl PendingHeadRequests {
+    async fn next(&mut self) -> Option<HeadPollResponse> {
+        match self.responses.join_next().await? {
             Ok(answer) => {
-                self.open.remove(&answer.peer.address);
+                self.in_flight.remove(&answer.peer.address);
                 Some(answer)
             }
             // A task panicked or was aborted, which should never happen. Its replica is unknown, so reset all
@@ -240,7 +240,7 @@ impl HeadQuestions {
     }
 }
 
-impl Replicas {
+impl AgentReplicaClient {
     /// Creates a client after checking that the addresses are valid, distinct and sufficient for the
     /// committee.
     ///
@@ -267,16 +267,22 @@ impl Replicas {
         if checked.len() < needed {
             return Err(ReplicasError::TooFew { got: checked.len(), needed });
         }
-        let limits = limits(checked.len());
-        let peer = |address: Arc<str>| Peer { edge: SharedEdge::new(&*address, limits), address };
-        let peers: Vec<Peer> = checked.into_iter().map(peer).collect();
-        let [plans, receipts] = [(); 2].map(|()| Lane::new(peers.clone(), false));
-        let side_limits = EdgeLimits { at_once: 4 * DOCUMENTS_AT_ONCE, ..limits };
-        let side = peers
+        let limits = breaker_limits(checked.len());
+        let peer = |address: Arc<str>| ReplicaEndpoint {
+            breaker: SharedCircuitBreaker::new(&*address, limits),
+            address,
+        };
+        let peers: Vec<ReplicaEndpoint> = checked.into_iter().map(peer).collect();
+        let [plans, receipts] = [(); 2].map(|()| DocumentRequestQueue::new(peers.clone(), false));
+        let side_limits = CircuitBreakerLimits { at_once: 4 * MAX_CONCURRENT_DOCUMENTS, ..limits };
+        let background_peers = peers
             .iter()
-            .map(|peer| Peer { edge: SharedEdge::new(&*peer.address, side_limits), ..peer.clone() })
+            .map(|peer| ReplicaEndpoint {
+                breaker: SharedCircuitBreaker::new(&*peer.address, side_limits),
+                ..peer.clone()
+            })
             .collect();
-        Ok(Self { client, peers, plans, receipts, side, needed: needed.into() })
+        Ok(Self { client, peers, plans, receipts, background_peers, needed: needed.into() })
     }
 
     /// Gives plans and receipts separate circuit breakers, so that a replica that is overloaded with receipts
@@ -284,9 +290,14 @@ impl Replicas {
     pub(crate) fn for_many_targets(self) -> Self {
         // Allow twice as many requests as permits, because slower replicas are still responding to earlier
         // requests.
-        let limits = EdgeLimits { at_once: 2 * DOCUMENTS_AT_ONCE, ..limits(self.len()) };
-        let own = |peer: &Peer| Peer { edge: SharedEdge::new(&*peer.address, limits), ..peer.clone() };
-        let [plans, receipts] = [(); 2].map(|()| Lane::new(self.peers.iter().map(own).collect(), true));
+        let limits =
+            CircuitBreakerLimits { at_once: 2 * MAX_CONCURRENT_DOCUMENTS, ..breaker_limits(self.len()) };
+        let own = |peer: &ReplicaEndpoint| ReplicaEndpoint {
+            breaker: SharedCircuitBreaker::new(&*peer.address, limits),
+            ..peer.clone()
+        };
+        let [plans, receipts] =
+            [(); 2].map(|()| DocumentRequestQueue::new(self.peers.iter().map(own).collect(), true));
         Self { plans, receipts, ..self }
     }
 
@@ -303,8 +314,8 @@ impl Replicas {
     }
 
     /// Returns the circuit breaker of each replica.
-    pub(crate) fn edges(&self) -> impl Iterator<Item = SharedEdge> {
-        self.peers.iter().map(|peer| peer.edge.clone())
+    pub(crate) fn breakers(&self) -> impl Iterator<Item = SharedCircuitBreaker> {
+        self.peers.iter().map(|peer| peer.breaker.clone())
     }
 
     /// Returns the number of replicas that must respond, f + 1.
@@ -315,21 +326,21 @@ impl Replicas {
 
     /// Updates the number of required responses for a new committee. The number is capped at the number of
     /// addresses.
-    pub(crate) fn require(&self, committee: CommitteeSize) {
+    pub(crate) fn set_committee_size(&self, committee: CommitteeSize) {
         self.needed.store(committee.one_honest().min(self.peers.len()), Relaxed);
     }
 
     /// Fetches the root of an epoch, and returns it once enough replicas have served the same one. `verify`
     /// returns the digest of a valid root.
-    pub(crate) async fn root(
+    pub(crate) async fn fetch_root(
         &self,
         epoch: Epoch,
         verify: impl Fn(&[u8]) -> Option<Digest>,
     ) -> Option<Vec<u8>> {
-        let bounds = Bounds { timeout: ANSWER_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-        let mut asked = self.ask(&self.peers, &format!("/v1/roots/{epoch}"), bounds);
+        let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
+        let mut asked = self.get_from_all(&self.peers, &format!("/v1/roots/{epoch}"), bounds);
         let mut served: BTreeMap<Digest, usize> = BTreeMap::new();
-        while let Some((_, answer)) = next(&mut asked).await {
+        while let Some((_, answer)) = next_response(&mut asked).await {
             let Some(answer) = answer.ok().filter(|answer| answer.status == StatusCode::OK) else { continue };
             let Some(root) = verify(&answer.body) else { continue };
             let by = served.entry(root).or_default();
@@ -343,86 +354,103 @@ impl Replicas {
 
     /// Long-polls the replicas for heads until enough have responded, or until all that are not in backoff
     /// have. `admit` validates the heads in a response against the request that it belongs to.
-    pub(crate) async fn heads<T>(
+    pub(crate) async fn poll_heads<T>(
         &self,
-        questions: &mut HeadQuestions,
-        question: &Arc<HeadQuestion>,
-        mut admit: impl FnMut(&[Envelope], &HeadQuestion) -> Admission<T>,
-    ) -> Round<T> {
+        questions: &mut PendingHeadRequests,
+        question: &Arc<HeadPollRequest>,
+        mut admit: impl FnMut(&[Envelope], &HeadPollRequest) -> HeadAdmission<T>,
+    ) -> RequestRoundResult<T> {
         // Cancel requests for other shards, because their responses must not count for these.
-        if questions.about.as_ref() != Some(&question.shards) {
-            questions.answers.shutdown().await;
-            *questions = HeadQuestions { about: Some(question.shards.clone()), ..HeadQuestions::default() };
+        if questions.shards.as_ref() != Some(&question.shards) {
+            questions.responses.shutdown().await;
+            *questions = PendingHeadRequests {
+                shards: Some(question.shards.clone()),
+                ..PendingHeadRequests::default()
+            };
         }
         for peer in &self.peers {
-            self.ask_head(questions, peer, question);
+            self.send_head_request(questions, peer, question);
         }
-        let mut round = Round::default();
+        let mut round = RequestRoundResult::default();
         while round.answered < self.needed()
-            && let Some(HeadAnswer { peer, is_back, asked, answer }) = questions.next().await
+            && let Some(HeadPollResponse { peer, has_recovered, request, response }) = questions.next().await
         {
-            if is_back {
+            if has_recovered {
                 for other in self.peers.iter().filter(|other| other.address != peer.address) {
-                    other.edge.wake();
-                    self.ask_head(questions, other, question);
+                    other.breaker.wake();
+                    self.send_head_request(questions, other, question);
                 }
             }
             let replica = Arc::clone(&peer.address);
-            let heads = answer.and_then(|answer| parse::<Heads>(&answer));
-            match heads.map(|Heads { heads }| admit(&heads, &asked)) {
-                Ok(Admission::Admitted(head)) => {
+            let heads = response.and_then(|response| parse::<Heads>(&response));
+            match heads.map(|Heads { heads }| admit(&heads, &request)) {
+                Ok(HeadAdmission::Admitted(head)) => {
                     round.answered += 1;
                     round.accepted.push(head);
                 }
                 // This response belongs to an earlier round, so send the current round's request now.
-                Ok(Admission::NoNews) if asked.after != question.after => {
-                    self.ask_head(questions, &peer, question);
+                Ok(HeadAdmission::NoNews) if request.after != question.after => {
+                    self.send_head_request(questions, &peer, question);
                 }
-                Ok(Admission::NoNews) => round.answered += 1,
-                Ok(Admission::Old(fault)) => {
+                Ok(HeadAdmission::NoNews) => round.answered += 1,
+                Ok(HeadAdmission::Old(fault)) => {
                     round.answered += 1;
                     round.faults.push((replica, fault));
                 }
-                Ok(Admission::Refused(fault)) | Err(fault) => round.faults.push((replica, fault)),
+                Ok(HeadAdmission::Refused(fault)) | Err(fault) => round.faults.push((replica, fault)),
             }
         }
         round
     }
 
     /// Sends the request, unless an earlier one is still in flight or the replica is in backoff.
-    fn ask_head(&self, questions: &mut HeadQuestions, peer: &Peer, question: &Arc<HeadQuestion>) {
-        if questions.open.contains(&peer.address) {
+    fn send_head_request(
+        &self,
+        questions: &mut PendingHeadRequests,
+        peer: &ReplicaEndpoint,
+        question: &Arc<HeadPollRequest>,
+    ) {
+        if questions.in_flight.contains(&peer.address) {
             return;
         }
-        let Some(attempt) = peer.edge.begin() else { return };
-        questions.open.insert(Arc::clone(&peer.address));
+        let Some(attempt) = peer.breaker.try_start() else { return };
+        questions.in_flight.insert(Arc::clone(&peer.address));
         let (client, peer) = (self.client.clone(), peer.clone());
-        let (asked, (path, headers, bounds)) = (Arc::clone(question), question.request());
+        let (request, (path, headers, bounds)) = (Arc::clone(question), question.request());
         let url = format!("{}{path}", peer.address);
-        questions.answers.spawn(async move {
+        questions.responses.spawn(async move {
             let answer = client.send(Method::GET, &url, headers, Bytes::new(), bounds).await;
-            let is_back = end_attempt(attempt, &answer);
-            HeadAnswer { peer, is_back, asked, answer: answer.map_err(|error| Fault::of_http(&error)) }
+            let has_recovered = end_attempt(attempt, &answer);
+            HeadPollResponse {
+                peer,
+                has_recovered,
+                request,
+                response: answer.map_err(|error| ResponseFault::of_http(&error)),
+            }
         });
     }
 
     /// Fetches the plan with this sequence number and digest. Returns as soon as one replica sends a copy
     /// that `verify` accepts.
-    pub(crate) async fn plan<T>(
+    pub(crate) async fn fetch_plan<T>(
         &self,
         target: &TargetId,
         seq: CycleNumber,
         digest: Digest,
-        mut verify: impl FnMut(&[u8]) -> Result<T, Fault>,
-    ) -> Round<T> {
+        mut verify: impl FnMut(&[u8]) -> Result<T, ResponseFault>,
+    ) -> RequestRoundResult<T> {
         let after = seq.previous().unwrap_or_default();
         let path = format!("/v1/plans?target={target}&after={after}&wait={PLAN_WAIT_SECONDS}");
-        let timeout = Duration::from_secs(PLAN_WAIT_SECONDS) + ANSWER_TIMEOUT;
-        let _turn = self.plans.turns.acquire().await;
-        let mut asked = self.ask(&self.plans.peers, &path, Bounds { timeout, body_bytes: PLANS_BYTES });
-        let mut round = Round::default();
+        let timeout = Duration::from_secs(PLAN_WAIT_SECONDS) + RESPONSE_TIMEOUT;
+        let _turn = self.plans.permits.acquire().await;
+        let mut asked = self.get_from_all(
+            &self.plans.peers,
+            &path,
+            ResponseLimits { timeout, body_bytes: MAX_PLANS_RESPONSE_BYTES },
+        );
+        let mut round = RequestRoundResult::default();
         while round.accepted.is_empty()
-            && let Some((address, answer)) = next(&mut asked).await
+            && let Some((address, answer)) = next_response(&mut asked).await
         {
             let plans = match answer.and_then(|answer| parse::<Plans>(&answer)) {
                 Ok(Plans { plans }) => plans,
@@ -438,36 +466,37 @@ impl Replicas {
                 Some(Err(fault)) => round.faults.push((address, fault)),
                 None if plans.is_empty() => {
                     let why = format_args!("the replica does not have plan {seq}");
-                    round.faults.push((address, Fault::new(FaultKind::NoPlan, why)));
+                    round.faults.push((address, ResponseFault::new(ResponseFaultKind::NoPlan, why)));
                 }
                 None => {
                     let why = format_args!("the replica sent other plans instead of plan {seq}");
-                    round.faults.push((address, Fault::new(FaultKind::Foreign, why)));
+                    round.faults.push((address, ResponseFault::new(ResponseFaultKind::Foreign, why)));
                 }
             }
         }
-        self.plans.end(asked);
+        self.plans.finish_round(asked);
         round
     }
 
     /// Sends a receipt to all replicas, and returns once enough have accepted it.
-    pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> Round<()> {
-        let _turn = self.receipts.turns.acquire().await;
+    pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> RequestRoundResult<()> {
+        let _turn = self.receipts.permits.acquire().await;
         let mut asked = JoinSet::new();
         let body = Bytes::from(receipt.to_json());
         for (address, attempt) in reachable(&self.receipts.peers) {
             let (client, body) = (self.client.clone(), body.clone());
             asked.spawn(async move {
-                let bounds = Bounds { timeout: ANSWER_TIMEOUT, body_bytes: RECEIPT_ANSWER_BYTES };
+                let bounds =
+                    ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RECEIPT_RESPONSE_BYTES };
                 let url = format!("{address}/v1/receipts");
                 let answer = client.post(&url, "application/json", body, bounds).await;
                 end_attempt(attempt, &answer);
-                (address, answer.map_err(|error| Fault::of_http(&error)))
+                (address, answer.map_err(|error| ResponseFault::of_http(&error)))
             });
         }
-        let mut round = Round::default();
+        let mut round = RequestRoundResult::default();
         while round.answered < self.needed()
-            && let Some((address, answer)) = next(&mut asked).await
+            && let Some((address, answer)) = next_response(&mut asked).await
         {
             match answer {
                 // A conflict is final too: the receipt is already logged, or can no longer count.
@@ -479,22 +508,27 @@ impl Replicas {
                 {
                     round.answered += 1;
                 }
-                Ok(answer) => round.faults.push((address, said(&answer))),
+                Ok(answer) => round.faults.push((address, status_fault(&answer))),
                 Err(fault) => round.faults.push((address, fault)),
             }
         }
-        self.receipts.end(asked);
+        self.receipts.finish_round(asked);
         round
     }
 
-    fn ask(&self, peers: &[Peer], path: &str, bounds: Bounds) -> JoinSet<Asked> {
+    fn get_from_all(
+        &self,
+        peers: &[ReplicaEndpoint],
+        path: &str,
+        bounds: ResponseLimits,
+    ) -> JoinSet<ReplicaRequestResult> {
         let mut asked = JoinSet::new();
         for (address, attempt) in reachable(peers) {
             let (client, url) = (self.client.clone(), format!("{address}{path}"));
             asked.spawn(async move {
                 let answer = client.get(&url, bounds).await;
                 end_attempt(attempt, &answer);
-                (address, answer.map_err(|error| Fault::of_http(&error)))
+                (address, answer.map_err(|error| ResponseFault::of_http(&error)))
             });
         }
         asked
@@ -502,59 +536,63 @@ impl Replicas {
 }
 
 /// The time allowed for a response, in addition to the requested long-poll wait.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The long-poll wait for a plan. It is short because a replica that certified the head has the plan, or soon
 /// will.
 const PLAN_WAIT_SECONDS: u64 = 1;
 
 /// A replica's address and the result of a request to it.
-type Asked = (Arc<str>, Result<HttpAnswer, Fault>);
+type ReplicaRequestResult = (Arc<str>, Result<HttpResponse, ResponseFault>);
 
-impl<T> Default for Round<T> {
+impl<T> Default for RequestRoundResult<T> {
     fn default() -> Self {
         Self { accepted: Vec::new(), answered: 0, faults: Vec::new() }
     }
 }
 
-async fn next(asked: &mut JoinSet<Asked>) -> Option<Asked> {
+async fn next_response(asked: &mut JoinSet<ReplicaRequestResult>) -> Option<ReplicaRequestResult> {
     match asked.join_next().await? {
         Ok(answer) => Some(answer),
         // The task panicked or was aborted. Neither should happen while the set exists.
-        Err(error) => Some((Arc::from("a replica"), Err(Fault::new(FaultKind::Unreachable, error)))),
+        Err(error) => {
+            Some((Arc::from("a replica"), Err(ResponseFault::new(ResponseFaultKind::Unreachable, error))))
+        }
     }
 }
 
 /// Starts an attempt on each replica whose circuit breaker allows one.
-fn reachable(peers: &[Peer]) -> impl Iterator<Item = (Arc<str>, UnderWay)> {
-    peers.iter().filter_map(|peer| Some((Arc::clone(&peer.address), peer.edge.begin()?)))
+fn reachable(peers: &[ReplicaEndpoint]) -> impl Iterator<Item = (Arc<str>, InFlightAttempt)> {
+    peers.iter().filter_map(|peer| Some((Arc::clone(&peer.address), peer.breaker.try_start()?)))
 }
 
-fn parse<T: serde::de::DeserializeOwned + Serialize>(answer: &HttpAnswer) -> Result<T, Fault> {
+fn parse<T: serde::de::DeserializeOwned + Serialize>(answer: &HttpResponse) -> Result<T, ResponseFault> {
     if answer.status == StatusCode::OK {
-        from_strict_json(&answer.body).map_err(|error| Fault::new(FaultKind::Malformed, error))
+        from_strict_json(&answer.body)
+            .map_err(|error| ResponseFault::new(ResponseFaultKind::Malformed, error))
     } else {
-        Err(said(answer))
+        Err(status_fault(answer))
     }
 }
 
-fn said(answer: &HttpAnswer) -> Fault {
+fn status_fault(answer: &HttpResponse) -> ResponseFault {
     let text = String::from_utf8_lossy(&answer.body);
-    Fault::new(FaultKind::Status, format_args!("{}: {text}", answer.status))
+    ResponseFault::new(ResponseFaultKind::Status, format_args!("{}: {text}", answer.status))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{HeadQuestion, RULES_HEADER, Rules, Shards};
+    use super::{HeadPollRequest, RULES_HEADER, RequestedShards, Rules};
     use quorate_documents::fixtures::target;
     use quorate_types::{KeyId, Shard};
 
     #[test]
-    fn every_request_for_heads_states_the_newest_rules() {
-        let one = Shards::Of { target: target(), shard: Shard::new(0) };
-        for shards in [one, Shards::First { agent: KeyId::ZERO, count: 2 }] {
-            let (_, headers, _) = HeadQuestion { shards, after: BTreeMap::new(), wait_seconds: 1 }.request();
+    fn every_head_request_includes_the_newest_rules_version() {
+        let one = RequestedShards::Of { target: target(), shard: Shard::new(0) };
+        for shards in [one, RequestedShards::First { agent: KeyId::ZERO, count: 2 }] {
+            let (_, headers, _) =
+                HeadPollRequest { shards, after: BTreeMap::new(), wait_seconds: 1 }.request();
             assert_eq!(headers[RULES_HEADER], Rules::NEWEST.number().to_string());
         }
     }

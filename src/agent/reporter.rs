@@ -12,8 +12,10 @@ use std::{
 
 use tokio::{sync::Notify, time::Instant};
 
-use crate::common::{Common, REST};
-use quorate_documents::state_report::{Found, MAX_REPORTED_TARGETS, Observation, StateReport};
+use crate::context::{AgentContext, MIN_POLL_INTERVAL};
+use quorate_documents::state_report::{
+    MAX_REPORTED_TARGETS, StateReport, TargetObservation, TargetReadResult,
+};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::TargetId;
 
@@ -23,24 +25,24 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 /// The latest observation of each target that the agent is able to act on.
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
-    newest: Mutex<Newest>,
+    newest: Mutex<LatestObservations>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Newest {
-    all: BTreeMap<TargetId, Observation>,
+struct LatestObservations {
+    all: BTreeMap<TargetId, TargetObservation>,
     unsent: BTreeSet<TargetId>,
 }
 
 impl Observations {
-    pub(crate) fn record(&self, target: &TargetId, observation: Observation) {
+    pub(crate) fn record(&self, target: &TargetId, observation: TargetObservation) {
         let mut newest = self.lock();
         let before = newest.all.insert(target.clone(), observation);
         let is_same =
-            |before: Observation| (before.seq, before.found) == (observation.seq, observation.found);
+            |before: TargetObservation| (before.seq, before.found) == (observation.seq, observation.found);
         // After a plan, the receipt already reports the change.
-        if before.is_none_or(|before| !is_same(before) && observation.found != Found::Served) {
+        if before.is_none_or(|before| !is_same(before) && observation.found != TargetReadResult::Served) {
             newest.unsent.insert(target.clone());
             self.changed.notify_one();
         }
@@ -51,20 +53,20 @@ impl Observations {
         self.lock().all.remove(target);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Newest> {
+    fn lock(&self) -> MutexGuard<'_, LatestObservations> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Sends state reports until the future is dropped.
-pub(crate) async fn report_states(common: &Common) -> ! {
+pub(crate) async fn report_states(common: &AgentContext) -> ! {
     let observations = &common.observations;
-    let period = || Duration::from_millis(common.observe_every(&common.view.borrow()).as_millis());
+    let period = || Duration::from_millis(common.observation_interval(&common.view.borrow()).as_millis());
     let mut all_due = Instant::now();
     loop {
         drop(tokio::time::timeout_at(all_due, observations.changed.notified()).await);
         // Wait briefly to batch changes, which often arrive together.
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(MIN_POLL_INTERVAL).await;
         let mut targets = std::mem::take(&mut observations.lock().unsent);
         if Instant::now() >= all_due {
             all_due = Instant::now() + period();
@@ -86,7 +88,7 @@ pub(crate) async fn report_states(common: &Common) -> ! {
 
 /// Sends the latest observations of these targets. Returns the distinct lists of targets that replicas
 /// reported as new, or `None` if too few replicas accepted the report.
-async fn send(common: &Common, targets: &[TargetId]) -> Option<BTreeSet<Vec<TargetId>>> {
+async fn send(common: &AgentContext, targets: &[TargetId]) -> Option<BTreeSet<Vec<TargetId>>> {
     let cluster = common.view.borrow().roots.newest().committee().cluster();
     let newest = |target: &TargetId| Some((target.clone(), *common.observations.lock().all.get(target)?));
     let report =

@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use crate::{
-    common::{Common, REST, Scope, View},
+    context::{AgentContext, AgentScope, AgentView, MIN_POLL_INTERVAL},
     error::AgentError,
-    event::Event,
+    event::AgentEvent,
     pull::FetchedRoster,
 };
 use quorate_documents::roster::{Roster, RosterEntry};
@@ -16,7 +16,7 @@ use quorate_types::{Digest, Millis, Shard, TargetId};
 
 /// The number of consecutive failures after which the agent warns. A few are normal, because a roster changes
 /// shortly before its head does.
-const WARN_AFTER: u32 = 10;
+const FAILURES_BEFORE_WARNING: u32 = 10;
 
 /// The agent's copy of one shard's roster.
 #[derive(Clone, Debug, Default)]
@@ -31,15 +31,15 @@ pub(crate) struct ShardRoster {
 }
 
 impl ShardRoster {
-    fn of(roster: Option<Roster>, is_current: bool) -> Self {
+    fn new(roster: Option<Roster>, is_current: bool) -> Self {
         let digest = roster.as_ref().map(Roster::digest);
         Self { is_unsupported: roster.is_none(), roster: roster.map(Arc::new), digest, is_current }
     }
 
     /// Loads the roster saved by an earlier run, so that an agent restarted during an outage still has its
     /// targets.
-    pub(crate) fn saved(common: &Common, shard: Shard) -> Self {
-        common.paths.roster(shard).map_or_else(Self::default, |mut saved| Self::of(saved.pop(), false))
+    pub(crate) fn load_saved(common: &AgentContext, shard: Shard) -> Self {
+        common.paths.roster(shard).map_or_else(Self::default, |mut saved| Self::new(saved.pop(), false))
     }
 
     pub(crate) fn entry(&self, target: &TargetId) -> Option<&RosterEntry> {
@@ -52,42 +52,48 @@ impl ShardRoster {
 }
 
 /// Fetches rosters until the future is dropped or saving a roster fails.
-pub(crate) async fn keep_rosters(common: &Common) -> Result<(), AgentError> {
-    let mut rounds = common.view.subscribe();
-    let mut task =
-        RosterTask { common, fetched: BTreeMap::new(), failures: 0, is_outdated: false, warned: Vec::new() };
+pub(crate) async fn refresh_rosters(context: &AgentContext) -> Result<(), AgentError> {
+    let mut rounds = context.view.subscribe();
+    let mut task = RosterTask {
+        context,
+        fetched: BTreeMap::new(),
+        failures: 0,
+        is_downgraded: false,
+        active_warnings: Vec::new(),
+    };
     loop {
-        let due = task.due(&rounds.borrow_and_update());
+        let due = task.shards_to_fetch(&rounds.borrow_and_update());
         let mut has_failed = false;
         for (shard, digest, targets) in due {
             has_failed |= !task.fetch(shard, digest, targets).await?;
         }
         task.failures = if has_failed { task.failures + 1 } else { 0 };
-        task.warn().await?;
+        task.emit_warnings().await?;
         if has_failed {
-            tokio::time::sleep(REST * task.failures.min(WARN_AFTER)).await;
+            tokio::time::sleep(MIN_POLL_INTERVAL * task.failures.min(FAILURES_BEFORE_WARNING)).await;
         } else {
             // Without digests, a change of `stale_after` must be noticed before the next head is due.
-            let wait = Duration::from_millis(common.stale_after(&rounds.borrow()).as_millis() / 3).max(REST);
+            let wait = Duration::from_millis(context.stale_after(&rounds.borrow()).as_millis() / 3)
+                .max(MIN_POLL_INTERVAL);
             drop(tokio::time::timeout(wait, rounds.changed()).await);
         }
     }
 }
 
 struct RosterTask<'a> {
-    common: &'a Common,
+    context: &'a AgentContext,
     /// When each shard's roster was last fetched.
     fetched: BTreeMap<Shard, Instant>,
     failures: u32,
     /// Whether the replicas have stopped serving rosters, as after a downgrade.
-    is_outdated: bool,
+    is_downgraded: bool,
     /// The active warnings that have already been emitted.
-    warned: Vec<String>,
+    active_warnings: Vec<String>,
 }
 
 impl RosterTask<'_> {
     /// Returns the shards whose rosters need fetching, each with the roster digest and targets from its head.
-    fn due(&self, view: &View) -> Vec<(Shard, Option<Digest>, Vec<TargetId>)> {
+    fn shards_to_fetch(&self, view: &AgentView) -> Vec<(Shard, Option<Digest>, Vec<TargetId>)> {
         let heads = || {
             view.shards
                 .iter()
@@ -95,7 +101,7 @@ impl RosterTask<'_> {
         };
         // Before rules version 3, heads do not reflect changes of keys or owners, so their rosters are
         // refetched round-robin.
-        let gap = Duration::from_millis(self.common.stale_after(view).as_millis() / 3);
+        let gap = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
         let is_turn = self.fetched.values().all(|at| at.elapsed() >= gap);
         let undated =
             heads().filter(|(_, _, head)| is_turn && head.roster.is_none()).map(|(shard, ..)| shard);
@@ -114,12 +120,12 @@ impl RosterTask<'_> {
         digest: Option<Digest>,
         targets: Vec<TargetId>,
     ) -> Result<bool, AgentError> {
-        let common = self.common;
-        let fetched = common.replicas.roster(shard, digest).await;
+        let common = self.context;
+        let fetched = common.replicas.fetch_roster(shard, digest).await;
         self.fetched.insert(shard, Instant::now());
         let known =
             common.view.borrow().shards.get(&shard).map(|known| known.roster.clone()).unwrap_or_default();
-        self.is_outdated = matches!(fetched, FetchedRoster::Unsupported) && known.roster.is_some();
+        self.is_downgraded = matches!(fetched, FetchedRoster::Unsupported) && known.roster.is_some();
         let roster = match fetched {
             FetchedRoster::Confirmed(roster) if targets.iter().all(|it| roster.targets.contains_key(it)) => {
                 Some(roster)
@@ -128,9 +134,9 @@ impl RosterTask<'_> {
             FetchedRoster::Unsupported => known.roster.as_deref().cloned(),
             FetchedRoster::Confirmed(_) | FetchedRoster::Unconfirmed => return Ok(false),
         };
-        let mut roster = ShardRoster::of(roster, true);
+        let mut roster = ShardRoster::new(roster, true);
         let is_new = (roster.digest, roster.is_unsupported) != (known.digest, known.is_unsupported);
-        if is_new && common.scope == Scope::Many {
+        if is_new && common.scope == AgentScope::Many {
             common.paths.save_roster(shard, roster.roster.as_deref())?;
         }
         common.view.send_if_modified(|view| {
@@ -148,8 +154,8 @@ impl RosterTask<'_> {
         Ok(true)
     }
 
-    async fn warn(&mut self) -> Result<(), AgentError> {
-        let (common, mut warnings) = (self.common, Vec::new());
+    async fn emit_warnings(&mut self) -> Result<(), AgentError> {
+        let (common, mut warnings) = (self.context, Vec::new());
         {
             let view = common.view.borrow();
             if let Some((own, cluster)) =
@@ -160,7 +166,9 @@ impl RosterTask<'_> {
                     "`stale_after` is {own} s, but the cluster's is {cluster} s; using the cluster's"
                 ));
             }
-            if common.scope == Scope::Many && view.shards.values().any(|known| known.roster.is_unsupported) {
+            if common.scope == AgentScope::Many
+                && view.shards.values().any(|known| known.roster.is_unsupported)
+            {
                 warnings.push(
                     "the replicas are too old to confirm target owners and agent keys, so targets are \
                      served by name alone; upgrade the replicas"
@@ -168,24 +176,24 @@ impl RosterTask<'_> {
                 );
             }
         }
-        if self.is_outdated {
+        if self.is_downgraded {
             warnings.push(
                 "the replicas no longer confirm target owners and agent keys, so new targets are not \
                  served; upgrade the replicas"
                     .to_owned(),
             );
         }
-        if self.failures >= WARN_AFTER {
+        if self.failures >= FAILURES_BEFORE_WARNING {
             warnings.push(
                 "the replicas have not confirmed the target owners and agent keys; new plans are not \
                  applied until they do"
                     .to_owned(),
             );
         }
-        for message in warnings.iter().filter(|message| !self.warned.contains(message)) {
-            common.tell(None, Event::Warning { message: message.clone() }).await?;
+        for message in warnings.iter().filter(|message| !self.active_warnings.contains(message)) {
+            common.emit(None, AgentEvent::Warning { message: message.clone() }).await?;
         }
-        self.warned = warnings;
+        self.active_warnings = warnings;
         Ok(())
     }
 }

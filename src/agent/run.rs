@@ -11,30 +11,30 @@ use tokio::sync::mpsc;
 
 use crate::{
     actuator::Actuator,
-    common::{Common, CommonSettings, Scope},
-    engine::Engine,
+    context::{AgentContext, AgentContextSettings, AgentScope},
+    engine::EngineLimiter,
     error::AgentError,
-    event::Event,
-    follow::{Follower, Wanted},
-    insight::Insight,
-    listener::Listener,
-    pull::Replicas,
+    event::AgentEvent,
+    event_sink::AgentEventSink,
+    follow::{HeadFollower, HeadSubscription},
+    insight::AgentStatusHandle,
+    pull::AgentReplicaClient,
     state_file::StateFile,
     supervise::supervise,
-    worker::{Grant, Worker},
+    worker::{Grant, TargetWorker},
 };
-use quorate_execute::agent::Trust;
+use quorate_execute::agent::TrustConfig;
 use quorate_types::{SecretKey, TargetId};
 
 /// The settings of a single-target agent.
 #[derive(Debug)]
 pub struct AgentSettings {
     /// The pinned roots, target and time limits that documents are validated against.
-    pub trust: Trust,
+    pub trust: TrustConfig,
     /// The key that signs the agent's receipts.
     pub key: SecretKey,
     /// The client for the replicas that the agent polls.
-    pub replicas: Replicas,
+    pub replicas: AgentReplicaClient,
     /// The directory for the agent's persistent state.
     pub state_folder: PathBuf,
     /// The directory for exact copies of the documents received and sent, or `None` to not save them.
@@ -45,8 +45,8 @@ pub struct AgentSettings {
 #[derive(Debug)]
 pub struct Agent<A> {
     target: TargetId,
-    follower: Follower,
-    worker: Box<Worker<A>>,
+    follower: HeadFollower,
+    worker: Box<TargetWorker<A>>,
 }
 
 impl<A: Actuator + 'static> Agent<A> {
@@ -58,47 +58,63 @@ impl<A: Actuator + 'static> Agent<A> {
     pub fn open(
         settings: AgentSettings,
         actuator: A,
-        events: mpsc::Sender<Event>,
+        events: mpsc::Sender<AgentEvent>,
     ) -> Result<Self, AgentError> {
-        let AgentSettings { trust, key, replicas, state_folder, envelopes_folder } = settings;
-        let Trust { roots, target, shard, stale_after, clock_tolerance } = trust;
-        let (file, state) = StateFile::open(&state_folder, roots.newest(), &target)?;
-        let folder = file.into_folder();
-        let settings = CommonSettings {
-            scope: Scope::One,
-            insight: Insight::new(Some(target.clone()), replicas.needed(), replicas.edges().collect()),
-            listener: Listener::Plain(events),
+        let AgentSettings {
+            trust,
+            key,
+            replicas,
+            state_folder: state_directory,
+            envelopes_folder: envelopes_dir,
+        } = settings;
+        let TrustConfig { roots, target, shard, stale_after, clock_tolerance } = trust;
+        let (file, state) = StateFile::open(&state_directory, roots.newest(), &target)?;
+        let directory = file.into_dir();
+        let settings = AgentContextSettings {
+            scope: AgentScope::One,
+            status: AgentStatusHandle::new(
+                Some(target.clone()),
+                replicas.needed(),
+                replicas.breakers().collect(),
+            ),
+            event_sink: AgentEventSink::Plain(events),
             contradiction: state.equivocation().cloned(),
             key,
             replicas,
             stale_after,
             clock_tolerance,
-            envelopes_folder,
+            envelopes_dir,
         };
-        let common = Arc::new(Common::new(settings, &folder));
-        let wanted = Wanted::Target { target: target.clone(), shard, is_guess: false };
-        let follower = Follower::new(Arc::clone(&common), folder, wanted, state.head().cloned());
+        let common = Arc::new(AgentContext::new(settings, &directory));
+        let wanted = HeadSubscription::Target { target: target.clone(), shard, is_guess: false };
+        let follower = HeadFollower::new(Arc::clone(&common), directory, wanted, state.head().cloned());
         let grant = Grant::OneTarget { owners: common.paths.owners()? };
-        let worker = Worker::new(common, (target.clone(), grant), state, actuator, Engine::of_one_target())?;
+        let worker = TargetWorker::new(
+            common,
+            (target.clone(), grant),
+            state,
+            actuator,
+            EngineLimiter::for_single_target(),
+        )?;
         Ok(Self { target, follower, worker })
     }
 
     /// Treats the configured shard as a guess. If that shard's head does not list the target, the agent
     /// searches all shards.
     pub fn find_shard(&mut self) {
-        self.follower.doubt_shard();
+        self.follower.treat_shard_as_guess();
     }
 
     /// Treats the configured `stale_after` as a default, so that the cluster's value replaces it even when it
     /// is shorter.
     pub fn use_cluster_stale_after(&mut self) {
-        self.follower.common().is_stale_after_default.store(true, Relaxed);
+        self.follower.context().is_stale_after_default.store(true, Relaxed);
     }
 
     /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
-    pub fn insight(&self) -> Insight {
-        self.follower.common().insight.clone()
+    pub fn insight(&self) -> AgentStatusHandle {
+        self.follower.context().status.clone()
     }
 
     /// Runs until `stop` completes. A change to the target that is in progress is finished first.
@@ -108,9 +124,9 @@ impl<A: Actuator + 'static> Agent<A> {
     /// every start.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
         let Self { target, follower, worker } = self;
-        let common = follower.common();
+        let common = follower.context();
         let (replicas, needed) = (common.replicas.len(), common.replicas.needed());
-        common.tell(None, Event::Started { target, replicas, needed }).await?;
+        common.emit(None, AgentEvent::Started { target, replicas, needed }).await?;
         let mut worker = Some(worker);
         Box::pin(supervise(follower, |_| Ok((Vec::from_iter(worker.take()), Vec::new())), stop)).await
     }

@@ -22,7 +22,7 @@ use quorate_documents::{
     root::{Roots, VerifiedRoot},
     roster::Roster,
 };
-use quorate_execute::agent::{AgentState, Equivocation, HeadMark, StateError};
+use quorate_execute::agent::{AgentState, Equivocation, HeadHighWaterMark, StateError};
 use quorate_runtime::durable::replace_file;
 use quorate_types::{Digest, Envelope, Shard, TargetId, from_strict_json};
 
@@ -95,7 +95,7 @@ pub enum StateFileError {
 
 /// The state file of a single-target agent. Its directory stays locked until this value is dropped.
 #[derive(Debug)]
-pub struct StateFile(StateFolder);
+pub struct StateFile(AgentStateDir);
 
 impl StateFile {
     /// Locks the directory, creating it if necessary, and reads the state. Returns a new state if there is
@@ -104,22 +104,22 @@ impl StateFile {
     /// # Errors
     /// Returns [`StateFileError`] if the directory is locked by another agent or the state cannot be used.
     pub fn open(
-        folder: &Path,
+        directory: &Path,
         pinned: &VerifiedRoot,
         target: &TargetId,
     ) -> Result<(Self, AgentState), StateFileError> {
-        if folder.join(HEADS).is_dir() && folder.join(TARGETS).is_dir() {
+        if directory.join(HEADS).is_dir() && directory.join(TARGETS).is_dir() {
             return Err(StateFileError::OtherAgent {
-                path: folder.to_owned(),
+                path: directory.to_owned(),
                 belongs_to: "with many targets",
             });
         }
-        let folder = StateFolder::lock(folder, pinned)?;
-        let state = read_state(&folder.paths.only_state(), &folder.roots, target)?;
-        Ok((Self(folder), state))
+        let directory = AgentStateDir::lock(directory, pinned)?;
+        let state = read_state(&directory.paths.single_target_state_path(), &directory.roots, target)?;
+        Ok((Self(directory), state))
     }
 
-    pub(crate) fn into_folder(self) -> StateFolder {
+    pub(crate) fn into_dir(self) -> AgentStateDir {
         self.0
     }
 
@@ -128,47 +128,47 @@ impl StateFile {
     /// # Errors
     /// Returns [`StateFileError::Write`] if the write fails. The previous state is then still on disk.
     pub fn save(&self, state: &AgentState) -> Result<(), StateFileError> {
-        write_checked(&self.0.paths.only_state(), &state.to_bytes())
+        write_checksummed(&self.0.paths.single_target_state_path(), &state.to_bytes())
     }
 }
 
 /// A state directory and its roots. The directory stays locked until this value is dropped.
 #[derive(Debug)]
-pub struct StateFolder {
+pub struct AgentStateDir {
     paths: StatePaths,
     roots: Roots,
     _lock: File,
 }
 
-impl StateFolder {
+impl AgentStateDir {
     /// Locks and opens the state directory of a fleet agent, creating it if necessary.
     ///
     /// # Errors
     /// Returns [`StateFileError`] if the directory is locked by another agent or cannot be used.
-    pub fn open(folder: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
-        if folder.join(STATE).is_file() {
+    pub fn open(directory: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
+        if directory.join(STATE).is_file() {
             return Err(StateFileError::OtherAgent {
-                path: folder.to_owned(),
+                path: directory.to_owned(),
                 belongs_to: "with a single target",
             });
         }
-        let locked = Self::lock(folder, pinned)?;
-        let made = [TARGETS, HEADS].iter().try_for_each(|name| fs::create_dir_all(folder.join(name)));
-        made.and_then(|()| locked.paths.flush()).map_err(|source| locked.paths.failed(source))?;
+        let locked = Self::lock(directory, pinned)?;
+        let made = [TARGETS, HEADS].iter().try_for_each(|name| fs::create_dir_all(directory.join(name)));
+        made.and_then(|()| locked.paths.flush()).map_err(|source| locked.paths.dir_error(source))?;
         Ok(locked)
     }
 
-    fn lock(folder: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
-        let failed = |source| StateFileError::Folder { path: folder.to_owned(), source };
-        fs::create_dir_all(folder).map_err(failed)?;
-        let lock = File::create(folder.join(LOCK)).map_err(failed)?;
+    fn lock(directory: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
+        let failed = |source| StateFileError::Folder { path: directory.to_owned(), source };
+        fs::create_dir_all(directory).map_err(failed)?;
+        let lock = File::create(directory.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => return Err(StateFileError::Taken(folder.to_owned())),
+            Err(fs::TryLockError::WouldBlock) => return Err(StateFileError::Taken(directory.to_owned())),
             Err(fs::TryLockError::Error(source)) => return Err(failed(source)),
         }
-        let roots = known_roots(folder, pinned)?;
-        Ok(Self { paths: StatePaths(folder.to_owned()), roots, _lock: lock })
+        let roots = load_roots(directory, pinned)?;
+        Ok(Self { paths: StatePaths(directory.to_owned()), roots, _lock: lock })
     }
 
     pub(crate) const fn paths(&self) -> &StatePaths {
@@ -183,7 +183,7 @@ impl StateFolder {
     ///
     /// # Errors
     /// Returns [`StateFileError::Roots`] or [`StateFileError::Write`]. The roots are then unchanged.
-    pub(crate) fn follow(&mut self, envelope: &[u8]) -> Result<(), StateFileError> {
+    pub(crate) fn append_root(&mut self, envelope: &[u8]) -> Result<(), StateFileError> {
         let path = self.paths.0.join(ROOTS);
         let mut roots = self.roots.clone();
         roots
@@ -198,18 +198,18 @@ impl StateFolder {
     }
 
     /// Reads the high-water mark of each shard.
-    pub(crate) fn heads(&self) -> Result<Vec<HeadMark>, StateFileError> {
-        let failed = |source| self.paths.failed(source);
-        let mut marks: Vec<HeadMark> = Vec::new();
+    pub(crate) fn read_head_marks(&self) -> Result<Vec<HeadHighWaterMark>, StateFileError> {
+        let failed = |source| self.paths.dir_error(source);
+        let mut marks: Vec<HeadHighWaterMark> = Vec::new();
         for entry in fs::read_dir(self.paths.0.join(HEADS)).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             // Skip other files, such as those left by a crash during a write.
             if entry.file_name().to_str().is_some_and(|name| name.parse::<u16>().is_ok()) {
-                marks.extend(read_json::<HeadMark>(&entry.path())?);
+                marks.extend(read_json::<HeadHighWaterMark>(&entry.path())?);
             }
         }
         let cluster = self.roots.newest().committee().cluster();
-        if marks.iter().filter_map(HeadMark::head).any(|head| head.cluster != cluster) {
+        if marks.iter().filter_map(HeadHighWaterMark::head).any(|head| head.cluster != cluster) {
             return Err(StateFileError::OtherAgent {
                 path: self.paths.0.clone(),
                 belongs_to: "in another cluster",
@@ -232,7 +232,7 @@ impl StateFolder {
     /// Returns [`StateFileError::Folder`] if the file cannot be removed.
     pub fn clear(&self) -> Result<(), StateFileError> {
         let removed = fs::remove_file(self.paths.0.join(STOPPED)).and_then(|()| self.paths.flush());
-        removed.map_err(|source| self.paths.failed(source))
+        removed.map_err(|source| self.paths.dir_error(source))
     }
 }
 
@@ -241,35 +241,35 @@ impl StateFolder {
 pub(crate) struct StatePaths(PathBuf);
 
 impl StatePaths {
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.0
     }
 
-    pub(crate) fn only_state(&self) -> PathBuf {
+    pub(crate) fn single_target_state_path(&self) -> PathBuf {
         self.0.join(STATE)
     }
 
-    pub(crate) fn state_of(&self, target: &TargetId) -> PathBuf {
+    pub(crate) fn target_state_path(&self, target: &TargetId) -> PathBuf {
         target_file(&self.0, target, STATE)
     }
 
-    pub(crate) fn save_head(&self, mark: &HeadMark) -> Result<(), StateFileError> {
+    pub(crate) fn save_head(&self, mark: &HeadHighWaterMark) -> Result<(), StateFileError> {
         write_json(&self.0.join(HEADS).join(mark.shard.to_string()), mark)
     }
 
-    fn roster_of(&self, shard: Shard) -> PathBuf {
+    fn roster_path(&self, shard: Shard) -> PathBuf {
         self.0.join(HEADS).join(format!("{shard}.roster"))
     }
 
     /// Saves a shard's roster. `None` records that the replicas are too old to support rosters.
     pub(crate) fn save_roster(&self, shard: Shard, roster: Option<&Roster>) -> Result<(), StateFileError> {
-        write_json(&self.roster_of(shard), &Vec::from_iter(roster))
+        write_json(&self.roster_path(shard), &Vec::from_iter(roster))
     }
 
     /// Reads the file that [`Self::save_roster`] wrote. A corrupt file is treated as missing, because the
     /// roster can be fetched again.
     pub(crate) fn roster(&self, shard: Shard) -> Option<Vec<Roster>> {
-        read_json(&self.roster_of(shard)).ok().flatten()
+        read_json(&self.roster_path(shard)).ok().flatten()
     }
 
     pub(crate) fn owners(&self) -> Result<Option<BTreeSet<String>>, StateFileError> {
@@ -288,14 +288,14 @@ impl StatePaths {
         File::open(&self.0)?.sync_all()
     }
 
-    fn failed(&self, source: io::Error) -> StateFileError {
+    fn dir_error(&self, source: io::Error) -> StateFileError {
         StateFileError::Folder { path: self.0.clone(), source }
     }
 }
 
 /// Returns the path of one of a target's files in the state directory of a fleet agent.
-pub(crate) fn target_file(folder: &Path, target: &TargetId, extension: &str) -> PathBuf {
-    folder.join(TARGETS).join(format!("{}.{extension}", target.file_name()))
+pub(crate) fn target_file(directory: &Path, target: &TargetId, extension: &str) -> PathBuf {
+    directory.join(TARGETS).join(format!("{}.{extension}", target.file_name()))
 }
 
 /// Reads the state from `path`, or returns a new state if the file does not exist.
@@ -304,7 +304,7 @@ pub(crate) fn read_state(
     roots: &Roots,
     target: &TargetId,
 ) -> Result<AgentState, StateFileError> {
-    match read_checked(path)? {
+    match read_checksummed(path)? {
         Some(body) => AgentState::from_bytes(&body, roots, target)
             .map_err(|error| StateFileError::Unusable { path: path.to_owned(), error }),
         None => Ok(AgentState::new(roots.newest().committee().cluster(), target.clone())),
@@ -312,33 +312,33 @@ pub(crate) fn read_state(
 }
 
 fn read_json<T: DeserializeOwned + Serialize>(path: &Path) -> Result<Option<T>, StateFileError> {
-    let read = read_checked(path)?.map(|body| from_strict_json(&body)).transpose();
+    let read = read_checksummed(path)?.map(|body| from_strict_json(&body)).transpose();
     read.map_err(|error| StateFileError::Unusable { path: path.to_owned(), error: error.into() })
 }
 
-fn read_checked(path: &Path) -> Result<Option<Vec<u8>>, StateFileError> {
+fn read_checksummed(path: &Path) -> Result<Option<Vec<u8>>, StateFileError> {
     match fs::read(path) {
-        Ok(bytes) => {
-            Ok(Some(checked(&bytes).ok_or_else(|| StateFileError::Damaged(path.to_owned()))?.to_vec()))
-        }
+        Ok(bytes) => Ok(Some(
+            verify_checksum(&bytes).ok_or_else(|| StateFileError::Damaged(path.to_owned()))?.to_vec(),
+        )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(StateFileError::Folder { path: path.parent().unwrap_or(path).to_owned(), source }),
     }
 }
 
 fn write_json(path: &Path, value: &impl Serialize) -> Result<(), StateFileError> {
-    write_checked(path, &serde_json::to_vec(value).expect("integers and strings are valid JSON"))
+    write_checksummed(path, &serde_json::to_vec(value).expect("integers and strings are valid JSON"))
 }
 
-pub(crate) fn write_checked(path: &Path, body: &[u8]) -> Result<(), StateFileError> {
+pub(crate) fn write_checksummed(path: &Path, body: &[u8]) -> Result<(), StateFileError> {
     let bytes = [Digest::of(body).to_string().as_bytes(), b"\n", body].concat();
     replace_file(path, &bytes).map_err(|source| StateFileError::Write { path: path.to_owned(), source })
 }
 
 /// Loads the saved chain of roots. The pinned root must either be in the chain, or be a later root of the
 /// same cluster, which is then appended.
-fn known_roots(folder: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileError> {
-    let path = folder.join(ROOTS);
+fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileError> {
+    let path = directory.join(ROOTS);
     let refused = |error: String| StateFileError::Roots { path: path.clone(), error };
     let text = match fs::read(&path) {
         Ok(text) => text,
@@ -365,7 +365,7 @@ fn known_roots(folder: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileE
     Err(refused("the pinned root is not among the roots in this file".to_owned()))
 }
 
-fn checked(bytes: &[u8]) -> Option<&[u8]> {
+fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (sum, rest) = bytes.split_at_checked(64)?;
     let body = rest.strip_prefix(b"\n")?;
     (Digest::of(body).to_string().as_bytes() == sum).then_some(body)
@@ -376,50 +376,51 @@ mod tests {
     use super::{StateFile, StateFileError};
     use quorate_documents::{
         fixtures::{
-            certified_head, certified_plan, head, next_root, owner_keys, plan, seal, target, verified_root,
+            certified_head, certified_plan, head, next_root, owner_keys, plan, signed_envelope, target,
+            verified_root,
         },
         head::Mode,
         plan::DesiredState,
         root::{ROOT_TYPE, Root, VerifiedRoot},
     };
-    use quorate_execute::agent::Aim;
+    use quorate_execute::agent::ApplyGoal;
     use quorate_types::{Digest, Epoch, TargetId};
     use std::{fs, path::Path};
 
-    fn open(folder: &Path) -> Result<(StateFile, quorate_execute::agent::AgentState), StateFileError> {
-        StateFile::open(folder, &verified_root(), &target())
+    fn open(directory: &Path) -> Result<(StateFile, quorate_execute::agent::AgentState), StateFileError> {
+        StateFile::open(directory, &verified_root(), &target())
     }
 
     #[test]
-    fn what_was_saved_is_there_after_a_restart() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let folder = folder.path().join("made/on/demand");
-        let (file, mut state) = open(&folder).expect("it is new");
+    fn saved_state_survives_a_restart() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = directory.path().join("made/on/demand");
+        let (file, mut state) = open(&directory).expect("it is new");
         state.raise_head(&certified_head(&head(7, Mode::Act)));
-        state.begin(certified_plan(&plan()), DesiredState::Slots { slots: 3 }, Aim::Desired);
+        state.start_applying(certified_plan(&plan()), DesiredState::Slots { slots: 3 }, ApplyGoal::Desired);
         file.save(&state).expect("the directory is writable");
         drop(file);
-        assert_eq!(open(&folder).expect("it was saved").1, state);
+        assert_eq!(open(&directory).expect("it was saved").1, state);
     }
 
     #[test]
-    fn roots_that_were_followed_are_known_after_a_restart_and_go_with_every_root_that_is_pinned() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let signed = |root: &Root| seal(ROOT_TYPE, root.to_bytes(), &owner_keys());
+    fn saved_roots_survive_a_restart_and_work_with_any_pinned_root_of_the_cluster() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let signed = |root: &Root| signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys());
         let second = signed(&next_root());
         let third = Root { epoch: Epoch::new(3), prev: Digest::of(&next_root().to_bytes()), ..next_root() };
         let epochs = |pinned: &VerifiedRoot| {
-            let (file, _) = StateFile::open(folder.path(), pinned, &target())?;
+            let (file, _) = StateFile::open(directory.path(), pinned, &target())?;
             let epochs = file.0.roots().committees().map(|committee| committee.epoch().number());
             Ok::<Vec<u64>, StateFileError>(epochs.collect())
         };
 
-        let (mut file, _) = open(folder.path()).expect("it is new");
+        let (mut file, _) = open(directory.path()).expect("it is new");
         assert!(
-            matches!(file.0.follow(&signed(&third)), Err(StateFileError::Roots { .. })),
+            matches!(file.0.append_root(&signed(&third)), Err(StateFileError::Roots { .. })),
             "skipping an epoch must fail"
         );
-        file.0.follow(&second).expect("it follows the first");
+        file.0.append_root(&second).expect("it follows the first");
         drop(file);
         let pinned = |envelope: &[u8]| VerifiedRoot::pinned(envelope).expect("its owners have signed it");
         assert_eq!(epochs(&verified_root()).expect("it is known"), [2, 1]);
@@ -432,42 +433,42 @@ mod tests {
     }
 
     #[test]
-    fn a_second_agent_is_kept_away() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let first = open(folder.path()).expect("it is new");
-        assert!(matches!(open(folder.path()), Err(StateFileError::Taken(_))));
+    fn a_second_agent_cannot_open_the_state_directory() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let first = open(directory.path()).expect("it is new");
+        assert!(matches!(open(directory.path()), Err(StateFileError::Taken(_))));
         drop(first);
-        assert!(open(folder.path()).is_ok());
+        assert!(open(directory.path()).is_ok());
     }
 
     #[test]
     fn a_damaged_state_is_refused_at_every_byte() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let (file, state) = open(folder.path()).expect("it is new");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (file, state) = open(directory.path()).expect("it is new");
         file.save(&state).expect("the directory is writable");
         drop(file);
-        let path = folder.path().join("state");
+        let path = directory.path().join("state");
         let whole = fs::read(&path).expect("it was saved");
         for place in 0..whole.len() {
             let mut damaged = whole.clone();
             damaged[place] ^= 1;
             fs::write(&path, &damaged).expect("the directory is writable");
-            assert!(matches!(open(folder.path()), Err(StateFileError::Damaged(_))), "byte {place}");
+            assert!(matches!(open(directory.path()), Err(StateFileError::Damaged(_))), "byte {place}");
         }
         for length in 0..whole.len() {
             fs::write(&path, &whole[..length]).expect("the directory is writable");
-            assert!(matches!(open(folder.path()), Err(StateFileError::Damaged(_))), "{length} bytes");
+            assert!(matches!(open(directory.path()), Err(StateFileError::Damaged(_))), "{length} bytes");
         }
     }
 
     #[test]
     fn the_state_of_another_target_is_refused() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let (file, state) = open(folder.path()).expect("it is new");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (file, state) = open(directory.path()).expect("it is new");
         file.save(&state).expect("the directory is writable");
         drop(file);
         let other = TargetId::new("other").expect("a valid name");
-        let opened = StateFile::open(folder.path(), &verified_root(), &other);
+        let opened = StateFile::open(directory.path(), &verified_root(), &other);
         assert!(matches!(opened, Err(StateFileError::Unusable { .. })));
     }
 }

@@ -9,18 +9,18 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::{
     actuator::Actuator,
-    common::{Common, Halt, Scope},
+    context::{AgentContext, AgentHalt, AgentScope},
     error::AgentError,
     event::TargetEvent,
-    follow::Follower,
+    follow::HeadFollower,
     reporter::report_states,
-    roster::keep_rosters,
-    worker::Worker,
+    roster::refresh_rosters,
+    worker::TargetWorker,
 };
 use quorate_types::TargetId;
 
 /// Workers to start, and the events about them.
-pub(crate) type NewWorkers<A> = (Vec<Box<Worker<A>>>, Vec<TargetEvent>);
+pub(crate) type NewWorkers<A> = (Vec<Box<TargetWorker<A>>>, Vec<TargetEvent>);
 
 /// The running worker tasks. Each returns its target when it exits.
 type Workers = JoinSet<Result<TargetId, AgentError>>;
@@ -29,29 +29,29 @@ type Workers = JoinSet<Result<TargetId, AgentError>>;
 /// whenever targets or rosters change, and whenever workers exit. It receives the targets of the exited
 /// workers.
 pub(crate) async fn supervise<A: Actuator + 'static>(
-    mut follower: Follower,
+    mut follower: HeadFollower,
     workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), AgentError> {
-    let common = Arc::clone(follower.common());
-    let end = || common.halt.send_modify(|halt| halt.is_ending = true);
+    let common = Arc::clone(follower.context());
+    let end = || common.halt.send_modify(|halt| halt.is_shutting_down = true);
     let mut work = Box::pin(async {
         let mut workers = Workers::new();
         let mut ended = tokio::select! {
             biased;
             ended = run_workers(&common, &mut workers, workers_for) => ended,
             ended = follow(&mut follower) => ended,
-            ended = keep_rosters(&common) => ended,
+            ended = refresh_rosters(&common) => ended,
             never = report_states(&common) => never,
         };
-        if let Some(proof) = common.contradiction().filter(|_| common.scope == Scope::Many) {
-            ended = ended.and(common.tell_contradiction(&proof).await);
+        if let Some(proof) = common.contradiction().filter(|_| common.scope == AgentScope::Many) {
+            ended = ended.and(common.emit_contradiction(&proof).await);
         }
         if ended.is_err() {
             end();
         }
         while let Some(joined) = workers.join_next().await {
-            ended = ended.and(outcome(joined).map(drop));
+            ended = ended.and(unwrap_join_result(joined).map(drop));
         }
         ended
     });
@@ -68,22 +68,19 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
         ended = &mut work => ended?,
     }
     common.contradiction().map_or(Ok(()), |proof| {
-        Err(AgentError::Equivocation {
-            contradiction: proof.digest(),
-            folder: common.paths.folder().to_owned(),
-        })
+        Err(AgentError::Equivocation { contradiction: proof.digest(), folder: common.paths.dir().to_owned() })
     })
 }
 
-async fn follow(follower: &mut Follower) -> Result<(), AgentError> {
+async fn follow(follower: &mut HeadFollower) -> Result<(), AgentError> {
     loop {
-        follower.round().await?;
+        follower.run_round().await?;
     }
 }
 
 /// Starts workers until the agent halts or one of them fails.
 async fn run_workers<A: Actuator + 'static>(
-    common: &Common,
+    common: &AgentContext,
     workers: &mut Workers,
     mut workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
 ) -> Result<(), AgentError> {
@@ -92,23 +89,25 @@ async fn run_workers<A: Actuator + 'static>(
         let revision = rounds.borrow().revision;
         let (new, events) = workers_for(std::mem::take(&mut ended))?;
         for TargetEvent { event, target } in events {
-            common.tell(target.as_ref(), event).await?;
+            common.emit(target.as_ref(), event).await?;
         }
         for worker in new {
             workers.spawn(worker.run());
         }
         tokio::select! {
             biased;
-            () = common.until(Halt::holds) => return Ok(()),
-            Some(joined) = workers.join_next() => ended.push(outcome(joined)?),
+            () = common.wait_for_halt(AgentHalt::is_halted) => return Ok(()),
+            Some(joined) = workers.join_next() => ended.push(unwrap_join_result(joined)?),
             _ = rounds.wait_for(|view| view.revision != revision) => {}
         }
         while let Some(joined) = workers.try_join_next() {
-            ended.push(outcome(joined)?);
+            ended.push(unwrap_join_result(joined)?);
         }
     }
 }
 
-fn outcome(joined: Result<Result<TargetId, AgentError>, JoinError>) -> Result<TargetId, AgentError> {
+fn unwrap_join_result(
+    joined: Result<Result<TargetId, AgentError>, JoinError>,
+) -> Result<TargetId, AgentError> {
     joined.expect("workers are not aborted, and do not panic")
 }

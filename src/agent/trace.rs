@@ -3,8 +3,8 @@
 //! The plan's sequence number is also the cycle number, so the stage automatically joins the replicas' trace.
 //! Invariant: a plan's stage is recorded once, after its receipt has been sent.
 
-use crate::event::{Event, TargetEvent};
-use quorate_runtime::telemetry::{CycleTracer, Stage, system_time};
+use crate::event::{AgentEvent, TargetEvent};
+use quorate_runtime::telemetry::{CycleStage, CycleTracer, system_time};
 use quorate_types::{CycleNumber, Digest, TargetId, UnixMillis};
 
 /// A tracer that covers one plan at a time, from its verification to its receipt.
@@ -12,76 +12,78 @@ use quorate_types::{CycleNumber, Digest, TargetId, UnixMillis};
 pub struct AgentTrace {
     cluster: Digest,
     tracer: CycleTracer,
-    acting: Option<Acting>,
+    current_plan: Option<TracedPlan>,
 }
 
 #[derive(Clone, Debug)]
-struct Acting {
+struct TracedPlan {
     seq: CycleNumber,
-    began: UnixMillis,
-    last: UnixMillis,
-    parts: Vec<Stage>,
+    started: UnixMillis,
+    last_event_at: UnixMillis,
+    parts: Vec<CycleStage>,
 }
 
 impl AgentTrace {
     /// Creates a tracer for an agent of this cluster.
     #[must_use]
     pub const fn new(cluster: Digest, tracer: CycleTracer) -> Self {
-        Self { cluster, tracer, acting: None }
+        Self { cluster, tracer, current_plan: None }
     }
 
     /// Records an event that occurred at `now`.
     pub fn note(&mut self, TargetEvent { event, target }: &TargetEvent, now: UnixMillis) {
         match event {
-            Event::Verified { seq, .. } => {
-                self.acting = Some(Acting { seq: *seq, began: now, last: now, parts: Vec::new() });
+            AgentEvent::Verified { seq, .. } => {
+                self.current_plan =
+                    Some(TracedPlan { seq: *seq, started: now, last_event_at: now, parts: Vec::new() });
             }
-            Event::Applied { .. } => self.part("apply", now),
-            Event::ReadBack { .. } => self.part("read back", now),
-            Event::AlreadyThere { .. } => self.part("nothing to do", now),
-            Event::PlanRefused { .. } => self.part("refuse", now),
-            Event::TakenBack { .. } => self.part("take back", now),
-            Event::ReceiptSent { .. } => {
-                self.part("receipt", now);
+            AgentEvent::Applied { .. } => self.add_part("apply", now),
+            AgentEvent::ReadBack { .. } => self.add_part("read back", now),
+            AgentEvent::AlreadyThere { .. } => self.add_part("nothing to do", now),
+            AgentEvent::PlanRefused { .. } => self.add_part("refuse", now),
+            AgentEvent::TakenBack { .. } => self.add_part("take back", now),
+            AgentEvent::ReceiptSent { .. } => {
+                self.add_part("receipt", now);
                 self.record(target.as_ref(), now);
             }
-            Event::Started { .. }
-            | Event::Serving { .. }
-            | Event::NotServed { .. }
-            | Event::Warning { .. }
-            | Event::Answers { .. }
-            | Event::ReplicaFault { .. }
-            | Event::DocumentRefused { .. }
-            | Event::Moved { .. }
-            | Event::TargetFailed { .. }
-            | Event::ReceiptDelayed { .. }
-            | Event::DoneInPart { .. }
-            | Event::ReceiptLost { .. }
-            | Event::Idle { .. }
-            | Event::NextEpoch { .. }
-            | Event::Equivocation { .. } => {}
+            AgentEvent::Started { .. }
+            | AgentEvent::Serving { .. }
+            | AgentEvent::NotServed { .. }
+            | AgentEvent::Warning { .. }
+            | AgentEvent::Answers { .. }
+            | AgentEvent::ReplicaFault { .. }
+            | AgentEvent::DocumentRefused { .. }
+            | AgentEvent::Moved { .. }
+            | AgentEvent::TargetFailed { .. }
+            | AgentEvent::ReceiptDelayed { .. }
+            | AgentEvent::DoneInPart { .. }
+            | AgentEvent::ReceiptLost { .. }
+            | AgentEvent::Idle { .. }
+            | AgentEvent::NextEpoch { .. }
+            | AgentEvent::Equivocation { .. } => {}
         }
     }
 
     /// Returns whether a plan is being traced whose receipt has not been sent yet.
     #[must_use]
     pub const fn is_open(&self) -> bool {
-        self.acting.is_some()
+        self.current_plan.is_some()
     }
 
-    fn part(&mut self, name: &'static str, now: UnixMillis) {
-        if let Some(acting) = &mut self.acting {
-            acting.parts.push(Stage::new(name, system_time(acting.last), system_time(now)));
-            acting.last = now;
+    fn add_part(&mut self, name: &'static str, now: UnixMillis) {
+        if let Some(acting) = &mut self.current_plan {
+            acting.parts.push(CycleStage::new(name, system_time(acting.last_event_at), system_time(now)));
+            acting.last_event_at = now;
         }
     }
 
     fn record(&mut self, target: Option<&TargetId>, now: UnixMillis) {
-        let Some(Acting { seq, began, parts, .. }) = self.acting.take() else { return };
+        let Some(TracedPlan { seq, started, parts, .. }) = self.current_plan.take() else { return };
         let cycle = i64::try_from(seq.number()).unwrap_or(i64::MAX);
-        let stage = Stage::new("act", system_time(began), system_time(now)).with("quorate.cycle", cycle);
+        let stage =
+            CycleStage::new("act", system_time(started), system_time(now)).with("quorate.cycle", cycle);
         let stage =
             target.into_iter().fold(stage, |stage, target| stage.with("quorate.target", target.to_string()));
-        self.tracer.record(self.cluster, seq, parts.into_iter().fold(stage, Stage::part));
+        self.tracer.record(self.cluster, seq, parts.into_iter().fold(stage, CycleStage::part));
     }
 }

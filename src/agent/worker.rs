@@ -8,33 +8,37 @@ use std::{path::PathBuf, sync::Arc};
 
 use tokio::{sync::watch, time::Instant};
 
-mod applying;
+mod apply;
+mod events;
 mod grant;
-mod observing;
+mod observe;
 mod receipts;
-mod telling;
 
 pub(crate) use self::grant::Grant;
-use self::{applying::When, grant::Permission, receipts::Backoff, telling::Told};
+use self::{apply::ChangeTiming, events::LastEmittedEvents, grant::WorkerPermission, receipts::Backoff};
 use crate::{
     actuator::{Actuator, ActuatorError},
-    common::{Common, Halt, REST, Scope, ShardView, View},
-    engine::{Engine, Priority, Turn},
+    context::{AgentContext, AgentHalt, AgentScope, AgentView, MIN_POLL_INTERVAL, ShardView},
+    engine::{EngineLimiter, EnginePermit, Priority},
     error::AgentError,
-    event::Event,
-    fault::{Fault, FaultKind},
+    event::AgentEvent,
+    fault::{ResponseFault, ResponseFaultKind},
 };
 use quorate_documents::{
     certified::Certified,
     head::{Head, HeadEntry},
     plan::{DesiredState, Limits, Plan},
-    receipt::{Outcome, Refusal},
-    state_report::Found,
+    receipt::{ReceiptOutcome, Refusal},
+    state_report::TargetReadResult,
 };
 use quorate_execute::agent::{
-    AgentState, Equivocation, Freshness, Idle, Progress, Situation, Step, Trust, entry_of, judge,
+    AgentState, AgentStep, DecisionInputs, Equivocation, Freshness, IdleReason, PlanProgress, TrustConfig,
+    entry_of, judge,
 };
-use quorate_runtime::{causes::with_causes, clock::wall_clock, edge::EdgeLimits, edges::SharedEdge};
+use quorate_runtime::{
+    causes::with_causes, circuit_breaker::CircuitBreakerLimits, clock::wall_clock,
+    dependencies::SharedCircuitBreaker,
+};
 use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
 
 /// The maximum number of steps per round. A decision needs at most one plan fetch and one read before it is
@@ -42,7 +46,7 @@ use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
 const STEPS_PER_ROUND: usize = 6;
 /// The backoff for retrying a target that could not be read. A `Retry-After` delay from the engine is honored
 /// for up to one minute.
-const ENGINE_LIMITS: EdgeLimits = EdgeLimits {
+const ENGINE_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::new(500),
     longest: Millis::from_secs(5),
@@ -50,64 +54,64 @@ const ENGINE_LIMITS: EdgeLimits = EdgeLimits {
 };
 /// The number of attempts to send the final receipt before the agent exits because of a contradiction. The
 /// next start resumes sending.
-const LAST_ATTEMPTS: usize = 5;
+const FINAL_RECEIPT_ATTEMPTS: usize = 5;
 
 #[derive(Debug)]
-pub(crate) struct Worker<A> {
-    common: Arc<Common>,
+pub(crate) struct TargetWorker<A> {
+    context: Arc<AgentContext>,
     /// The agent's view of the cluster. It is marked as changed after each of the follower's rounds.
-    rounds: watch::Receiver<View>,
-    trust: Trust,
+    rounds: watch::Receiver<AgentView>,
+    trust: TrustConfig,
     state: AgentState,
     head: Option<Arc<Certified<Head>>>,
     freshness: Freshness,
     actuator: A,
-    engine: Engine,
+    engine: EngineLimiter,
     /// The engine permit. It is held from the first read to the last, so that the worker never queues between
     /// comparing and setting the state.
-    turn: Option<Turn>,
+    permit: Option<EnginePermit>,
     /// The circuit breaker for reads of this target.
-    edge: SharedEdge,
-    envelopes_folder: Option<PathBuf>,
+    breaker: SharedCircuitBreaker,
+    envelopes_dir: Option<PathBuf>,
     grant: Grant,
     /// Whether the target no longer qualifies, in which case the worker exits.
-    is_dismissed: bool,
+    should_exit: bool,
     /// The time when the next routine read is due. `None` means immediately.
-    next_look: Option<Instant>,
+    next_routine_read: Option<Instant>,
     /// The time when the latest receipt was created. A target list read before then is out of date.
     changed_at: UnixMillis,
     /// The number of heads rejected by the follower that have already been added to this target's count.
     refused_heads: u64,
     /// The time to retry without waiting for the follower's next round.
     retry_at: Option<Instant>,
-    fetching: Backoff,
-    sending: Backoff,
+    fetch_backoff: Backoff,
+    receipt_backoff: Backoff,
     /// Whether the contradiction was already recorded at startup, in which case an earlier run has reported
     /// it.
-    began_stopped: bool,
-    told: Told,
+    was_stopped_at_start: bool,
+    last_emitted: LastEmittedEvents,
 }
 
-impl<A: Actuator> Worker<A> {
+impl<A: Actuator> TargetWorker<A> {
     pub(crate) fn new(
-        common: Arc<Common>,
+        context: Arc<AgentContext>,
         (target, grant): (TargetId, Grant),
         mut state: AgentState,
         actuator: A,
-        engine: Engine,
+        engine: EngineLimiter,
     ) -> Result<Box<Self>, AgentError> {
-        state.sign_outbox(&common.key);
-        let envelopes_folder = common.envelopes_folder.as_ref().map(|folder| match common.scope {
-            Scope::One => folder.clone(),
-            Scope::Many => folder.join(target.file_name()),
+        state.sign_outbox(&context.key);
+        let envelopes_dir = context.envelopes_dir.as_ref().map(|directory| match context.scope {
+            AgentScope::One => directory.clone(),
+            AgentScope::Many => directory.join(target.file_name()),
         });
-        let mut rounds = common.view.subscribe();
-        if rounds.borrow().of(&target).is_some_and(|shard| shard.head.is_some()) {
+        let mut rounds = context.view.subscribe();
+        if rounds.borrow().shard_of(&target).is_some_and(|shard| shard.head.is_some()) {
             rounds.mark_changed();
         }
-        let trust = common.trust(&rounds.borrow(), &target, Shard::new(0));
-        let edge = SharedEdge::new(engine.name(), ENGINE_LIMITS);
-        common.insight.add(target, edge.clone());
+        let trust = context.trust(&rounds.borrow(), &target, Shard::new(0));
+        let breaker = SharedCircuitBreaker::new(engine.name(), ENGINE_LIMITS);
+        context.status.add(target, breaker.clone());
         let worker = Self {
             rounds,
             trust,
@@ -116,27 +120,27 @@ impl<A: Actuator> Worker<A> {
             state,
             actuator,
             engine,
-            turn: None,
-            edge,
-            envelopes_folder,
+            permit: None,
+            breaker,
+            envelopes_dir,
             grant,
-            is_dismissed: false,
-            next_look: None,
+            should_exit: false,
+            next_routine_read: None,
             changed_at: UnixMillis::ZERO,
             refused_heads: 0,
             retry_at: None,
-            fetching: Backoff::default(),
-            sending: Backoff::default(),
-            began_stopped: common.contradiction().is_some(),
-            told: Told::default(),
-            common,
+            fetch_backoff: Backoff::default(),
+            receipt_backoff: Backoff::default(),
+            was_stopped_at_start: context.contradiction().is_some(),
+            last_emitted: LastEmittedEvents::default(),
+            context,
         };
         // In a fleet agent, only targets that have a plan get a directory.
-        if worker.common.scope == Scope::One {
-            worker.keep_root()?;
+        if worker.context.scope == AgentScope::One {
+            worker.save_root()?;
         }
         if let Some(newest) = worker.state.outbox().last() {
-            worker.keep("receipt.json", newest)?;
+            worker.save_envelope("receipt.json", newest)?;
         }
         Ok(Box::new(worker))
     }
@@ -144,31 +148,31 @@ impl<A: Actuator> Worker<A> {
     /// Runs until the agent halts or the target no longer qualifies, and returns the target. The worker and
     /// its steps are boxed so that an idle target uses little memory.
     pub(crate) async fn run(mut self: Box<Self>) -> Result<TargetId, AgentError> {
-        while !self.common.halt.borrow().holds() {
-            Box::pin(self.settle(When::Later)).await?;
-            self.turn = None;
+        while !self.context.halt.borrow().is_halted() {
+            Box::pin(self.read_back_and_finish(ChangeTiming::Earlier)).await?;
+            self.permit = None;
             let retry_at = self.retry_at.take();
             tokio::select! {
                 biased;
-                () = self.common.until(Halt::holds) => break,
+                () = self.context.wait_for_halt(AgentHalt::is_halted) => break,
                 _ = self.rounds.changed() => {}
                 () = tokio::time::sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
             }
-            Box::pin(self.act()).await?;
-            self.turn = None;
-            if self.is_dismissed {
-                self.common.observations.forget(&self.trust.target);
+            Box::pin(self.run_steps()).await?;
+            self.permit = None;
+            if self.should_exit {
+                self.context.observations.forget(&self.trust.target);
                 return Ok(self.trust.target);
             }
             // Replicas refuse receipts for a removed target.
-            if self.told.idle != Some(Idle::Removed) {
+            if self.last_emitted.idle != Some(IdleReason::Removed) {
                 Box::pin(self.send_receipts()).await?;
             }
         }
         // Persist a stop that the follower has just accepted, so that it survives a restart.
         self.catch_up().await?;
-        if let Some(proof) = self.common.contradiction() {
-            Box::pin(self.stop(&proof)).await?;
+        if let Some(proof) = self.context.contradiction() {
+            Box::pin(self.stop_on_contradiction(&proof)).await?;
         }
         Ok(self.trust.target)
     }
@@ -178,7 +182,7 @@ impl<A: Actuator> Worker<A> {
     }
 
     async fn save(&self) -> Result<(), AgentError> {
-        self.common.save(&self.trust.target, &self.state).await
+        self.context.save(&self.trust.target, &self.state).await
     }
 
     /// Copies the follower's latest roots and head into the worker. Returns whether the head's high-water
@@ -186,23 +190,23 @@ impl<A: Actuator> Worker<A> {
     async fn catch_up(&mut self) -> Result<bool, AgentError> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
-            self.trust.stale_after = self.common.stale_after(&view);
+            self.trust.stale_after = self.context.stale_after(&view);
             let is_new = !Arc::ptr_eq(view.roots.newest(), self.trust.roots.newest());
-            (is_new.then(|| view.roots.clone()), view.of(&self.trust.target).cloned())
+            (is_new.then(|| view.roots.clone()), view.shard_of(&self.trust.target).cloned())
         };
         if let Some(roots) = roots {
             self.trust.roots = roots;
-            self.keep_root()?;
+            self.save_root()?;
         }
-        let refused = self.common.refused_heads();
+        let refused = self.context.refused_heads();
         self.state.count_refused_documents(refused - std::mem::replace(&mut self.refused_heads, refused));
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
         let has_risen = self.state.raise_mark(&mark);
-        if has_risen && self.common.scope == Scope::One {
+        if has_risen && self.context.scope == AgentScope::One {
             self.save().await?;
             // A new head shows that the cluster is up, and one target's receipts add little load, so reset
             // the backoff.
-            self.sending = Backoff::default();
+            self.receipt_backoff = Backoff::default();
         }
         // AGENT-2: a state file moved here from a single-target agent may have a newer head than the
         // follower.
@@ -213,125 +217,142 @@ impl<A: Actuator> Worker<A> {
 
     /// Returns the inputs that a decision depends on: the target's entry in the head, and whether heads are
     /// stale.
-    fn premises(&self, head: Option<&Certified<Head>>, freshness: Freshness) -> (Option<HeadEntry>, bool) {
+    fn decision_inputs(
+        &self,
+        head: Option<&Certified<Head>>,
+        freshness: Freshness,
+    ) -> (Option<HeadEntry>, bool) {
         let entry = head.and_then(|head| entry_of(head.document(), &self.trust.target)).cloned();
-        (entry, freshness.is_stale(self.trust.stale_after, self.common.stopwatch.elapsed()))
+        (entry, freshness.is_stale(self.trust.stale_after, self.context.stopwatch.elapsed()))
     }
 
     /// Performs the steps returned by the decision logic until none are left. Each step is decided against
     /// the latest head, because an operator may stop the target during a read or while it waits for a permit.
-    async fn act(&mut self) -> Result<(), AgentError> {
+    async fn run_steps(&mut self) -> Result<(), AgentError> {
         let (mut plan, mut observed, mut judged_by) = (None, None, None);
         for _ in 0..STEPS_PER_ROUND {
             let has_risen = self.catch_up().await?;
-            let premises = self.premises(self.head.as_deref(), self.freshness);
+            let premises = self.decision_inputs(self.head.as_deref(), self.freshness);
             let permission = self.permission().await?;
-            self.is_dismissed = permission == Permission::End;
+            self.should_exit = permission == WorkerPermission::Exit;
             match permission {
-                Permission::Act => {}
+                WorkerPermission::Act => {}
                 // With stale heads, the only possible action is to roll back a plan that was applied under a
                 // confirmed roster.
-                Permission::AwaitRoster if premises.1 => {}
-                Permission::AwaitRoster | Permission::Wait | Permission::End => {
-                    self.common.observations.forget(&self.trust.target);
-                    self.next_look = None;
+                WorkerPermission::AwaitRoster if premises.1 => {}
+                WorkerPermission::AwaitRoster | WorkerPermission::Wait | WorkerPermission::Exit => {
+                    self.context.observations.forget(&self.trust.target);
+                    self.next_routine_read = None;
                     return Ok(());
                 }
             }
             // Only a new head can end the hold, and deciding again would mean re-parsing the old head.
-            let stays_held = premises.1 && !has_risen && self.told.idle == Some(Idle::StaleOnHold);
-            if stays_held || self.common.halt.borrow().holds() {
+            let stays_held =
+                premises.1 && !has_risen && self.last_emitted.idle == Some(IdleReason::StaleOnHold);
+            if stays_held || self.context.halt.borrow().is_halted() {
                 return Ok(());
             }
-            if has_risen && self.told.idle == Some(Idle::StaleOnHold) {
-                self.told.idle = None;
+            if has_risen && self.last_emitted.idle == Some(IdleReason::StaleOnHold) {
+                self.last_emitted.idle = None;
             }
             if judged_by.as_ref() != Some(&premises) {
                 (plan, observed, judged_by) = (None, None, Some(premises));
             }
-            let now = Situation {
+            let now = DecisionInputs {
                 head: self.head.as_deref(),
                 plan: plan.as_deref(),
                 observed,
                 freshness: self.freshness,
-                monotonic: self.common.stopwatch.elapsed(),
+                monotonic: self.context.stopwatch.elapsed(),
                 wall: wall_clock(),
             };
             match judge(&self.trust, &self.state, &now) {
-                Step::Fetch { seq, digest } => {
-                    plan = Box::pin(self.fetch(seq, digest)).await?;
+                AgentStep::Fetch { seq, digest } => {
+                    plan = Box::pin(self.fetch_plan(seq, digest)).await?;
                     if plan.is_none() {
                         return Ok(());
                     }
                 }
-                Step::Read(of) => {
+                AgentStep::Read(of) => {
                     observed = self.read(&of, Priority::Normal).await?;
                     if observed.is_none() {
                         return Ok(());
                     }
                 }
-                Step::Wait(idle) => {
-                    self.tell_idle(idle).await?;
-                    return Box::pin(self.look(idle)).await;
+                AgentStep::Wait(idle) => {
+                    self.emit_idle(idle).await?;
+                    return Box::pin(self.observe_if_due(idle)).await;
                 }
-                Step::Discard(refusal) => {
+                AgentStep::Discard(refusal) => {
                     self.state.count_refused_documents(1);
-                    return self.trouble(refusal.to_string()).await;
+                    return self.emit_document_refused(refusal.to_string()).await;
                 }
-                Step::Stop(proof) => return self.common.contradict(*proof),
-                Step::Apply { plan, before, aim } => return Box::pin(self.apply(*plan, before, aim)).await,
-                Step::AlreadyThere { plan, state } => {
-                    self.tell_verified(&plan).await?;
-                    self.tell(Event::AlreadyThere { seq: plan.document().seq, state }).await?;
-                    return Box::pin(self.conclude(*plan, Outcome::Noop {}, state, state)).await;
+                AgentStep::Stop(proof) => return self.context.halt_on_contradiction(*proof),
+                AgentStep::Apply { plan, before, aim } => {
+                    return Box::pin(self.apply(*plan, before, aim)).await;
                 }
-                Step::AlreadyBack { plan, state } => {
-                    return Box::pin(self.conclude_taken_back(*plan, state, state)).await;
+                AgentStep::AlreadyThere { plan, state } => {
+                    self.emit_verified(&plan).await?;
+                    self.emit(AgentEvent::AlreadyThere { seq: plan.document().seq, state }).await?;
+                    return Box::pin(self.finish_plan(*plan, ReceiptOutcome::Noop {}, state, state)).await;
                 }
-                Step::Refuse { plan, why } => return Box::pin(self.refuse(*plan, why, observed)).await,
+                AgentStep::AlreadyBack { plan, state } => {
+                    return Box::pin(self.finish_rollback(*plan, state, state)).await;
+                }
+                AgentStep::Refuse { plan, why } => return Box::pin(self.refuse(*plan, why, observed)).await,
             }
         }
         Ok(())
     }
 
-    async fn fetch(&mut self, seq: CycleNumber, digest: Digest) -> Result<Option<Vec<u8>>, AgentError> {
-        self.turn = None;
+    async fn fetch_plan(&mut self, seq: CycleNumber, digest: Digest) -> Result<Option<Vec<u8>>, AgentError> {
+        self.permit = None;
         let roots = &self.trust.roots;
-        let fetched = self.common.replicas.plan(&self.trust.target, seq, digest, |envelope| {
-            Certified::<Plan>::verify_of_any(envelope, roots.committees())
-                .map(|_| envelope.to_vec())
-                .map_err(|error| Fault::new(FaultKind::of_certificate(&error), format_args!("plan: {error}")))
+        let fetched = self.context.replicas.fetch_plan(&self.trust.target, seq, digest, |envelope| {
+            Certified::<Plan>::verify_of_any(envelope, roots.committees()).map(|_| envelope.to_vec()).map_err(
+                |error| {
+                    ResponseFault::new(
+                        ResponseFaultKind::of_certificate(&error),
+                        format_args!("plan: {error}"),
+                    )
+                },
+            )
         });
         let mut fetched = tokio::select! {
-            () = self.common.until(Halt::holds) => return Ok(None),
+            () = self.context.wait_for_halt(AgentHalt::is_halted) => return Ok(None),
             fetched = fetched => fetched,
         };
-        self.state.count_refused_documents(self.common.tell_faults(&fetched).await?);
+        self.state.count_refused_documents(self.context.emit_faults(&fetched).await?);
         if fetched.accepted.is_empty() {
-            let at = self.fetching.fail();
+            let at = self.fetch_backoff.record_failure();
             self.retry_by(at);
         } else {
-            self.fetching = Backoff::default();
+            self.fetch_backoff = Backoff::default();
         }
         Ok(fetched.accepted.pop())
     }
 
     /// Waits for an engine permit. Returns `None` if the wait is interrupted.
-    async fn wait_for_turn(&self, priority: Priority) -> Option<Turn> {
-        self.unless_interrupted(self.engine.turn(if self.edge.is_away() { Priority::Low } else { priority }))
-            .await
+    async fn wait_for_permit(&self, priority: Priority) -> Option<EnginePermit> {
+        self.unless_interrupted(self.engine.acquire_permit(if self.breaker.is_down() {
+            Priority::Low
+        } else {
+            priority
+        }))
+        .await
     }
 
     /// Runs `work`, but cancels it if the agent shuts down or the inputs to the current decision change.
     async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let premises = |view: &View| {
-            view.of(&self.trust.target).map(|shard| self.premises(shard.head.as_deref(), shard.freshness))
+        let premises = |view: &AgentView| {
+            view.shard_of(&self.trust.target)
+                .map(|shard| self.decision_inputs(shard.head.as_deref(), shard.freshness))
         };
         let mut rounds = self.rounds.clone();
         let before = premises(&rounds.borrow());
         tokio::select! {
             biased;
-            () = self.common.until(|halt| halt.is_ending) => None,
+            () = self.context.wait_for_halt(|halt| halt.is_shutting_down) => None,
             done = work => Some(done),
             _ = rounds.wait_for(|view| premises(view) != before) => None,
         }
@@ -343,71 +364,71 @@ impl<A: Actuator> Worker<A> {
         plan: &Certified<Plan>,
         priority: Priority,
     ) -> Result<Option<DesiredState>, AgentError> {
-        let Some(attempt) = self.edge.begin() else { return Ok(None) };
-        if self.turn.is_none() {
-            let Some(turn) = self.wait_for_turn(priority).await else { return Ok(None) };
-            self.turn = Some(turn);
+        let Some(attempt) = self.breaker.try_start() else { return Ok(None) };
+        if self.permit.is_none() {
+            let Some(turn) = self.wait_for_permit(priority).await else { return Ok(None) };
+            self.permit = Some(turn);
         }
         if let (Limits::Notice {}, document) = (&plan.document().limits, plan.document()) {
             // A notification has no state to read. If the agent is killed while sending one, it sends it
             // again after a restart.
-            let was_taken = self.told.notice == Some(plan.digest());
+            let was_taken = self.last_emitted.notice == Some(plan.digest());
             return Ok(Some(if was_taken { document.desired } else { document.preconditions.state }));
         }
         match Box::pin(self.actuator.read(plan.document())).await {
             Ok(state) => {
-                attempt.answered();
+                attempt.succeeded();
                 Ok(Some(state))
             }
             Err(error) => {
                 attempt.failed(&error, error.retry_after());
-                self.read_failed(plan.document().seq, &error).await.map(|()| None)
+                self.handle_read_error(plan.document().seq, &error).await.map(|()| None)
             }
         }
     }
 
-    async fn read_failed(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
-        self.engine.heed(error);
-        self.report(Found::Unreadable, wall_clock());
+    async fn handle_read_error(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
+        self.engine.apply_retry_after(error);
+        self.report(TargetReadResult::Unreadable, wall_clock());
         let error = with_causes(error);
-        if self.told.trouble.as_ref() == Some(&error) {
+        if self.last_emitted.error.as_ref() == Some(&error) {
             return Ok(());
         }
-        self.told.trouble = Some(error.clone());
-        self.tell(Event::TargetFailed { seq, error }).await
+        self.last_emitted.error = Some(error.clone());
+        self.emit(AgentEvent::TargetFailed { seq, error }).await
     }
 
     /// Records a contradiction and sends the pending receipts to the replicas.
-    async fn stop(&mut self, proof: &Equivocation) -> Result<(), AgentError> {
-        if self.common.scope == Scope::One {
+    async fn stop_on_contradiction(&mut self, proof: &Equivocation) -> Result<(), AgentError> {
+        if self.context.scope == AgentScope::One {
             self.state.stop(proof.clone());
             self.save().await?;
-            self.common.tell_contradiction(proof).await?;
+            self.context.emit_contradiction(proof).await?;
         }
-        if !self.began_stopped {
-            self.account_for_stop().await?;
-            self.turn = None;
+        if !self.was_stopped_at_start {
+            self.create_contradiction_receipt().await?;
+            self.permit = None;
         }
-        for _ in 0..LAST_ATTEMPTS {
-            self.sending = Backoff::default();
+        for _ in 0..FINAL_RECEIPT_ATTEMPTS {
+            self.receipt_backoff = Backoff::default();
             self.send_receipts().await?;
-            if self.state.outbox().is_empty() || self.common.halt.borrow().is_ending {
+            if self.state.outbox().is_empty() || self.context.halt.borrow().is_shutting_down {
                 break;
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(MIN_POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Creates the receipt that reports the contradiction to the quorum. The recorded progress of the current
     /// plan is unchanged.
-    async fn account_for_stop(&mut self) -> Result<(), AgentError> {
+    async fn create_contradiction_receipt(&mut self) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan().cloned() else { return Ok(()) };
-        if let Progress::Applying { .. } = mark.progress {
+        if let PlanProgress::Applying { .. } = mark.progress {
             return Ok(());
         }
         let Some(state) = self.read(&mark.plan, Priority::Normal).await? else { return Ok(()) };
-        let outcome = Outcome::Refused { why: Refusal::Contradiction };
-        self.conclude_with(mark.plan, mark.progress, outcome, state, state).await
+        let outcome = ReceiptOutcome::Refused { why: Refusal::Contradiction };
+        self.finish_plan_with_progress(mark.plan, mark.progress, outcome, state, state).await
     }
 }

@@ -3,59 +3,63 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::sight::{Moment, Sighting};
-use quorate_documents::{finding::Symptom, reading::Reading};
+use crate::detector_io::{DetectedSymptom, WindowContext};
+use quorate_documents::{finding::Symptom, reading::IndicatorReading};
 use quorate_types::Quantity;
 
 /// The absence detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Absence {
+pub(crate) struct AbsenceDetector {
     after_milli_intervals: u32,
     /// The active absence, if any. Windows with unknown content do not end it (ANA-W5).
-    found: Option<Sighting>,
+    active: Option<DetectedSymptom>,
 }
 
-impl Absence {
+impl AbsenceDetector {
     pub(crate) const fn new(after_milli_intervals: u32) -> Self {
-        Self { after_milli_intervals, found: None }
+        Self { after_milli_intervals, active: None }
     }
 
-    pub(crate) const fn begin_anew(&mut self) {
-        self.found = None;
+    pub(crate) const fn reset(&mut self) {
+        self.active = None;
     }
 
-    pub(crate) fn look(&mut self, moment: Moment, reading: Reading) -> Option<Sighting> {
+    pub(crate) fn observe(
+        &mut self,
+        moment: WindowContext,
+        reading: IndicatorReading,
+    ) -> Option<DetectedSymptom> {
         match reading {
-            Reading::NoSamples { .. } => {
-                let proven = self.look_at_silence(moment, reading);
-                self.found = self.found.or(proven);
+            IndicatorReading::NoSamples { .. } => {
+                let proven = self.check_silence(moment, reading);
+                self.active = self.active.or(proven);
                 // ANA-A5. The source may have recovered during a window with unknown content.
                 if proven.is_none() && moment.rules.absence_is_proven_again() {
                     return None;
                 }
             }
-            Reading::Fresh(_) | Reading::Held { .. } => self.found = None, // ANA-A4
+            IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => self.active = None, // ANA-A4
             // An unknown reading does not count as silence.
-            Reading::Unknown => return None,
+            IndicatorReading::Unknown => return None,
         }
-        self.found
+        self.active
     }
 
     /// Returns false while an earlier absence is being confirmed again (ANA-A5). During that time, the lack
     /// of a finding does not mean that the series has recovered.
-    pub(crate) fn is_decided(&self, moment: Moment, reading: Reading) -> bool {
-        let is_pending = self.found.is_some() && matches!(reading, Reading::NoSamples { .. });
+    pub(crate) fn is_decided(&self, moment: WindowContext, reading: IndicatorReading) -> bool {
+        let is_pending = self.active.is_some() && matches!(reading, IndicatorReading::NoSamples { .. });
         !(is_pending
             && moment.rules.absence_is_proven_again()
-            && self.look_at_silence(moment, reading).is_none())
+            && self.check_silence(moment, reading).is_none())
     }
 
     /// Returns an absence if the series has been silent for longer than allowed (ANA-A1 to ANA-A3).
-    fn look_at_silence(&self, moment: Moment, reading: Reading) -> Option<Sighting> {
+    fn check_silence(&self, moment: WindowContext, reading: IndicatorReading) -> Option<DetectedSymptom> {
         let close = moment.close();
         let (since, allowed_us) = reading.absent_after(close, self.after_milli_intervals)?;
         let against = i128::try_from(allowed_us).unwrap_or(i128::MAX).saturating_mul(1000);
-        Some(Sighting {
+        Some(DetectedSymptom {
             symptom: Symptom::Absence,
             since,
             observed: None,

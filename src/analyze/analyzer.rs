@@ -8,25 +8,25 @@ use std::{
 };
 
 use crate::{
-    absence::Absence,
-    blindness::Blindness,
-    budget::{Budget, Budgets},
-    capacity::{Capacity, Side as CapacitySide},
-    conservation::{Books, Conservation},
-    detection::Detection,
-    expression::Expression,
-    series::Hindrance,
-    sight::{Moment, Sight, Sighting},
-    threshold::Threshold,
+    absence::AbsenceDetector,
+    blindness::BlindnessTimer,
+    budget::{FindingBudget, FindingBudgets},
+    capacity::{CapacityDetector, WorkloadReadings as CapacitySide},
+    conservation::{BalanceSettings, ConservationDetector},
+    detection::AnomalyDetector,
+    detector_io::{DetectedSymptom, DetectorInput, WindowContext},
+    expression::ExpressionDetector,
+    series::DetectorNotReady,
+    threshold::ThresholdDetector,
 };
 use quorate_documents::{
     finding::{Certainty, Finding, Interval, Symptom},
     genesis::Genesis,
     policy::{Condition, Fallback, Policy, Statistic},
-    reading::Reading,
+    reading::IndicatorReading,
     rules::Rules,
 };
-use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
+use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// The state of all policies' detectors. It is part of the replicated state, so replicas that processed the
@@ -35,15 +35,15 @@ use quorate_types::{Millis, UnixMillis, WindowIndex};
 pub struct Analyzer {
     rules: Rules,
     window: Millis,
-    watches: Vec<Watch>,
-    budgets: Budgets,
+    policies: Vec<PolicyAnalyzer>,
+    budgets: FindingBudgets,
 }
 
 /// The rules version is encoded first, as in a genesis. This is unambiguous because a window length is never
 /// zero.
 impl BorshSerialize for Analyzer {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        (self.rules, self.window, &self.watches).serialize(writer)?;
+        (self.rules, self.window, &self.policies).serialize(writer)?;
         self.budgets.write(self.rules, writer)
     }
 }
@@ -51,27 +51,27 @@ impl BorshSerialize for Analyzer {
 impl BorshDeserialize for Analyzer {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (rules, mut reader) = Rules::read(reader)?;
-        let (window, watches) = <(Millis, Vec<Watch>)>::deserialize_reader(&mut reader)?;
-        let budgets = Budgets::read(rules, watches.len(), &mut reader)?;
-        Ok(Self { rules, window, watches, budgets })
+        let (window, policies) = <(Millis, Vec<PolicyAnalyzer>)>::deserialize_reader(&mut reader)?;
+        let budgets = FindingBudgets::read(rules, policies.len(), &mut reader)?;
+        Ok(Self { rules, window, policies, budgets })
     }
 }
 
 /// The detector and analysis state of one policy.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Watch {
+struct PolicyAnalyzer {
     policy: String,
-    detector: Detector,
+    detector: ConditionDetector,
     /// The number of readings that the detector uses in addition to the policy's own.
-    further_readings: u8,
-    events: Events,
+    extra_readings: u8,
+    events: EventMemory,
     /// Tracks how long the policy has been blind. Set only for a policy with a fallback.
-    blindness: Option<Blindness>,
+    blindness: Option<BlindnessTimer>,
 }
 
 /// The finding that is remembered for a policy whose indicator counts events (ANA-W6).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-enum Events {
+enum EventMemory {
     /// The indicator does not count events, so only its current value matters.
     NotCounted,
     /// The indicator counts events.
@@ -82,21 +82,21 @@ enum Events {
 }
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-enum Detector {
-    Threshold(Threshold),
-    Absence(Absence),
-    Conservation(Box<Conservation>),
-    Capacity(Capacity),
-    Detection(Box<Detection>),
-    Expression(Box<Expression>),
+enum ConditionDetector {
+    Threshold(ThresholdDetector),
+    Absence(AbsenceDetector),
+    Conservation(Box<ConservationDetector>),
+    Capacity(CapacityDetector),
+    Detection(Box<AnomalyDetector>),
+    Expression(Box<ExpressionDetector>),
 }
 
-impl Detector {
+impl ConditionDetector {
     /// Takes over the learned state of `before`, the compatible detector that this one replaces (ANA-W7).
-    fn after(mut self, before: &Self) -> Self {
+    fn with_state_of(mut self, before: &Self) -> Self {
         match (&mut self, before) {
             (Self::Capacity(new), Self::Capacity(old)) => {
-                new.remember(old);
+                new.copy_state_from(old);
                 self
             }
             _ => before.clone(),
@@ -104,7 +104,7 @@ impl Detector {
     }
 
     /// Returns whether the detector reads other policies' findings.
-    const fn asks_others(&self) -> bool {
+    const fn reads_other_findings(&self) -> bool {
         match self {
             Self::Threshold(_)
             | Self::Absence(_)
@@ -123,8 +123,12 @@ impl Analyzer {
         Self {
             rules: genesis.rules,
             window: genesis.parameters.window,
-            watches: genesis.policies.iter().map(|policy| Watch::new(genesis.rules, policy)).collect(),
-            budgets: Budgets::new(genesis.rules, &genesis.policies),
+            policies: genesis
+                .policies
+                .iter()
+                .map(|policy| PolicyAnalyzer::new(genesis.rules, policy))
+                .collect(),
+            budgets: FindingBudgets::new(genesis.rules, &genesis.policies),
         }
     }
 
@@ -139,47 +143,53 @@ impl Analyzer {
     pub fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
         let looks_alike = |old: &Policy, new: &Policy| {
             (&old.indicator, old.over) == (&new.indicator, new.over)
-                && learns_alike(genesis.rules, &old.condition, &new.condition)
+                && can_keep_state(genesis.rules, &old.condition, &new.condition)
         };
         let places: BTreeMap<&String, usize> = before.iter().map(|old| &old.name).zip(0..).collect();
         let watch = |policy: &Policy| {
-            let new = Watch::new(genesis.rules, policy);
+            let new = PolicyAnalyzer::new(genesis.rules, policy);
             let place =
                 places.get(&policy.name).copied().filter(|place| looks_alike(&before[*place], policy));
-            let Some((old, place)) = place.and_then(|place| Some((self.watches.get(place)?, place))) else {
+            let Some((old, place)) = place.and_then(|place| Some((self.policies.get(place)?, place))) else {
                 return new;
             };
             let same_fallback = fallback(&before[place]) == fallback(policy);
             let blindness = if same_fallback { old.blindness.clone() } else { new.blindness };
-            Watch { blindness, detector: new.detector.after(&old.detector), ..old.clone() }
+            PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
         };
-        self.watches = genesis.policies.iter().map(watch).collect();
+        self.policies = genesis.policies.iter().map(watch).collect();
         self.budgets.change_policies(genesis.rules, &genesis.policies);
     }
 
     /// Returns whether the analyzer is configured as `genesis` specifies and its learned state is valid.
     #[must_use]
-    pub fn fits(&self, genesis: &Genesis) -> bool {
+    pub fn matches_genesis(&self, genesis: &Genesis) -> bool {
         let mut fresh = self.clone();
-        fresh.watches.iter_mut().for_each(Watch::begin_anew);
-        fresh.budgets.begin_anew();
-        fresh == Self::new(genesis) && self.budgets.is_sound() && self.watches.iter().all(Watch::is_sound)
+        fresh.policies.iter_mut().for_each(PolicyAnalyzer::reset);
+        fresh.budgets.reset();
+        fresh == Self::new(genesis)
+            && self.budgets.is_valid()
+            && self.policies.iter().all(PolicyAnalyzer::is_valid)
     }
 
     /// Returns the newest finding of each policy that counts events, in policy order (ANA-W6).
     pub fn remembered(&self) -> impl Iterator<Item = &Finding> {
-        self.watches.iter().filter_map(Watch::remembered)
+        self.policies.iter().filter_map(PolicyAnalyzer::remembered_finding)
     }
 
     /// Returns the policies whose detectors cannot produce findings yet, each with the reason.
-    pub fn hindered(&self) -> impl Iterator<Item = (&str, Hindrance)> {
-        self.watches.iter().filter_map(|watch| match &watch.detector {
-            Detector::Detection(detection) => Some((watch.policy.as_str(), detection.hindrance()?)),
-            Detector::Capacity(capacity) => Some((watch.policy.as_str(), capacity.hindrance()?)),
-            Detector::Threshold(_)
-            | Detector::Absence(_)
-            | Detector::Conservation(_)
-            | Detector::Expression(_) => None,
+    pub fn not_ready(&self) -> impl Iterator<Item = (&str, DetectorNotReady)> {
+        self.policies.iter().filter_map(|watch| match &watch.detector {
+            ConditionDetector::Detection(detection) => {
+                Some((watch.policy.as_str(), detection.not_ready_reason()?))
+            }
+            ConditionDetector::Capacity(capacity) => {
+                Some((watch.policy.as_str(), capacity.not_ready_reason()?))
+            }
+            ConditionDetector::Threshold(_)
+            | ConditionDetector::Absence(_)
+            | ConditionDetector::Conservation(_)
+            | ConditionDetector::Expression(_) => None,
         })
     }
 
@@ -187,22 +197,24 @@ impl Analyzer {
     ///
     /// At most one finding is about the control loop itself, and it comes first. The others follow in policy
     /// order, at most one per policy.
-    pub fn advance(&mut self, closed: &ClosedWindow, now: UnixMillis) -> Vec<Finding> {
-        let moment = Moment { rules: self.rules, window: closed.window, length: self.window, now };
+    pub fn advance(&mut self, closed: &MergedWindow, now: UnixMillis) -> Vec<Finding> {
+        let moment = WindowContext { rules: self.rules, window: closed.window, length: self.window, now };
         let (mut found, mut undecided) = (BTreeMap::new(), BTreeSet::new());
-        for (place, further) in self.in_turn() {
-            let sight = Sight {
-                own: closed.readings.get(place).copied().unwrap_or(Reading::Unknown), // ANA-W4
-                further: closed.readings.get(further).unwrap_or_default(),
+        for (place, further) in self.evaluation_order() {
+            let sight = DetectorInput {
+                own: closed.readings.get(place).copied().unwrap_or(IndicatorReading::Unknown), // ANA-W4
+                extra: closed.readings.get(further).unwrap_or_default(),
                 merged: &closed.series,
                 by_report: closed.by_report.get(&place),
-                found: &found,
+                findings: &found,
                 undecided: &undecided,
             };
-            let watch = &mut self.watches[place];
+            let watch = &mut self.policies[place];
             let finding = match closed.finality {
-                Finality::Confirmed => watch.look(moment, sight, self.budgets.of(place)),
-                Finality::Unconfirmed => watch.glance(moment, sight, self.budgets.of(place).clone()), // ANA-W3
+                Finality::Confirmed => watch.observe(moment, sight, self.budgets.for_policy(place)),
+                Finality::Unconfirmed => {
+                    watch.observe_unconfirmed(moment, sight, self.budgets.for_policy(place).clone())
+                } // ANA-W3
             };
             if finding.is_none() && !watch.detector.is_decided(moment, sight) {
                 undecided.insert(watch.policy.clone());
@@ -211,26 +223,26 @@ impl Analyzer {
         }
         let about_the_loop = match closed.finality {
             Finality::Confirmed => None,
-            Finality::Unconfirmed => Some(about_the_loop(Symptom::Unconfirmed, moment)), // ANA-W3
+            Finality::Unconfirmed => Some(control_loop_finding(Symptom::Unconfirmed, moment)), // ANA-W3
         };
         about_the_loop
             .into_iter()
-            .chain(self.watches.iter().filter_map(|watch| found.remove(&watch.policy)))
+            .chain(self.policies.iter().filter_map(|watch| found.remove(&watch.policy)))
             .collect()
     }
 
     /// Returns the policy indexes in evaluation order, with expressions last (ANA-X1). Each index comes with
     /// the range of the policy's extra readings. A window stores these after the main readings of all
     /// policies, in policy order.
-    fn in_turn(&self) -> Vec<(usize, Range<usize>)> {
-        let mut end = self.watches.len();
+    fn evaluation_order(&self) -> Vec<(usize, Range<usize>)> {
+        let mut end = self.policies.len();
         let mut turns: Vec<(usize, Range<usize>)> = Vec::with_capacity(end);
-        for (place, watch) in self.watches.iter().enumerate() {
+        for (place, watch) in self.policies.iter().enumerate() {
             let begin = end;
-            end += usize::from(watch.further_readings);
+            end += usize::from(watch.extra_readings);
             turns.push((place, begin..end));
         }
-        turns.sort_by_key(|(place, _)| self.watches[*place].detector.asks_others());
+        turns.sort_by_key(|(place, _)| self.policies[*place].detector.reads_other_findings());
         turns
     }
 
@@ -239,15 +251,18 @@ impl Analyzer {
     #[must_use = "the returned finding reports the gap"]
     pub fn pass_gap(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
         // ANA-W5.
-        for watch in &mut self.watches {
-            watch.detector.lose_sight();
+        for watch in &mut self.policies {
+            watch.detector.handle_gap();
         }
-        about_the_loop(Symptom::Gap, Moment { rules: self.rules, window: last, length: self.window, now })
+        control_loop_finding(
+            Symptom::Gap,
+            WindowContext { rules: self.rules, window: last, length: self.window, now },
+        )
     }
 }
 
 /// Returns whether a detector's state for the `old` condition is also valid for the `new` one (ANA-W7).
-fn learns_alike(rules: Rules, old: &Condition, new: &Condition) -> bool {
+fn can_keep_state(rules: Rules, old: &Condition, new: &Condition) -> bool {
     let is_capacity = |condition: &Condition| matches!(condition, Condition::Capacity(_));
     old == new
         || rules.keeps_retuned_capacity_models()
@@ -260,23 +275,23 @@ fn fallback(policy: &Policy) -> Option<Fallback> {
     policy.action.as_ref().and_then(|action| action.controls.fallback)
 }
 
-fn about_the_loop(symptom: Symptom, moment: Moment) -> Finding {
+fn control_loop_finding(symptom: Symptom, moment: WindowContext) -> Finding {
     let (window, since) = (moment.window, moment.now);
     Finding { policy: None, claim: None, symptom, window, since, observed: None, against: None }
 }
 
-impl Watch {
+impl PolicyAnalyzer {
     fn new(rules: Rules, policy: &Policy) -> Self {
         let detector = match &policy.condition {
             Condition::Threshold { side, enter, leave, hold } => {
-                Detector::Threshold(Threshold::new(*side, *enter, *leave, *hold))
+                ConditionDetector::Threshold(ThresholdDetector::new(*side, *enter, *leave, *hold))
             }
             Condition::Absence { after_milli_intervals }
             | Condition::Inactivity { after_milli_intervals } => {
-                Detector::Absence(Absence::new(*after_milli_intervals))
+                ConditionDetector::Absence(AbsenceDetector::new(*after_milli_intervals))
             }
             Condition::Conservation { outflow, stock, tolerance, over } => {
-                Detector::Conservation(Box::new(Conservation::new(Books {
+                ConditionDetector::Conservation(Box::new(ConservationDetector::new(BalanceSettings {
                     inflow: policy.indicator.selector.clone(),
                     outflow: outflow.clone(),
                     stock: stock.clone(),
@@ -284,19 +299,19 @@ impl Watch {
                     over: *over,
                 })))
             }
-            Condition::Capacity(model) => Detector::Capacity(Capacity::new(model)),
+            Condition::Capacity(model) => ConditionDetector::Capacity(CapacityDetector::new(model)),
             Condition::Detection { detection, hold } => {
-                Detector::Detection(Box::new(Detection::new(rules, detection, *hold)))
+                ConditionDetector::Detection(Box::new(AnomalyDetector::new(rules, detection, *hold)))
             }
-            Condition::Expression { expression, others: _, hold } => {
-                Detector::Expression(Box::new(Expression::new(&policy.name, expression, *hold)))
-            }
+            Condition::Expression { expression, others: _, hold } => ConditionDetector::Expression(Box::new(
+                ExpressionDetector::new(&policy.name, expression, *hold),
+            )),
         };
         let events = match (policy.indicator.statistic, &policy.condition) {
             (
                 Statistic::Increase,
                 Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
-            ) => Events::Counted { newest: None },
+            ) => EventMemory::Counted { newest: None },
             // A conservation imbalance is a state, not an event. Capacity and expressions are evaluated
             // separately in each window. A value that is anomalous now may be normal later.
             (
@@ -315,83 +330,98 @@ impl Watch {
                 | Statistic::P90
                 | Statistic::P99,
                 _,
-            ) => Events::NotCounted,
+            ) => EventMemory::NotCounted,
         };
         let further = policy.condition.further_indicators().len();
-        let further_readings = u8::try_from(further).expect("no condition reads more than eight series");
-        let blindness = fallback(policy).map(|fallback| Blindness::new(fallback.after));
-        Self { policy: policy.name.clone(), detector, further_readings, events, blindness }
+        let extra_readings = u8::try_from(further).expect("no condition reads more than eight series");
+        let blindness = fallback(policy).map(|fallback| BlindnessTimer::new(fallback.after));
+        Self { policy: policy.name.clone(), detector, extra_readings, events, blindness }
     }
 
-    fn begin_anew(&mut self) {
-        self.detector.begin_anew();
+    fn reset(&mut self) {
+        self.detector.reset();
         match &mut self.events {
-            Events::Counted { newest } => *newest = None,
-            Events::NotCounted => {}
+            EventMemory::Counted { newest } => *newest = None,
+            EventMemory::NotCounted => {}
         }
         if let Some(blindness) = &mut self.blindness {
-            blindness.begin_anew();
+            blindness.reset();
         }
     }
 
-    const fn remembered(&self) -> Option<&Finding> {
+    const fn remembered_finding(&self) -> Option<&Finding> {
         match &self.events {
-            Events::Counted { newest } => newest.as_ref(),
-            Events::NotCounted => None,
+            EventMemory::Counted { newest } => newest.as_ref(),
+            EventMemory::NotCounted => None,
         }
     }
 
-    fn is_sound(&self) -> bool {
-        let remembers_its_own = self.remembered().is_none_or(|finding| {
+    fn is_valid(&self) -> bool {
+        let remembers_its_own = self.remembered_finding().is_none_or(|finding| {
             finding.policy.as_ref() == Some(&self.policy) && finding.symptom == Symptom::Threshold
         });
-        remembers_its_own && self.detector.is_sound()
+        remembers_its_own && self.detector.is_valid()
     }
 
     /// Processes a confirmed window. Returns the detector's finding, or a `Blind` finding if the policy has
     /// been blind for too long (ANA-F2).
-    fn look(&mut self, moment: Moment, sight: Sight<'_>, budget: &mut Budget) -> Option<Finding> {
-        let finding = self.learn(moment, sight, budget);
-        self.blind(moment, sight, finding.as_ref()).or(finding)
+    fn observe(
+        &mut self,
+        moment: WindowContext,
+        sight: DetectorInput<'_>,
+        budget: &mut FindingBudget,
+    ) -> Option<Finding> {
+        let finding = self.run_detector(moment, sight, budget);
+        self.check_blindness(moment, sight, finding.as_ref()).or(finding)
     }
 
     /// Updates how long the policy has been blind, and returns a `Blind` finding once that is too long
     /// (ANA-F1, ANA-F2).
-    fn blind(&mut self, moment: Moment, sight: Sight<'_>, finding: Option<&Finding>) -> Option<Finding> {
+    fn check_blindness(
+        &mut self,
+        moment: WindowContext,
+        sight: DetectorInput<'_>,
+        finding: Option<&Finding>,
+    ) -> Option<Finding> {
         let is_blind = match finding.map(|finding| finding.symptom.certainty()) {
             Some(Certainty::Disputed | Certainty::Unseen) => true,
             Some(Certainty::Proven | Certainty::Doubtful) => false,
             // Having no samples is normal for an event count.
             None => {
-                self.events == Events::NotCounted
-                    && self.detector.lacks_samples(sight, usize::from(self.further_readings))
+                self.events == EventMemory::NotCounted
+                    && self.detector.lacks_samples(sight, usize::from(self.extra_readings))
             }
         };
-        let (since, after) = self.blindness.as_mut()?.look(moment, is_blind)?;
+        let (since, after) = self.blindness.as_mut()?.observe(moment, is_blind)?;
         Some(Finding {
             policy: Some(self.policy.clone()),
             since,
             against: Some(after),
-            ..about_the_loop(Symptom::Blind, moment)
+            ..control_loop_finding(Symptom::Blind, moment)
         })
     }
 
     /// Runs the detector on a confirmed window and updates its state.
-    fn learn(&mut self, moment: Moment, sight: Sight<'_>, budget: &mut Budget) -> Option<Finding> {
+    fn run_detector(
+        &mut self,
+        moment: WindowContext,
+        sight: DetectorInput<'_>,
+        budget: &mut FindingBudget,
+    ) -> Option<Finding> {
         let reading = sight.own;
         // An expression may be decidable without the policy's own reading.
-        if reading == Reading::Unknown && !self.detector.asks_others() {
+        if reading == IndicatorReading::Unknown && !self.detector.reads_other_findings() {
             // ANA-W4, ANA-W5.
-            self.detector.lose_sight();
+            self.detector.handle_gap();
             return Some(Finding {
                 policy: Some(self.policy.clone()),
-                ..about_the_loop(Symptom::Unconfirmed, moment)
+                ..control_loop_finding(Symptom::Unconfirmed, moment)
             });
         }
-        let sighting = self.detector.look(moment, sight, budget);
+        let sighting = self.detector.observe(moment, sight, budget);
         let finding = sighting.map(|sighting| self.finding(moment, sighting));
         // ANA-W6. A held value only repeats events that were already reported.
-        if let (Events::Counted { newest }, Reading::Fresh(_), Some(found)) =
+        if let (EventMemory::Counted { newest }, IndicatorReading::Fresh(_), Some(found)) =
             (&mut self.events, reading, &finding)
             && found.symptom == Symptom::Threshold
         {
@@ -401,16 +431,23 @@ impl Watch {
     }
 
     /// Runs the detector on an unconfirmed window without learning from it (ANA-W3).
-    fn glance(&mut self, moment: Moment, sight: Sight<'_>, mut budget: Budget) -> Option<Finding> {
-        let sighting = self.detector.clone().look(moment, sight, &mut budget);
+    fn observe_unconfirmed(
+        &mut self,
+        moment: WindowContext,
+        sight: DetectorInput<'_>,
+        mut budget: FindingBudget,
+    ) -> Option<Finding> {
+        let sighting = self.detector.clone().observe(moment, sight, &mut budget);
         // ANA-W5.
-        self.detector.lose_sight();
+        self.detector.handle_gap();
         // ANA-F1.
-        let _ = self.blindness.as_mut().and_then(|blindness| blindness.look(moment, true));
-        sighting.map(|sighting| self.finding(moment, Sighting { symptom: Symptom::Unconfirmed, ..sighting }))
+        let _ = self.blindness.as_mut().and_then(|blindness| blindness.observe(moment, true));
+        sighting.map(|sighting| {
+            self.finding(moment, DetectedSymptom { symptom: Symptom::Unconfirmed, ..sighting })
+        })
     }
 
-    fn finding(&self, moment: Moment, sighting: Sighting) -> Finding {
+    fn finding(&self, moment: WindowContext, sighting: DetectedSymptom) -> Finding {
         Finding {
             policy: Some(self.policy.clone()),
             claim: None,
@@ -419,37 +456,42 @@ impl Watch {
             since: sighting.since,
             observed: sighting.observed,
             // An expression has no single reference value.
-            against: (!self.detector.asks_others()).then_some(sighting.against),
+            against: (!self.detector.reads_other_findings()).then_some(sighting.against),
         }
     }
 }
 
-impl Detector {
-    fn look(&mut self, moment: Moment, sight: Sight<'_>, budget: &mut Budget) -> Option<Sighting> {
+impl ConditionDetector {
+    fn observe(
+        &mut self,
+        moment: WindowContext,
+        sight: DetectorInput<'_>,
+        budget: &mut FindingBudget,
+    ) -> Option<DetectedSymptom> {
         match self {
-            Self::Threshold(threshold) => threshold.look(moment, sight.own),
-            Self::Absence(absence) => absence.look(moment, sight.own),
-            Self::Conservation(conservation) => conservation.look(moment, sight.merged),
+            Self::Threshold(threshold) => threshold.observe(moment, sight.own),
+            Self::Absence(absence) => absence.observe(moment, sight.own),
+            Self::Conservation(conservation) => conservation.observe(moment, sight.merged),
             Self::Capacity(capacity) => {
                 let [work, completions, backlog] = [1, 2, 3].map(|place| sight.reading(place));
-                capacity.look(moment, sight.own, CapacitySide { work, completions, backlog })
+                capacity.observe(moment, sight.own, CapacitySide { work, completions, backlog })
             }
-            Self::Detection(detection) => detection.look(moment, sight.own, sight.reading(1), budget),
-            Self::Expression(expression) => expression.look(moment, sight),
+            Self::Detection(detection) => detection.observe(moment, sight.own, sight.reading(1), budget),
+            Self::Expression(expression) => expression.observe(moment, sight),
         }
     }
 
     /// Returns whether a series that the detector depends on had samples before but has none now (ANA-F1).
     /// `further` is the number of extra readings.
-    fn lacks_samples(&self, sight: Sight<'_>, further: usize) -> bool {
+    fn lacks_samples(&self, sight: DetectorInput<'_>, further: usize) -> bool {
         let is_missing =
-            |place: usize| matches!(sight.reading(place), Reading::NoSamples { since: Some(_), .. });
+            |place: usize| matches!(sight.reading(place), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
             Self::Threshold(_) | Self::Capacity(_) => (0..=further).any(is_missing),
             // Having no samples is normal for the event count, so check only the other series.
             Self::Detection(detection) if detection.counts_events() => (1..=further).any(is_missing),
             Self::Detection(_) => (0..=further).any(is_missing),
-            Self::Expression(expression) => expression.hangs_on(sight).is_some_and(is_missing),
+            Self::Expression(expression) => expression.blocking_input(sight).is_some_and(is_missing),
             // Missing samples are what this detector reports.
             Self::Absence(_) => false,
             // A conservation policy has no action, so it has no fallback.
@@ -459,7 +501,7 @@ impl Detector {
 
     /// Returns whether the detector's result, including the lack of a finding, is conclusive about its
     /// condition (ANA-X1).
-    fn is_decided(&self, moment: Moment, sight: Sight<'_>) -> bool {
+    fn is_decided(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
         let value = sight.own.value().filter(|_| moment.rules.symptoms_follow_the_whole_interval());
         match self {
             Self::Threshold(threshold) => !value.is_some_and(|value| threshold.straddles(value)),
@@ -470,22 +512,22 @@ impl Detector {
         }
     }
 
-    fn begin_anew(&mut self) {
+    fn reset(&mut self) {
         match self {
-            Self::Threshold(threshold) => threshold.begin_anew(),
-            Self::Capacity(capacity) => capacity.begin_anew(),
-            Self::Expression(expression) => expression.begin_anew(),
-            Self::Absence(absence) => absence.begin_anew(),
-            Self::Conservation(conservation) => conservation.begin_anew(),
-            Self::Detection(detection) => detection.begin_anew(),
+            Self::Threshold(threshold) => threshold.reset(),
+            Self::Capacity(capacity) => capacity.reset(),
+            Self::Expression(expression) => expression.reset(),
+            Self::Absence(absence) => absence.reset(),
+            Self::Conservation(conservation) => conservation.reset(),
+            Self::Detection(detection) => detection.reset(),
         }
     }
 
     /// Returns whether the state could have resulted from real windows. Checks only the properties that other
     /// code relies on.
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         match self {
-            Self::Detection(detection) => detection.is_sound(),
+            Self::Detection(detection) => detection.is_valid(),
             Self::Threshold(_)
             | Self::Absence(_)
             | Self::Conservation(_)
@@ -494,17 +536,30 @@ impl Detector {
         }
     }
 
-    fn lose_sight(&mut self) {
+    fn handle_gap(&mut self) {
         match self {
-            Self::Threshold(threshold) => threshold.lose_sight(),
-            Self::Capacity(capacity) => capacity.lose_sight(),
-            Self::Expression(expression) => expression.lose_sight(),
+            Self::Threshold(threshold) => threshold.handle_gap(),
+            Self::Capacity(capacity) => capacity.handle_gap(),
+            Self::Expression(expression) => expression.handle_gap(),
             // An absence stays active, and the reading itself tracks the length of the silence.
             Self::Absence(_) => {}
             // The missed windows may have contained flows.
-            Self::Conservation(conservation) => conservation.begin_anew(),
-            Self::Detection(detection) => detection.lose_sight(),
+            Self::Conservation(conservation) => conservation.reset(),
+            Self::Detection(detection) => detection.handle_gap(),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Analyzer {
+    #[must_use]
+    pub fn fits(&self, genesis: &Genesis) -> bool {
+        self.matches_genesis(genesis)
+    }
+
+    pub fn hindered(&self) -> impl Iterator<Item = (&str, DetectorNotReady)> {
+        self.not_ready()
     }
 }
 

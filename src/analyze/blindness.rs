@@ -3,32 +3,37 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::{lasting::Lasting, sight::Moment};
+use crate::{active_symptom::ActiveSymptom, detector_io::WindowContext};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// A timer for how long one policy has been without usable readings.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Blindness {
+pub(crate) struct BlindnessTimer {
     after: Millis,
-    lasting: Option<Lasting>,
+    active: Option<ActiveSymptom>,
 }
 
-impl Blindness {
+impl BlindnessTimer {
     pub(crate) const fn new(after: Millis) -> Self {
-        Self { after, lasting: None }
+        Self { after, active: None }
     }
 
     /// Records whether the policy is blind in this window. Once it has been blind for `after`, returns the
     /// time at which it became blind and `after` in seconds.
-    pub(crate) fn look(&mut self, moment: Moment, is_blind: bool) -> Option<(UnixMillis, Quantity)> {
-        self.lasting = is_blind.then(|| Lasting::until(self.lasting, moment, self.after, moment.close()));
-        let lasting = self.lasting.filter(|lasting| lasting.held)?;
+    pub(crate) fn observe(
+        &mut self,
+        moment: WindowContext,
+        is_blind: bool,
+    ) -> Option<(UnixMillis, Quantity)> {
+        self.active =
+            is_blind.then(|| ActiveSymptom::start_or_extend(self.active, moment, self.after, moment.close()));
+        let lasting = self.active.filter(|lasting| lasting.is_past_hold)?;
         let seconds = Quantity::from_nanos(i128::from(self.after.as_millis()) * 1_000_000);
         Some((lasting.since, seconds))
     }
 
     /// Resets the timer to its initial state.
-    pub(crate) const fn begin_anew(&mut self) {
-        self.lasting = None;
+    pub(crate) const fn reset(&mut self) {
+        self.active = None;
     }
 }

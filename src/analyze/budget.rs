@@ -12,92 +12,92 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// The maximum number of findings of one kind that may start within [`BUDGET_SPAN`]. Operators can follow
+/// The maximum number of findings of one kind that may start within [`BUDGET_PERIOD`]. Operators can follow
 /// about one finding every five minutes, and a detector that reports more has a wrong idea of what is normal.
-pub(crate) const BUDGET: usize = 12;
+pub(crate) const MAX_FINDINGS_PER_PERIOD: usize = 12;
 /// The period over which findings count against a budget.
-const BUDGET_SPAN: Millis = Millis::from_secs(60 * 60);
+const BUDGET_PERIOD: Millis = Millis::from_secs(60 * 60);
 
 /// The start times of the findings in the last hour, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Budget(BTreeMap<Symptom, Vec<UnixMillis>>);
+pub(crate) struct FindingBudget(BTreeMap<Symptom, Vec<UnixMillis>>);
 
-impl Budget {
+impl FindingBudget {
     /// Counts a new finding of this kind and returns true, or returns false if the budget is exhausted.
-    pub(crate) fn spend(&mut self, kind: Symptom, now: UnixMillis) -> bool {
+    pub(crate) fn try_spend(&mut self, kind: Symptom, now: UnixMillis) -> bool {
         let begun = self.0.entry(kind).or_default();
-        begun.retain(|at| now.since(*at) < BUDGET_SPAN);
-        let has_room = begun.len() < BUDGET;
-        if has_room {
+        begun.retain(|at| now.since(*at) < BUDGET_PERIOD);
+        let has_capacity = begun.len() < MAX_FINDINGS_PER_PERIOD;
+        if has_capacity {
             begun.push(now);
         }
-        has_room
+        has_capacity
     }
 
-    fn is_sound(&self) -> bool {
-        self.0.values().all(|begun| begun.len() <= BUDGET)
+    fn is_valid(&self) -> bool {
+        self.0.values().all(|begun| begun.len() <= MAX_FINDINGS_PER_PERIOD)
     }
 }
 
 /// The finding budgets of all policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Budgets {
+pub(crate) struct FindingBudgets {
     /// The budget key of each policy: the instance name for a template instance, otherwise the name of the
     /// source that the policy reads. Policies that name no source share the key `None`.
-    payers: Vec<Option<String>>,
-    spent: BTreeMap<Option<String>, Budget>,
+    keys: Vec<Option<String>>,
+    spent: BTreeMap<Option<String>, FindingBudget>,
 }
 
-impl Budgets {
+impl FindingBudgets {
     pub(crate) fn new(rules: Rules, policies: &[Policy]) -> Self {
-        Self { payers: payers(rules, policies), spent: BTreeMap::new() }
+        Self { keys: budget_keys(rules, policies), spent: BTreeMap::new() }
     }
 
     /// Returns the budget of the policy with this index.
-    pub(crate) fn of(&mut self, policy: usize) -> &mut Budget {
-        let payer = self.payers.get(policy).cloned().flatten();
+    pub(crate) fn for_policy(&mut self, policy: usize) -> &mut FindingBudget {
+        let payer = self.keys.get(policy).cloned().flatten();
         self.spent.entry(payer).or_default()
     }
 
     /// Switches to a new list of policies. Budgets that are still in use keep their counts.
     pub(crate) fn change_policies(&mut self, rules: Rules, policies: &[Policy]) {
-        self.payers = payers(rules, policies);
-        let payers: BTreeSet<_> = self.payers.iter().collect();
+        self.keys = budget_keys(rules, policies);
+        let payers: BTreeSet<_> = self.keys.iter().collect();
         self.spent.retain(|payer, _| payer.is_none() || payers.contains(payer));
     }
 
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.spent.clear();
     }
 
     /// Returns whether every budget belongs to a policy and is within its limit.
-    pub(crate) fn is_sound(&self) -> bool {
-        let payers: BTreeSet<_> = self.payers.iter().collect();
+    pub(crate) fn is_valid(&self) -> bool {
+        let payers: BTreeSet<_> = self.keys.iter().collect();
         let has_payer = |payer: &Option<String>| payer.is_none() || payers.contains(payer);
-        self.spent.iter().all(|(payer, budget)| has_payer(payer) && budget.is_sound())
+        self.spent.iter().all(|(payer, budget)| has_payer(payer) && budget.is_valid())
     }
 
     /// Serializes the budgets in the format of the given rules.
     pub(crate) fn write<W: io::Write>(&self, rules: Rules, writer: &mut W) -> io::Result<()> {
         if rules.budgets_findings_per_source() {
-            (&self.payers, &self.spent).serialize(writer)
+            (&self.keys, &self.spent).serialize(writer)
         } else {
-            self.spent.get(&None).unwrap_or(&Budget::default()).serialize(writer)
+            self.spent.get(&None).unwrap_or(&FindingBudget::default()).serialize(writer)
         }
     }
 
     /// Deserializes the output of [`Self::write`]. `policies` is the number of policies.
     pub(crate) fn read<R: io::Read>(rules: Rules, policies: usize, reader: &mut R) -> io::Result<Self> {
-        let (payers, spent) = if rules.budgets_findings_per_source() {
+        let (keys, spent) = if rules.budgets_findings_per_source() {
             BorshDeserialize::deserialize_reader(reader)?
         } else {
-            (vec![None; policies], BTreeMap::from([(None, Budget::deserialize_reader(reader)?)]))
+            (vec![None; policies], BTreeMap::from([(None, FindingBudget::deserialize_reader(reader)?)]))
         };
-        Ok(Self { payers, spent })
+        Ok(Self { keys, spent })
     }
 }
 
-fn payers(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
+fn budget_keys(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
     // Only series detectors use a budget.
     let has_its_own = |policy: &Policy| {
         matches!(policy.condition, Condition::Detection { .. }) && split_instance_name(&policy.name).is_some()
@@ -112,19 +112,26 @@ fn payers(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BUDGET, Budgets, Condition, Millis, Policy, Rules, Symptom, UnixMillis};
-    use quorate_documents::{fixtures::finding_policy, policy::Detection};
+    use super::{
+        Condition, FindingBudgets, MAX_FINDINGS_PER_PERIOD, Millis, Policy, Rules, Symptom, UnixMillis,
+    };
+    use quorate_documents::{fixtures::finding_policy, policy::DetectorSpec};
 
     #[test]
-    fn instances_have_their_own_budgets_while_other_policies_share_their_sources() {
+    fn template_instances_have_separate_budgets_and_other_policies_share_one_per_source() {
         let policies = ["odd@a", "odd@b", "one", "other"].map(|name| Policy {
-            condition: Condition::Detection { detection: Box::new(Detection::Outlier), hold: Millis::ZERO },
+            condition: Condition::Detection {
+                detection: Box::new(DetectorSpec::Outlier),
+                hold: Millis::ZERO,
+            },
             ..finding_policy(name)
         });
-        let mut budgets = Budgets::new(Rules::Two, &policies);
+        let mut budgets = FindingBudgets::new(Rules::Two, &policies);
         let granted = [0, 1, 2, 3].map(|place| {
-            (0..20).filter(|_| budgets.of(place).spend(Symptom::Outlier, UnixMillis::ZERO)).count()
+            (0..20)
+                .filter(|_| budgets.for_policy(place).try_spend(Symptom::Outlier, UnixMillis::ZERO))
+                .count()
         });
-        assert_eq!(granted, [BUDGET, BUDGET, BUDGET, 0]);
+        assert_eq!(granted, [MAX_FINDINGS_PER_PERIOD, MAX_FINDINGS_PER_PERIOD, MAX_FINDINGS_PER_PERIOD, 0]);
     }
 }

@@ -9,68 +9,68 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use crate::{
-    series::Hindrance,
-    sight::{Moment, Sighting},
+    detector_io::{DetectedSymptom, WindowContext},
+    series::DetectorNotReady,
 };
 use quorate_documents::{
     finding::{Interval, Symptom},
-    policy::Capacity as Model,
-    reading::Reading,
+    policy::CapacityModelSpec as Model,
+    reading::IndicatorReading,
     rules::Rules,
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The longest export interval that the control loop learns by default, unless nine windows are longer.
-const LONG_SILENCE: Millis = Millis::from_secs(90);
+const MAX_EXPORT_INTERVAL: Millis = Millis::from_secs(90);
 /// The fixed-point scale. Calculations use millionths, so that the product of two values of up to 10^12 fits
 /// in 128 bits.
 const MICROS: i128 = 1_000_000;
 /// The cap on values: 10^12.
-const MOST: i128 = 1_000_000_000_000 * MICROS;
+const MAX_VALUE: i128 = 1_000_000_000_000 * MICROS;
 /// The fixed-point scale for rates, which are in billionths of a job per second. Jobs that take an hour have
 /// very low arrival rates.
 const NANOS: i128 = 1_000 * MICROS;
 /// The cap on rates: 10^9 jobs per second.
-const MOST_RATE: i128 = 1_000_000_000 * NANOS;
+const MAX_RATE: i128 = 1_000_000_000 * NANOS;
 /// The additional scale factor for the trend, so that the small change in each window is not lost to
 /// rounding.
-const FINE: i128 = 1_000_000;
+const TREND_SCALE: i128 = 1_000_000;
 /// The maximum number of slots in a recommendation.
-const MOST_SLOTS: i128 = 1_000_000;
+const MAX_SLOTS: i128 = 1_000_000;
 /// The weight that older jobs keep with each window: 15/16, so the job duration is averaged over about
 /// sixteen windows.
-const OLD_SHARE: (i128, i128) = (15, 16);
+const DURATION_DECAY: (i128, i128) = (15, 16);
 /// The trend absorbs 1/4 of each change, or less if jobs last longer than four windows.
-const TREND_SHARE: i128 = 4;
+const TREND_DIVISOR: i128 = 4;
 /// The rate drops to zero after this many smoothing periods without an arrival (ANA-C9).
-const QUIET: i128 = 2;
+const IDLE_PERIODS: i128 = 2;
 
 /// The lower bound, median and upper bound of a value.
-type Ends = [i128; 3];
+type LowMedianHigh = [i128; 3];
 
 /// The capacity model's settings and learned state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Capacity {
+pub(crate) struct CapacityDetector {
     utilization_milli: u32,
     drain: Millis,
     lead: Millis,
     smooth: Millis,
     keep: Millis,
-    memory: Memory,
+    state: CapacityState,
 }
 
 /// The learned state of the capacity model. Values are in millionths, except for the rate and its trend.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-struct Memory {
+struct CapacityState {
     /// The arrival rate, in billionths of a job per second. `None` before the first window.
-    rate: Option<Ends>,
-    /// The rise of the median rate per second, in billionths multiplied by [`FINE`].
+    rate: Option<LowMedianHigh>,
+    /// The rise of the median rate per second, in billionths multiplied by [`TREND_SCALE`].
     trend: i128,
-    last: Last,
+    last_samples: LastSampledWindow,
     /// The total processing time of finished jobs in seconds, with older jobs weighted less.
-    work: Ends,
+    work: LowMedianHigh,
     /// The number of finished jobs, with older jobs weighted less.
-    completions: Ends,
+    completions: LowMedianHigh,
     /// The time and upper bound of each recommendation within the last `keep`.
     recommended: VecDeque<(UnixMillis, i128)>,
 }
@@ -78,7 +78,7 @@ struct Memory {
 /// The last window with arrival samples. Rules 1 do not track the last arrival and encode this type as an
 /// `Option`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-enum Last {
+enum LastSampledWindow {
     /// There was no such window, or there has been a gap since.
     #[default]
     Unknown,
@@ -88,9 +88,9 @@ enum Last {
     Arrived { closed: UnixMillis, arrival: UnixMillis },
 }
 
-impl Last {
+impl LastSampledWindow {
     /// Returns the state after the next window with samples, which closed at `closed`.
-    const fn then(self, rules: Rules, closed: UnixMillis, has_arrivals: bool) -> Self {
+    const fn advance(self, rules: Rules, closed: UnixMillis, has_arrivals: bool) -> Self {
         match (rules.tracks_last_arrival(), self) {
             (false, _) => Self::Closed(closed),
             (true, Self::Arrived { arrival, .. }) if !has_arrivals => Self::Arrived { closed, arrival },
@@ -98,7 +98,7 @@ impl Last {
         }
     }
 
-    const fn closed(self) -> Option<UnixMillis> {
+    const fn closed_at(self) -> Option<UnixMillis> {
         match self {
             Self::Unknown => None,
             Self::Closed(closed) | Self::Arrived { closed, .. } => Some(closed),
@@ -108,55 +108,65 @@ impl Last {
 
 /// The readings that the capacity model needs in addition to the arrivals, for one window.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Side {
+pub(crate) struct WorkloadReadings {
     /// The total processing time of the jobs that finished in the window.
-    pub(crate) work: Reading,
+    pub(crate) work: IndicatorReading,
     /// The number of jobs that finished in the window.
-    pub(crate) completions: Reading,
+    pub(crate) completions: IndicatorReading,
     /// The number of jobs waiting at the end of the window.
-    pub(crate) backlog: Reading,
+    pub(crate) backlog: IndicatorReading,
 }
 
-impl Capacity {
+impl CapacityDetector {
     pub(crate) fn new(model: &Model) -> Self {
         let Model { utilization_milli, drain, lead, smooth, keep, .. } = *model;
-        Self { utilization_milli, drain, lead, smooth, keep, memory: Memory::default() }
+        Self { utilization_milli, drain, lead, smooth, keep, state: CapacityState::default() }
     }
 
     /// Returns a reason if the load is known but the model cannot recommend anything until a job has finished
     /// (ANA-C1).
-    pub(crate) fn hindrance(&self) -> Option<Hindrance> {
-        (self.memory.rate.is_some() && self.job(1).is_none()).then_some(Hindrance::NoFinishedJob)
+    pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
+        (self.state.rate.is_some() && self.job_duration(1).is_none())
+            .then_some(DetectorNotReady::NoFinishedJob)
     }
 
-    pub(crate) fn begin_anew(&mut self) {
-        self.memory = Memory::default();
+    pub(crate) fn reset(&mut self) {
+        self.state = CapacityState::default();
     }
 
     /// Copies the learned state from another model that reads the same series (ANA-W7).
-    pub(crate) fn remember(&mut self, other: &Self) {
-        self.memory = other.memory.clone();
+    pub(crate) fn copy_state_from(&mut self, other: &Self) {
+        self.state = other.state.clone();
     }
 
     /// Handles a window with unknown content. Resets the trend (ANA-C7), and marks the arrival time of the
     /// next jobs as unknown (ANA-C2).
-    pub(crate) const fn lose_sight(&mut self) {
-        self.memory.trend = 0;
-        self.memory.last = Last::Unknown;
+    pub(crate) const fn handle_gap(&mut self) {
+        self.state.trend = 0;
+        self.state.last_samples = LastSampledWindow::Unknown;
     }
 
-    pub(crate) fn look(&mut self, moment: Moment, arrivals: Reading, side: Side) -> Option<Sighting> {
+    pub(crate) fn observe(
+        &mut self,
+        moment: WindowContext,
+        arrivals: IndicatorReading,
+        side: WorkloadReadings,
+    ) -> Option<DetectedSymptom> {
         // ANA-C10. A counter may be silent because nothing arrives. A gauge is silent only while its exporter is down.
         let is_down = matches!(
             (arrivals, side.backlog),
-            (Reading::NoSamples { .. }, Reading::NoSamples { learned_interval_ms: 1.., .. })
+            (
+                IndicatorReading::NoSamples { .. },
+                IndicatorReading::NoSamples { learned_interval_ms: 1.., .. }
+            )
         );
         if is_down && moment.rules.partial_values_are_bounds() {
-            self.lose_sight();
+            self.handle_gap();
         }
-        let wanted = self.learn(moment, arrivals, side).or_else(|| first_slot(moment, arrivals, side))?;
+        let wanted =
+            self.learn(moment, arrivals, side).or_else(|| initial_recommendation(moment, arrivals, side))?;
         let [low, median, high] = wanted.map(|slots| Quantity::from_nanos(slots * Quantity::ONE.as_nanos()));
-        Some(Sighting {
+        Some(DetectedSymptom {
             symptom: Symptom::Capacity,
             since: moment.now,
             observed: Some(Interval { low, median, high }),
@@ -166,34 +176,42 @@ impl Capacity {
 
     /// Learns from a window with arrival samples. Returns the number of slots needed if all other inputs are
     /// known.
-    fn learn(&mut self, moment: Moment, arrivals: Reading, side: Side) -> Option<Ends> {
+    fn learn(
+        &mut self,
+        moment: WindowContext,
+        arrivals: IndicatorReading,
+        side: WorkloadReadings,
+    ) -> Option<LowMedianHigh> {
         let readings = [arrivals, side.work, side.completions, side.backlog];
         // ANA-C10.
         let is_partial = moment.rules.partial_values_are_bounds()
-            && (self.memory.last == Last::Unknown
-                || self.is_first_rate_of_a_long_silence(moment)
-                || readings.iter().filter_map(Reading::value).any(Interval::is_open));
-        let ends = |reading| ends(moment.rules, reading);
+            && (self.state.last_samples == LastSampledWindow::Unknown
+                || self.is_first_rate_after_long_silence(moment)
+                || readings.iter().filter_map(IndicatorReading::value).any(Interval::is_open));
+        let ends = |reading| fresh_bounds(moment.rules, reading);
         let arrivals = ends(arrivals)?;
         // The ratio of two lower bounds is neither a lower nor an upper bound.
-        let exact = |reading: Reading| {
+        let exact = |reading: IndicatorReading| {
             ends(reading).filter(|_| !is_partial || !reading.value().is_some_and(Interval::is_open))
         };
         if let (Some(work), Some(completions)) = (exact(side.work), exact(side.completions)) {
             self.learn_work(work, completions);
         }
-        let has_rate = self.memory.rate.is_some();
+        let has_rate = self.state.rate.is_some();
         // A rate from before a gap must not add slots to an engine that is idle.
         let is_idle = arrivals[0] == 0 && side.backlog.value().is_some_and(|it| it.low <= Quantity::ZERO);
-        if is_partial && is_idle && self.memory.last == Last::Unknown {
-            self.memory.rate = self.memory.rate.map(|[_, median, high]| [0, median, high]);
+        if is_partial && is_idle && self.state.last_samples == LastSampledWindow::Unknown {
+            self.state.rate = self.state.rate.map(|[_, median, high]| [0, median, high]);
         }
         self.learn_arrivals(moment, arrivals);
-        let wanted = side.backlog.value().and_then(|it| self.wanted(moment.rules, ends_of(moment.rules, it)));
+        let wanted = side
+            .backlog
+            .value()
+            .and_then(|it| self.slots_needed(moment.rules, interval_bounds(moment.rules, it)));
         // A partial count affects the rate even if this window produces no recommendation.
         let is_open = is_partial && (has_rate || wanted.is_some());
-        let upper = if is_open { MOST_SLOTS } else { wanted?[2] };
-        let (recommended, now) = (&mut self.memory.recommended, moment.close());
+        let upper = if is_open { MAX_SLOTS } else { wanted?[2] };
+        let (recommended, now) = (&mut self.state.recommended, moment.close());
         recommended.push_back((now, upper));
         // ANA-C6.
         while recommended.front().is_some_and(|(at, _)| at.plus(self.keep) <= now) {
@@ -205,83 +223,83 @@ impl Capacity {
 
     /// Returns whether the first rate would be measured over a long silence. Before the export interval is
     /// known, that may mean either a slow exporter or an engine that was down (ANA-C10).
-    fn is_first_rate_of_a_long_silence(&self, moment: Moment) -> bool {
-        let is_long = |since| moment.close().since(since) > LONG_SILENCE.max(moment.length.times(9));
-        self.memory.rate.is_none() && self.memory.last.closed().is_some_and(is_long)
+    fn is_first_rate_after_long_silence(&self, moment: WindowContext) -> bool {
+        let is_long = |since| moment.close().since(since) > MAX_EXPORT_INTERVAL.max(moment.length.times(9));
+        self.state.rate.is_none() && self.state.last_samples.closed_at().is_some_and(is_long)
     }
 
     /// Updates the job duration estimate (ANA-C1).
-    fn learn_work(&mut self, work: Ends, completions: Ends) {
+    fn learn_work(&mut self, work: LowMedianHigh, completions: LowMedianHigh) {
         let has_finished = completions[2] > 0;
         let aged = |old: i128, new: i128| {
-            if has_finished { old * OLD_SHARE.0 / OLD_SHARE.1 + new } else { old + new }
+            if has_finished { old * DURATION_DECAY.0 / DURATION_DECAY.1 + new } else { old + new }
         };
         for end in 0..3 {
-            self.memory.work[end] = aged(self.memory.work[end], work[end]);
-            self.memory.completions[end] = aged(self.memory.completions[end], completions[end]);
+            self.state.work[end] = aged(self.state.work[end], work[end]);
+            self.state.completions[end] = aged(self.state.completions[end], completions[end]);
         }
     }
 
     /// Updates the arrival rate, and sets it to zero after a long time without arrivals (ANA-C2, ANA-C9).
-    fn learn_arrivals(&mut self, moment: Moment, arrivals: Ends) {
+    fn learn_arrivals(&mut self, moment: WindowContext, arrivals: LowMedianHigh) {
         let now = moment.close();
-        let last = self.memory.last.then(moment.rules, now, arrivals[2] > 0);
-        match (std::mem::replace(&mut self.memory.last, last).closed(), self.memory.rate) {
+        let last = self.state.last_samples.advance(moment.rules, now, arrivals[2] > 0);
+        match (std::mem::replace(&mut self.state.last_samples, last).closed_at(), self.state.rate) {
             (Some(since), _) => self.learn_rate(arrivals, now.since(since)),
             (None, None) if !moment.rules.tracks_last_arrival() => self.learn_rate(arrivals, moment.length),
             // The period over which these jobs arrived is unknown.
             (None, _) => {}
         }
-        let believed_ms = i128::from(self.smooth.as_millis()).max(self.job(2).unwrap_or(0) / 1000);
-        if let Last::Arrived { arrival, .. } = last
-            && i128::from(now.since(arrival).as_millis()) > QUIET * believed_ms
+        let believed_ms = i128::from(self.smooth.as_millis()).max(self.job_duration(2).unwrap_or(0) / 1000);
+        if let LastSampledWindow::Arrived { arrival, .. } = last
+            && i128::from(now.since(arrival).as_millis()) > IDLE_PERIODS * believed_ms
         {
-            (self.memory.rate, self.memory.trend) = (self.memory.rate.map(|_| [0; 3]), 0);
+            (self.state.rate, self.state.trend) = (self.state.rate.map(|_| [0; 3]), 0);
         }
     }
 
     /// Updates the smoothed rate and its trend (ANA-C3).
-    fn learn_rate(&mut self, arrivals: Ends, passed: Millis) {
+    fn learn_rate(&mut self, arrivals: LowMedianHigh, passed: Millis) {
         let passed_ms = i128::from(passed.as_millis().max(1));
-        let new = arrivals.map(|number| (number * 1_000_000 / passed_ms).min(MOST_RATE));
-        let Some(old) = self.memory.rate else {
-            self.memory.rate = Some(new);
+        let new = arrivals.map(|number| (number * 1_000_000 / passed_ms).min(MAX_RATE));
+        let Some(old) = self.state.rate else {
+            self.state.rate = Some(new);
             return;
         };
         // Jobs that are shorter than the elapsed time need no extra smoothing.
-        let longer_ms = self.job(1).unwrap_or(0) / 1000 - passed_ms;
+        let longer_ms = self.job_duration(1).unwrap_or(0) / 1000 - passed_ms;
         let smooth_ms = i128::from(self.smooth.as_millis()).max(longer_ms);
         // Round down, so that the rate can reach zero.
         let moved = |old: i128, new: i128| old + ((new - old) * passed_ms).div_euclid(passed_ms + smooth_ms);
         let rate = [moved(old[0], new[0]), moved(old[1], new[1]), moved(old[2], new[2])];
-        let risen = (rate[1] - old[1]) * 1000 * FINE / passed_ms;
-        self.memory.trend += (risen - self.memory.trend) / (longer_ms / passed_ms).max(TREND_SHARE);
-        self.memory.rate = Some(rate);
+        let risen = (rate[1] - old[1]) * 1000 * TREND_SCALE / passed_ms;
+        self.state.trend += (risen - self.state.trend) / (longer_ms / passed_ms).max(TREND_DIVISOR);
+        self.state.rate = Some(rate);
     }
 
     /// Returns the job duration in microseconds, or `None` if it is not known yet. `end` selects the lower
     /// bound (0), the median (1) or the upper bound (2).
-    fn job(&self, end: usize) -> Option<i128> {
-        let completions = self.memory.completions[2 - end];
-        (completions > 0).then(|| (self.memory.work[end] * MICROS / completions).min(MOST))
+    fn job_duration(&self, end: usize) -> Option<i128> {
+        let completions = self.state.completions[2 - end];
+        (completions > 0).then(|| (self.state.work[end] * MICROS / completions).min(MAX_VALUE))
     }
 
     /// Returns the slots needed for the load plus the backlog, as lower bound, median and upper bound (ANA-C3
     /// to ANA-C5).
-    fn wanted(&self, rules: Rules, backlog: Ends) -> Option<Ends> {
-        let rate = self.memory.rate?;
+    fn slots_needed(&self, rules: Rules, backlog: LowMedianHigh) -> Option<LowMedianHigh> {
+        let rate = self.state.rate?;
         let lead_ms = i128::from(self.lead.as_millis());
-        let rise = self.memory.trend.clamp(0, MOST_RATE * FINE) * lead_ms / 1000 / FINE;
+        let rise = self.state.trend.clamp(0, MAX_RATE * TREND_SCALE) * lead_ms / 1000 / TREND_SCALE;
         let mut wanted = [0; 3];
         for end in 0..3 {
-            let job = self.job(end)?;
+            let job = self.job_duration(end)?;
             let rise = if rules.caps_forecast_rise() { rise.min(rate[end]) } else { rise }; // ANA-C3
             let least = i128::from(rules.keeps_a_slot_for_backlog() && backlog[end] > 0); // ANA-C8
-            let working = ((rate[end] + rise).min(MOST_RATE) * job / NANOS).min(MOST);
+            let working = ((rate[end] + rise).min(MAX_RATE) * job / NANOS).min(MAX_VALUE);
             let load = working * 1000 / i128::from(self.utilization_milli.max(1)); // ANA-C4
             let drain_ms = i128::from(self.drain.as_millis().max(1));
             let waiting = (product(backlog[end], job) * 1000 / drain_ms).min(backlog[end]); // ANA-C5
-            wanted[end] = ((load + waiting + MICROS - 1) / MICROS).clamp(least, MOST_SLOTS);
+            wanted[end] = ((load + waiting + MICROS - 1) / MICROS).clamp(least, MAX_SLOTS);
         }
         Some(wanted)
     }
@@ -289,36 +307,46 @@ impl Capacity {
 
 /// Recommends at least one slot, with no upper bound, if jobs are waiting and the slots needed are not known
 /// yet (ANA-C8).
-fn first_slot(moment: Moment, arrivals: Reading, side: Side) -> Option<Ends> {
+fn initial_recommendation(
+    moment: WindowContext,
+    arrivals: IndicatorReading,
+    side: WorkloadReadings,
+) -> Option<LowMedianHigh> {
     let may_be_first = match arrivals {
-        Reading::Fresh(_) | Reading::NoSamples { since: None, .. } => moment.rules.keeps_a_slot_for_backlog(),
-        Reading::Held { .. } | Reading::NoSamples { .. } | Reading::Unknown => false,
+        IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { since: None, .. } => {
+            moment.rules.keeps_a_slot_for_backlog()
+        }
+        IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
+            false
+        }
     };
     let waits = side.backlog.value().is_some_and(|backlog| backlog.low > Quantity::ZERO);
-    (may_be_first && waits).then_some([1, 1, MOST_SLOTS])
+    (may_be_first && waits).then_some([1, 1, MAX_SLOTS])
 }
 
 /// Multiplies two values in millionths, capping the result at 10^12.
 const fn product(one: i128, other: i128) -> i128 {
     let product = one * other / MICROS;
-    if product > MOST { MOST } else { product }
+    if product > MAX_VALUE { MAX_VALUE } else { product }
 }
 
 /// Returns the bounds of a fresh reading in millionths, or `None` if the reading has no new samples.
-fn ends(rules: Rules, reading: Reading) -> Option<Ends> {
+fn fresh_bounds(rules: Rules, reading: IndicatorReading) -> Option<LowMedianHigh> {
     match reading {
-        Reading::Fresh(value) => Some(ends_of(rules, value)),
-        Reading::Held { .. } | Reading::NoSamples { .. } | Reading::Unknown => None,
+        IndicatorReading::Fresh(value) => Some(interval_bounds(rules, value)),
+        IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
+            None
+        }
     }
 }
 
 /// Converts an interval to millionths. A missing upper bound is replaced by the median, because it would
 /// distort the learned state for hours (ANA-C10).
-fn ends_of(rules: Rules, value: Interval) -> Ends {
+fn interval_bounds(rules: Rules, value: Interval) -> LowMedianHigh {
     let Interval { low, median, high } = value;
     let high = if rules.partial_values_are_bounds() && value.is_open_above() { median } else { high };
     let nanos_per_micro = Quantity::ONE.as_nanos() / MICROS;
-    [low, median, high].map(|value| (value.as_nanos() / nanos_per_micro).clamp(0, MOST))
+    [low, median, high].map(|value| (value.as_nanos() / nanos_per_micro).clamp(0, MAX_VALUE))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::sight::{Merged, Moment, Sighting};
+use crate::detector_io::{DetectedSymptom, MergedWindowSeries, WindowContext};
 use quorate_documents::{
     finding::{Interval, Symptom},
     policy::{Selector, Statistic},
@@ -17,7 +17,7 @@ use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// The series that must balance, with the tolerance and the period of the check.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Books {
+pub(crate) struct BalanceSettings {
     pub(crate) inflow: Selector,
     pub(crate) outflow: Selector,
     pub(crate) stock: Selector,
@@ -27,17 +27,17 @@ pub(crate) struct Books {
 
 /// The conservation detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Conservation {
-    books: Books,
+pub(crate) struct ConservationDetector {
+    settings: BalanceSettings,
     /// The windows in the period, oldest first. Only the stock of the first window counts.
-    points: Vec<Point>,
+    windows: Vec<WindowBalance>,
     /// The agreed time at which the current imbalance started.
     since: Option<UnixMillis>,
 }
 
 /// The net flow and the stock in one window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-struct Point {
+struct WindowBalance {
     window: WindowIndex,
     /// Inflow minus outflow.
     net: Interval,
@@ -46,55 +46,59 @@ struct Point {
     series: [u32; 3],
 }
 
-impl Conservation {
-    pub(crate) const fn new(books: Books) -> Self {
-        Self { books, points: Vec::new(), since: None }
+impl ConservationDetector {
+    pub(crate) const fn new(settings: BalanceSettings) -> Self {
+        Self { settings, windows: Vec::new(), since: None }
     }
 
-    pub(crate) fn look(&mut self, moment: Moment, merged: &Merged) -> Option<Sighting> {
-        let Books { inflow, outflow, stock, .. } = &self.books;
+    pub(crate) fn observe(
+        &mut self,
+        moment: WindowContext,
+        merged: &MergedWindowSeries,
+    ) -> Option<DetectedSymptom> {
+        let BalanceSettings { inflow, outflow, stock, .. } = &self.settings;
         let flows =
             [inflow, outflow].map(|selector| total(moment.rules, selector, Statistic::Increase, merged));
         let stock = total(moment.rules, stock, Statistic::Last, merged);
         let ([Some(inflow), Some(outflow)], Some(stock)) = (flows, stock) else {
             if flows.iter().chain([&stock]).any(Option::is_some) {
-                self.begin_anew(); // ANA-B3
+                self.reset(); // ANA-B3
             }
             return None; // ANA-B2
         };
         let series = [inflow.series, outflow.series, stock.series];
-        if self.points.last().is_some_and(|last| last.series != series) {
-            self.begin_anew(); // ANA-B3
+        if self.windows.last().is_some_and(|last| last.series != series) {
+            self.reset(); // ANA-B3
         }
-        let net = less(inflow.sum, outflow.sum);
-        self.points.push(Point { window: moment.window, net, stock: stock.sum, series });
-        self.forget_before_the_span(moment);
-        self.judge(moment)
+        let net = subtract(inflow.sum, outflow.sum);
+        self.windows.push(WindowBalance { window: moment.window, net, stock: stock.sum, series });
+        self.drop_old_windows(moment);
+        self.check_balance(moment)
     }
 
     /// Resets the detector to its initial state. Also called after a window with unknown content (ANA-B3).
-    pub(crate) fn begin_anew(&mut self) {
-        self.points.clear();
+    pub(crate) fn reset(&mut self) {
+        self.windows.clear();
         self.since = None;
     }
 
     /// Drops the windows before the period. The period starts at the newest window that is old enough, or
     /// else at the oldest stored one (ANA-B4).
-    fn forget_before_the_span(&mut self, moment: Moment) {
+    fn drop_old_windows(&mut self, moment: WindowContext) {
         let now = moment.close();
-        let over = self.books.over;
-        let is_old = |point: &Point| now.since(point.window.close(moment.length)) >= over;
-        let old = self.points.iter().take_while(|point| is_old(point)).count();
-        self.points.drain(..old.saturating_sub(1));
+        let over = self.settings.over;
+        let is_old = |point: &WindowBalance| now.since(point.window.close(moment.length)) >= over;
+        let old = self.windows.iter().take_while(|point| is_old(point)).count();
+        self.windows.drain(..old.saturating_sub(1));
     }
 
     /// Compares the imbalance over the period with the tolerance (ANA-B5).
-    fn judge(&mut self, moment: Moment) -> Option<Sighting> {
-        let (first, rest) = self.points.split_first()?;
+    fn check_balance(&mut self, moment: WindowContext) -> Option<DetectedSymptom> {
+        let (first, rest) = self.windows.split_first()?;
         let last = rest.last()?;
-        let flowed = rest.iter().fold(NOTHING, |sum, point| sum.plus(point.net));
-        let missing = less(flowed, less(last.stock, first.stock));
-        let tolerance = self.books.tolerance;
+        let flowed = rest.iter().fold(ZERO_INTERVAL, |sum, point| sum.plus(point.net));
+        let missing = subtract(flowed, subtract(last.stock, first.stock));
+        let tolerance = self.settings.tolerance;
         let below = Quantity::ZERO.minus(tolerance);
         let symptom = if missing.low > tolerance || missing.high < below {
             Symptom::Threshold
@@ -105,25 +109,31 @@ impl Conservation {
             return None;
         };
         let since = *self.since.get_or_insert(moment.now);
-        Some(Sighting { symptom, since, observed: Some(missing), against: tolerance })
+        Some(DetectedSymptom { symptom, since, observed: Some(missing), against: tolerance })
     }
 }
 
-const NOTHING: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
+const ZERO_INTERVAL: Interval =
+    Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
 /// One term of the balance: the number of its series and their sum.
 #[derive(Clone, Copy)]
-struct Term {
+struct BalanceTerm {
     series: u32,
     sum: Interval,
 }
 
 /// Sums the statistic over the selected series, or returns `None` if no series has it (ANA-B1).
-fn total(rules: Rules, selector: &Selector, statistic: Statistic, merged: &Merged) -> Option<Term> {
+fn total(
+    rules: Rules,
+    selector: &Selector,
+    statistic: Statistic,
+    merged: &MergedWindowSeries,
+) -> Option<BalanceTerm> {
     let values = merged.iter().filter(|(key, _)| selects(rules, selector, key));
     let values = values.filter_map(|(_, statistics)| statistics.get(&statistic));
-    let nothing = Term { series: 0, sum: NOTHING };
-    let term = values.fold(nothing, |term, value| Term {
+    let nothing = BalanceTerm { series: 0, sum: ZERO_INTERVAL };
+    let term = values.fold(nothing, |term, value| BalanceTerm {
         series: term.series.saturating_add(1),
         sum: term.sum.plus(*value),
     });
@@ -131,7 +141,7 @@ fn total(rules: Rules, selector: &Selector, statistic: Statistic, merged: &Merge
 }
 
 /// Subtracts two intervals. The result contains the difference of every pair of their points.
-const fn less(one: Interval, other: Interval) -> Interval {
+const fn subtract(one: Interval, other: Interval) -> Interval {
     Interval {
         low: one.low.minus(other.high),
         median: one.median.minus(other.median),

@@ -5,66 +5,77 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{
-    lasting::Lasting,
-    sight::{Moment, Sight, Sighting},
+    active_symptom::ActiveSymptom,
+    detector_io::{DetectedSymptom, DetectorInput, WindowContext},
 };
 use quorate_documents::{
     finding::Symptom,
-    policy::expression::{self, Range, Step, Truth, Value},
-    reading::Reading,
+    policy::expression::{self, ExpressionStep, StepValue, Truth, ValueRange},
+    reading::IndicatorReading,
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The expression detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Expression {
+pub(crate) struct ExpressionDetector {
     /// The name of the policy, by which the expression can refer to its own finding.
     policy: String,
     expression: expression::Expression,
     hold: Millis,
-    lasting: Option<Lasting>,
+    active: Option<ActiveSymptom>,
 }
 
-impl Expression {
+impl ExpressionDetector {
     pub(crate) fn new(policy: &str, expression: &expression::Expression, hold: Millis) -> Self {
-        Self { policy: policy.to_owned(), expression: expression.clone(), hold, lasting: None }
+        Self { policy: policy.to_owned(), expression: expression.clone(), hold, active: None }
     }
 
-    pub(crate) fn look(&mut self, moment: Moment, sight: Sight<'_>) -> Option<Sighting> {
+    pub(crate) fn observe(
+        &mut self,
+        moment: WindowContext,
+        sight: DetectorInput<'_>,
+    ) -> Option<DetectedSymptom> {
         // ANA-X1.
         let readings = self.readings(sight);
-        let values: Vec<_> = readings.iter().map(Reading::value).collect();
+        let values: Vec<_> = readings.iter().map(IndicatorReading::value).collect();
         let medians: Vec<_> =
-            values.iter().map(|value| value.map(|value| Range::exactly(value.median))).collect();
-        let ranges: Vec<_> = values.iter().map(|value| value.map(Range::from)).collect();
-        let value =
-            |inputs: &[Option<Range>]| self.expression.value(inputs, |policy| self.found(policy, sight));
-        let lasting = Lasting::until(self.lasting, moment, self.hold, self.measured(moment, &readings));
+            values.iter().map(|value| value.map(|value| ValueRange::exactly(value.median))).collect();
+        let ranges: Vec<_> = values.iter().map(|value| value.map(ValueRange::from)).collect();
+        let value = |inputs: &[Option<ValueRange>]| {
+            self.expression.value(inputs, |policy| self.symptom_truth(policy, sight))
+        };
+        let lasting = ActiveSymptom::start_or_extend(
+            self.active,
+            moment,
+            self.hold,
+            self.measured_until(moment, &readings),
+        );
         let (in_the_middle, everywhere) = (value(&medians), value(&ranges));
-        let holds = |inputs: &[Option<Range>]| value(inputs) == Value::Condition(Truth::Every);
+        let holds = |inputs: &[Option<ValueRange>]| value(inputs) == StepValue::Condition(Truth::Every);
         // ANA-X6.
-        let is_seen = everywhere == Value::Condition(Truth::Every) && sight.is_seen_by_one(holds);
+        let is_seen =
+            everywhere == StepValue::Condition(Truth::Every) && sight.holds_in_an_honest_report(holds);
         // ANA-X3.
         let is_whole = moment.rules.symptoms_follow_the_whole_interval();
         match if is_whole { everywhere } else { in_the_middle } {
-            Value::Condition(Truth::Some) if is_whole => self.lose_sight(),
+            StepValue::Condition(Truth::Some) if is_whole => self.handle_gap(),
             // Other policies' findings may be disputed even at the medians.
-            Value::Condition(Truth::Every | Truth::Some) => self.lasting = Some(lasting),
-            Value::Condition(Truth::None) => self.lasting = None,
-            Value::Number(_) => {}
-            Value::Unknown(_) => self.lose_sight(),
+            StepValue::Condition(Truth::Every | Truth::Some) => self.active = Some(lasting),
+            StepValue::Condition(Truth::None) => self.active = None,
+            StepValue::Number(_) => {}
+            StepValue::Unknown(_) => self.handle_gap(),
         }
         // ANA-X4.
         let symptom = match everywhere {
-            Value::Condition(Truth::Every) if is_seen => Symptom::Expression,
-            Value::Condition(Truth::Every | Truth::Some) => Symptom::Disputed,
-            Value::Condition(Truth::None) | Value::Number(_) => return None,
+            StepValue::Condition(Truth::Every) if is_seen => Symptom::Expression,
+            StepValue::Condition(Truth::Every | Truth::Some) => Symptom::Disputed,
+            StepValue::Condition(Truth::None) | StepValue::Number(_) => return None,
             // ANA-X5.
-            Value::Unknown(step) => {
+            StepValue::Unknown(step) => {
                 return self.lacks_reports(step, &readings, sight).then(|| unconfirmed(moment));
             }
         };
-        lasting.held.then_some(Sighting {
+        lasting.is_past_hold.then_some(DetectedSymptom {
             symptom,
             since: lasting.since,
             observed: None,
@@ -74,78 +85,86 @@ impl Expression {
 
     /// Returns the event time up to which the symptom has been measured (ANA-X3). A value that was new when
     /// the symptom started may have caused it, so that series must be measured again.
-    fn measured(&self, moment: Moment, readings: &[Reading]) -> UnixMillis {
-        let began = self.lasting.map(|lasting| lasting.began(moment));
-        let is_new = |began: &UnixMillis| readings.iter().any(|reading| moment.measured(*reading) == *began);
+    fn measured_until(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
+        let began = self.active.map(|lasting| lasting.started_at(moment));
+        let is_new =
+            |began: &UnixMillis| readings.iter().any(|reading| moment.measured_until(*reading) == *began);
         began.filter(is_new).unwrap_or(moment.close())
     }
 
     /// Returns the index of the series that leaves the expression undecided, if any. Index 0 is the policy's
     /// own series.
-    pub(crate) fn hangs_on(&self, sight: Sight<'_>) -> Option<usize> {
-        match self.expression.steps().get(self.undecided(sight)?) {
-            Some(Step::Input(input)) => Some(usize::from(*input)),
+    pub(crate) fn blocking_input(&self, sight: DetectorInput<'_>) -> Option<usize> {
+        match self.expression.steps().get(self.unknown_step(sight)?) {
+            Some(ExpressionStep::Input(input)) => Some(usize::from(*input)),
             Some(_) | None => None,
         }
     }
 
     /// Returns whether the lack of a finding means that the symptom is absent.
-    pub(crate) fn is_decided(&self, moment: Moment, sight: Sight<'_>) -> bool {
-        match self.value(sight) {
-            Value::Unknown(_) => false,
-            Value::Condition(Truth::Some) => !moment.rules.symptoms_follow_the_whole_interval(),
-            Value::Condition(Truth::Every | Truth::None) | Value::Number(_) => true,
+    pub(crate) fn is_decided(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
+        match self.evaluate(sight) {
+            StepValue::Unknown(_) => false,
+            StepValue::Condition(Truth::Some) => !moment.rules.symptoms_follow_the_whole_interval(),
+            StepValue::Condition(Truth::Every | Truth::None) | StepValue::Number(_) => true,
         }
     }
 
-    fn value(&self, sight: Sight<'_>) -> Value {
+    fn evaluate(&self, sight: DetectorInput<'_>) -> StepValue {
         let readings = self.readings(sight);
-        let ranges: Vec<_> = readings.iter().map(|reading| reading.value().map(Range::from)).collect();
-        self.expression.value(&ranges, |policy| self.found(policy, sight))
+        let ranges: Vec<_> = readings.iter().map(|reading| reading.value().map(ValueRange::from)).collect();
+        self.expression.value(&ranges, |policy| self.symptom_truth(policy, sight))
     }
 
     /// Returns the index of the step whose missing value leaves the expression undecided, if any.
-    fn undecided(&self, sight: Sight<'_>) -> Option<usize> {
-        match self.value(sight) {
-            Value::Unknown(step) => Some(step),
-            Value::Condition(_) | Value::Number(_) => None,
+    fn unknown_step(&self, sight: DetectorInput<'_>) -> Option<usize> {
+        match self.evaluate(sight) {
+            StepValue::Unknown(step) => Some(step),
+            StepValue::Condition(_) | StepValue::Number(_) => None,
         }
     }
 
     /// Returns whether a policy's symptom is present (ANA-X1). For the expression's own policy, returns
     /// whether the symptom is active from an earlier window.
-    fn found(&self, policy: &str, sight: Sight<'_>) -> Option<Truth> {
+    fn symptom_truth(&self, policy: &str, sight: DetectorInput<'_>) -> Option<Truth> {
         if policy == self.policy {
-            return Some(if self.lasting.is_some() { Truth::Every } else { Truth::None });
+            return Some(if self.active.is_some() { Truth::Every } else { Truth::None });
         }
-        sight.found(policy)
+        sight.symptom_truth(policy)
     }
 
-    fn readings(&self, sight: Sight<'_>) -> Vec<Reading> {
+    fn readings(&self, sight: DetectorInput<'_>) -> Vec<IndicatorReading> {
         (0..self.expression.names().len()).map(|input| sight.reading(input)).collect()
     }
 
     /// Returns whether the step is unknown because reports are missing. Missing samples or a failed
     /// computation do not indicate a problem with the control loop.
-    fn lacks_reports(&self, step: usize, readings: &[Reading], sight: Sight<'_>) -> bool {
+    fn lacks_reports(&self, step: usize, readings: &[IndicatorReading], sight: DetectorInput<'_>) -> bool {
         match self.expression.steps().get(step) {
-            Some(Step::Input(input)) => readings.get(usize::from(*input)) == Some(&Reading::Unknown),
-            Some(Step::Found(policy)) => !sight.is_undecided(policy),
+            Some(ExpressionStep::Input(input)) => {
+                readings.get(usize::from(*input)) == Some(&IndicatorReading::Unknown)
+            }
+            Some(ExpressionStep::Found(policy)) => !sight.is_undecided(policy),
             Some(_) | None => false,
         }
     }
 
     /// Resets the detector to its initial state.
-    pub(crate) const fn begin_anew(&mut self) {
-        self.lasting = None;
+    pub(crate) const fn reset(&mut self) {
+        self.active = None;
     }
 
     /// Discards a symptom that has not yet reached its hold time (ANA-W5).
-    pub(crate) fn lose_sight(&mut self) {
-        self.lasting = self.lasting.filter(|lasting| lasting.held);
+    pub(crate) fn handle_gap(&mut self) {
+        self.active = self.active.filter(|lasting| lasting.is_past_hold);
     }
 }
 
-fn unconfirmed(moment: Moment) -> Sighting {
-    Sighting { symptom: Symptom::Unconfirmed, since: moment.now, observed: None, against: Quantity::ZERO }
+fn unconfirmed(moment: WindowContext) -> DetectedSymptom {
+    DetectedSymptom {
+        symptom: Symptom::Unconfirmed,
+        since: moment.now,
+        observed: None,
+        against: Quantity::ZERO,
+    }
 }

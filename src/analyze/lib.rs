@@ -194,16 +194,16 @@
 //!   The finding ends as soon as the policy is no longer blind.
 
 mod absence;
+mod active_symptom;
 mod analyzer;
 mod blindness;
 mod budget;
 mod capacity;
 mod conservation;
 mod detection;
+mod detector_io;
 mod expression;
-mod lasting;
 pub mod series;
-mod sight;
 mod threshold;
 
 pub use analyzer::Analyzer;

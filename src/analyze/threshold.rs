@@ -4,68 +4,77 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{
-    lasting::Lasting,
-    sight::{Moment, Sighting},
+    active_symptom::ActiveSymptom,
+    detector_io::{DetectedSymptom, WindowContext},
 };
 use quorate_documents::{
     finding::{Interval, Symptom},
-    policy::Side,
-    reading::Reading,
+    policy::ThresholdSide,
+    reading::IndicatorReading,
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The threshold detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Threshold {
-    side: Side,
+pub(crate) struct ThresholdDetector {
+    side: ThresholdSide,
     enter: Quantity,
     leave: Quantity,
     hold: Millis,
-    lasting: Option<Lasting>,
+    active: Option<ActiveSymptom>,
 }
 
-impl Threshold {
-    pub(crate) const fn new(side: Side, enter: Quantity, leave: Quantity, hold: Millis) -> Self {
-        Self { side, enter, leave, hold, lasting: None }
+impl ThresholdDetector {
+    pub(crate) const fn new(side: ThresholdSide, enter: Quantity, leave: Quantity, hold: Millis) -> Self {
+        Self { side, enter, leave, hold, active: None }
     }
 
-    pub(crate) fn look(&mut self, moment: Moment, reading: Reading) -> Option<Sighting> {
+    pub(crate) fn observe(
+        &mut self,
+        moment: WindowContext,
+        reading: IndicatorReading,
+    ) -> Option<DetectedSymptom> {
         match reading {
-            Reading::Fresh(value) | Reading::Held { value, .. } => {
-                self.look_at_value(moment, value, moment.measured(reading))
+            IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. } => {
+                self.observe_value(moment, value, moment.measured_until(reading))
             }
-            Reading::NoSamples { .. } => {
+            IndicatorReading::NoSamples { .. } => {
                 // ANA-T4.
-                self.lasting = None;
+                self.active = None;
                 None
             }
-            Reading::Unknown => {
-                self.lose_sight();
+            IndicatorReading::Unknown => {
+                self.handle_gap();
                 None
             }
         }
     }
 
     /// Resets the detector to its initial state.
-    pub(crate) const fn begin_anew(&mut self) {
-        self.lasting = None;
+    pub(crate) const fn reset(&mut self) {
+        self.active = None;
     }
 
     /// Discards a symptom that has not yet been observed for its whole hold time (ANA-W5).
-    pub(crate) fn lose_sight(&mut self) {
-        self.lasting = self.lasting.filter(|lasting| lasting.held);
+    pub(crate) fn handle_gap(&mut self) {
+        self.active = self.active.filter(|lasting| lasting.is_past_hold);
     }
 
-    fn look_at_value(&mut self, moment: Moment, value: Interval, measured: UnixMillis) -> Option<Sighting> {
-        let before = self.lasting;
-        let shows = |point| self.shows(before.is_some(), point);
+    fn observe_value(
+        &mut self,
+        moment: WindowContext,
+        value: Interval,
+        measured: UnixMillis,
+    ) -> Option<DetectedSymptom> {
+        let before = self.active;
+        let shows = |point| self.shows_symptom(before.is_some(), point);
         let points = [value.low, value.median, value.high].map(shows);
         if moment.rules.symptoms_follow_the_whole_interval() && points[0] != points[2] {
-            return self.look_at_undecided(moment, value);
+            return self.observe_undecided(moment, value);
         }
-        let lasting = Lasting::until(before, moment, self.hold, measured); // ANA-T2
+        let lasting = ActiveSymptom::start_or_extend(before, moment, self.hold, measured); // ANA-T2
         // ANA-T1.
-        self.lasting = shows(value.median).then_some(lasting);
+        self.active = shows(value.median).then_some(lasting);
         // ANA-T3. The test is monotonic, so the result for the interval's bounds applies to the whole
         // interval.
         let symptom = match points {
@@ -74,7 +83,7 @@ impl Threshold {
             [_, _, _] => Symptom::Disputed,
         };
         // ANA-W2: report the symptom in every window, with the same start time.
-        lasting.held.then_some(Sighting {
+        lasting.is_past_hold.then_some(DetectedSymptom {
             symptom,
             since: lasting.since,
             observed: Some(value),
@@ -84,16 +93,16 @@ impl Threshold {
 
     /// Handles an interval that lies on both sides of the threshold. It neither starts nor ends the symptom
     /// (ANA-T5).
-    fn look_at_undecided(&mut self, moment: Moment, value: Interval) -> Option<Sighting> {
-        self.lose_sight();
+    fn observe_undecided(&mut self, moment: WindowContext, value: Interval) -> Option<DetectedSymptom> {
+        self.handle_gap();
         // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.
-        let is_notable = self.shows(false, value.median)
+        let is_notable = self.shows_symptom(false, value.median)
             || !value.is_open() && self.hold == Millis::ZERO && self.straddles(value);
-        (self.lasting.is_some() || is_notable).then(|| Sighting {
+        (self.active.is_some() || is_notable).then(|| DetectedSymptom {
             symptom: Symptom::Disputed,
-            since: self.lasting.map_or(moment.now, |lasting| lasting.since),
+            since: self.active.map_or(moment.now, |lasting| lasting.since),
             observed: Some(value),
-            against: if self.lasting.is_some() { self.leave } else { self.enter },
+            against: if self.active.is_some() { self.leave } else { self.enter },
         })
     }
 
@@ -102,10 +111,10 @@ impl Threshold {
         value.low < self.enter && self.enter < value.high
     }
 
-    fn shows(&self, lasting: bool, point: Quantity) -> bool {
+    fn shows_symptom(&self, lasting: bool, point: Quantity) -> bool {
         match self.side {
-            Side::Above => point >= self.enter || (lasting && point > self.leave),
-            Side::Below => point <= self.enter || (lasting && point < self.leave),
+            ThresholdSide::Above => point >= self.enter || (lasting && point > self.leave),
+            ThresholdSide::Below => point <= self.enter || (lasting && point < self.leave),
         }
     }
 }

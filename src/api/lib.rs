@@ -1,9 +1,9 @@
-//! The HTTP API that replicas, relays and agents serve: its wire types, its access control ([`entrance`], [`tokens`]) and its [`client`].
+//! The HTTP API that replicas, relays and agents serve: its wire types, its access control ([`listener`], [`tokens`]) and its [`client`].
 //!
 //! The names and doc comments of the wire types are the source of the schemas in `docs/openapi.json`.
 
 pub mod client;
-pub mod entrance;
+pub mod listener;
 mod outcome;
 mod outdated_agents;
 pub mod pages;
@@ -16,7 +16,7 @@ pub mod status;
 pub mod testing;
 pub mod tokens;
 
-pub use outcome::{HeadMark, Outcome, RequestOutcome};
+pub use outcome::{HeadMark, RequestEffect, RequestOutcome};
 pub use outdated_agents::OutdatedAgents;
-pub use responses::{Heads, PlanPage, Plans, ProvenOffences, ServedPolicies, StateNews};
+pub use responses::{Heads, PlanPage, Plans, ProvenOffences, ServedPolicies, StateReportResponse};
 pub use series::{SeriesList, ServedHistogram, ServedSeries};

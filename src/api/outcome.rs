@@ -18,14 +18,14 @@ pub struct RequestOutcome {
     pub height: Option<Height>,
     /// Whether the request took effect.
     #[serde(flatten)]
-    pub outcome: Outcome,
+    pub outcome: RequestEffect,
 }
 
 /// Whether a request took effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "status", rename_all = "snake_case")]
-pub enum Outcome {
+pub enum RequestEffect {
     /// The request took effect: it is in a committed block, and the state machine accepted it.
     Committed {
         /// The requested action.
@@ -48,7 +48,7 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
+impl RequestEffect {
     /// Returns whether the request took effect.
     #[must_use]
     pub const fn took_effect(&self) -> bool {

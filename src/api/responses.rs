@@ -59,7 +59,7 @@ pub struct ProvenOffences {
 /// The response to a state report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct StateNews {
+pub struct StateReportResponse {
     /// The targets whose observed state differs from the cluster's recorded state and has not been submitted
     /// to consensus.
     pub news: Vec<quorate_types::TargetId>,

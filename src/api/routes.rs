@@ -3,19 +3,19 @@
 //!
 //! The telemetry paths are defined in `quorate_ingest`, and need the scope `ingest`.
 
-use crate::tokens::Scope;
+use crate::tokens::TokenScope;
 
 /// No token is needed. Process supervisors have none, and these responses contain nothing sensitive.
-const OPEN: &[Scope] = &[];
-const READERS: &[Scope] = &[Scope::Read, Scope::Operator];
-const AGENTS_AND_READERS: &[Scope] = &[Scope::Agent, Scope::Read, Scope::Operator];
-const AGENTS: &[Scope] = &[Scope::Agent];
-const OPERATORS: &[Scope] = &[Scope::Operator];
+const OPEN: &[TokenScope] = &[];
+const READERS: &[TokenScope] = &[TokenScope::Read, TokenScope::Operator];
+const AGENTS_AND_READERS: &[TokenScope] = &[TokenScope::Agent, TokenScope::Read, TokenScope::Operator];
+const AGENTS: &[TokenScope] = &[TokenScope::Agent];
+const OPERATORS: &[TokenScope] = &[TokenScope::Operator];
 
 macro_rules! routes {
     ($($name:ident = $path:literal, $scopes:ident;)*) => {
         $(#[doc = concat!("`", $path, "`")] pub const $name: &str = $path;)*
-        const ALL: &[(&str, &[Scope])] = &[$(($name, $scopes)),*];
+        const ALL: &[(&str, &[TokenScope])] = &[$(($name, $scopes)),*];
     };
 }
 
@@ -52,7 +52,7 @@ routes! {
 /// Returns the scopes of the route that serves `path`, or `None` if no listed route does. The slice is empty
 /// if no token is needed.
 #[must_use]
-pub fn scopes(path: &str) -> Option<&'static [Scope]> {
+pub fn scopes(path: &str) -> Option<&'static [TokenScope]> {
     let serves = |route: &str| {
         let mut parts = path.split('/');
         let fits = |part: &str| parts.next().is_some_and(|given| given == part || part.starts_with('{'));

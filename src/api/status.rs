@@ -12,23 +12,27 @@ use strum::IntoStaticStr;
 mod drill;
 mod margin;
 mod policies;
+mod service_level;
 mod sources;
 mod targets;
 mod vitals;
-mod working;
 
-pub use drill::{DrillReport, Pace};
+pub use drill::{DrillMeasurements, DrillReport};
 pub use margin::Margin;
-pub use policies::{HinderedPolicyStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus};
-pub use sources::{AboveShare, SourceStatus, UnknownStatus};
-pub use targets::{AdviceStatus, ApprovalStatus, AwaitedApprovals, StandingStatus, StopStatus, TargetStatus};
+pub use policies::{BlockedPolicyStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus};
+pub use service_level::ServiceLevel;
+pub use sources::{DataGapStatus, QuotaLoss, SourceStatus};
+pub use targets::{
+    AdviceStatus, ApprovalStatus, AwaitedApprovals, PendingAdviceStatus, StopStatus, TargetStatus,
+};
 pub use vitals::{Vital, VitalKind};
-pub use working::Working;
 
-use crate::entrance::Expiry;
+use crate::listener::Expiry;
 use quorate_documents::{finding::Finding, genesis::Genesis};
-use quorate_knowledge::{StoreTrouble, conduct::Overview, evidence::EvidenceKind, fold::Proven};
-use quorate_runtime::edges::EdgeStatus;
+use quorate_knowledge::{
+    StoreFailureKind, conduct::ConductOverview, evidence::EvidenceKind, fold::ProvenOffence,
+};
+use quorate_runtime::dependencies::EdgeStatus;
 use quorate_types::{
     Committee, CycleNumber, Digest, Epoch, HeadNumber, Height, KeyId, Millis, ReplicaIndex, UnixMillis, View,
     WindowIndex,
@@ -88,7 +92,7 @@ pub struct StatusSnapshot {
     pub counters: BTreeMap<KeyId, u64>,
     /// The policies that currently cannot act.
     #[serde(default)]
-    pub hindered: Vec<HinderedPolicyStatus>,
+    pub hindered: Vec<BlockedPolicyStatus>,
     /// The telemetry that this replica has received from each source.
     #[serde(default)]
     pub sources: Vec<SourceStatus>,
@@ -102,7 +106,7 @@ pub struct StatusSnapshot {
     pub recovery_alarm: Option<String>,
     /// The overall service level.
     #[serde(default)]
-    pub works: Working,
+    pub works: ServiceLevel,
     /// The things that the replica currently lacks. Empty if everything works.
     #[serde(default)]
     pub without: Vec<String>,
@@ -114,7 +118,7 @@ pub struct StatusSnapshot {
     pub expires: Vec<Expiry>,
     /// The committee's agreed assessment of each replica's conduct. Absent under rules 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub conduct: Option<Overview>,
+    pub conduct: Option<ConductOverview>,
     /// How many more faults the committee can tolerate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub margin: Option<Margin>,
@@ -291,7 +295,7 @@ pub enum StoreState {
     /// Committed blocks are being stored.
     Storing,
     /// The store is failing.
-    Trouble(StoreTrouble),
+    Trouble(StoreFailureKind),
 }
 
 impl StoreState {
@@ -299,7 +303,7 @@ impl StoreState {
     pub fn all() -> impl Iterator<Item = Self> {
         [Self::Absent, Self::Connecting, Self::Storing]
             .into_iter()
-            .chain(StoreTrouble::ALL.into_iter().map(Self::Trouble))
+            .chain(StoreFailureKind::ALL.into_iter().map(Self::Trouble))
     }
 
     /// Returns the name used in JSON and in metric labels.
@@ -309,7 +313,7 @@ impl StoreState {
             Self::Absent => "absent",
             Self::Connecting => "connecting",
             Self::Storing => "storing",
-            Self::Trouble(trouble) => trouble.as_str(),
+            Self::Trouble(failure) => failure.as_str(),
         }
     }
 }
@@ -373,7 +377,7 @@ pub struct EvidenceStatus {
 impl EvidenceStatus {
     /// Converts a logged proof to its status.
     #[must_use]
-    pub fn of(proven: Proven<'_>) -> Self {
+    pub fn of(proven: ProvenOffence<'_>) -> Self {
         Self {
             replica: proven.offender.to_string(),
             kind: proven.kind,
@@ -534,7 +538,7 @@ impl StatusSnapshot {
             }],
             alarms: Vec::new(),
             recovery_alarm: None,
-            works: Working::Holding,
+            works: ServiceLevel::Holding,
             without: vec!["its journal (being read)".to_owned()],
             edges: Vec::new(),
             expires: Vec::new(),
@@ -578,7 +582,7 @@ mod tests {
     use quorate_types::UnixMillis;
 
     #[test]
-    fn every_state_of_a_store_is_read_back_by_its_name() {
+    fn every_store_state_round_trips_through_its_name() {
         for state in StoreState::all() {
             let text = serde_json::to_string(&state).expect("a name is JSON");
             assert_eq!(text, format!("{:?}", state.as_str()));
@@ -588,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_that_comes_again_is_counted() {
+    fn a_repeated_alarm_is_counted() {
         let mut status = snapshot();
         for (kind, replica, at) in [
             (AlarmKind::OtherPlan, "r3", 10),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    entrance::Expiry,
+    listener::Expiry,
     status::{
-        FindingStatus, HeadStatus, PeerStatus, PoliciesStatus, StatusSnapshot, StoreState, StoreStatus,
-        TargetStatus, WindowStatus, Working,
+        FindingStatus, HeadStatus, PeerStatus, PoliciesStatus, ServiceLevel, StatusSnapshot, StoreState,
+        StoreStatus, TargetStatus, WindowStatus,
     },
 };
 use quorate_documents::head::Mode;
-use quorate_runtime::{edge::EdgeState, edges::EdgeStatus};
+use quorate_runtime::{circuit_breaker::EdgeState, dependencies::EdgeStatus};
 use quorate_types::{
     CycleNumber, Digest, Epoch, HeadNumber, Height, Millis, ReplicaIndex, TargetId, UnixMillis, View,
     WindowIndex,
@@ -105,7 +105,7 @@ pub fn snapshot() -> StatusSnapshot {
         not_ready: Vec::new(),
         alarms: Vec::new(),
         recovery_alarm: None,
-        works: Working::Full,
+        works: ServiceLevel::Full,
         without: Vec::new(),
         edges: vec![database()],
         expires: vec![Expiry { what: "root".to_owned(), at_ms: UnixMillis::new(4_000_000_000_000) }],

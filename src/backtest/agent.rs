@@ -11,12 +11,13 @@ use quorate_documents::{
     head::{Head, SHARD_TARGETS},
     plan::{DesiredState, Plan},
     policy::Target,
-    receipt::{Outcome, Refusal},
+    receipt::{ReceiptOutcome, Refusal},
     root::{Roots, VerifiedRoot},
 };
 use quorate_execute::{
     agent::{
-        Account, AgentState, Aim, Freshness, Progress, Situation, Step, Trust, admit_head, judge, newest_head,
+        AgentState, AgentStep, ApplyGoal, DecisionInputs, Freshness, PlanProgress, ReceiptDetails,
+        TrustConfig, admit_head, judge, newest_head,
     },
     feed::Feed,
 };
@@ -32,8 +33,8 @@ const STEPS_PER_PULL: usize = 6;
 
 /// The simulated agent of one target.
 #[derive(Debug)]
-pub(crate) struct Agent {
-    trust: Trust,
+pub(crate) struct BacktestAgent {
+    trust: TrustConfig,
     key: SecretKey,
     memory: AgentState,
     freshness: Freshness,
@@ -41,13 +42,13 @@ pub(crate) struct Agent {
     state: DesiredState,
 }
 
-impl Agent {
+impl BacktestAgent {
     /// Creates an agent for each target, in the initial state that the genesis declares.
-    pub(crate) fn of_all(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
+    pub(crate) fn for_all_targets(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
         let of_target = |(place, target): (usize, &Target)| {
             let shard = u16::try_from(place / SHARD_TARGETS).expect("a genesis has at most 2^16 shards");
             Self {
-                trust: Trust {
+                trust: TrustConfig {
                     roots: Roots::new(root.clone()),
                     target: target.id.clone(),
                     shard: Shard::new(shard),
@@ -91,13 +92,13 @@ impl Agent {
         let admitted = heads
             .filter_map(|head| admit_head(&self.trust, self.memory.head(), &head.envelope().to_json()).ok());
         if let Ok(Some(head)) = newest_head(admitted.collect()) {
-            self.freshness.notice(&head, since_begin);
+            self.freshness.record_head(&head, since_begin);
             self.memory.raise_head(&head);
             self.head = Some(head);
         }
         let (mut plan, mut observed) = (None, None);
         for _ in 0..STEPS_PER_PULL {
-            let situation = Situation {
+            let situation = DecisionInputs {
                 head: self.head.as_ref(),
                 plan: plan.as_deref(),
                 observed,
@@ -106,31 +107,31 @@ impl Agent {
                 wall: now,
             };
             match judge(&self.trust, &self.memory, &situation) {
-                Step::Fetch { seq, .. } => match self.fetch(feeds.clone(), seq) {
+                AgentStep::Fetch { seq, .. } => match self.fetch(feeds.clone(), seq) {
                     Some(envelope) => plan = Some(envelope),
                     None => break,
                 },
-                Step::Read(_) => observed = Some(self.state),
-                Step::Apply { plan, before, aim } => {
+                AgentStep::Read(_) => observed = Some(self.state),
+                AgentStep::Apply { plan, before, aim } => {
                     self.apply(*plan, before, aim, now);
                     break;
                 }
-                Step::AlreadyThere { plan, .. } => {
-                    self.conclude(*plan, Outcome::Noop {}, self.state, now);
+                AgentStep::AlreadyThere { plan, .. } => {
+                    self.conclude(*plan, ReceiptOutcome::Noop {}, self.state, now);
                     break;
                 }
-                Step::Refuse { plan, why } => {
-                    self.conclude(*plan, Outcome::Refused { why }, self.state, now);
+                AgentStep::Refuse { plan, why } => {
+                    self.conclude(*plan, ReceiptOutcome::Refused { why }, self.state, now);
                     break;
                 }
-                Step::AlreadyBack { plan, .. } => {
-                    self.conclude_taken_back(*plan, self.state, now);
+                AgentStep::AlreadyBack { plan, .. } => {
+                    self.conclude_rollback(*plan, self.state, now);
                     break;
                 }
-                Step::Wait(_) | Step::Discard(_) | Step::Stop(_) => break,
+                AgentStep::Wait(_) | AgentStep::Discard(_) | AgentStep::Stop(_) => break,
             }
         }
-        self.receipts()
+        self.drain_receipts()
     }
 
     fn fetch<'a>(&self, mut feeds: impl Iterator<Item = &'a Feed>, seq: CycleNumber) -> Option<Vec<u8>> {
@@ -142,31 +143,38 @@ impl Agent {
     }
 
     /// Applies a plan. The plant accepts every order, so the target reaches the new state immediately.
-    fn apply(&mut self, plan: Certified<Plan>, before: DesiredState, aim: Aim, now: UnixMillis) {
-        self.memory.begin(plan.clone(), before, aim);
+    fn apply(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal, now: UnixMillis) {
+        self.memory.start_applying(plan.clone(), before, aim);
         self.state = aim.of(plan.document());
         match aim {
-            Aim::Desired => self.conclude(plan, Outcome::Applied {}, before, now),
-            Aim::Rollback => self.conclude_taken_back(plan, before, now),
-            Aim::Revert => {
-                self.conclude(plan, Outcome::Refused { why: Refusal::TargetFailed }, before, now);
+            ApplyGoal::Desired => self.conclude(plan, ReceiptOutcome::Applied {}, before, now),
+            ApplyGoal::Rollback => self.conclude_rollback(plan, before, now),
+            ApplyGoal::Revert => {
+                self.conclude(plan, ReceiptOutcome::Refused { why: Refusal::TargetFailed }, before, now);
             }
         }
     }
 
-    fn conclude_taken_back(&mut self, plan: Certified<Plan>, before: DesiredState, now: UnixMillis) {
-        let account = Account { outcome: Outcome::Reverted {}, before, after: self.state, at: now };
-        self.memory.conclude(plan, Progress::RolledBack {}, account, &self.key);
+    fn conclude_rollback(&mut self, plan: Certified<Plan>, before: DesiredState, now: UnixMillis) {
+        let account =
+            ReceiptDetails { outcome: ReceiptOutcome::Reverted {}, before, after: self.state, at: now };
+        self.memory.conclude(plan, PlanProgress::RolledBack {}, account, &self.key);
     }
 
-    fn conclude(&mut self, plan: Certified<Plan>, outcome: Outcome, before: DesiredState, now: UnixMillis) {
-        let account = Account { outcome: outcome.clone(), before, after: self.state, at: now };
-        self.memory.conclude(plan, Progress::Done { outcome }, account, &self.key);
+    fn conclude(
+        &mut self,
+        plan: Certified<Plan>,
+        outcome: ReceiptOutcome,
+        before: DesiredState,
+        now: UnixMillis,
+    ) {
+        let account = ReceiptDetails { outcome: outcome.clone(), before, after: self.state, at: now };
+        self.memory.conclude(plan, PlanProgress::Done { outcome }, account, &self.key);
     }
 
     /// Drains the outbox into commands to be ordered (BACKTEST-L6). The replicas are always reachable in a
     /// backtest.
-    fn receipts(&mut self) -> Vec<EncodedCommand> {
+    fn drain_receipts(&mut self) -> Vec<EncodedCommand> {
         let mut receipts = Vec::new();
         while let Some(envelope) = self.memory.outbox().first() {
             receipts.push(ControlCommand::Receipt { envelope: envelope.to_json() }.encode());

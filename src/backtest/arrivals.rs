@@ -4,14 +4,14 @@
 //! `count` column, spread evenly until the next row. Without a header, the columns are the time and the
 //! count. Invariant: jobs are sorted by time, and the first row is at time zero.
 
-use quorate_tables::{Row as Cells, Table, TableError};
+use quorate_tables::{CsvRow as Cells, CsvTable, TableError};
 
 /// The maximum number of jobs in one file. At 16 bytes each, they take 80 MB.
 pub const MAX_JOBS: usize = 5_000_000;
 
 /// One job in a backtest's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Job {
+pub struct WorkloadJob {
     /// The arrival time, in milliseconds after the first row.
     pub at_ms: u64,
     /// The processing time in milliseconds, at least 1.
@@ -20,29 +20,29 @@ pub struct Job {
 
 /// The formula for a job's duration: a fixed part, plus parts proportional to numbers in its row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Work {
+pub struct JobDurationModel {
     /// The fixed part of the duration, in microseconds.
     pub base_us: u64,
     /// The proportional parts: a column name and the microseconds per unit of that column.
     pub per: Vec<(String, u64)>,
 }
 
-const TIME: &str = "timestamp";
-const COUNT: &str = "count";
+const TIME_COLUMN: &str = "timestamp";
+const COUNT_COLUMN: &str = "count";
 
 /// Parses the contents of an arrivals file into jobs.
 ///
 /// # Errors
 /// Returns a [`TableError`] that describes the first problem in the file.
-pub fn parse(bytes: &[u8], work: &Work) -> Result<Vec<Job>, TableError> {
+pub fn parse(bytes: &[u8], work: &JobDurationModel) -> Result<Vec<WorkloadJob>, TableError> {
     let wanted: Vec<&str> = work.per.iter().map(|(name, _)| name.as_str()).collect();
-    let table = Table::parse(bytes, &wanted, &[TIME, COUNT])?;
-    let columns = Columns::of(&table, work)?;
+    let table = CsvTable::parse(bytes, &wanted, &[TIME_COLUMN, COUNT_COLUMN])?;
+    let columns = ArrivalColumns::from_table(&table, work)?;
     let in_line = |line, why| TableError { line, column: None, why };
-    let mut rows: Vec<Row> = Vec::new();
+    let mut rows: Vec<ArrivalRow> = Vec::new();
     for row in table.rows() {
         let cells = row?;
-        let row = columns.row(&cells, work)?;
+        let row = columns.parse_row(&cells, work)?;
         if rows.last().is_some_and(|earlier| row.at_ms < earlier.at_ms) {
             return Err(cells.refuse(None, "this row is older than the one above it; sort the file by time"));
         }
@@ -54,25 +54,25 @@ pub fn parse(bytes: &[u8], work: &Work) -> Result<Vec<Job>, TableError> {
     if rows.is_empty() {
         return Err(in_line(table.header_line(), "there are no rows below the header".to_owned()));
     }
-    spread(&rows).ok_or_else(|| {
+    expand_rows(&rows).ok_or_else(|| {
         let why = format!("the rows must add up to between 1 and {MAX_JOBS} jobs");
         in_line(table.header_line(), why)
     })
 }
 
-struct Columns {
+struct ArrivalColumns {
     count: Option<usize>,
     per: Vec<(usize, u64)>,
 }
 
-struct Row {
+struct ArrivalRow {
     at_ms: u64,
     count: u64,
     work_ms: u64,
 }
 
-impl Columns {
-    fn of(table: &Table<'_>, work: &Work) -> Result<Self, TableError> {
+impl ArrivalColumns {
+    fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
         let wrong = |why| TableError { line: table.header_line(), column: None, why };
         let per = work.per.iter().map(|(name, us)| {
             let column = table.column(name).filter(|_| table.is_named());
@@ -84,8 +84,8 @@ impl Columns {
                 })
             })
         });
-        let (per, count) = (per.collect::<Result<Vec<_>, _>>()?, table.column(COUNT));
-        let others: Vec<usize> = table.others().collect();
+        let (per, count) = (per.collect::<Result<Vec<_>, _>>()?, table.column(COUNT_COLUMN));
+        let others: Vec<usize> = table.value_columns().collect();
         if let (&[other], true, None) = (others.as_slice(), per.is_empty(), count) {
             let name = &table.names()[other];
             return Err(wrong(format!(
@@ -96,26 +96,26 @@ impl Columns {
         Ok(Self { count, per })
     }
 
-    fn row(&self, cells: &Cells<'_>, work: &Work) -> Result<Row, TableError> {
+    fn parse_row(&self, cells: &Cells<'_>, work: &JobDurationModel) -> Result<ArrivalRow, TableError> {
         let mut work_us = u128::from(work.base_us);
         for (column, us) in &self.per {
-            work_us += u128::from(whole(cells, *column)?) * u128::from(*us);
+            work_us += u128::from(parse_integer(cells, *column)?) * u128::from(*us);
         }
         let Ok(work_ms) = u64::try_from((work_us / 1000).max(1)) else {
             return Err(cells.refuse(None, "the job's duration is too large to represent"));
         };
         // A file without a header may omit the count column.
         let count = match self.count {
-            Some(column) if cells.cell(column).is_some() => whole(cells, column)?,
+            Some(column) if cells.cell(column).is_some() => parse_integer(cells, column)?,
             Some(_) | None => 1,
         };
         let (_, at) = cells.time()?;
-        Ok(Row { at_ms: at.as_millis(), count, work_ms })
+        Ok(ArrivalRow { at_ms: at.as_millis(), count, work_ms })
     }
 }
 
 /// Parses a cell as an integer. Accepts a fraction of zeros, which some programs write.
-fn whole(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
+fn parse_integer(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
     let number = cells.number(column)?.unwrap_or_default();
     let digits = number.split_once('.').map_or(number.as_str(), |(whole, fraction)| {
         if fraction.bytes().all(|digit| digit == b'0') { whole } else { "" }
@@ -128,7 +128,7 @@ fn whole(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
 }
 
 /// Expands the rows into jobs. Returns `None` if there are no jobs or too many.
-fn spread(rows: &[Row]) -> Option<Vec<Job>> {
+fn expand_rows(rows: &[ArrivalRow]) -> Option<Vec<WorkloadJob>> {
     let begin = rows.first()?.at_ms;
     let last = rows.len() - 1;
     let mut jobs = Vec::new();
@@ -141,7 +141,7 @@ fn spread(rows: &[Row]) -> Option<Vec<Job>> {
         for number in 0..row.count {
             let later = u128::from(gap) * u128::from(number) / u128::from(row.count);
             let at_ms = row.at_ms - begin + u64::try_from(later).expect("the offset is less than the gap");
-            jobs.push(Job { at_ms, work_ms: row.work_ms });
+            jobs.push(WorkloadJob { at_ms, work_ms: row.work_ms });
             if jobs.len() > MAX_JOBS {
                 return None;
             }
@@ -152,25 +152,25 @@ fn spread(rows: &[Row]) -> Option<Vec<Job>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Job, Work, parse};
+    use super::{JobDurationModel, WorkloadJob, parse};
 
-    const fn job(at_ms: u64, work_ms: u64) -> Job {
-        Job { at_ms, work_ms }
+    const fn job(at_ms: u64, work_ms: u64) -> WorkloadJob {
+        WorkloadJob { at_ms, work_ms }
     }
 
-    fn tokens() -> Work {
-        Work { base_us: 0, per: vec![("In".to_owned(), 500), ("Out".to_owned(), 30_000)] }
+    fn token_duration_model() -> JobDurationModel {
+        JobDurationModel { base_us: 0, per: vec![("In".to_owned(), 500), ("Out".to_owned(), 30_000)] }
     }
 
     #[test]
     fn dates_and_sizes_are_read_from_named_columns() {
         let text = "TIMESTAMP,In,Out\n2023-11-16 23:59:59.9799600,4808,10\n2023-11-17T00:00:00.08Z,1,0\n";
-        assert_eq!(parse(text.as_bytes(), &tokens()), Ok(vec![job(0, 2704), job(101, 1)]));
+        assert_eq!(parse(text.as_bytes(), &token_duration_model()), Ok(vec![job(0, 2704), job(101, 1)]));
     }
 
     #[test]
     fn counts_are_spread_up_to_the_next_row() {
-        let work = Work { base_us: 5_000_000, per: Vec::new() };
+        let work = JobDurationModel { base_us: 5_000_000, per: Vec::new() };
         let times = |text: &str| -> Vec<u64> {
             parse(text.as_bytes(), &work).expect("the input is valid").iter().map(|job| job.at_ms).collect()
         };
@@ -192,7 +192,7 @@ mod tests {
 
     /// Each row has the input and the expected start of the error message.
     #[test]
-    fn what_is_wrong_is_named_with_its_place() {
+    fn errors_name_the_problem_and_its_location() {
         let rows = [
             ("", "line 1: there are no rows"),
             ("TIMESTAMP,In,Out\n", "line 1: there are no rows below the header"),
@@ -214,9 +214,10 @@ mod tests {
             ),
         ];
         for (text, expected) in rows {
-            let work = if text.starts_with('4') { Work::default() } else { tokens() };
-            let told = parse(text.as_bytes(), &work).expect_err(text).to_string();
-            assert!(told.starts_with(expected), "{told}");
+            let work =
+                if text.starts_with('4') { JobDurationModel::default() } else { token_duration_model() };
+            let reported = parse(text.as_bytes(), &work).expect_err(text).to_string();
+            assert!(reported.starts_with(expected), "{reported}");
         }
     }
 }

@@ -24,26 +24,26 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
-    arrivals::Job,
-    protocol::Account,
-    queue::{Queue, QueueSettings, Totals},
+    arrivals::WorkloadJob,
+    protocol::CostAndViolations,
+    queue::{PoolTotals, QueuePlant, QueueSettings},
 };
 use quorate_types::{Millis, TargetId};
 
 /// A scaling rule that decides the number of workers.
-pub trait Rule {
+pub trait ScalingRule {
     /// Returns the number of workers to run from now on. Called at the end of each step, `now_ms`
     /// milliseconds after the start.
-    fn workers(&mut self, now_ms: u64, queue: &Queue) -> u32;
+    fn workers(&mut self, now_ms: u64, queue: &QueuePlant) -> u32;
 }
 
 /// The result of running a scaling rule against the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Measured {
+pub struct BaselineResult {
     /// The cost and the service level violations.
-    pub account: Account,
+    pub account: CostAndViolations,
     /// The cumulative counters of the worker pool.
-    pub totals: Totals,
+    pub totals: PoolTotals,
     /// Whether every job had finished when the run ended.
     pub is_done: bool,
     /// The time at which the run ended, in milliseconds after the start.
@@ -52,23 +52,23 @@ pub struct Measured {
 
 /// The queue and workload on which the baselines are compared.
 #[derive(Clone, Debug)]
-pub struct World {
+pub struct BaselineScenario {
     /// The settings of the queue.
     pub settings: QueueSettings,
     /// The target that represents the queue's worker pool.
     pub target: TargetId,
     /// All jobs of the workload.
-    pub jobs: Arc<[Job]>,
+    pub jobs: Arc<[WorkloadJob]>,
     /// The interval between calls to the scaling rule.
     pub step: Millis,
     /// The maximum duration of a run.
     pub at_most: Millis,
 }
 
-impl World {
+impl BaselineScenario {
     /// Runs a scaling rule, starting with `workers` ready workers.
-    pub fn measure(&self, workers: u32, rule: &mut dyn Rule) -> Measured {
-        let mut queue = Queue::new(self.settings, self.target.clone(), Arc::clone(&self.jobs), workers);
+    pub fn measure(&self, workers: u32, rule: &mut dyn ScalingRule) -> BaselineResult {
+        let mut queue = QueuePlant::new(self.settings, self.target.clone(), Arc::clone(&self.jobs), workers);
         let (step, mut now) = (self.step.as_millis().max(1), 0);
         while !queue.is_done() && now + step <= self.at_most.as_millis() {
             now += step;
@@ -76,7 +76,7 @@ impl World {
             let workers = rule.workers(now, &queue);
             queue.order(workers);
         }
-        Measured {
+        BaselineResult {
             account: queue.account(),
             totals: *queue.totals(),
             is_done: queue.is_done(),
@@ -86,14 +86,14 @@ impl World {
 
     /// Runs the static baseline with this number of workers (BACKTEST-B1).
     #[must_use]
-    pub fn fixed(&self, workers: u32) -> Measured {
-        self.measure(workers, &mut Fixed(workers))
+    pub fn fixed(&self, workers: u32) -> BaselineResult {
+        self.measure(workers, &mut FixedPool(workers))
     }
 
     /// Finds the smallest static pool without a violation by binary search (BACKTEST-B1). Returns `None` if
     /// `most` workers are not enough.
     #[must_use]
-    pub fn smallest(&self, most: u32) -> Option<(u32, Measured)> {
+    pub fn smallest(&self, most: u32) -> Option<(u32, BaselineResult)> {
         let serves = |workers| {
             let measured = self.fixed(workers);
             (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
@@ -127,15 +127,16 @@ impl World {
     /// start with 0 to `most` ready workers, and a constant pool of `most` workers. Returns the cheapest
     /// result after trimming, or `None` if no candidate meets the service level.
     #[must_use]
-    pub fn foresight(&self, most: u32) -> Option<Measured> {
-        let stride = most.div_ceil(FORESIGHT_BEGINNINGS).max(1) as usize;
+    pub fn foresight(&self, most: u32) -> Option<BaselineResult> {
+        let stride = most.div_ceil(FORESIGHT_INITIAL_SIZES).max(1) as usize;
         let beginnings = (0..=most).step_by(stride).chain([most]);
-        let ways = beginnings.flat_map(|workers| [(workers, Thrift::Waits), (workers, Thrift::TakesIdle)]);
-        let served = ways.filter_map(|(workers, thrift)| self.foresight_from(workers, thrift));
+        let ways = beginnings
+            .flat_map(|workers| [(workers, WorkerPreference::Busy), (workers, WorkerPreference::Idle)]);
+        let served = ways.filter_map(|(workers, thrift)| self.greedy_schedule(workers, thrift));
         let step_ms = self.step.as_millis().max(1);
         let steps = usize::try_from(self.fixed(most).ended_ms / step_ms + 1).unwrap_or(usize::MAX);
         let constant = Schedule { step_ms, workers: vec![most; steps] };
-        let constant = self.follow(&constant).map(|measured| (constant, measured));
+        let constant = self.run_schedule(&constant).map(|measured| (constant, measured));
         let greedy = served.min_by_key(|(_, measured)| measured.account.worker_ms);
         let trimmed = [constant, greedy]
             .into_iter()
@@ -146,7 +147,7 @@ impl World {
 
     /// Removes workers one at a time from ever shorter parts of a schedule, as long as it meets the service
     /// level and gets cheaper.
-    fn trim(&self, mut schedule: Schedule, mut best: Measured) -> Measured {
+    fn trim(&self, mut schedule: Schedule, mut best: BaselineResult) -> BaselineResult {
         let steps = schedule.workers.len();
         let shortest = usize::try_from(SHORTEST_TRIM_MS / schedule.step_ms).unwrap_or(1).max(1);
         let mut length = steps.next_power_of_two();
@@ -156,7 +157,7 @@ impl World {
                     let mut less = schedule.clone();
                     let part = from..(from + length).min(steps);
                     less.workers[part].iter_mut().for_each(|workers| *workers = workers.saturating_sub(1));
-                    match self.follow(&less) {
+                    match self.run_schedule(&less) {
                         Some(measured) if measured.account.worker_ms < best.account.worker_ms => {
                             (schedule, best) = (less, measured);
                         }
@@ -170,19 +171,19 @@ impl World {
     }
 
     /// Runs a schedule. Returns `None` if it leaves jobs unfinished or violates the service level.
-    fn follow(&self, schedule: &Schedule) -> Option<Measured> {
-        let measured = self.measure(schedule.at(0), &mut schedule.clone());
+    fn run_schedule(&self, schedule: &Schedule) -> Option<BaselineResult> {
+        let measured = self.measure(schedule.workers_at(0), &mut schedule.clone());
         (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
     }
 
     /// Builds a greedy schedule that starts with `workers` ready workers. If the queue's own assignment of
     /// jobs causes a violation, retries with a shorter planned wait until there is none.
-    fn foresight_from(&self, workers: u32, thrift: Thrift) -> Option<(Schedule, Measured)> {
+    fn greedy_schedule(&self, workers: u32, thrift: WorkerPreference) -> Option<(Schedule, BaselineResult)> {
         (1..=FORESIGHT_TRIES).rev().find_map(|tenths| {
             let bound = self.settings.wait_bound.as_millis() * tenths / FORESIGHT_TRIES;
             let settings = QueueSettings { wait_bound: Millis::new(bound), ..self.settings };
             let schedule = Schedule::new(&self.jobs, workers, settings, thrift, self.step);
-            self.follow(&schedule).map(|measured| (schedule, measured))
+            self.run_schedule(&schedule).map(|measured| (schedule, measured))
         })
     }
 }
@@ -195,12 +196,12 @@ const SHORTEST_TRIM_MS: u64 = 30_000;
 const FORESIGHT_TRIES: u64 = 10;
 
 /// The number of initial pool sizes that foresight tries.
-const FORESIGHT_BEGINNINGS: u32 = 16;
+const FORESIGHT_INITIAL_SIZES: u32 = 16;
 
-struct Fixed(u32);
+struct FixedPool(u32);
 
-impl Rule for Fixed {
-    fn workers(&mut self, _: u64, _: &Queue) -> u32 {
+impl ScalingRule for FixedPool {
+    fn workers(&mut self, _: u64, _: &QueuePlant) -> u32 {
         self.0
     }
 }
@@ -212,7 +213,7 @@ const SCALE_DOWN_MS: u64 = 300_000;
 /// Target tracking ignores a deviation from the target of up to the target divided by this number.
 const TOLERANCE_DIVISOR: u64 = 10;
 /// One step may add this many workers or double the pool, whichever is more.
-const UP_WORKERS: u32 = 4;
+const SCALE_UP_WORKERS: u32 = 4;
 
 /// The target tracking baseline, modelled on the Kubernetes horizontal pod autoscaler (BACKTEST-B2).
 #[derive(Clone, Debug)]
@@ -221,7 +222,7 @@ pub struct TargetTracking {
     bounds: (u32, u32),
     current: u32,
     next_ms: u64,
-    before: Totals,
+    previous_totals: PoolTotals,
     recommended: VecDeque<(u64, u32)>,
 }
 
@@ -230,11 +231,11 @@ impl TargetTracking {
     /// size.
     #[must_use]
     pub fn new(target_percent: u64, current: u32, bounds: (u32, u32)) -> Self {
-        let (next_ms, before, recommended) = (SYNC_MS, Totals::default(), VecDeque::new());
-        Self { target_percent: target_percent.max(1), bounds, current, next_ms, before, recommended }
+        let (next_ms, previous_totals, recommended) = (SYNC_MS, PoolTotals::default(), VecDeque::new());
+        Self { target_percent: target_percent.max(1), bounds, current, next_ms, previous_totals, recommended }
     }
 
-    fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &Queue) -> u32 {
+    fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &QueuePlant) -> u32 {
         let (ready, starting) = (queue.ready(), queue.starting());
         if ready_ms == 0 {
             return self.current;
@@ -260,22 +261,23 @@ impl TargetTracking {
     }
 }
 
-impl Rule for TargetTracking {
-    fn workers(&mut self, now_ms: u64, queue: &Queue) -> u32 {
+impl ScalingRule for TargetTracking {
+    fn workers(&mut self, now_ms: u64, queue: &QueuePlant) -> u32 {
         if now_ms < self.next_ms {
             return self.current;
         }
         self.next_ms = now_ms + SYNC_MS;
         let totals = *queue.totals();
-        let (busy, ready) = (totals.busy_ms - self.before.busy_ms, totals.ready_ms - self.before.ready_ms);
-        self.before = totals;
+        let (busy, ready) =
+            (totals.busy_ms - self.previous_totals.busy_ms, totals.ready_ms - self.previous_totals.ready_ms);
+        self.previous_totals = totals;
         let now = self.recommend(busy, ready, queue);
         self.recommended.push_back((now_ms, now));
         while self.recommended.front().is_some_and(|(at, _)| *at + SCALE_DOWN_MS < now_ms) {
             self.recommended.pop_front();
         }
         let highest = self.recommended.iter().map(|(_, workers)| *workers).max().unwrap_or(now);
-        let most = self.current.saturating_mul(2).max(self.current.saturating_add(UP_WORKERS));
+        let most = self.current.saturating_mul(2).max(self.current.saturating_add(SCALE_UP_WORKERS));
         let wanted = if now > self.current { now.min(most) } else { highest.min(self.current) };
         self.current = wanted.clamp(self.bounds.0, self.bounds.1);
         self.current
@@ -284,11 +286,11 @@ impl Rule for TargetTracking {
 
 /// The kind of worker that a greedy schedule prefers for a job.
 #[derive(Clone, Copy, Debug)]
-enum Thrift {
+enum WorkerPreference {
     /// Prefers a busy worker that becomes free soon enough, so that idle workers can be released.
-    Waits,
+    Busy,
     /// Prefers an idle worker, so that fewer workers are needed at the same time later.
-    TakesIdle,
+    Idle,
 }
 
 /// The number of workers in each step of a foresight run (BACKTEST-B3). After the last step there is one
@@ -301,44 +303,61 @@ struct Schedule {
 
 /// The lifetime of one worker in a schedule, from its request to its release.
 #[derive(Clone, Copy)]
-struct Stay {
-    asked_at: u64,
+struct WorkerLifetime {
+    requested_at: u64,
     free_at: u64,
 }
 
-impl Stay {
-    const fn first_free(&self) -> u64 {
+impl WorkerLifetime {
+    const fn rank_by_earliest_free(&self) -> u64 {
         u64::MAX - self.free_at
     }
 
-    const fn last_free(&self) -> u64 {
+    const fn rank_by_latest_free(&self) -> u64 {
         self.free_at
     }
 }
 
 /// Returns the index of the highest-ranked worker that matches `among`. The first one wins a tie.
-fn place_of(stays: &[Stay], among: impl Fn(&Stay) -> bool, rank: impl Fn(&Stay) -> u64) -> Option<usize> {
+fn best_worker_index(
+    stays: &[WorkerLifetime],
+    among: impl Fn(&WorkerLifetime) -> bool,
+    rank: impl Fn(&WorkerLifetime) -> u64,
+) -> Option<usize> {
     let chosen = stays.iter().enumerate().filter(|(_, stay)| among(stay)).rev();
     chosen.max_by_key(|(_, stay)| rank(stay)).map(|(place, _)| place)
 }
 
 impl Schedule {
-    fn new(jobs: &[Job], ready: u32, settings: QueueSettings, thrift: Thrift, step: Millis) -> Self {
+    fn new(
+        jobs: &[WorkloadJob],
+        ready: u32,
+        settings: QueueSettings,
+        thrift: WorkerPreference,
+        step: Millis,
+    ) -> Self {
         let (start_up, bound) = (settings.start_up.as_millis(), settings.wait_bound.as_millis());
-        let mut stays = vec![Stay { asked_at: 0, free_at: 0 }; ready as usize];
-        let mut gone: Vec<Stay> = Vec::new();
+        let mut stays = vec![WorkerLifetime { requested_at: 0, free_at: 0 }; ready as usize];
+        let mut gone: Vec<WorkerLifetime> = Vec::new();
         for job in jobs {
             // Release workers that would be idle for longer than the start-up time.
             let (kept, back) = stays.into_iter().partition(|stay| stay.free_at + start_up > job.at_ms);
             stays = kept;
-            gone.extend::<Vec<Stay>>(back);
+            gone.extend::<Vec<WorkerLifetime>>(back);
             let latest = job.at_ms + bound;
-            let busy =
-                place_of(&stays, |stay| (job.at_ms..=latest).contains(&stay.free_at), Stay::first_free);
-            let idle = place_of(&stays, |stay| stay.free_at < job.at_ms, Stay::last_free);
+            let busy = best_worker_index(
+                &stays,
+                |stay| (job.at_ms..=latest).contains(&stay.free_at),
+                WorkerLifetime::rank_by_earliest_free,
+            );
+            let idle = best_worker_index(
+                &stays,
+                |stay| stay.free_at < job.at_ms,
+                WorkerLifetime::rank_by_latest_free,
+            );
             let taken = match thrift {
-                Thrift::Waits => busy.or(idle),
-                Thrift::TakesIdle => idle.or(busy),
+                WorkerPreference::Busy => busy.or(idle),
+                WorkerPreference::Idle => idle.or(busy),
             };
             if let Some(place) = taken {
                 stays[place].free_at = stays[place].free_at.max(job.at_ms) + job.work_ms;
@@ -346,7 +365,10 @@ impl Schedule {
             }
             // Start the new worker as late as the job can wait, so that later jobs can use the same worker.
             let begins_at = latest.max(start_up);
-            stays.push(Stay { asked_at: begins_at - start_up, free_at: begins_at + job.work_ms });
+            stays.push(WorkerLifetime {
+                requested_at: begins_at - start_up,
+                free_at: begins_at + job.work_ms,
+            });
         }
         gone.extend(stays);
         let step_ms = step.as_millis().max(1);
@@ -354,7 +376,7 @@ impl Schedule {
         let mut changes = vec![0_i64; usize::try_from(steps + 1).unwrap_or(usize::MAX)];
         let place = |ms: u64| usize::try_from(ms / step_ms).unwrap_or(usize::MAX);
         for stay in &gone {
-            changes[place(stay.asked_at)] += 1;
+            changes[place(stay.requested_at)] += 1;
             changes[place(stay.free_at) + 1] -= 1;
         }
         let mut there = 0;
@@ -365,15 +387,15 @@ impl Schedule {
         Self { step_ms, workers: changes.into_iter().map(count).collect() }
     }
 
-    fn at(&self, now_ms: u64) -> u32 {
+    fn workers_at(&self, now_ms: u64) -> u32 {
         let place = usize::try_from(now_ms / self.step_ms).unwrap_or(usize::MAX);
         // After the end of the schedule, one worker finishes the remaining jobs.
         self.workers.get(place).copied().unwrap_or(1)
     }
 }
 
-impl Rule for Schedule {
-    fn workers(&mut self, now_ms: u64, _: &Queue) -> u32 {
-        self.at(now_ms)
+impl ScalingRule for Schedule {
+    fn workers(&mut self, now_ms: u64, _: &QueuePlant) -> u32 {
+        self.workers_at(now_ms)
     }
 }

@@ -9,35 +9,35 @@ use std::{
     sync::Arc,
 };
 
-use crate::keys::Keys;
+use crate::keys::BacktestKeys;
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate, certify::Endorsement};
-use quorate_cycle::{Cycle, CycleConfig, Decided, Output, Reporting};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput, CycleResult, ReportSchedule};
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, GenesisError},
     root::VerifiedRoot,
 };
 use quorate_execute::feed::Feed;
-use quorate_knowledge::log::{change::Change, command::EncodedCommand};
+use quorate_knowledge::log::{change::FoldChange, command::EncodedCommand};
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View};
 
 /// The time that an endorsement takes between two replicas, typical for a link within one region.
-const LINK: Millis = Millis::new(20);
+const LINK_DELAY: Millis = Millis::new(20);
 
 /// The time from submitting a command to committing it: two consensus views, each with a few regional round
 /// trips and disk flushes.
-const ORDERING: Millis = Millis::new(100);
+const COMMIT_DELAY: Millis = Millis::new(100);
 
 /// The maximum number of heads for which the certifying replicas are tracked. A few per shard are needed,
 /// until all replicas have certified them.
-const MAX_TOLD_HEADS: usize = 1_024;
+const MAX_TRACKED_HEADS: usize = 1_024;
 
 /// An event that is scheduled for the committee.
 #[derive(Debug)]
-enum Event {
+enum BacktestCommitteeEvent {
     /// All replicas check their timers.
-    Beat,
+    Tick,
     /// An endorsement reaches every replica except its sender.
     Endorsed(ReplicaIndex, Box<Endorsement>),
     /// All submitted commands are committed as one block.
@@ -46,44 +46,44 @@ enum Event {
 
 /// A notification from the committee to the backtest loop.
 #[derive(Debug)]
-pub(crate) enum News {
+pub(crate) enum CommitteeNotification {
     /// A control cycle ran at the first replica.
-    Decided(Box<Decided>),
+    Decided(Box<CycleResult>),
     /// A new head of a shard is certified at enough replicas to include an honest one.
     Head(Shard),
     /// The first replica applied a change to its replicated state.
-    Changed(Box<Change>),
+    Changed(Box<FoldChange>),
 }
 
 #[derive(Debug)]
-struct Replica {
+struct BacktestReplica {
     cycle: Cycle,
     monitor: Monitor,
     feed: Feed,
-    reporting: Reporting,
+    reporting: ReportSchedule,
 }
 
 /// All replicas of a backtest and their shared log.
 #[derive(Debug)]
-pub(crate) struct Committee {
-    replicas: Vec<Replica>,
-    needed: usize,
+pub(crate) struct BacktestCommittee {
+    replicas: Vec<BacktestReplica>,
+    one_honest: usize,
     tip: QuorumCertificate,
     submitted: Vec<EncodedCommand>,
-    events: BTreeMap<(UnixMillis, u64), Event>,
-    begun: u64,
-    beat: Millis,
-    news: Vec<News>,
-    told_heads: BTreeMap<(HeadNumber, Shard), BTreeSet<ReplicaIndex>>,
+    events: BTreeMap<(UnixMillis, u64), BacktestCommitteeEvent>,
+    next_event_seq: u64,
+    tick_interval: Millis,
+    notifications: Vec<CommitteeNotification>,
+    head_certifiers: BTreeMap<(HeadNumber, Shard), BTreeSet<ReplicaIndex>>,
     #[cfg(test)]
     pub(crate) ordered: Vec<Command>,
 }
 
-impl Committee {
+impl BacktestCommittee {
     /// Creates a committee that starts ingesting at `begin`, which is the start of a window.
     pub(crate) fn new(
         genesis: &Genesis,
-        keys: &Keys,
+        keys: &BacktestKeys,
         root: &VerifiedRoot,
         begin: UnixMillis,
     ) -> Result<Self, GenesisError> {
@@ -100,27 +100,27 @@ impl Committee {
             })?;
             let mut monitor = Monitor::new(MonitorParameters::of(genesis.rules, parameters), begin);
             monitor.select(Arc::clone(cycle.state().selection()));
-            Ok(Replica {
+            Ok(BacktestReplica {
                 cycle,
                 monitor,
                 feed: Feed::new(root.clone(), genesis.targets.iter().map(|target| target.id.clone())),
-                reporting: Reporting::resume_after(None, *parameters, begin),
+                reporting: ReportSchedule::resume_after(None, *parameters, begin),
             })
         });
         let mut this = Self {
             replicas: replicas.collect::<Result<_, GenesisError>>()?,
-            needed: committee.size().one_honest(),
+            one_honest: committee.size().one_honest(),
             tip: QuorumCertificate::genesis(&committee),
             submitted: Vec::new(),
             events: BTreeMap::new(),
-            begun: 0,
-            beat: Reporting::beat(parameters),
-            news: Vec::new(),
-            told_heads: BTreeMap::new(),
+            next_event_seq: 0,
+            tick_interval: ReportSchedule::check_interval(parameters),
+            notifications: Vec::new(),
+            head_certifiers: BTreeMap::new(),
             #[cfg(test)]
             ordered: Vec::new(),
         };
-        this.schedule(begin, Event::Beat);
+        this.schedule(begin, BacktestCommitteeEvent::Tick);
         Ok(this)
     }
 
@@ -134,39 +134,39 @@ impl Committee {
     /// Submits a command to be committed in the next block.
     pub(crate) fn submit(&mut self, command: EncodedCommand, now: UnixMillis) {
         if self.submitted.is_empty() {
-            self.schedule(now.plus(ORDERING), Event::Commit);
+            self.schedule(now.plus(COMMIT_DELAY), BacktestCommitteeEvent::Commit);
         }
         self.submitted.push(command);
     }
 
     /// Returns the time of the next event.
-    pub(crate) fn next(&self) -> UnixMillis {
+    pub(crate) fn next_event_at(&self) -> UnixMillis {
         // A tick is always scheduled.
         self.events.first_key_value().map_or(UnixMillis::new(u64::MAX), |((at, _), _)| *at)
     }
 
     /// Runs the next event and returns the resulting notifications.
-    pub(crate) fn advance(&mut self) -> Vec<News> {
+    pub(crate) fn advance(&mut self) -> Vec<CommitteeNotification> {
         let Some(((now, _), event)) = self.events.pop_first() else { return Vec::new() };
         match event {
-            Event::Beat => {
+            BacktestCommitteeEvent::Tick => {
                 for place in 0..self.replicas.len() {
-                    self.beat(place, now);
+                    self.tick(place, now);
                 }
-                self.schedule(now.plus(self.beat), Event::Beat);
+                self.schedule(now.plus(self.tick_interval), BacktestCommitteeEvent::Tick);
             }
-            Event::Endorsed(from, endorsement) => {
-                for (_, replica) in (0..).zip(&mut self.replicas).filter(|(place, _)| *place != from.place())
+            BacktestCommitteeEvent::Endorsed(from, endorsement) => {
+                for (_, replica) in (0..).zip(&mut self.replicas).filter(|(place, _)| *place != from.as_u16())
                 {
                     // All replicas are honest here, and a rejected endorsement would only be missing from the
                     // quorum.
                     let _ = replica.cycle.receive(from, Endorsement::clone(&endorsement));
                 }
             }
-            Event::Commit => self.commit(),
+            BacktestCommitteeEvent::Commit => self.commit(),
         }
-        self.collect(now);
-        std::mem::take(&mut self.news)
+        self.drain_outputs(now);
+        std::mem::take(&mut self.notifications)
     }
 
     /// Returns the replicas' feeds, which agents poll.
@@ -179,13 +179,13 @@ impl Committee {
         self.replicas.first().map_or(Digest::ZERO, |replica| replica.cycle.root())
     }
 
-    fn schedule(&mut self, at: UnixMillis, event: Event) {
-        self.events.insert((at, self.begun), event);
-        self.begun += 1;
+    fn schedule(&mut self, at: UnixMillis, event: BacktestCommitteeEvent) {
+        self.events.insert((at, self.next_event_seq), event);
+        self.next_event_seq += 1;
     }
 
     /// Reports the windows whose grace period is over, then runs the control cycle's timers (BACKTEST-L2).
-    fn beat(&mut self, place: usize, now: UnixMillis) {
+    fn tick(&mut self, place: usize, now: UnixMillis) {
         let replica = &mut self.replicas[place];
         while let Some(window) = replica.reporting.due(now) {
             let closed = replica.monitor.close(window).expect("windows are closed once, in order");
@@ -212,51 +212,56 @@ impl Committee {
         }
     }
 
-    fn collect(&mut self, now: UnixMillis) {
+    fn drain_outputs(&mut self, now: UnixMillis) {
         for place in 0..self.replicas.len() {
             let me = ReplicaIndex::new(u16::try_from(place).expect("a committee has at most 100 replicas"));
             while let Some(output) = self.replicas[place].cycle.poll_output() {
-                self.carry_out(me, output, now);
+                self.handle_output(me, output, now);
             }
         }
     }
 
-    fn carry_out(&mut self, me: ReplicaIndex, output: Output, now: UnixMillis) {
-        let is_first = me.place() == 0;
+    fn handle_output(&mut self, me: ReplicaIndex, output: CycleOutput, now: UnixMillis) {
+        let is_first = me.as_u16() == 0;
         match output {
-            Output::Submit(command) => self.submit(command, now),
-            Output::Endorse(endorsement) => {
-                self.schedule(now.plus(LINK), Event::Endorsed(me, Box::new(endorsement)));
+            CycleOutput::Submit(command) => self.submit(command, now),
+            CycleOutput::Endorse(endorsement) => {
+                self.schedule(
+                    now.plus(LINK_DELAY),
+                    BacktestCommitteeEvent::Endorsed(me, Box::new(endorsement)),
+                );
             }
-            Output::Folded(folded) => {
+            CycleOutput::Folded(folded) => {
                 for change in folded.changes {
-                    if let Change::PlanLogged(certified) = &change {
+                    if let FoldChange::PlanLogged(certified) = &change {
                         self.replicas[me.as_usize()].feed.log_plan(Certified::clone(certified));
                     }
                     if is_first {
-                        self.news.push(News::Changed(Box::new(change)));
+                        self.notifications.push(CommitteeNotification::Changed(Box::new(change)));
                     }
                 }
             }
-            Output::Decided(decided) if is_first => self.news.push(News::Decided(Box::new(decided))),
-            Output::HeadCertified(head) => {
+            CycleOutput::Decided(decided) if is_first => {
+                self.notifications.push(CommitteeNotification::Decided(Box::new(decided)))
+            }
+            CycleOutput::HeadCertified(head) => {
                 let (number, shard) = (head.document().number, head.document().shard);
                 self.replicas[me.as_usize()].feed.publish_head(*head);
-                let at = self.told_heads.entry((number, shard)).or_default();
-                if at.insert(me) && at.len() == self.needed {
-                    self.news.push(News::Head(shard));
+                let at = self.head_certifiers.entry((number, shard)).or_default();
+                if at.insert(me) && at.len() == self.one_honest {
+                    self.notifications.push(CommitteeNotification::Head(shard));
                 }
                 // The oldest tracked head has reached every replica by now.
-                while self.told_heads.len() > MAX_TOLD_HEADS {
-                    self.told_heads.pop_first();
+                while self.head_certifiers.len() > MAX_TRACKED_HEADS {
+                    self.head_certifiers.pop_first();
                 }
             }
             // No message is lost in a backtest, and replicas that apply the same log never diverge.
-            Output::Seal(_)
-            | Output::PlanCertified(_)
-            | Output::AdviceCertified { .. }
-            | Output::Alarm(_)
-            | Output::Decided(_) => {}
+            CycleOutput::Seal(_)
+            | CycleOutput::PlanCertified(_)
+            | CycleOutput::AdviceCertified { .. }
+            | CycleOutput::Alarm(_)
+            | CycleOutput::Decided(_) => {}
         }
     }
 }

@@ -16,18 +16,18 @@ const NOT_AFTER: UnixMillis = UnixMillis::new(u64::MAX);
 
 /// The secret keys of a backtest's replicas and owner.
 #[derive(Debug)]
-pub(crate) struct Keys {
+pub(crate) struct BacktestKeys {
     /// One key per replica.
     pub(crate) replicas: Vec<SecretKey>,
     owner: SecretKey,
 }
 
-impl Keys {
+impl BacktestKeys {
     /// Derives the keys for the given number of replicas.
     pub(crate) fn new(replicas: usize) -> Result<Self, CommitteeSizeError> {
         let size = CommitteeSize::new(replicas)?;
-        let replicas = (0..size.replicas()).map(|place| key(&format!("replica {place}"))).collect();
-        Ok(Self { replicas, owner: key("owner") })
+        let replicas = (0..size.replicas()).map(|place| derive_key(&format!("replica {place}"))).collect();
+        Ok(Self { replicas, owner: derive_key("owner") })
     }
 
     /// Builds the first root, with these replicas and a single owner.
@@ -72,9 +72,9 @@ pub const OWNER: &str = "owner-0";
 /// Returns the key of a target's agent in a backtest.
 #[must_use]
 pub fn agent_key(target: &TargetId) -> SecretKey {
-    key(&format!("agent of {target}"))
+    derive_key(&format!("agent of {target}"))
 }
 
-fn key(name: &str) -> SecretKey {
+fn derive_key(name: &str) -> SecretKey {
     SecretKey::from_seed(Digest::of(format!("backtest: {name}").as_bytes()).as_bytes())
 }

@@ -37,7 +37,10 @@ pub mod protocol;
 pub mod queue;
 
 pub use keys::{OWNER, agent_key};
-pub use run::{Ended, Event, Finished, Plant, PlantFailure, Settings, SettingsError, run};
+pub use run::{
+    BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, PlantFailure,
+    SettingsError, run,
+};
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,9 @@ use quorate_documents::{
     observation::{AttributeValue, Attributes, SeriesKey},
     plan::DesiredState,
 };
-use quorate_monitor::{Amount, Batch, Measure, MetricKind, Sample as MonitorSample, Temporality, UnixNanos};
+use quorate_monitor::{
+    Amount, Batch, MetricKind, MetricSample as MonitorSample, SampleValue, Temporality, UnixNanos,
+};
 use quorate_types::{Millis, Quantity, SourceId, TargetId, UnixMillis};
 
 /// The protocol version.
@@ -30,26 +32,26 @@ const MAX_ATTRIBUTES: usize = 64;
 /// The message that quorate sends to the plant: the desired state of each target from this time on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Order {
+pub struct PlantOrder {
     /// The protocol version, which is 1.
     pub v: u32,
     /// The current virtual time, in milliseconds since 1970.
     pub now_ms: UnixMillis,
     /// The state that each target's agent has set, sorted by target.
-    pub desired: Vec<Desired>,
+    pub desired: Vec<OrderedTargetState>,
 }
 
 /// The desired state of one target in an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Desired {
+pub struct OrderedTargetState {
     /// The ID of the target.
     pub target: TargetId,
     /// The state that the target's agent has set.
     pub state: DesiredState,
 }
 
-impl Order {
+impl PlantOrder {
     /// Serializes the order as one line of JSON, including the newline.
     ///
     /// # Panics
@@ -71,19 +73,19 @@ pub struct PlantAnswer {
     /// The time of the order that this answers.
     pub now_ms: UnixMillis,
     /// The samples measured since the previous order.
-    pub samples: Vec<Sample>,
+    pub samples: Vec<PlantSample>,
     /// Whether the plant has finished, which ends the backtest.
     #[serde(default)]
     pub done: bool,
     /// The cost and service level so far, if the plant tracks them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub account: Option<Account>,
+    pub account: Option<CostAndViolations>,
 }
 
 /// A plant's cumulative cost and service level violations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Account {
+pub struct CostAndViolations {
     /// The number of minutes, counted from the first order, in which the service level was violated at any
     /// point.
     pub violation_minutes: u64,
@@ -94,18 +96,18 @@ pub struct Account {
 /// One value measured by a plant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Sample {
+pub struct PlantSample {
     /// The source that reports the sample.
     pub source: SourceId,
     /// The metric's name.
     pub name: String,
     /// The kind of metric.
-    pub kind: SampleKind,
+    pub kind: PlantSampleKind,
     /// The measured value.
     pub value: f64,
     /// The series' attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub attributes: BTreeMap<String, Attribute>,
+    pub attributes: BTreeMap<String, PlantAttribute>,
     /// The time of the measurement. Defaults to one millisecond before the order's time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<UnixMillis>,
@@ -114,7 +116,7 @@ pub struct Sample {
 /// The kind of metric that a plant's sample belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SampleKind {
+pub enum PlantSampleKind {
     /// A value at a point in time.
     Gauge,
     /// A cumulative sum that starts from zero at the first order and never decreases.
@@ -124,7 +126,7 @@ pub enum SampleKind {
 /// The value of an attribute of a plant's sample.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "an attribute must be a string, an integer or a boolean")]
-pub enum Attribute {
+pub enum PlantAttribute {
     /// A boolean.
     Bool(bool),
     /// An integer.
@@ -147,7 +149,7 @@ pub struct AnswerError {
 
 /// The time range of one step, in which an answer's samples must lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct StepRange {
     /// The time of the previous order (inclusive).
     pub from: UnixMillis,
     /// The time of the current order (exclusive).
@@ -161,13 +163,17 @@ impl PlantAnswer {
     /// # Errors
     /// Returns an [`AnswerError`] for the first problem, with its line, its column or field, and the allowed
     /// values.
-    pub fn read(line: u64, bytes: &[u8], span: Span) -> Result<Self, AnswerError> {
+    pub fn read(line: u64, bytes: &[u8], span: StepRange) -> Result<Self, AnswerError> {
         let answer: Self = serde_json::from_slice(bytes).map_err(|error| {
             let text = error.to_string();
             // Strip serde's location suffix. The error already starts with the location, and serde's line
             // number is relative to this one line.
             let why = text.rsplit_once(" at line ").map_or(text.as_str(), |(why, _)| why);
-            let why = if error.is_data() { why.to_owned() } else { not_json(why, bytes, error.column()) };
+            let why = if error.is_data() {
+                why.to_owned()
+            } else {
+                describe_syntax_error(why, bytes, error.column())
+            };
             AnswerError { line, place: format!("column {}", error.column()), why }
         })?;
         answer.check(span).map_err(|(place, why)| AnswerError { line, place, why })?;
@@ -175,7 +181,7 @@ impl PlantAnswer {
     }
 
     /// Validates the constraints that the types do not enforce. An error contains the field and the reason.
-    fn check(&self, span: Span) -> Result<(), (String, String)> {
+    fn check(&self, span: StepRange) -> Result<(), (String, String)> {
         if self.v != VERSION {
             let why = format!("version {} is not supported; only {VERSION} is", self.v);
             return Err(("field v".to_owned(), why));
@@ -202,10 +208,10 @@ impl PlantAnswer {
         for sample in &self.samples {
             let value = Quantity::from_f64(sample.value).expect("the answer's values were validated");
             let (kind, measure) = match sample.kind {
-                SampleKind::Gauge => (MetricKind::Gauge, Measure::Level(value)),
-                SampleKind::Counter => {
+                PlantSampleKind::Gauge => (MetricKind::Gauge, SampleValue::Level(value)),
+                PlantSampleKind::Counter => {
                     let amount = Amount::new(value, Quantity::ZERO);
-                    (MetricKind::RisingSum, Measure::Growth(Temporality::Restarting, amount))
+                    (MetricKind::RisingSum, SampleValue::Growth(Temporality::Restarting, amount))
                 }
             };
             let start = UnixNanos::from_millis(begin);
@@ -218,7 +224,7 @@ impl PlantAnswer {
 
 /// Describes a JSON syntax error and quotes the offending text, which is often a startup message or a number
 /// such as NaN.
-fn not_json(why: &str, bytes: &[u8], column: usize) -> String {
+fn describe_syntax_error(why: &str, bytes: &[u8], column: usize) -> String {
     let there: String = String::from_utf8_lossy(bytes.get(column.saturating_sub(1)..).unwrap_or_default())
         .chars()
         .take(40)
@@ -228,8 +234,8 @@ fn not_json(why: &str, bytes: &[u8], column: usize) -> String {
     )
 }
 
-impl Sample {
-    fn check(&self, span: Span) -> Result<(), (&'static str, String)> {
+impl PlantSample {
+    fn check(&self, span: StepRange) -> Result<(), (&'static str, String)> {
         let is_name = |name: &str| (1..=MAX_NAME_BYTES).contains(&name.len());
         if !is_name(&self.name) {
             return Err((
@@ -240,7 +246,7 @@ impl Sample {
         if let Err(error) = Quantity::from_f64(self.value) {
             return Err(("value", error.to_string()));
         }
-        if self.kind == SampleKind::Counter && self.value < 0.0 {
+        if self.kind == PlantSampleKind::Counter && self.value < 0.0 {
             return Err((
                 "value",
                 format!("a counter must not be negative, but the value is {}", self.value),
@@ -278,9 +284,9 @@ impl Sample {
             .iter()
             .map(|(name, value)| {
                 let value = match value {
-                    Attribute::Bool(truth) => AttributeValue::Bool(*truth),
-                    Attribute::Integer(number) => AttributeValue::Integer(*number),
-                    Attribute::Text(text) => AttributeValue::Text(text.clone()),
+                    PlantAttribute::Bool(truth) => AttributeValue::Bool(*truth),
+                    PlantAttribute::Integer(number) => AttributeValue::Integer(*number),
+                    PlantAttribute::Text(text) => AttributeValue::Text(text.clone()),
                 };
                 (name.clone(), value)
             })
@@ -296,10 +302,10 @@ impl Sample {
 
 #[cfg(test)]
 mod tests {
-    use super::{PlantAnswer, Span};
+    use super::{PlantAnswer, StepRange};
     use quorate_types::UnixMillis;
 
-    const SPAN: Span = Span { from: UnixMillis::new(1000), now: UnixMillis::new(2000) };
+    const SPAN: StepRange = StepRange { from: UnixMillis::new(1000), now: UnixMillis::new(2000) };
 
     fn sample(fields: &str) -> String {
         format!(r#"{{"v":1,"now_ms":2000,"samples":[{{{fields}}}]}}"#)
@@ -308,7 +314,7 @@ mod tests {
     const GOOD: &str = r#""source":"queue","name":"queue.depth","kind":"gauge","value":3"#;
 
     #[test]
-    fn a_good_answer_is_read_and_becomes_points() {
+    fn a_valid_answer_is_parsed_and_converted_to_points() {
         let line = sample(&format!(r#"{GOOD},"attributes":{{"pool":"a","n":1}},"at_ms":1500"#));
         let answer = PlantAnswer::read(1, line.as_bytes(), SPAN).expect("the answer is valid");
         assert!(!answer.done);
@@ -320,7 +326,7 @@ mod tests {
 
     /// Each row has a line from the plant and the expected start of the error message.
     #[test]
-    fn what_is_wrong_is_named_with_its_place_and_what_is_allowed() {
+    fn errors_name_the_problem_its_location_and_the_allowed_values() {
         let rows = [
             ("{".to_owned(), "the plant's line 7, column 1: EOF while parsing an object"),
             (

@@ -20,9 +20,11 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::{
-    arrivals::Job,
-    protocol::{Account, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
-    run::{Plant, PlantFailure, slots_of},
+    arrivals::WorkloadJob,
+    protocol::{
+        CostAndViolations, PlantAnswer, PlantOrder, PlantSample, PlantSampleKind, StepRange, VERSION,
+    },
+    run::{BacktestPlant, PlantFailure, ordered_slots},
 };
 use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
 
@@ -38,7 +40,7 @@ pub struct QueueSettings {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Worker {
+enum PoolWorker {
     Starting {
         ready_at: u64,
     },
@@ -48,7 +50,7 @@ enum Worker {
         work_ms: u64,
     },
     /// The worker is busy and will be removed when its job finishes.
-    Leaving {
+    Draining {
         until: u64,
         work_ms: u64,
     },
@@ -56,7 +58,7 @@ enum Worker {
 
 /// The cumulative counters of the queue and its worker pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct PoolTotals {
     /// The number of jobs that have arrived.
     pub arrived: u64,
     /// The number of jobs that have finished.
@@ -75,64 +77,69 @@ pub struct Totals {
 
 /// A simulated job queue and its worker pool. Times are in milliseconds since the start of the simulation.
 #[derive(Clone, Debug)]
-pub struct Queue {
+pub struct QueuePlant {
     settings: QueueSettings,
     target: TargetId,
-    jobs: std::sync::Arc<[Job]>,
+    jobs: std::sync::Arc<[WorkloadJob]>,
     now: u64,
-    begin: Option<UnixMillis>,
+    started_at: Option<UnixMillis>,
     /// The interval between metric exports. If it is shorter than a step, metrics are exported at every step.
-    exports: Millis,
-    waiting: VecDeque<Job>,
-    workers: Vec<Worker>,
-    totals: Totals,
-    violated: BTreeSet<u64>,
+    export_interval: Millis,
+    waiting: VecDeque<WorkloadJob>,
+    workers: Vec<PoolWorker>,
+    totals: PoolTotals,
+    violation_minutes: BTreeSet<u64>,
 }
 
-impl Queue {
+impl QueuePlant {
     /// Creates a queue with `workers` ready workers. `target` is the target that represents the pool.
     #[must_use]
-    pub fn new(settings: QueueSettings, target: TargetId, jobs: std::sync::Arc<[Job]>, workers: u32) -> Self {
+    pub fn new(
+        settings: QueueSettings,
+        target: TargetId,
+        jobs: std::sync::Arc<[WorkloadJob]>,
+        workers: u32,
+    ) -> Self {
         Self {
             settings,
             target,
             jobs,
             now: 0,
-            begin: None,
-            exports: Millis::ZERO,
+            started_at: None,
+            export_interval: Millis::ZERO,
             waiting: VecDeque::new(),
-            workers: vec![Worker::Idle; workers as usize],
-            totals: Totals::default(),
-            violated: BTreeSet::new(),
+            workers: vec![PoolWorker::Idle; workers as usize],
+            totals: PoolTotals::default(),
+            violation_minutes: BTreeSet::new(),
         }
     }
 
     /// Sets the interval between metric exports. Many SDKs export once a minute.
     #[must_use]
     pub const fn exporting_every(mut self, span: Millis) -> Self {
-        self.exports = span;
+        self.export_interval = span;
         self
     }
 
     /// Advances the simulation to `until` milliseconds after its start.
     pub fn advance(&mut self, until: u64) {
-        self.settle();
+        self.process_due_events();
         while let Some(next) = self.next_change().filter(|next| *next <= until) {
-            self.pass(next);
-            self.settle();
+            self.advance_clock(next);
+            self.process_due_events();
         }
-        self.pass(until);
+        self.advance_clock(until);
     }
 
     /// Scales the pool to `wanted` workers (BACKTEST-Q3).
     pub fn order(&mut self, wanted: u32) {
         let wanted = wanted as usize;
-        let staying = |workers: &[Worker]| {
-            workers.iter().filter(|worker| !matches!(worker, Worker::Leaving { .. })).count()
+        let staying = |workers: &[PoolWorker]| {
+            workers.iter().filter(|worker| !matches!(worker, PoolWorker::Draining { .. })).count()
         };
         let mut surplus = staying(&self.workers).saturating_sub(wanted);
         // Remove the newest first. The most recently requested workers are at the end of the list.
-        for leaving in [Worker::is_starting as fn(&Worker) -> bool, Worker::is_idle] {
+        for leaving in [PoolWorker::is_starting as fn(&PoolWorker) -> bool, PoolWorker::is_idle] {
             for place in (0..self.workers.len()).rev() {
                 if surplus > 0 && leaving(&self.workers[place]) {
                     self.workers.remove(place);
@@ -141,25 +148,25 @@ impl Queue {
             }
         }
         for worker in self.workers.iter_mut().rev() {
-            if let Worker::Busy { until, work_ms } = *worker
+            if let PoolWorker::Busy { until, work_ms } = *worker
                 && surplus > 0
             {
-                *worker = Worker::Leaving { until, work_ms };
+                *worker = PoolWorker::Draining { until, work_ms };
                 surplus -= 1;
             }
         }
         let mut missing = wanted.saturating_sub(staying(&self.workers));
         for worker in &mut self.workers {
-            if let Worker::Leaving { until, work_ms } = *worker
+            if let PoolWorker::Draining { until, work_ms } = *worker
                 && missing > 0
             {
-                *worker = Worker::Busy { until, work_ms };
+                *worker = PoolWorker::Busy { until, work_ms };
                 missing -= 1;
             }
         }
         let ready_at = self.now + self.settings.start_up.as_millis(); // BACKTEST-Q2
-        self.workers.extend(std::iter::repeat_n(Worker::Starting { ready_at }, missing));
-        self.settle();
+        self.workers.extend(std::iter::repeat_n(PoolWorker::Starting { ready_at }, missing));
+        self.process_due_events();
     }
 
     /// Returns whether every job has finished (BACKTEST-Q5).
@@ -170,7 +177,7 @@ impl Queue {
 
     /// Returns the cumulative counters.
     #[must_use]
-    pub const fn totals(&self) -> &Totals {
+    pub const fn totals(&self) -> &PoolTotals {
         &self.totals
     }
 
@@ -195,13 +202,16 @@ impl Queue {
     /// Returns the number of running jobs.
     #[must_use]
     pub fn running(&self) -> u64 {
-        self.workers.iter().filter(|worker| worker.end().is_some()).count() as u64
+        self.workers.iter().filter(|worker| worker.current_job().is_some()).count() as u64
     }
 
     /// Returns the cost and the service level violations so far.
     #[must_use]
-    pub fn account(&self) -> Account {
-        Account { violation_minutes: self.violated.len() as u64, worker_ms: self.totals.worker_ms }
+    pub fn account(&self) -> CostAndViolations {
+        CostAndViolations {
+            violation_minutes: self.violation_minutes.len() as u64,
+            worker_ms: self.totals.worker_ms,
+        }
     }
 
     fn oldest_wait_ms(&self) -> u64 {
@@ -211,15 +221,15 @@ impl Queue {
     /// Returns the time of the next job arrival or worker state change.
     fn next_change(&self) -> Option<u64> {
         let arrival = self.next_job().map(|job| job.at_ms);
-        self.workers.iter().filter_map(Worker::changes_at).chain(arrival).min()
+        self.workers.iter().filter_map(PoolWorker::changes_at).chain(arrival).min()
     }
 
-    fn next_job(&self) -> Option<&Job> {
+    fn next_job(&self) -> Option<&WorkloadJob> {
         self.jobs.get(usize::try_from(self.totals.arrived).unwrap_or(usize::MAX))
     }
 
     /// Advances the clock over a period without events and updates the counters.
-    fn pass(&mut self, until: u64) {
+    fn advance_clock(&mut self, until: u64) {
         let span = until - self.now;
         let (there, ready, busy) = (self.workers.len() as u64, self.ready(), self.running());
         self.totals.worker_ms += there * span;
@@ -229,26 +239,26 @@ impl Queue {
         if let Some(oldest) = self.waiting.front() {
             let from = (oldest.at_ms + self.settings.wait_bound.as_millis()).max(self.now);
             if from < until {
-                self.violated.extend(from / MINUTE_MS..=(until - 1) / MINUTE_MS);
+                self.violation_minutes.extend(from / MINUTE_MS..=(until - 1) / MINUTE_MS);
             }
         }
         self.now = until;
     }
 
     /// Processes all events that are due at the current time (BACKTEST-Q1).
-    fn settle(&mut self) {
+    fn process_due_events(&mut self) {
         let (now, totals) = (self.now, &mut self.totals);
         self.workers.retain_mut(|worker| {
-            let Some((_, work_ms)) = worker.end().filter(|(until, _)| *until <= now) else {
+            let Some((_, work_ms)) = worker.current_job().filter(|(until, _)| *until <= now) else {
                 if worker.changes_at().is_some_and(|at| at <= now) {
-                    *worker = Worker::Idle;
+                    *worker = PoolWorker::Idle;
                 }
                 return true;
             };
             totals.completed += 1;
             totals.completed_work_ms += work_ms;
-            let stays = matches!(worker, Worker::Busy { .. });
-            *worker = Worker::Idle;
+            let stays = matches!(worker, PoolWorker::Busy { .. });
+            *worker = PoolWorker::Idle;
             stays
         });
         while let Some(job) = self.next_job().copied().filter(|job| job.at_ms <= now) {
@@ -258,13 +268,13 @@ impl Queue {
         for worker in self.workers.iter_mut().filter(|worker| worker.is_idle()) {
             let Some(job) = self.waiting.pop_front() else { break };
             self.totals.longest_wait_ms = self.totals.longest_wait_ms.max(now - job.at_ms);
-            *worker = Worker::Busy { until: now + job.work_ms, work_ms: job.work_ms };
+            *worker = PoolWorker::Busy { until: now + job.work_ms, work_ms: job.work_ms };
         }
     }
 
-    fn samples(&self) -> Vec<Sample> {
+    fn samples(&self) -> Vec<PlantSample> {
         let source = SourceId::new(SOURCE).expect("a valid name");
-        let of = |(name, kind, value): (&str, SampleKind, f64)| Sample {
+        let of = |(name, kind, value): (&str, PlantSampleKind, f64)| PlantSample {
             source: source.clone(),
             name: name.to_owned(),
             kind,
@@ -272,15 +282,15 @@ impl Queue {
             attributes: std::collections::BTreeMap::new(),
             at_ms: None,
         };
-        let (gauge, counter) = (SampleKind::Gauge, SampleKind::Counter);
+        let (gauge, counter) = (PlantSampleKind::Gauge, PlantSampleKind::Counter);
         [
-            ("queue.arrivals", counter, count(self.totals.arrived)),
-            ("queue.completions", counter, count(self.totals.completed)),
+            ("queue.arrivals", counter, count_to_f64(self.totals.arrived)),
+            ("queue.completions", counter, count_to_f64(self.totals.completed)),
             ("queue.work_seconds", counter, seconds(self.totals.completed_work_ms)),
             ("queue.busy_seconds", counter, seconds(self.totals.busy_ms)),
-            ("queue.depth", gauge, count(self.depth())),
-            ("queue.running", gauge, count(self.running())),
-            ("queue.workers", gauge, count(self.ready())),
+            ("queue.depth", gauge, count_to_f64(self.depth())),
+            ("queue.running", gauge, count_to_f64(self.running())),
+            ("queue.workers", gauge, count_to_f64(self.ready())),
             ("queue.oldest_wait_seconds", gauge, seconds(self.oldest_wait_ms())),
         ]
         .into_iter()
@@ -293,15 +303,15 @@ impl Queue {
 const SOURCE: &str = "queue";
 
 #[expect(clippy::cast_precision_loss, reason = "the queue's counts are far below 2^53")]
-const fn count(number: u64) -> f64 {
+const fn count_to_f64(number: u64) -> f64 {
     number as f64
 }
 
 fn seconds(millis: u64) -> f64 {
-    count(millis) / 1000.0
+    count_to_f64(millis) / 1000.0
 }
 
-impl Worker {
+impl PoolWorker {
     const fn is_starting(&self) -> bool {
         matches!(self, Self::Starting { .. })
     }
@@ -311,9 +321,9 @@ impl Worker {
     }
 
     /// Returns the end time and the duration of the worker's current job, if it has one.
-    const fn end(&self) -> Option<(u64, u64)> {
+    const fn current_job(&self) -> Option<(u64, u64)> {
         match self {
-            Self::Busy { until, work_ms } | Self::Leaving { until, work_ms } => Some((*until, *work_ms)),
+            Self::Busy { until, work_ms } | Self::Draining { until, work_ms } => Some((*until, *work_ms)),
             Self::Starting { .. } | Self::Idle => None,
         }
     }
@@ -321,21 +331,21 @@ impl Worker {
     const fn changes_at(&self) -> Option<u64> {
         match self {
             Self::Starting { ready_at } => Some(*ready_at),
-            Self::Busy { until, .. } | Self::Leaving { until, .. } => Some(*until),
+            Self::Busy { until, .. } | Self::Draining { until, .. } => Some(*until),
             Self::Idle => None,
         }
     }
 }
 
-impl Plant for Queue {
-    fn step(&mut self, order: &Order, span: Span) -> Result<PlantAnswer, PlantFailure> {
-        let Some(wanted) = slots_of(order, &self.target) else {
+impl BacktestPlant for QueuePlant {
+    fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure> {
+        let Some(wanted) = ordered_slots(order, &self.target) else {
             let target = &self.target;
             return Err(PlantFailure(format!("the order has no slot count for the queue's target {target}")));
         };
-        let begin = *self.begin.get_or_insert(span.from);
+        let begin = *self.started_at.get_or_insert(span.from);
         self.advance(span.now.since(begin).as_millis());
-        let exports = |at: UnixMillis| at.since(begin).as_millis() / self.exports.as_millis().max(1);
+        let exports = |at: UnixMillis| at.since(begin).as_millis() / self.export_interval.as_millis().max(1);
         let is_due = exports(span.now) > exports(span.from);
         let answer = PlantAnswer {
             v: VERSION,

@@ -1,39 +1,39 @@
 //! The backtest loop. It advances virtual time in steps and alternates between the plant and the committee
 //! (rules BACKTEST-L1, BACKTEST-L5 and BACKTEST-L7).
 //!
-//! It does no I/O and starts no process; a [`Plant`] is a single function. Invariant: the committee never
+//! It does no I/O and starts no process; a [`BacktestPlant`] is a single function. Invariant: the committee never
 //! receives a sample before the end of the step in which it was measured.
 
 use std::collections::BTreeMap;
 
 use crate::{
-    agent::Agent,
-    committee::{Committee, News},
-    keys::{Keys, OWNER, agent_key},
-    protocol::{Account, Desired, Order, PlantAnswer, Span, VERSION},
+    agent::BacktestAgent,
+    committee::{BacktestCommittee, CommitteeNotification},
+    keys::{BacktestKeys, OWNER, agent_key},
+    protocol::{CostAndViolations, OrderedTargetState, PlantAnswer, PlantOrder, StepRange, VERSION},
 };
-use quorate_cycle::Decided;
+use quorate_cycle::CycleResult;
 use quorate_documents::{
     genesis::{Genesis, GenesisError},
     plan::Plan,
     root::RootError,
 };
-use quorate_knowledge::log::change::Change;
+use quorate_knowledge::log::change::FoldChange;
 use quorate_types::{CommitteeSizeError, Digest, Millis, Shard, TargetId, UnixMillis, WindowIndex};
 
 /// The initial virtual time. It is rounded down to the start of a window.
-const BEGIN: UnixMillis = UnixMillis::new(1_800_000_000_000);
+const START_TIME: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
 /// The longest interval between two polls by an idle agent.
-const PULL: Millis = Millis::new(500);
+const POLL_INTERVAL: Millis = Millis::new(500);
 
 /// The system that a backtest controls: the built-in queue or an external process.
-pub trait Plant {
+pub trait BacktestPlant {
     /// Advances to the order's time under the previous orders, then applies this order.
     ///
     /// # Errors
     /// Returns [`PlantFailure`] if the plant cannot continue, which ends the backtest.
-    fn step(&mut self, order: &Order, span: Span) -> Result<PlantAnswer, PlantFailure>;
+    fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure>;
 }
 
 /// The reason why a plant cannot continue.
@@ -43,7 +43,7 @@ pub struct PlantFailure(pub String);
 
 /// The settings of a backtest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct BacktestSettings {
     /// The number of replicas.
     pub replicas: usize,
     /// The virtual time between two orders.
@@ -82,9 +82,9 @@ pub enum SettingsError {
 
 /// An event that is passed to the observer of a backtest.
 #[derive(Debug)]
-pub enum Event<'a> {
+pub enum BacktestEvent<'a> {
     /// A control cycle ran at this time since the start.
-    Decided(Millis, &'a Decided),
+    Decided(Millis, &'a CycleResult),
     /// A plan was logged at this time since the start.
     Logged(Millis, &'a Plan),
     /// The plant answered at this time since the start.
@@ -93,7 +93,7 @@ pub enum Event<'a> {
 
 /// The reason why a backtest ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum BacktestEndReason {
     /// The plant reported that it is done.
     Done,
     /// The time limit was reached.
@@ -104,17 +104,17 @@ pub enum Ended {
 
 /// The result of a backtest.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Finished {
+pub struct BacktestResult {
     /// The reason why the backtest ended.
-    pub ended: Ended,
+    pub ended: BacktestEndReason,
     /// The time from the start to the plant's last answer.
     pub after: Millis,
     /// The plant's last answer, or `None` if it never answered.
     pub last: Option<PlantAnswer>,
     /// The latest cost and service level that the plant reported.
-    pub account: Option<Account>,
+    pub account: Option<CostAndViolations>,
     /// The states that the agents had set when the backtest ended.
-    pub desired: Vec<Desired>,
+    pub desired: Vec<OrderedTargetState>,
     /// The number of logged plans.
     pub plans: u64,
     /// A digest of the whole run: every order, answer and logged plan, and the final state root.
@@ -128,10 +128,10 @@ pub struct Finished {
 /// reports it as the reason for the end.
 pub fn run(
     genesis: &Genesis,
-    settings: Settings,
-    plant: &mut impl Plant,
-    watch: &mut dyn FnMut(Event<'_>),
-) -> Result<Finished, SettingsError> {
+    settings: BacktestSettings,
+    plant: &mut impl BacktestPlant,
+    watch: &mut dyn FnMut(BacktestEvent<'_>),
+) -> Result<BacktestResult, SettingsError> {
     let window = genesis.parameters.window;
     let step = settings.step;
     if step == Millis::ZERO || !window.as_millis().is_multiple_of(step.as_millis()) {
@@ -140,43 +140,43 @@ pub fn run(
     if genesis.parameters.grace == Millis::ZERO {
         return Err(SettingsError::NoGrace);
     }
-    let mut world = World::new(&own(genesis), settings.replicas)?;
-    let begin = world.begin;
-    let (mut span, mut ended) = (Span { from: begin, now: begin }, Ended::TimeOver);
-    let (mut last, mut account): (Option<PlantAnswer>, Option<Account>) = (None, None);
+    let mut world = BacktestCluster::new(&with_backtest_keys(genesis), settings.replicas)?;
+    let begin = world.started_at;
+    let (mut span, mut ended) = (StepRange { from: begin, now: begin }, BacktestEndReason::TimeOver);
+    let (mut last, mut account): (Option<PlantAnswer>, Option<CostAndViolations>) = (None, None);
     while span.now.since(begin).plus(step) <= settings.at_most {
-        span = Span { from: span.now, now: span.now.plus(step) };
+        span = StepRange { from: span.now, now: span.now.plus(step) };
         world.advance(span.now, watch);
-        let order = Order { v: VERSION, now_ms: span.now, desired: world.desired() };
+        let order = PlantOrder { v: VERSION, now_ms: span.now, desired: world.desired() };
         let answer = match plant.step(&order, span) {
             Ok(answer) => answer,
             Err(failure) => {
-                ended = Ended::Failed(failure);
+                ended = BacktestEndReason::Failed(failure);
                 break;
             }
         };
-        world.note(&order.to_line());
-        world.note(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
+        world.update_digest(&order.to_line());
+        world.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
         world.committee.ingest(&answer.batch(begin), span.now);
-        watch(Event::Answered(span.now.since(begin), &answer));
+        watch(BacktestEvent::Answered(span.now.since(begin), &answer));
         account = answer.account.or(account);
         let is_done = answer.done;
         last = Some(answer);
         if is_done {
-            ended = Ended::Done;
+            ended = BacktestEndReason::Done;
             break;
         }
     }
     let root = world.committee.state_root();
-    world.note(root.as_bytes());
+    world.update_digest(root.as_bytes());
     let after = last.as_ref().map_or(Millis::ZERO, |answer| answer.now_ms.since(begin));
     let desired = world.desired();
-    Ok(Finished { ended, after, last, account, desired, plans: world.plans, digest: world.digest })
+    Ok(BacktestResult { ended, after, last, account, desired, plans: world.plans, digest: world.digest })
 }
 
 /// Returns the genesis with the backtest's agent keys and owner, because the real secret keys are not
 /// available.
-fn own(genesis: &Genesis) -> Genesis {
+fn with_backtest_keys(genesis: &Genesis) -> Genesis {
     let mut own = genesis.clone();
     for target in &mut own.targets {
         target.agent = agent_key(&target.id).public();
@@ -186,41 +186,44 @@ fn own(genesis: &Genesis) -> Genesis {
 }
 
 /// The committee and the agents of a running backtest.
-struct World {
-    begin: UnixMillis,
-    committee: Committee,
-    agents: Vec<Agent>,
+struct BacktestCluster {
+    started_at: UnixMillis,
+    committee: BacktestCommittee,
+    agents: Vec<BacktestAgent>,
     /// The scheduled polls, by time and by the shard whose agents poll.
     pulls: BTreeMap<(UnixMillis, Shard), ()>,
     plans: u64,
     digest: Digest,
 }
 
-impl World {
+impl BacktestCluster {
     fn new(genesis: &Genesis, replicas: usize) -> Result<Self, SettingsError> {
-        let keys = Keys::new(replicas)?;
+        let keys = BacktestKeys::new(replicas)?;
         let root = keys.root(genesis)?;
         let window = genesis.parameters.window;
-        let begin = WindowIndex::containing(BEGIN, window).start(window);
+        let started_at = WindowIndex::containing(START_TIME, window).start(window);
         Ok(Self {
-            begin,
-            committee: Committee::new(genesis, &keys, &root, begin)?,
-            agents: Agent::of_all(genesis, &root),
+            started_at,
+            committee: BacktestCommittee::new(genesis, &keys, &root, started_at)?,
+            agents: BacktestAgent::for_all_targets(genesis, &root),
             pulls: BTreeMap::new(),
             plans: 0,
             digest: genesis.digest(),
         })
     }
 
-    fn desired(&self) -> Vec<Desired> {
-        let of_agent = |agent: &Agent| Desired { target: agent.target().clone(), state: agent.state() };
+    fn desired(&self) -> Vec<OrderedTargetState> {
+        let of_agent = |agent: &BacktestAgent| OrderedTargetState {
+            target: agent.target().clone(),
+            state: agent.state(),
+        };
         self.agents.iter().map(of_agent).collect()
     }
 
     /// Runs all events that are due up to `until`, in time order.
-    fn advance(&mut self, until: UnixMillis, watch: &mut dyn FnMut(Event<'_>)) {
+    fn advance(&mut self, until: UnixMillis, watch: &mut dyn FnMut(BacktestEvent<'_>)) {
         loop {
-            let event = self.committee.next();
+            let event = self.committee.next_event_at();
             let pull = self.pulls.first_key_value().map(|((at, shard), ())| (*at, *shard));
             match pull {
                 Some((at, shard)) if at <= event && at <= until => {
@@ -229,7 +232,7 @@ impl World {
                 }
                 Some(_) | None if event <= until => {
                     for news in self.committee.advance() {
-                        self.take(&news, event, watch);
+                        self.handle_notification(&news, event, watch);
                     }
                 }
                 Some(_) | None => return,
@@ -238,7 +241,7 @@ impl World {
     }
 
     fn pull(&mut self, now: UnixMillis, shard: Shard) {
-        let since_begin = now.since(self.begin);
+        let since_begin = now.since(self.started_at);
         let mut receipts = Vec::new();
         for agent in self.agents.iter_mut().filter(|agent| agent.shard() == shard) {
             receipts.extend(agent.pull(&self.committee.feeds(), since_begin, now));
@@ -248,25 +251,30 @@ impl World {
         }
     }
 
-    fn take(&mut self, news: &News, now: UnixMillis, watch: &mut dyn FnMut(Event<'_>)) {
-        let since = now.since(self.begin);
+    fn handle_notification(
+        &mut self,
+        news: &CommitteeNotification,
+        now: UnixMillis,
+        watch: &mut dyn FnMut(BacktestEvent<'_>),
+    ) {
+        let since = now.since(self.started_at);
         match news {
-            News::Decided(decided) => watch(Event::Decided(since, decided)),
-            News::Head(shard) => {
-                self.pulls.insert((now.plus(PULL), *shard), ());
+            CommitteeNotification::Decided(decided) => watch(BacktestEvent::Decided(since, decided)),
+            CommitteeNotification::Head(shard) => {
+                self.pulls.insert((now.plus(POLL_INTERVAL), *shard), ());
             }
-            News::Changed(change) => {
-                if let Change::PlanLogged(certified) = change.as_ref() {
+            CommitteeNotification::Changed(change) => {
+                if let FoldChange::PlanLogged(certified) = change.as_ref() {
                     self.plans += 1;
-                    self.note(&certified.document().to_bytes());
-                    watch(Event::Logged(since, certified.document()));
+                    self.update_digest(&certified.document().to_bytes());
+                    watch(BacktestEvent::Logged(since, certified.document()));
                 }
             }
         }
     }
 
     /// Adds bytes to the digest of the run.
-    fn note(&mut self, bytes: &[u8]) {
+    fn update_digest(&mut self, bytes: &[u8]) {
         self.digest = Digest::of_value(&(self.digest, bytes));
     }
 }
@@ -274,7 +282,7 @@ impl World {
 /// Returns a pool's slot count in an order, or `None` if the order lacks the target or has a different kind
 /// of state for it.
 #[must_use]
-pub(crate) fn slots_of(order: &Order, target: &TargetId) -> Option<u32> {
+pub(crate) fn ordered_slots(order: &PlantOrder, target: &TargetId) -> Option<u32> {
     use quorate_documents::plan::DesiredState;
     let desired = order.desired.iter().find(|desired| desired.target == *target)?;
     if let DesiredState::Slots { slots } = desired.state { Some(slots) } else { None }

@@ -4,26 +4,27 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Ended, Event, Finished, Plant, PlantFailure, Settings, SettingsError, agent_key,
-    arrivals::Job,
-    baseline::{TargetTracking, World},
-    committee::Committee,
-    keys::Keys,
-    protocol::{Order, PlantAnswer, Sample, SampleKind, Span},
-    queue::{Queue, QueueSettings},
+    BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, PlantFailure,
+    SettingsError, agent_key,
+    arrivals::WorkloadJob,
+    baseline::{BaselineScenario, TargetTracking},
+    committee::BacktestCommittee,
+    keys::BacktestKeys,
+    protocol::{PlantAnswer, PlantOrder, PlantSample, PlantSampleKind, StepRange},
+    queue::{QueuePlant, QueueSettings},
     run,
 };
 use quorate_consensus::{
     Command,
     local::{Conditions, LocalCommittee},
 };
-use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_documents::{
     genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
     plan::{DesiredState, OnStale},
     policy::{
-        Action, Change, Combine, Condition, Controls, Indicator, Mode, Policy, Risk, Selector, Side,
-        Statistic, Target, TargetKind,
+        ActionKind, Condition, Indicator, Policy, PolicyAction, PolicyControls, PolicyMode, Risk, Selector,
+        SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
     root::VerifiedRoot,
     rules::Rules,
@@ -52,7 +53,7 @@ fn genesis() -> Genesis {
             agent: agent_key(&target).public(),
             seen: Vec::new(),
             labels: Default::default(),
-            mode: Mode::Act,
+            mode: PolicyMode::Act,
         }],
         policies: vec![Policy {
             name: "backlog".to_owned(),
@@ -63,23 +64,23 @@ fn genesis() -> Genesis {
                     attributes: Default::default(),
                 },
                 statistic: Statistic::Last,
-                combine: Combine::Sum,
+                combine: SeriesAggregation::Sum,
             },
             condition: Condition::Threshold {
-                side: Side::Above,
+                side: ThresholdSide::Above,
                 enter: Quantity::from_i64(10),
                 leave: Quantity::from_i64(2),
                 hold: Millis::ZERO,
             },
-            action: Some(Action {
+            action: Some(PolicyAction {
                 target,
-                change: Change::AddSlots(2),
+                change: ActionKind::AddSlots(2),
                 cooldown: Millis::from_secs(20),
                 expiry: Millis::from_secs(900),
                 risk: Risk::Low,
                 on_stale: OnStale::Hold,
                 verify_within: Millis::from_secs(300),
-                controls: Controls::ACTING,
+                controls: PolicyControls::ACTING,
                 witnesses: Vec::new(),
             }),
             for_each: None,
@@ -90,20 +91,23 @@ fn genesis() -> Genesis {
 }
 
 /// Returns a workload of one four-second job per second for five minutes.
-fn jobs() -> Arc<[Job]> {
-    (0..300).map(|second| Job { at_ms: second * 1000, work_ms: 4000 }).collect()
+fn jobs() -> Arc<[WorkloadJob]> {
+    (0..300).map(|second| WorkloadJob { at_ms: second * 1000, work_ms: 4000 }).collect()
 }
 
 const QUEUE: QueueSettings =
     QueueSettings { start_up: Millis::from_secs(30), wait_bound: Millis::from_secs(60) };
 
-const SETTINGS: Settings =
-    Settings { replicas: 1, step: Millis::from_secs(1), at_most: Millis::from_secs(3600) };
+const SETTINGS: BacktestSettings =
+    BacktestSettings { replicas: 1, step: Millis::from_secs(1), at_most: Millis::from_secs(3600) };
 
-fn finish(settings: Settings, plant: &mut impl Plant) -> (Finished, Vec<(Millis, DesiredState)>) {
+fn run_to_end(
+    settings: BacktestSettings,
+    plant: &mut impl BacktestPlant,
+) -> (BacktestResult, Vec<(Millis, DesiredState)>) {
     let mut plans = Vec::new();
-    let mut watch = |event: Event<'_>| {
-        if let Event::Logged(at, plan) = event {
+    let mut watch = |event: BacktestEvent<'_>| {
+        if let BacktestEvent::Logged(at, plan) = event {
             plans.push((at, plan.desired));
         }
     };
@@ -113,8 +117,8 @@ fn finish(settings: Settings, plant: &mut impl Plant) -> (Finished, Vec<(Millis,
 
 #[test]
 fn plans_take_effect_with_the_delays_of_production() {
-    let (finished, plans) = finish(SETTINGS, &mut Queue::new(QUEUE, target(), jobs(), 1));
-    assert_eq!(finished.ended, Ended::Done);
+    let (finished, plans) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
+    assert_eq!(finished.ended, BacktestEndReason::Done);
     // Eleven jobs are waiting after about 15 s. That window closes at 20 s and is reported at 22 s. Its plan
     // is certified and ordered within the next second.
     let (at, state) = plans.first().expect("the queue grew");
@@ -130,38 +134,39 @@ fn plans_take_effect_with_the_delays_of_production() {
 }
 
 #[test]
-fn equal_inputs_give_equal_bytes_whatever_is_watched_and_others_do_not() {
-    let (one, _) = finish(SETTINGS, &mut Queue::new(QUEUE, target(), jobs(), 1));
-    let (other, _) = finish(SETTINGS, &mut Queue::new(QUEUE, target(), jobs(), 1));
+fn equal_inputs_give_equal_results_and_different_inputs_give_different_digests() {
+    let (one, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
+    let (other, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
     assert_eq!(one, other);
-    let (changed, _) = finish(SETTINGS, &mut Queue::new(QUEUE, target(), jobs(), 2));
+    let (changed, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 2));
     assert_ne!(one.digest, changed.digest);
 }
 
 #[test]
-fn four_replicas_decide_what_one_does_a_little_later() {
-    let (_, of_one) = finish(SETTINGS, &mut Queue::new(QUEUE, target(), jobs(), 1));
-    let settings = Settings { replicas: 4, ..SETTINGS };
-    let (_, of_four) = finish(settings, &mut Queue::new(QUEUE, target(), jobs(), 1));
+fn four_replicas_log_the_same_plans_as_one_but_slightly_later() {
+    let (_, of_one) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
+    let settings = BacktestSettings { replicas: 4, ..SETTINGS };
+    let (_, of_four) = run_to_end(settings, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
     let states = |plans: &[(Millis, DesiredState)]| plans.iter().map(|(_, state)| *state).collect::<Vec<_>>();
     assert_eq!(states(&of_one), states(&of_four));
     assert!(of_one.iter().zip(&of_four).all(|((one, _), (four, _))| four > one));
 }
 
 /// A queue that fails after a given number of steps.
-struct Dies(Queue, u64);
+struct FailingPlant(QueuePlant, u64);
 
-impl Plant for Dies {
-    fn step(&mut self, order: &Order, span: Span) -> Result<PlantAnswer, PlantFailure> {
+impl BacktestPlant for FailingPlant {
+    fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure> {
         self.1 = self.1.checked_sub(1).ok_or_else(|| PlantFailure("it is gone".to_owned()))?;
         self.0.step(order, span)
     }
 }
 
 #[test]
-fn a_plant_that_fails_ends_it_with_what_it_answered_last() {
-    let (finished, _) = finish(SETTINGS, &mut Dies(Queue::new(QUEUE, target(), jobs(), 1), 40));
-    assert_eq!(finished.ended, Ended::Failed(PlantFailure("it is gone".to_owned())));
+fn a_plant_failure_ends_the_backtest_and_keeps_the_last_answer() {
+    let (finished, _) =
+        run_to_end(SETTINGS, &mut FailingPlant(QueuePlant::new(QUEUE, target(), jobs(), 1), 40));
+    assert_eq!(finished.ended, BacktestEndReason::Failed(PlantFailure("it is gone".to_owned())));
     assert_eq!(finished.after, Millis::from_secs(40));
     let last = finished.last.expect("the plant answered before it failed");
     assert!(last.samples.iter().any(|sample| sample.name == "queue.depth" && sample.value > 20.0));
@@ -170,13 +175,13 @@ fn a_plant_that_fails_ends_it_with_what_it_answered_last() {
 
 #[test]
 fn a_step_that_does_not_divide_the_window_is_refused() {
-    let settings = Settings { step: Millis::from_secs(3), ..SETTINGS };
-    let refused = run(&genesis(), settings, &mut Queue::new(QUEUE, target(), jobs(), 1), &mut |_| {});
+    let settings = BacktestSettings { step: Millis::from_secs(3), ..SETTINGS };
+    let refused = run(&genesis(), settings, &mut QueuePlant::new(QUEUE, target(), jobs(), 1), &mut |_| {});
     assert!(matches!(refused, Err(SettingsError::Step { .. })));
 }
 
-fn world() -> World {
-    World {
+fn scenario() -> BaselineScenario {
+    BaselineScenario {
         settings: QUEUE,
         target: target(),
         jobs: jobs(),
@@ -186,8 +191,8 @@ fn world() -> World {
 }
 
 #[test]
-fn the_smallest_static_pool_serves_and_one_worker_less_does_not() {
-    let world = world();
+fn the_smallest_static_pool_has_no_violations_and_a_smaller_one_has_some() {
+    let world = scenario();
     let (workers, measured) = world.smallest(100).expect("100 workers are enough");
     assert_eq!(measured.account.violation_minutes, 0);
     assert!(world.fixed(workers - 1).account.violation_minutes > 0);
@@ -196,8 +201,8 @@ fn the_smallest_static_pool_serves_and_one_worker_less_does_not() {
 }
 
 #[test]
-fn foresight_serves_everything_and_costs_no_more_than_any_other() {
-    let world = world();
+fn foresight_has_no_violations_and_costs_no_more_than_the_smallest_static_pool() {
+    let world = scenario();
     let (workers, smallest) = world.smallest(100).expect("100 workers are enough");
     let foresight = world.foresight(workers).expect("there is a schedule");
     assert!(foresight.is_done && foresight.account.violation_minutes == 0);
@@ -209,16 +214,16 @@ fn foresight_serves_everything_and_costs_no_more_than_any_other() {
 fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
     // The single worker is always busy. 100% utilisation against a target of 50% recommends two workers,
     // which is within the limit of four more per step.
-    let world = world();
+    let world = scenario();
     let mut rule = TargetTracking::new(50, 1, (1, 100));
     let measured = world.measure(1, &mut rule);
     assert!(measured.is_done && measured.totals.completed == 300);
     let mut seen = Vec::new();
     let mut rule = TargetTracking::new(50, 1, (1, 100));
-    let mut queue = Queue::new(QUEUE, target(), jobs(), 1);
+    let mut queue = QueuePlant::new(QUEUE, target(), jobs(), 1);
     for moment in (1000..=900_000).step_by(1000) {
         queue.advance(moment);
-        let workers = super::baseline::Rule::workers(&mut rule, moment, &queue);
+        let workers = super::baseline::ScalingRule::workers(&mut rule, moment, &queue);
         queue.order(workers);
         if seen.last().is_none_or(|(_, before)| *before != workers) {
             seen.push((moment, workers));
@@ -232,7 +237,7 @@ fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
 
 /// Orders a backtest's commands one by one with the given consensus protocol. Returns a replica's command
 /// digests, plan digests and state root.
-fn ordered_by(
+fn replay_with_protocol(
     protocol: Protocol,
     recorded: &[Command],
     root: &VerifiedRoot,
@@ -257,7 +262,7 @@ fn ordered_by(
         commands.extend(committed.block.payload().commands().iter().map(Command::digest));
         cycle.commit(&committed.block);
         while let Some(output) = cycle.poll_output() {
-            if let Output::Decided(decided) = output {
+            if let CycleOutput::Decided(decided) = output {
                 plans.extend(decided.plans.iter().map(|(digest, _)| *digest));
             }
         }
@@ -266,15 +271,16 @@ fn ordered_by(
 }
 
 #[test]
-fn whichever_protocol_orders_the_commands_plans_and_states_are_the_same() {
-    let keys = Keys::new(1).expect("one replica is a valid committee");
+fn plans_and_state_are_the_same_under_every_consensus_protocol() {
+    let keys = BacktestKeys::new(1).expect("one replica is a valid committee");
     let root = keys.root(&genesis()).expect("the root is valid");
     let begin = UnixMillis::new(1_800_000_000_000);
-    let mut committee = Committee::new(&genesis(), &keys, &root, begin).expect("the genesis is valid");
-    let depth = Sample {
+    let mut committee =
+        BacktestCommittee::new(&genesis(), &keys, &root, begin).expect("the genesis is valid");
+    let depth = PlantSample {
         source: SourceId::new("queue").expect("a valid name"),
         name: "queue.depth".to_owned(),
-        kind: SampleKind::Gauge,
+        kind: PlantSampleKind::Gauge,
         value: 50.0,
         attributes: BTreeMap::new(),
         at_ms: None,
@@ -283,12 +289,12 @@ fn whichever_protocol_orders_the_commands_plans_and_states_are_the_same() {
         let now = begin.plus(Millis::from_secs(second));
         let answer = PlantAnswer { now_ms: now, samples: vec![depth.clone()], ..PlantAnswer::default() };
         committee.ingest(&answer.batch(begin), now);
-        while committee.next() <= now {
+        while committee.next_event_at() <= now {
             committee.advance();
         }
     }
     let [one, others @ ..] =
-        Protocol::ALL.map(|by| ordered_by(by, &committee.ordered, &root, &keys.replicas[0]));
+        Protocol::ALL.map(|by| replay_with_protocol(by, &committee.ordered, &root, &keys.replicas[0]));
     assert_eq!(one.0, committee.ordered.iter().map(Command::digest).collect::<Vec<_>>());
     assert!(!one.1.is_empty(), "a queue of fifty needs a plan");
     others.iter().for_each(|other| assert_eq!(*other, one));

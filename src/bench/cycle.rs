@@ -9,13 +9,13 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use tokio::time::Instant;
 
 use crate::{Quantiles, quantiles::Durations};
-use quorate_agent::Event as AgentEvent;
-use quorate_config::{Completion, PolicyFile, founding::Layout};
-use quorate_dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, ReadyInfo, Shown};
+use quorate_agent::AgentEvent;
+use quorate_config::{GenesisDefaults, PolicyFile, bootstrap::Layout};
+use quorate_dev::{DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions, ReadyInfo};
 use quorate_replica::ReplicaEvent;
 use quorate_runtime::{
     clock,
-    http::client::{Bounds, HttpClient, HttpError},
+    http::client::{HttpClient, HttpError, ResponseLimits},
 };
 use quorate_types::{CycleNumber, Millis, UnixMillis, WindowIndex};
 
@@ -54,16 +54,16 @@ const BEFORE_CLOSE: Millis = Millis::new(20);
 
 /// The number of initial windows that are not measured, while a new cluster or one that just lost a replica
 /// settles.
-const SETTLING: u64 = 5;
+const WARM_UP_WINDOWS: u64 = 5;
 
 /// How long to wait for outstanding cycles after the last sample. A cycle that takes longer counts as missed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
+const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
 
 /// The parameters of a control loop benchmark run.
 #[derive(Clone, Debug)]
-pub struct CycleSetting {
+pub struct CycleBenchConfig {
     /// The cluster's directory, which must be new.
     pub folder: PathBuf,
     /// The number of replicas.
@@ -83,7 +83,7 @@ pub struct CycleSetting {
 /// The results of a control loop benchmark run. All latencies start at a window's last sample, which is sent
 /// just before the window closes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct CycleFigures {
+pub struct CycleBenchResults {
     /// Whether a replica was down.
     pub one_down: bool,
     /// A window's length.
@@ -136,14 +136,14 @@ impl From<HttpError> for CycleBenchError {
 ///
 /// # Errors
 /// Returns [`CycleBenchError`] if the cluster cannot start or does not accept the samples.
-pub async fn measure_cycles(setting: &CycleSetting) -> Result<CycleFigures, CycleBenchError> {
+pub async fn measure_cycles(setting: &CycleBenchConfig) -> Result<CycleBenchResults, CycleBenchError> {
     let policy = setting.folder.join("bench-policy.toml");
     std::fs::create_dir_all(&setting.folder)
         .and_then(|()| std::fs::write(&policy, POLICY))
         .map_err(|error| CycleBenchError::Policy { path: policy.clone(), error })?;
-    let folder = DevFolder::take(&setting.folder.join("cluster")).map_err(DevError::from)?;
+    let directory = DevDirectory::acquire(&setting.folder.join("cluster")).map_err(DevError::from)?;
     let config = DevConfig {
-        asked: Asked {
+        asked: DevOptions {
             replicas: Some(setting.replicas),
             base_port: Some(setting.base_port),
             otlp_port: Some(setting.otlp_port),
@@ -156,8 +156,8 @@ pub async fn measure_cycles(setting: &CycleSetting) -> Result<CycleFigures, Cycl
     };
     let mut ready = None;
     let (_never, interrupted) = tokio::sync::watch::channel(false);
-    let mut cluster = DevCluster::start(folder, config, interrupted, &mut |shown| {
-        if let Shown::Ready(info) = shown {
+    let mut cluster = DevCluster::start(directory, config, interrupted, &mut |shown| {
+        if let DevClusterUpdate::Ready(info) = shown {
             ready = Some(info);
         }
     })
@@ -166,39 +166,40 @@ pub async fn measure_cycles(setting: &CycleSetting) -> Result<CycleFigures, Cycl
         Some(info) => measure(setting, &mut cluster, &info).await,
         None => Err(CycleBenchError::Sample("the cluster did not report its addresses".to_owned())),
     };
-    cluster.end(&mut |_| {}).await;
+    cluster.stop(&mut |_| {}).await;
     measured
 }
 
 async fn measure(
-    setting: &CycleSetting,
+    setting: &CycleBenchConfig,
     cluster: &mut DevCluster,
     info: &ReadyInfo,
-) -> Result<CycleFigures, CycleBenchError> {
+) -> Result<CycleBenchResults, CycleBenchError> {
     let genesis = PolicyFile::read(&Layout::of(setting.folder.join("cluster")).genesis());
-    let genesis = genesis.map_err(DevError::from)?.genesis(&Completion::default()).map_err(DevError::from)?;
+    let genesis =
+        genesis.map_err(DevError::from)?.genesis(&GenesisDefaults::default()).map_err(DevError::from)?;
     let parameters = genesis.parameters;
     if setting.one_down {
         kill_last(setting, info)?;
     }
-    let (client, mut seen) = (HttpClient::new(), Seen::default());
+    let (client, mut seen) = (HttpClient::new(), CycleEventTimes::default());
     let first = WindowIndex::containing(clock::wall_clock(), parameters.window).next();
     let mut window = first;
-    let last = first.index() + SETTLING + setting.cycles;
+    let last = first.index() + WARM_UP_WINDOWS + setting.cycles;
     while window.index() < last {
         let due = window.close(parameters.window).minus(BEFORE_CLOSE);
         let wait = Duration::from_millis(due.since(clock::wall_clock()).as_millis());
-        listen(cluster, &mut seen, Instant::now() + wait).await;
-        if window.index() >= first.index() + SETTLING {
+        record_events_until(cluster, &mut seen, Instant::now() + wait).await;
+        if window.index() >= first.index() + WARM_UP_WINDOWS {
             seen.sent.insert(window, Instant::now());
         }
         post_sample(&client, &info.otlp, clock::wall_clock()).await?;
         window = window.next();
     }
-    listen(cluster, &mut seen, Instant::now() + PATIENCE).await;
+    record_events_until(cluster, &mut seen, Instant::now() + DRAIN_TIMEOUT).await;
     let [certified, logged, applied] =
         [&seen.certified, &seen.logged, &seen.applied].map(|at| seen.since_sent(at));
-    Ok(CycleFigures {
+    Ok(CycleBenchResults {
         one_down: setting.one_down,
         window_ms: parameters.window.as_millis(),
         grace_ms: parameters.grace.as_millis(),
@@ -210,7 +211,7 @@ async fn measure(
     })
 }
 
-fn kill_last(setting: &CycleSetting, info: &ReadyInfo) -> Result<(), CycleBenchError> {
+fn kill_last(setting: &CycleBenchConfig, info: &ReadyInfo) -> Result<(), CycleBenchError> {
     let name = format!("r{}", setting.replicas - 1);
     let id = info.processes.get(&name).and_then(|id| i32::try_from(*id).ok());
     id.and_then(rustix::process::Pid::from_raw)
@@ -220,7 +221,7 @@ fn kill_last(setting: &CycleSetting, info: &ReadyInfo) -> Result<(), CycleBenchE
 
 /// The time at which each event was first received.
 #[derive(Debug, Default)]
-struct Seen {
+struct CycleEventTimes {
     sent: BTreeMap<WindowIndex, Instant>,
     windows: BTreeMap<CycleNumber, WindowIndex>,
     certified: BTreeMap<CycleNumber, Instant>,
@@ -228,8 +229,8 @@ struct Seen {
     applied: BTreeMap<CycleNumber, Instant>,
 }
 
-impl Seen {
-    fn hear(&mut self, json: &str) {
+impl CycleEventTimes {
+    fn record(&mut self, json: &str) {
         let now = Instant::now();
         match serde_json::from_str(json) {
             Ok(ReplicaEvent::WindowFinal { cycle, window, .. }) => {
@@ -266,9 +267,9 @@ impl Seen {
         }
     }
 
-    fn since_sent(&self, heard: &BTreeMap<CycleNumber, Instant>) -> Quantiles {
+    fn since_sent(&self, received: &BTreeMap<CycleNumber, Instant>) -> Quantiles {
         let mut durations = Durations::default();
-        for (cycle, at) in heard {
+        for (cycle, at) in received {
             if let Some(sent) = self.windows.get(cycle).and_then(|window| self.sent.get(window)) {
                 durations.add(*at - *sent);
             }
@@ -277,10 +278,10 @@ impl Seen {
     }
 }
 
-async fn listen(cluster: &mut DevCluster, seen: &mut Seen, until: Instant) {
+async fn record_events_until(cluster: &mut DevCluster, seen: &mut CycleEventTimes, until: Instant) {
     while let Ok(shown) = tokio::time::timeout_at(until, cluster.next()).await {
-        if let Shown::Event { json, .. } = shown {
-            seen.hear(&json);
+        if let DevClusterUpdate::Event { json, .. } = shown {
+            seen.record(&json);
         }
     }
 }
@@ -304,21 +305,21 @@ async fn post_sample(client: &HttpClient, relay: &str, time: UnixMillis) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use super::{POLICY, Seen};
+    use super::{CycleEventTimes, POLICY};
     use quorate_config::PolicyFile;
     use quorate_types::{CycleNumber, WindowIndex};
     use std::time::Duration;
     use tokio::time::Instant;
 
     #[test]
-    fn the_policy_of_the_bench_is_one() {
+    fn the_benchmark_policy_is_valid() {
         let policies = PolicyFile::parse("the bench's policy", POLICY).expect("it is a policy file");
         assert_eq!(policies.targets().count(), 1);
     }
 
     #[test]
-    fn a_cycles_time_runs_from_the_last_sample_of_its_own_window() {
-        let (mut seen, start) = (Seen::default(), Instant::now());
+    fn cycle_latency_starts_at_the_last_sample_of_its_window() {
+        let (mut seen, start) = (CycleEventTimes::default(), Instant::now());
         let window = WindowIndex::new(7);
         seen.sent.insert(window, start);
         seen.windows.insert(CycleNumber::new(3), window);

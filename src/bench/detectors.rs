@@ -9,8 +9,8 @@ use std::fmt;
 use serde::Serialize;
 
 use quorate_analyze::series::{
-    Incidents, Sample,
-    clean::{Clean, CleanSeries},
+    Incidents, SeriesSample,
+    clean::{CleanSamples, CleanSeries},
 };
 use quorate_runtime::clock::Stopwatch;
 
@@ -19,7 +19,7 @@ const SAMPLES: u64 = 10_000;
 
 /// The results for one kind of anomaly-free series.
 #[derive(Debug, Serialize)]
-pub struct Figures {
+pub struct DetectorBenchResults {
     #[serde(serialize_with = "as_debug")]
     kind: CleanSeries,
     series: u64,
@@ -33,7 +33,7 @@ fn as_debug<S: serde::Serializer>(kind: &CleanSeries, serializer: S) -> Result<S
     serializer.collect_str(&format_args!("{kind:?}"))
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for DetectorBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -51,18 +51,18 @@ impl fmt::Display for Figures {
 
 /// Runs the detector on series of this kind, generated with consecutive seeds from 0.
 #[must_use]
-pub fn measure(kind: CleanSeries) -> Figures {
+pub fn measure(kind: CleanSeries) -> DetectorBenchResults {
     let length = usize::try_from(SAMPLES).expect("it is small");
     let (mut elapsed_ms, mut largest, mut alarms) = (0, 0, 0);
     for seed in 0..SERIES {
-        let samples: Vec<Sample> = Clean::new(kind, seed).take(length).collect();
+        let samples: Vec<SeriesSample> = CleanSamples::new(kind, seed).take(length).collect();
         let mut detector = Incidents::default();
         let clock = Stopwatch::start();
-        alarms += samples.iter().filter(|sample| detector.look(**sample).finding.is_some()).count();
+        alarms += samples.iter().filter(|sample| detector.observe(**sample).finding.is_some()).count();
         elapsed_ms += clock.elapsed().as_millis();
         largest = largest.max(borsh::to_vec(&detector).expect("the state contains no NaN").len());
     }
-    Figures {
+    DetectorBenchResults {
         kind,
         series: SERIES,
         samples_each: SAMPLES,

@@ -15,14 +15,14 @@ const REPEATS: u64 = 2_000;
 
 /// The results of the evidence benchmark.
 #[derive(Debug, Serialize)]
-pub struct Figures {
+pub struct EvidenceBenchResults {
     two_statements_us: u64,
-    false_certificates: Vec<FalseCertificate>,
+    false_certificates: Vec<InvalidCertificateTimes>,
 }
 
 /// The verification times for a certificate whose last signature is invalid.
 #[derive(Debug, Serialize)]
-struct FalseCertificate {
+struct InvalidCertificateTimes {
     signatures: usize,
     /// The time in the fold, which is given the index of the invalid signature.
     fold_us: u64,
@@ -30,25 +30,27 @@ struct FalseCertificate {
     offline_us: u64,
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for EvidenceBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "two statements: {} us", self.two_statements_us)?;
-        self.false_certificates.iter().try_for_each(|FalseCertificate { signatures, fold_us, offline_us }| {
-            write!(
-                f,
-                "\na proposal with {signatures} signatures: {fold_us} us in the fold, {offline_us} us \
+        self.false_certificates.iter().try_for_each(
+            |InvalidCertificateTimes { signatures, fold_us, offline_us }| {
+                write!(
+                    f,
+                    "\na proposal with {signatures} signatures: {fold_us} us in the fold, {offline_us} us \
                  offline"
-            )
-        })
+                )
+            },
+        )
     }
 }
 
-struct Members {
+struct BenchCommittee {
     keys: Vec<SecretKey>,
     committee: Committee,
 }
 
-impl Members {
+impl BenchCommittee {
     fn new(replicas: u8) -> Self {
         let keys: Vec<_> = (1..=replicas).map(|seed| SecretKey::from_seed(&[seed; 32])).collect();
         let committee =
@@ -71,23 +73,27 @@ impl Members {
         self.sign(voter, StatementKind::Vote, &(View::new(1), Height::new(1), block))
     }
 
-    fn false_certificate(&self, size: CommitteeSize) -> FalseCertificate {
+    fn measure_invalid_certificate(&self, size: CommitteeSize) -> InvalidCertificateTimes {
         let block = |voter: ReplicaIndex| {
             if voter.as_usize() < size.quorum() - 1 { Digest::ZERO } else { Digest::of(b"") }
         };
         let votes: Vec<_> =
-            size.places().take(size.quorum()).map(|it| (it, self.vote(it, block(it)).signature)).collect();
+            size.indices().take(size.quorum()).map(|it| (it, self.vote(it, block(it)).signature)).collect();
         let certificates = borsh::to_vec(&((View::new(1), Height::new(1), Digest::ZERO, votes), None::<()>));
         let (certificates, view) = (certificates.expect("writing to memory does not fail"), View::new(2));
         let offender = size.leader(view);
         let proposal =
             self.sign(offender, StatementKind::Proposal, &(view, Digest::ZERO, Digest::of(&certificates)));
         let evidence = Evidence::InvalidCertificate { offender, proposal, certificates };
-        let fold_us = self.time(&evidence, false_signature(&evidence, &self.committee));
-        FalseCertificate { signatures: size.quorum(), fold_us, offline_us: self.time(&evidence, None) }
+        let fold_us = self.time_verification(&evidence, false_signature(&evidence, &self.committee));
+        InvalidCertificateTimes {
+            signatures: size.quorum(),
+            fold_us,
+            offline_us: self.time_verification(&evidence, None),
+        }
     }
 
-    fn time(&self, evidence: &Evidence, place: Option<u16>) -> u64 {
+    fn time_verification(&self, evidence: &Evidence, place: Option<u16>) -> u64 {
         let clock = Stopwatch::start();
         for _ in 0..REPEATS {
             VerifiedEvidence::verify_at(evidence.clone(), place, &self.committee)
@@ -99,11 +105,12 @@ impl Members {
 
 /// Verifies each piece of evidence many times, and returns the mean times.
 #[must_use]
-pub fn measure() -> Figures {
-    let (four, offender) = (Members::new(4), ReplicaIndex::new(0));
+pub fn measure() -> EvidenceBenchResults {
+    let (four, offender) = (BenchCommittee::new(4), ReplicaIndex::new(0));
     let [one, other] = [Digest::ZERO, Digest::of(b"")].map(|block| four.vote(offender, block));
-    let two_statements_us = four.time(&Evidence::contradiction(offender, one, other), None);
-    let false_certificates =
-        [4, 31].map(Members::new).map(|members| members.false_certificate(members.committee.size()));
-    Figures { two_statements_us, false_certificates: false_certificates.into() }
+    let two_statements_us = four.time_verification(&Evidence::contradiction(offender, one, other), None);
+    let false_certificates = [4, 31]
+        .map(BenchCommittee::new)
+        .map(|members| members.measure_invalid_certificate(members.committee.size()));
+    EvidenceBenchResults { two_statements_us, false_certificates: false_certificates.into() }
 }

@@ -8,17 +8,17 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use tokio::time::Instant;
 
 use crate::{
-    Usage, UsageError,
+    ProcessUsage, UsageError,
     ingest::{self, IngestBenchError},
 };
-use quorate_dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, Shown};
+use quorate_dev::{DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions};
 
 /// The warm-up time before measuring, after which startup is complete and the first windows have closed.
-const SETTLING: Duration = Duration::from_secs(30);
+const WARM_UP: Duration = Duration::from_secs(30);
 
 /// The parameters of a footprint benchmark run.
 #[derive(Clone, Debug)]
-pub struct FootprintSetting {
+pub struct FootprintBenchConfig {
     /// The cluster's directory, which must be new.
     pub folder: PathBuf,
     /// The number of replicas.
@@ -64,22 +64,22 @@ pub enum FootprintError {
 ///
 /// # Errors
 /// Returns [`FootprintError`] if the cluster cannot start or a process fails.
-pub async fn measure_footprint(setting: &FootprintSetting) -> Result<Vec<Footprint>, FootprintError> {
-    let folder = DevFolder::take(&setting.folder).map_err(DevError::from)?;
+pub async fn measure_footprint(setting: &FootprintBenchConfig) -> Result<Vec<Footprint>, FootprintError> {
+    let directory = DevDirectory::acquire(&setting.folder).map_err(DevError::from)?;
     let config = DevConfig {
-        asked: Asked {
+        asked: DevOptions {
             replicas: Some(setting.replicas),
             base_port: Some(setting.base_port),
             otlp_port: Some(setting.otlp_port),
-            ..Asked::default()
+            ..DevOptions::default()
         },
         otlp_traces: None,
         agents: true,
     };
     let (mut processes, mut otlp) = (BTreeMap::new(), String::new());
     let (_never, interrupted) = tokio::sync::watch::channel(false);
-    let mut cluster = DevCluster::start(folder, config, interrupted, &mut |shown| {
-        if let Shown::Ready(info) = shown {
+    let mut cluster = DevCluster::start(directory, config, interrupted, &mut |shown| {
+        if let DevClusterUpdate::Ready(info) = shown {
             (processes, otlp) = (info.processes, info.otlp);
         }
     })
@@ -94,7 +94,7 @@ pub async fn measure_footprint(setting: &FootprintSetting) -> Result<Vec<Footpri
         measured = measure(setting.measure, &mut cluster, &processes) => measured,
         failed = posting => failed.map(|never| match never {}).map_err(FootprintError::from),
     };
-    cluster.end(&mut |_| {}).await;
+    cluster.stop(&mut |_| {}).await;
     measured
 }
 
@@ -103,13 +103,13 @@ async fn measure(
     cluster: &mut DevCluster,
     processes: &BTreeMap<String, u32>,
 ) -> Result<Vec<Footprint>, FootprintError> {
-    pass(cluster, SETTLING).await;
+    drain_events_for(cluster, WARM_UP).await;
     let began = Instant::now();
-    let before = processes.values().map(|id| Usage::of(*id)).collect::<Result<Vec<_>, _>>()?;
-    pass(cluster, measure).await;
+    let before = processes.values().map(|id| ProcessUsage::of(*id)).collect::<Result<Vec<_>, _>>()?;
+    drain_events_for(cluster, measure).await;
     let mut footprints = Vec::new();
     for ((process, id), before) in processes.iter().zip(before) {
-        let usage = Usage::of(*id)?;
+        let usage = ProcessUsage::of(*id)?;
         let busy = usage.processor.saturating_sub(before.processor);
         footprints.push(Footprint {
             process: process.clone(),
@@ -122,7 +122,7 @@ async fn measure(
 }
 
 /// Waits for `time` while draining the processes' output, because they would otherwise block on writing it.
-async fn pass(cluster: &mut DevCluster, time: Duration) {
+async fn drain_events_for(cluster: &mut DevCluster, time: Duration) {
     let until = Instant::now() + time;
     while tokio::time::timeout_at(until, cluster.next()).await.is_ok() {}
 }

@@ -15,28 +15,28 @@ use tokio::{
 };
 
 use crate::{
-    Usage, UsageError,
-    fleet::load::{HIGH, Shape, backlogs},
-    ingest::{self, Bodies},
+    ProcessUsage, UsageError,
+    fleet::load::{FleetShape, HIGH_BACKLOG, backlogs},
+    ingest::{self, RequestBodies},
 };
 use quorate_api::{
     client::{ReplicaClient, ReplicaClientError},
     status::StatusSnapshot,
 };
 use quorate_config::{
-    PolicyFile, ReplicaConfig, ReplicaFlags, Speed,
-    founding::{Founding, FoundingError, ReplicaPlace, found},
+    PolicyFile, ReplaySpeed, ReplicaConfig, ReplicaFlags,
+    bootstrap::{BootstrapConfig, BootstrapError, ReplicaLocation, create_cluster},
 };
 use quorate_dev::postgres::{EnsureDatabaseError, PostgresError, PrivatePostgres};
 use quorate_documents::{
     plan::DesiredState,
-    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
 };
 use quorate_replica::{Membership, Replica, ReplicaError, ReplicaEvent};
 use quorate_runtime::{
     clock::{self, Stopwatch, wall_clock},
     config_file::ConfigError,
-    http::client::{Bounds, HttpClient, HttpError},
+    http::client::{HttpClient, HttpError, ResponseLimits},
     telemetry::CycleTracer,
 };
 use quorate_types::{CycleNumber, Digest, Envelope, Millis, SecretKey, TargetId, WindowIndex, pae};
@@ -74,11 +74,11 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 /// How many receipts are in flight at once.
 const CONNECTIONS: usize = 32;
 
-const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
+const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
 
 /// The parameters of a history benchmark run.
 #[derive(Clone, Debug)]
-pub struct HistorySetting {
+pub struct HistoryBenchConfig {
     /// An empty directory for the replica.
     pub directory: PathBuf,
     /// The replica's peer port. Its HTTP port is the next one.
@@ -93,7 +93,7 @@ pub struct HistorySetting {
 
 /// The process's memory after a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct HistoryFigures {
+pub struct HistoryBenchResults {
     /// The number of targets.
     pub targets: usize,
     /// The logged plans of each target so far, each with a receipt.
@@ -108,13 +108,13 @@ pub struct HistoryFigures {
 
 /// A failed history benchmark run.
 #[derive(Debug, thiserror::Error)]
-pub enum HistoryError {
+pub enum HistoryBenchError {
     /// The policy file or the replica's configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The cluster's files cannot be written.
     #[error(transparent)]
-    Founding(#[from] FoundingError),
+    Founding(#[from] BootstrapError),
     /// Postgres does not start or stop.
     #[error(transparent)]
     Postgres(#[from] PostgresError),
@@ -142,8 +142,11 @@ pub enum HistoryError {
 /// run in that process.
 ///
 /// # Errors
-/// Returns [`HistoryError`] if the replica fails or a round does not complete.
-pub async fn measure(setting: &HistorySetting, show: impl FnMut(HistoryFigures)) -> Result<(), HistoryError> {
+/// Returns [`HistoryBenchError`] if the replica fails or a round does not complete.
+pub async fn measure(
+    setting: &HistoryBenchConfig,
+    show: impl FnMut(HistoryBenchResults),
+) -> Result<(), HistoryBenchError> {
     let agent = SecretKey::from_seed(&[7; 32]);
     let (mut flags, cluster) = create_cluster(setting, &agent)?;
     let mut postgres = None;
@@ -165,13 +168,13 @@ pub async fn measure(setting: &HistorySetting, show: impl FnMut(HistoryFigures))
     };
     let record = |event| {
         driver.round.send_if_modified(|round| round.record(event, setting.targets));
-        Ok::<_, HistoryError>(())
+        Ok::<_, HistoryBenchError>(())
     };
     let result = tokio::select! {
         result = Box::pin(driver.run(setting, show)) => result,
         ended = Box::pin(replica.watch(record, std::future::pending())) => match ended? {
             Some(error) => Err(error.into()),
-            None => Err(HistoryError::Incomplete("the replica stopped".to_owned())),
+            None => Err(HistoryBenchError::Incomplete("the replica stopped".to_owned())),
         },
     };
     replica.stop().await;
@@ -182,16 +185,16 @@ pub async fn measure(setting: &HistorySetting, show: impl FnMut(HistoryFigures))
 }
 
 fn create_cluster(
-    setting: &HistorySetting,
+    setting: &HistoryBenchConfig,
     agent: &SecretKey,
-) -> Result<(ReplicaFlags, Digest), HistoryError> {
-    let policies = Shape::of(setting.targets).policy_file(&agent.public()) + SETTINGS;
+) -> Result<(ReplicaFlags, Digest), HistoryBenchError> {
+    let policies = FleetShape::of(setting.targets).policy_file(&agent.public()) + SETTINGS;
     let address = |offset| SocketAddr::from(([127, 0, 0, 1], setting.base_port.saturating_add(offset)));
-    let (layout, root, _) = found(&Founding {
+    let (layout, root, _) = create_cluster(&BootstrapConfig {
         folder: setting.directory.clone(),
         policies: PolicyFile::parse("policy.toml", &policies)?,
-        speed: Speed::REAL_TIME,
-        replicas: vec![ReplicaPlace { peer: address(0), http: address(1), database_url_file: None }],
+        speed: ReplaySpeed::REAL_TIME,
+        replicas: vec![ReplicaLocation { peer: address(0), http: address(1), database_url_file: None }],
         now: wall_clock(),
     })?;
     let flags = ReplicaFlags { config: Some(layout.replica_config(0)), ..ReplicaFlags::default() };
@@ -205,18 +208,18 @@ struct Driver {
     agent: Arc<SecretKey>,
     cluster: Digest,
     status: watch::Receiver<StatusSnapshot>,
-    round: watch::Sender<Round>,
+    round: watch::Sender<RoundProgress>,
 }
 
 /// The replica's progress in the current round.
 #[derive(Default)]
-struct Round {
+struct RoundProgress {
     derived: usize,
     logged: Vec<(TargetId, CycleNumber, Digest)>,
     receipts: usize,
 }
 
-impl Round {
+impl RoundProgress {
     /// Counts an event, and returns whether it completes a stage.
     fn record(&mut self, event: ReplicaEvent, targets: usize) -> bool {
         if let ReplicaEvent::PlanDerived { .. } = event {
@@ -237,23 +240,23 @@ impl Round {
 impl Driver {
     async fn run(
         &self,
-        setting: &HistorySetting,
-        mut show: impl FnMut(HistoryFigures),
-    ) -> Result<(), HistoryError> {
+        setting: &HistoryBenchConfig,
+        mut show: impl FnMut(HistoryBenchResults),
+    ) -> Result<(), HistoryBenchError> {
         let (targets, stopwatch) = (setting.targets, Stopwatch::start());
-        let mut bodies = backlogs(0..targets, 1, HIGH);
+        let mut bodies = backlogs(0..targets, 1, HIGH_BACKLOG);
         for plans in 1..=setting.plans {
-            self.round.send_replace(Round::default());
+            self.round.send_replace(RoundProgress::default());
             skip_to_next_round();
             timeout(ROUND_TIMEOUT, self.run_round(setting, &mut bodies, plans)).await.map_err(|_| {
-                let Round { logged, receipts, .. } = &*self.round.borrow();
-                HistoryError::Incomplete(format!(
+                let RoundProgress { logged, receipts, .. } = &*self.round.borrow();
+                HistoryBenchError::Incomplete(format!(
                     "round {plans} timed out with {} plans and {receipts} receipts of {targets}; use a release build or fewer --targets",
                     logged.len()
                 ))
             })??;
-            let Usage { resident_bytes, peak_bytes, .. } = Usage::of(std::process::id())?;
-            show(HistoryFigures {
+            let ProcessUsage { resident_bytes, peak_bytes, .. } = ProcessUsage::of(std::process::id())?;
+            show(HistoryBenchResults {
                 targets,
                 plans,
                 resident_bytes,
@@ -266,10 +269,10 @@ impl Driver {
 
     async fn run_round(
         &self,
-        setting: &HistorySetting,
-        bodies: &mut Bodies,
+        setting: &HistoryBenchConfig,
+        bodies: &mut RequestBodies,
         number: u16,
-    ) -> Result<(), HistoryError> {
+    ) -> Result<(), HistoryBenchError> {
         let (targets, mut round) = (setting.targets, self.round.subscribe());
         loop {
             self.post_backlogs(bodies).await;
@@ -295,19 +298,19 @@ impl Driver {
     }
 
     /// Posts every target's backlog at the start of a window, and tries again until the replica has accepted all of it.
-    async fn post_backlogs(&self, bodies: &mut Bodies) {
+    async fn post_backlogs(&self, bodies: &mut RequestBodies) {
         let url = format!("{}/v1/metrics", self.url);
         // The monitor rejects points until it has caught up with a skip. This point matches no target.
         let mut probe = backlogs(usize::MAX - 1..usize::MAX, 1, 0);
         loop {
-            while ingest::post(&self.client, &url, probe.at(0, wall_clock())).await.is_err() {
+            while ingest::post(&self.client, &url, probe.body_at(0, wall_clock())).await.is_err() {
                 sleep(Duration::from_millis(10)).await;
             }
             let start = WindowIndex::containing(wall_clock(), WINDOW).close(WINDOW);
             sleep(Duration::from_millis(start.since(wall_clock()).as_millis())).await;
             let mut is_accepted = true;
             for request in 0..bodies.requests() {
-                is_accepted &= ingest::post(&self.client, &url, bodies.at(request, start)).await.is_ok();
+                is_accepted &= ingest::post(&self.client, &url, bodies.body_at(request, start)).await.is_ok();
             }
             if is_accepted {
                 return;
@@ -323,7 +326,7 @@ impl Driver {
             target: target.clone(),
             seq: *seq,
             plan: *plan,
-            outcome: Outcome::Applied {},
+            outcome: ReceiptOutcome::Applied {},
             before: DesiredState::Slots { slots: number.into() },
             after: DesiredState::Slots { slots: u32::from(number) + 1 },
             at: wall_clock(),
@@ -334,14 +337,16 @@ impl Driver {
     }
 
     /// Checks that the replica still serves all plans of one target, so that memory was not saved by losing them.
-    async fn check_served(&self, plans: usize) -> Result<(), HistoryError> {
+    async fn check_served(&self, plans: usize) -> Result<(), HistoryBenchError> {
         let Some((target, ..)) = self.round.borrow().logged.first().cloned() else { return Ok(()) };
         let history = ReplicaClient::new(self.client.clone(), &self.url).plans(&target, plans + 1).await?;
         if history.plans.len() == plans && history.unavailable.is_none() {
             return Ok(());
         }
         let served = history.plans.len();
-        Err(HistoryError::Incomplete(format!("the replica serves {served} plans of {target}, not {plans}")))
+        Err(HistoryBenchError::Incomplete(format!(
+            "the replica serves {served} plans of {target}, not {plans}"
+        )))
     }
 }
 
@@ -357,7 +362,7 @@ async fn send_receipts(
     url: String,
     key: Arc<SecretKey>,
     receipts: Vec<Receipt>,
-) -> Result<(), HistoryError> {
+) -> Result<(), HistoryBenchError> {
     for receipt in receipts {
         let body = receipt.to_bytes();
         let signature = key.sign(&pae(RECEIPT_TYPE, &body));
@@ -371,7 +376,9 @@ async fn send_receipts(
                     sleep(Duration::from_millis(20)).await;
                 }
                 status => {
-                    return Err(HistoryError::Incomplete(format!("a receipt was rejected with {status}")));
+                    return Err(HistoryBenchError::Incomplete(format!(
+                        "a receipt was rejected with {status}"
+                    )));
                 }
             }
         }
@@ -379,7 +386,7 @@ async fn send_receipts(
     Ok(())
 }
 
-impl fmt::Display for HistoryFigures {
+impl fmt::Display for HistoryBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { targets, plans, resident_bytes, peak_bytes, elapsed_ms } = self;
         let (resident, peak) = (resident_bytes / 1_000_000, peak_bytes / 1_000_000);

@@ -24,14 +24,14 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{Quantiles, Usage, UsageError, quantiles::Durations};
+use crate::{ProcessUsage, Quantiles, UsageError, quantiles::Durations};
 use quorate_documents::{genesis::Parameters, rules::Rules};
 use quorate_ingest::otlp;
 use quorate_monitor::{Monitor, MonitorParameters};
 use quorate_runtime::{
     clock,
     http::{
-        client::{Bounds, HttpClient, HttpError},
+        client::{HttpClient, HttpError, ResponseLimits},
         server::{self, ListenError},
     },
 };
@@ -54,18 +54,19 @@ pub(crate) const WINDOW: Millis = Millis::from_secs(10);
 const EXPORT_INTERVAL: Millis = Millis::from_secs(1);
 
 /// A placeholder for a point's timestamp in the encoded bodies. No other field has this value.
-pub(crate) const TIME_MARK: u64 = 0x0123_4567_89ab_cdef;
+pub(crate) const TIME_PLACEHOLDER: u64 = 0x0123_4567_89ab_cdef;
 
 /// A start time far in the past, so that the cumulative streams count as old.
 const STREAM_START_NANOS: u64 = 1_000_000_000_000_000_000;
 
 pub(crate) const PROTOBUF: &str = "application/x-protobuf";
 
-pub(crate) const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
+pub(crate) const BOUNDS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
 /// The results of decoding and counting on one thread, without HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct AloneFigures {
+pub struct DecodeBenchResults {
     /// Always `decode_and_count`.
     pub what: &'static str,
     /// Points counted per second of wall-clock time.
@@ -76,7 +77,7 @@ pub struct AloneFigures {
 
 /// The results of posting to the HTTP ingest endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct DoorFigures {
+pub struct EndpointBenchResults {
     /// Always `door`.
     pub what: &'static str,
     /// The number of connections that posted.
@@ -91,7 +92,7 @@ pub struct DoorFigures {
     pub peak_bytes: u64,
 }
 
-impl fmt::Display for AloneFigures {
+impl fmt::Display for DecodeBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -104,7 +105,7 @@ impl fmt::Display for AloneFigures {
     }
 }
 
-impl fmt::Display for DoorFigures {
+impl fmt::Display for EndpointBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let millis = |micros: u32| f64::from(micros) / 1e3;
         write!(
@@ -150,9 +151,9 @@ pub enum IngestBenchError {
 
 /// Encoded requests that together contain every series once, each with the byte offsets of its timestamps.
 #[derive(Clone, Debug)]
-pub(crate) struct Bodies(Vec<(Vec<u8>, Vec<usize>)>);
+pub(crate) struct RequestBodies(Vec<(Vec<u8>, Vec<usize>)>);
 
-impl Bodies {
+impl RequestBodies {
     /// Builds requests that each have [`METRICS`] metrics with `points_per_metric` points.
     pub(crate) fn new(points_per_metric: usize) -> Self {
         Self::of((0..REQUESTS).map(|request| request_of(request, points_per_metric)))
@@ -163,11 +164,11 @@ impl Bodies {
         Self::of((0..requests).map(|request| request_of(request, POINTS_PER_METRIC)))
     }
 
-    /// Encodes these requests, whose points must have [`TIME_MARK`] as their timestamp.
+    /// Encodes these requests, whose points must have [`TIME_PLACEHOLDER`] as their timestamp.
     pub(crate) fn of(requests: impl Iterator<Item = ExportMetricsServiceRequest>) -> Self {
         let body = |request: ExportMetricsServiceRequest| {
             let bytes = request.encode_to_vec();
-            let mark = TIME_MARK.to_le_bytes();
+            let mark = TIME_PLACEHOLDER.to_le_bytes();
             let places = (0..bytes.len() - mark.len()).filter(|at| bytes[*at..].starts_with(&mark)).collect();
             (bytes, places)
         };
@@ -175,7 +176,7 @@ impl Bodies {
     }
 
     /// Appends the requests of `others`.
-    pub(crate) fn and(mut self, others: Self) -> Self {
+    pub(crate) fn concat(mut self, others: Self) -> Self {
         self.0.extend(others.0);
         self
     }
@@ -190,7 +191,7 @@ impl Bodies {
     }
 
     /// Returns the body of a request, with all timestamps set to `time`.
-    pub(crate) fn at(&mut self, request: usize, time: UnixMillis) -> &[u8] {
+    pub(crate) fn body_at(&mut self, request: usize, time: UnixMillis) -> &[u8] {
         let request = request % self.requests();
         let (bytes, places) = &mut self.0[request];
         let nanos = (time.as_millis() * 1_000_000).to_le_bytes();
@@ -218,7 +219,7 @@ fn request_of(request: usize, points_per_metric: usize) -> ExportMetricsServiceR
                 attribute("state", "running".to_owned()),
             ],
             start_time_unix_nano: STREAM_START_NANOS,
-            time_unix_nano: TIME_MARK,
+            time_unix_nano: TIME_PLACEHOLDER,
             value: Some(number_data_point::Value::AsInt(point)),
             ..Default::default()
         });
@@ -260,16 +261,16 @@ fn new_monitor(started_at: UnixMillis) -> Monitor {
 ///
 /// # Errors
 /// Returns [`IngestBenchError`] if a point is not counted.
-pub fn measure_alone(measure: Duration) -> Result<AloneFigures, IngestBenchError> {
-    let (mut bodies, process) = (Bodies::new(POINTS_PER_METRIC), std::process::id());
+pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestBenchError> {
+    let (mut bodies, process) = (RequestBodies::new(POINTS_PER_METRIC), std::process::id());
     let mut time = clock::wall_clock();
     let mut monitor = new_monitor(time);
     let mut open = WindowIndex::containing(time, WINDOW);
-    let (began, before) = (Instant::now(), Usage::of(process)?);
+    let (began, before) = (Instant::now(), ProcessUsage::of(process)?);
     let mut points = 0;
     while began.elapsed() < measure {
         for request in 0..REQUESTS {
-            let body = bodies.at(request, time);
+            let body = bodies.body_at(request, time);
             let batch = otlp::decode(body, Some(PROTOBUF), None)
                 .map_err(|error| IngestBenchError::NotCounted(error.to_string()))?;
             let ingested = monitor.ingest(&batch, time);
@@ -284,8 +285,8 @@ pub fn measure_alone(measure: Duration) -> Result<AloneFigures, IngestBenchError
             open = open.next();
         }
     }
-    let processor = Usage::of(process)?.processor.saturating_sub(before.processor);
-    Ok(AloneFigures {
+    let processor = ProcessUsage::of(process)?.processor.saturating_sub(before.processor);
+    Ok(DecodeBenchResults {
         what: "decode_and_count",
         points_per_second: per_second(points, began.elapsed()),
         processor_seconds_per_million: per_million(processor, points),
@@ -304,7 +305,7 @@ fn per_million(processor: Duration, points: usize) -> f64 {
 
 /// The address on which the ingest endpoint's process listens.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct DoorAddress {
+pub struct EndpointAddress {
     /// The URL to which metrics are posted.
     pub url: String,
 }
@@ -313,11 +314,13 @@ pub struct DoorAddress {
 ///
 /// # Errors
 /// Returns [`IngestBenchError`] if it cannot listen or report its address.
-pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> Result<(), IngestBenchError> {
+pub async fn serve_endpoint<E>(
+    say: impl FnOnce(&EndpointAddress) -> Result<(), E>,
+) -> Result<(), IngestBenchError> {
     let listener = server::listen(([127, 0, 0, 1], 0).into()).await?;
     let url = format!("http://{}/v1/metrics", listener.local_addr()?);
     let (monitor, _) = quorate_ingest::task::spawn(new_monitor(clock::wall_clock()), clock::wall_clock);
-    let (router, _) = quorate_ingest::door::routes(monitor.clone());
+    let (router, _) = quorate_ingest::endpoint::routes(monitor.clone());
     let (stop, stopping) = watch::channel(false);
     let server = tokio::spawn(server::serve(listener, router, stopping));
     let close = async move {
@@ -332,7 +335,7 @@ pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> R
             open = open.next();
         }
     };
-    say(&DoorAddress { url }).map_err(|_| IngestBenchError::Door {
+    say(&EndpointAddress { url }).map_err(|_| IngestBenchError::Door {
         what: "cannot write its address to standard output".to_owned(),
     })?;
     let mut input = tokio::io::stdin();
@@ -348,14 +351,14 @@ pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> R
 
 /// An ingest endpoint that runs in a child process.
 #[derive(Debug)]
-pub(crate) struct DoorProcess {
+pub(crate) struct EndpointProcess {
     child: Child,
     id: u32,
     /// The URL to which metrics are posted.
     pub(crate) url: String,
 }
 
-impl DoorProcess {
+impl EndpointProcess {
     pub(crate) async fn start() -> Result<Self, IngestBenchError> {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["bench", "door"])
@@ -363,20 +366,20 @@ impl DoorProcess {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let (Some(id), Some(said)) = (child.id(), child.stdout.take()) else {
-            return Err(Self::gone("cannot be started"));
+        let (Some(id), Some(output)) = (child.id(), child.stdout.take()) else {
+            return Err(Self::error("cannot be started"));
         };
-        let line = BufReader::new(said)
+        let line = BufReader::new(output)
             .lines()
             .next_line()
             .await?
-            .ok_or_else(|| Self::gone("exited unexpectedly"))?;
-        let DoorAddress { url } = serde_json::from_str(&line).map_err(io::Error::from)?;
+            .ok_or_else(|| Self::error("exited unexpectedly"))?;
+        let EndpointAddress { url } = serde_json::from_str(&line).map_err(io::Error::from)?;
         Ok(Self { child, id, url })
     }
 
-    pub(crate) fn usage(&self) -> Result<Usage, IngestBenchError> {
-        Ok(Usage::of(self.id)?)
+    pub(crate) fn usage(&self) -> Result<ProcessUsage, IngestBenchError> {
+        Ok(ProcessUsage::of(self.id)?)
     }
 
     pub(crate) async fn stop(mut self) -> Result<(), IngestBenchError> {
@@ -385,7 +388,7 @@ impl DoorProcess {
         Ok(())
     }
 
-    pub(crate) fn gone(what: &str) -> IngestBenchError {
+    pub(crate) fn error(what: &str) -> IngestBenchError {
         IngestBenchError::Door { what: what.to_owned() }
     }
 }
@@ -394,28 +397,32 @@ impl DoorProcess {
 ///
 /// # Errors
 /// Returns [`IngestBenchError`] if the process fails or a point is not counted.
-pub async fn measure_door(measure: Duration, connections: usize) -> Result<DoorFigures, IngestBenchError> {
-    let door = DoorProcess::start().await?;
+pub async fn measure_endpoint(
+    measure: Duration,
+    connections: usize,
+) -> Result<EndpointBenchResults, IngestBenchError> {
+    let endpoint = EndpointProcess::start().await?;
     // Register all series before the measurement starts.
-    let mut bodies = Bodies::new(POINTS_PER_METRIC);
+    let mut bodies = RequestBodies::new(POINTS_PER_METRIC);
     for request in 0..REQUESTS {
-        post(&HttpClient::new(), &door.url, bodies.at(request, clock::wall_clock())).await?;
+        post(&HttpClient::new(), &endpoint.url, bodies.body_at(request, clock::wall_clock())).await?;
     }
-    let (began, before) = (Instant::now(), door.usage()?);
+    let (began, before) = (Instant::now(), endpoint.usage()?);
     let clients: Vec<_> = (0..connections)
-        .map(|first| tokio::spawn(post_for(measure, door.url.clone(), bodies.clone(), first)))
+        .map(|first| tokio::spawn(post_for(measure, endpoint.url.clone(), bodies.clone(), first)))
         .collect();
     let mut durations = Durations::default();
     for client in clients {
-        let one =
-            client.await.map_err(|_| DoorProcess::gone("was not measured because a client task failed"))?;
+        let one = client
+            .await
+            .map_err(|_| EndpointProcess::error("was not measured because a client task failed"))?;
         durations.extend(one?);
     }
-    let (elapsed, after) = (began.elapsed(), door.usage()?);
-    door.stop().await?;
+    let (elapsed, after) = (began.elapsed(), endpoint.usage()?);
+    endpoint.stop().await?;
     let latency = durations.quantiles();
     let points = latency.count * POINTS_PER_REQUEST;
-    Ok(DoorFigures {
+    Ok(EndpointBenchResults {
         what: "door",
         connections,
         points_per_second: per_second(points, elapsed),
@@ -427,10 +434,10 @@ pub async fn measure_door(measure: Duration, connections: usize) -> Result<DoorF
 
 /// Posts every series once per window, until a request fails.
 pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infallible, IngestBenchError> {
-    let (client, mut bodies) = (HttpClient::new(), Bodies::new(POINTS_PER_METRIC));
+    let (client, mut bodies) = (HttpClient::new(), RequestBodies::new(POINTS_PER_METRIC));
     loop {
         for request in 0..REQUESTS {
-            post(&client, url, bodies.at(request, clock::wall_clock())).await?;
+            post(&client, url, bodies.body_at(request, clock::wall_clock())).await?;
         }
         tokio::time::sleep(Duration::from_millis(WINDOW.as_millis())).await;
     }
@@ -439,7 +446,7 @@ pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infalli
 async fn post_for(
     measure: Duration,
     url: String,
-    mut bodies: Bodies,
+    mut bodies: RequestBodies,
     first: usize,
 ) -> Result<Durations, IngestBenchError> {
     // A separate client has its own connection.
@@ -449,7 +456,7 @@ async fn post_for(
         if began.elapsed() >= measure {
             break;
         }
-        let body = bodies.at(request, clock::wall_clock());
+        let body = bodies.body_at(request, clock::wall_clock());
         let sent = Instant::now();
         post(&client, &url, body).await?;
         durations.add(sent.elapsed());
@@ -473,17 +480,17 @@ pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use super::{Bodies, POINTS_PER_METRIC, POINTS_PER_REQUEST, REQUESTS, SERIES, new_monitor, otlp};
+    use super::{POINTS_PER_METRIC, POINTS_PER_REQUEST, REQUESTS, RequestBodies, SERIES, new_monitor, otlp};
     use quorate_types::{Millis, UnixMillis};
 
     #[test]
-    fn every_point_of_the_load_counts_and_is_a_series_of_its_own() {
+    fn every_generated_point_is_accepted_and_has_a_distinct_series() {
         let start = UnixMillis::new(1_800_000_000_000);
-        let (mut bodies, mut monitor) = (Bodies::new(POINTS_PER_METRIC), new_monitor(start));
+        let (mut bodies, mut monitor) = (RequestBodies::new(POINTS_PER_METRIC), new_monitor(start));
         for second in 0..2 {
             let time = start.plus(Millis::from_secs(second));
             for request in 0..REQUESTS {
-                let batch = otlp::decode(bodies.at(request, time), Some(super::PROTOBUF), None)
+                let batch = otlp::decode(bodies.body_at(request, time), Some(super::PROTOBUF), None)
                     .expect("it is a request");
                 assert_eq!(monitor.ingest(&batch, time).accepted, POINTS_PER_REQUEST as u64);
             }

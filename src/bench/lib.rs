@@ -4,22 +4,22 @@
 //! Invariant: the measured code is the code that replicas run, and it runs in separate processes wherever CPU
 //! time is measured.
 
+pub mod circuit_breaker;
 pub mod consensus;
 pub mod cycle;
 pub mod detectors;
-pub mod edges;
 pub mod evidence;
+pub mod fixed_rate;
 pub mod fleet;
-mod folder;
 pub mod footprint;
 pub mod history;
 pub mod ingest;
 pub mod lineage;
-pub mod paced;
 mod process;
 mod quantiles;
 mod random;
+mod temp_dir;
 
-pub use folder::{FolderError, TemporaryFolder};
-pub use process::{Usage, UsageError};
+pub use process::{ProcessUsage, UsageError};
 pub use quantiles::{Durations, Quantiles};
+pub use temp_dir::{BenchTempDir, BenchTempDirError};

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::{fmt, io, time::Duration};
 use tokio::time::Instant;
 
-use crate::ingest::{BOUNDS, DoorProcess, IngestBenchError, WINDOW};
+use crate::ingest::{BOUNDS, EndpointProcess, IngestBenchError, WINDOW};
 use quorate_lineage::LAG;
 use quorate_runtime::{
     clock::wall_clock,
@@ -28,7 +28,7 @@ const TIME: &str = "@time";
 
 /// The results of the lineage benchmark.
 #[derive(Clone, Debug, Serialize)]
-pub struct LineageFigures {
+pub struct LineageBenchResults {
     events: u32,
     bytes_per_event: usize,
     posted_per_second: f64,
@@ -36,7 +36,7 @@ pub struct LineageFigures {
     peak_bytes: u64,
 }
 
-impl fmt::Display for LineageFigures {
+impl fmt::Display for LineageBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { events, bytes_per_event, posted_per_second, events_per_processor_second, peak_bytes } =
             self;
@@ -62,10 +62,10 @@ fn templates() -> io::Result<Vec<String>> {
 ///
 /// # Errors
 /// Returns [`IngestBenchError`] if the process fails or an event is not accepted.
-pub async fn measure(measure: Duration, rate: u32) -> Result<LineageFigures, IngestBenchError> {
-    let (templates, door, client) = (templates()?, DoorProcess::start().await?, HttpClient::new());
-    let url = door.url.replace("/v1/metrics", LINEAGE_PATHS[0]);
-    let (began, before, mut events) = (Instant::now(), door.usage()?, 0);
+pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults, IngestBenchError> {
+    let (templates, endpoint, client) = (templates()?, EndpointProcess::start().await?, HttpClient::new());
+    let url = endpoint.url.replace("/v1/metrics", LINEAGE_PATHS[0]);
+    let (began, before, mut events) = (Instant::now(), endpoint.usage()?, 0);
     let rounds = (0_usize..).flat_map(|round| templates.iter().map(move |template| (round, template)));
     for (round, template) in rounds.take_while(|_| began.elapsed() < measure) {
         let due = began + Duration::from_secs(1) * events / rate;
@@ -79,7 +79,7 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageFigures, Ing
             .replace(RUN_PREFIX, &format!("{round:07x}"))
             .replace("warehouse.", &format!("warehouse{}.", round % DATABASES));
         let answer = client.post(&url, "application/json", body, BOUNDS).await?;
-        if !serde_json::from_slice::<Value>(&answer.body).is_ok_and(|told| told["accepted"] == 1) {
+        if !serde_json::from_slice::<Value>(&answer.body).is_ok_and(|reported| reported["accepted"] == 1) {
             return Err(IngestBenchError::NotCounted(format!(
                 "an event was not accepted: the ingest endpoint responded with {}",
                 answer.status
@@ -89,9 +89,9 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageFigures, Ing
     }
     let elapsed = began.elapsed();
     tokio::time::sleep(Duration::from_millis(LAG.plus(WINDOW).as_millis()) + Duration::from_secs(2)).await;
-    let after = door.usage()?;
-    door.stop().await?;
-    Ok(LineageFigures {
+    let after = endpoint.usage()?;
+    endpoint.stop().await?;
+    Ok(LineageBenchResults {
         events,
         bytes_per_event: templates.iter().map(String::len).sum::<usize>() / templates.len(),
         posted_per_second: f64::from(events) / elapsed.as_secs_f64(),

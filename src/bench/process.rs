@@ -9,7 +9,7 @@ const TICK: Duration = Duration::from_millis(10);
 
 /// The resource usage of a process since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct ProcessUsage {
     /// The CPU time, in user and kernel mode together.
     pub processor: Duration,
     /// The current resident memory.
@@ -40,7 +40,7 @@ pub enum UsageError {
     },
 }
 
-impl Usage {
+impl ProcessUsage {
     /// Reads the resource usage of the process with this ID.
     ///
     /// # Errors
@@ -81,23 +81,23 @@ fn read(path: String) -> Result<(String, String), UsageError> {
 
 #[cfg(test)]
 mod tests {
-    use super::Usage;
+    use super::ProcessUsage;
     use std::time::Duration;
 
     #[test]
-    fn a_name_with_brackets_and_spaces_moves_no_field() {
+    fn a_name_with_parentheses_and_spaces_does_not_shift_the_fields() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 3 0 100 1 1";
         let status = "Name:\ta\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\n";
         let expected =
-            Usage { processor: Duration::from_secs(2), resident_bytes: 1 << 20, peak_bytes: 1 << 21 };
-        assert_eq!(Usage::parse(stat, status), Ok(expected));
-        assert!(Usage::parse("7 (a) S 1", status).is_err());
-        assert!(Usage::parse(stat, "Name:\ta\n").is_err());
+            ProcessUsage { processor: Duration::from_secs(2), resident_bytes: 1 << 20, peak_bytes: 1 << 21 };
+        assert_eq!(ProcessUsage::parse(stat, status), Ok(expected));
+        assert!(ProcessUsage::parse("7 (a) S 1", status).is_err());
+        assert!(ProcessUsage::parse(stat, "Name:\ta\n").is_err());
     }
 
     #[test]
     fn this_process_has_used_memory() {
-        let usage = Usage::of(std::process::id()).expect("it runs");
+        let usage = ProcessUsage::of(std::process::id()).expect("it runs");
         assert!(usage.resident_bytes > 0 && usage.peak_bytes >= usage.resident_bytes);
     }
 }

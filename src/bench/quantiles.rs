@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The maximum number of stored durations, enough for one hour at 1,000 per second. Later durations are
 /// ignored.
-const MOST: usize = 4_000_000;
+const MAX_DURATIONS: usize = 4_000_000;
 
 /// A collection of measured durations, in microseconds.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +29,7 @@ pub struct Quantiles {
 impl Durations {
     /// Records one duration.
     pub fn add(&mut self, duration: Duration) {
-        if self.0.len() < MOST {
+        if self.0.len() < MAX_DURATIONS {
             self.0.push(u32::try_from(duration.as_micros()).unwrap_or(u32::MAX));
         }
     }
@@ -58,7 +58,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn quantiles_are_of_the_nearest_rank() {
+    fn quantiles_use_the_nearest_rank() {
         let of = |millis: &[u64]| {
             let mut durations = Durations::default();
             millis.iter().for_each(|one| durations.add(Duration::from_millis(*one)));

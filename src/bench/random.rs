@@ -5,9 +5,9 @@
 
 /// SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Random(u64);
+pub(crate) struct BenchRng(u64);
 
-impl Random {
+impl BenchRng {
     pub(crate) const fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -29,11 +29,11 @@ impl Random {
 
 #[cfg(test)]
 mod tests {
-    use super::Random;
+    use super::BenchRng;
 
     #[test]
-    fn the_numbers_are_those_of_the_paper() {
-        let mut random = Random::new(1_234_567);
+    fn the_output_matches_the_splitmix64_reference_values() {
+        let mut random = BenchRng::new(1_234_567);
         let first = [6_457_827_717_110_365_317, 3_203_168_211_198_807_973];
         assert_eq!([random.next(), random.next()], first);
         assert_eq!(random.bytes(11).len(), 11);

@@ -5,29 +5,29 @@ mod close;
 pub mod draft;
 pub(crate) mod next_root;
 
-use crate::{ExitCode, Failure, cluster::next_root::NextCommand, output::Output};
+use crate::{ExitCode, Failure, cluster::next_root::MembershipCommand, output::CliOutput};
 
 /// Create a cluster with other parties, or change its membership
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct ClusterArgs {
     #[command(subcommand)]
-    what: What,
+    what: ClusterCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
-    Draft(draft::Arguments),
+enum ClusterCommand {
+    Draft(draft::DraftArgs),
     #[command(flatten)]
-    Next(Box<NextCommand>),
+    Next(Box<MembershipCommand>),
 }
 
 /// Runs `quorate cluster`.
 ///
 /// # Errors
 /// Returns the error of the selected subcommand.
-pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: ClusterArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
-        What::Draft(arguments) => draft::run(&arguments, output),
-        What::Next(command) => next_root::run(*command, output),
+        ClusterCommand::Draft(arguments) => draft::run(&arguments, output),
+        ClusterCommand::Next(command) => next_root::run(*command, output),
     }
 }

@@ -139,18 +139,18 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_that_an_error_tells_itself_is_told_once() {
+    fn a_cause_already_included_in_the_message_is_printed_once() {
         #[derive(Debug, thiserror::Error)]
         #[error("root: {0}")]
-        struct Told(#[from] std::io::Error);
-        let told = || Told(std::io::Error::other("it is cut"));
-        assert_eq!(Failure::failed(told()).to_string(), "root: it is cut");
-        let wrapped = anyhow::Error::new(told()).context("cannot verify root.json");
+        struct WrappingError(#[from] std::io::Error);
+        let reported = || WrappingError(std::io::Error::other("it is cut"));
+        assert_eq!(Failure::failed(reported()).to_string(), "root: it is cut");
+        let wrapped = anyhow::Error::new(reported()).context("cannot verify root.json");
         assert_eq!(Failure::failed(wrapped).to_string(), "cannot verify root.json: root: it is cut");
     }
 
     #[test]
-    fn a_reader_that_leaves_early_is_no_failure() {
+    fn a_closed_stdout_exits_successfully() {
         assert_eq!(Failure::from(OutputError::Closed).code(), ExitCode::Done);
     }
 }

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use clap::Command;
 use clap_complete::Shell;
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 
 /// The visible commands grouped by task, with the most common group first.
 const GROUPS: [(&str, &[&str]); 6] = [
@@ -47,7 +47,7 @@ pub(crate) struct CompletionsArgs {
 pub(crate) fn completions(
     arguments: &CompletionsArgs,
     command: &Command,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(arguments.shell, &mut without_hidden(command), "quorate", &mut script);

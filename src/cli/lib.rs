@@ -15,7 +15,7 @@ pub mod services;
 pub mod setup;
 pub mod tools;
 
-pub use common::reach::ClientFlags;
+pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
 use inspect::{api, debug, evidence, plan, plans, status, verify};
 use operate::{drill, policy, replica, resume, stop, targets};
@@ -25,8 +25,8 @@ use tools::{analyze, backtest, bench, hazards, inspect_otlp, replay_otlp};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use common::runtime::wait_for;
-use output::{Format, Output};
+use common::runtime::run_async;
+use output::{CliOutput, OutputFormat};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -52,44 +52,44 @@ Exit codes:
 struct CommandLine {
     /// Output format: text for people, or JSON Lines for scripts.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "human")]
-    output: Format,
+    output: OutputFormat,
     #[command(subcommand)]
     command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    Dev(dev::Arguments),
-    Init(init::Arguments),
-    Key(key::Arguments),
-    Cluster(cluster::Arguments),
-    Root(root::Arguments),
-    Join(join::Arguments),
-    Run(Box<run::Arguments>),
-    Agent(agent::Arguments),
-    Status(status::Arguments),
-    Stop(Box<stop::Arguments>),
-    Resume(Box<resume::Arguments>),
+    Dev(dev::DevArgs),
+    Init(init::InitArgs),
+    Key(key::KeyArgs),
+    Cluster(cluster::ClusterArgs),
+    Root(root::RootArgs),
+    Join(join::JoinArgs),
+    Run(Box<run::RunArgs>),
+    Agent(agent::AgentArgs),
+    Status(status::StatusArgs),
+    Stop(Box<stop::StopArgs>),
+    Resume(Box<resume::ResumeArgs>),
     #[command(hide = true)]
-    Plans(plans::Arguments),
-    Plan(plan::Arguments),
-    Policy(Box<policy::Arguments>),
-    Targets(Box<targets::Arguments>),
-    Verify(verify::Arguments),
-    Evidence(evidence::Arguments),
-    Replica(Box<replica::Arguments>),
-    Drill(Box<drill::Arguments>),
-    Token(token::Arguments),
-    Relay(relay::Arguments),
-    ReplayOtlp(replay_otlp::Arguments),
-    InspectOtlp(inspect_otlp::Arguments),
-    Analyze(analyze::Arguments),
-    Hazards(hazards::Arguments),
-    Bench(bench::Arguments),
-    Backtest(Box<backtest::Arguments>),
-    Config(config::Arguments),
-    Api(api::Arguments),
-    Debug(Box<debug::Arguments>),
+    Plans(plans::PlanListArgs),
+    Plan(plan::PlanArgs),
+    Policy(Box<policy::PolicyArgs>),
+    Targets(Box<targets::TargetsArgs>),
+    Verify(verify::VerifyPlanArgs),
+    Evidence(evidence::EvidenceArgs),
+    Replica(Box<replica::ReplicaCommandArgs>),
+    Drill(Box<drill::DrillArgs>),
+    Token(token::TokenArgs),
+    Relay(relay::RelayArgs),
+    ReplayOtlp(replay_otlp::ReplayOtlpArgs),
+    InspectOtlp(inspect_otlp::InspectOtlpArgs),
+    Analyze(analyze::AnalyzeArgs),
+    Hazards(hazards::HazardsArgs),
+    Bench(bench::BenchArgs),
+    Backtest(Box<backtest::BacktestArgs>),
+    Config(config::ConfigArgs),
+    Api(api::ApiArgs),
+    Debug(Box<debug::DebugArgs>),
     Completions(help::CompletionsArgs),
     Man(help::ManArgs),
 }
@@ -98,54 +98,54 @@ enum CliCommand {
 #[must_use]
 pub fn main() -> ExitCode {
     // Watch the parent process first, so that this process exits with its parent even during startup.
-    drop(quorate_runtime::lifecycle::parent_ended());
+    drop(quorate_runtime::lifecycle::watch_parent_exit());
     let matches = help::with_groups(CommandLine::command()).try_get_matches();
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,
         Err(error) => {
-            output::parser_message(&error);
+            output::print_parser_message(&error);
             return if error.use_stderr() { ExitCode::Usage } else { ExitCode::Done };
         }
     };
-    match dispatch(line.command, Output::new(line.output)) {
+    match dispatch(line.command, CliOutput::new(line.output)) {
         Ok(code) => code,
         Err(failure) => {
             if let Failure::Told { .. } = &failure {
-                output::complain(format_args!("quorate: {failure}"));
+                output::print_error(format_args!("quorate: {failure}"));
             }
             failure.code()
         }
     }
 }
 
-fn dispatch(command: CliCommand, output: Output) -> Result<ExitCode, Failure> {
+fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure> {
     match command {
-        CliCommand::Dev(arguments) => wait_for(dev::run(arguments, output)),
+        CliCommand::Dev(arguments) => run_async(dev::run(arguments, output)),
         CliCommand::Init(arguments) => init::run(&arguments, output),
         CliCommand::Key(arguments) => key::run(&arguments, output),
         CliCommand::Cluster(arguments) => cluster::run(arguments, output),
         CliCommand::Root(arguments) => root::run(arguments, output),
         CliCommand::Join(arguments) => join::run(&arguments, output),
-        CliCommand::Run(arguments) => wait_for(run::run(*arguments, output)),
-        CliCommand::Agent(arguments) => wait_for(agent::run(arguments, output)),
-        CliCommand::Status(arguments) => wait_for(status::run(arguments, output)),
-        CliCommand::Stop(arguments) => wait_for(stop::run(*arguments, output)),
-        CliCommand::Resume(arguments) => wait_for(resume::run(*arguments, output)),
-        CliCommand::Plans(arguments) => wait_for(plans::run(arguments, output)),
+        CliCommand::Run(arguments) => run_async(run::run(*arguments, output)),
+        CliCommand::Agent(arguments) => run_async(agent::run(arguments, output)),
+        CliCommand::Status(arguments) => run_async(status::run(arguments, output)),
+        CliCommand::Stop(arguments) => run_async(stop::run(*arguments, output)),
+        CliCommand::Resume(arguments) => run_async(resume::run(*arguments, output)),
+        CliCommand::Plans(arguments) => run_async(plans::run(arguments, output)),
         CliCommand::Plan(arguments) => plan::run(arguments, output),
-        CliCommand::Policy(arguments) => wait_for(policy::run(*arguments, output)),
-        CliCommand::Targets(arguments) => wait_for(targets::run(*arguments, output)),
+        CliCommand::Policy(arguments) => run_async(policy::run(*arguments, output)),
+        CliCommand::Targets(arguments) => run_async(targets::run(*arguments, output)),
         CliCommand::Verify(arguments) => verify::run(&arguments, output),
         CliCommand::Evidence(arguments) => evidence::run(arguments, output),
         CliCommand::Replica(arguments) => replica::run(*arguments, output),
-        CliCommand::Drill(arguments) => wait_for(drill::run(*arguments, output)),
+        CliCommand::Drill(arguments) => run_async(drill::run(*arguments, output)),
         CliCommand::Token(arguments) => token::run(&arguments, output),
-        CliCommand::Relay(arguments) => wait_for(relay::run(arguments, output)),
-        CliCommand::ReplayOtlp(arguments) => wait_for(replay_otlp::run(arguments, output)),
+        CliCommand::Relay(arguments) => run_async(relay::run(arguments, output)),
+        CliCommand::ReplayOtlp(arguments) => run_async(replay_otlp::run(arguments, output)),
         CliCommand::InspectOtlp(arguments) => inspect_otlp::run(&arguments, output),
         CliCommand::Analyze(arguments) => analyze::run(&arguments, output),
         CliCommand::Hazards(arguments) => hazards::run(&arguments, output),
-        CliCommand::Bench(arguments) => wait_for(bench::run(arguments, output)),
+        CliCommand::Bench(arguments) => run_async(bench::run(arguments, output)),
         CliCommand::Backtest(arguments) => backtest::run(&arguments, output),
         CliCommand::Config(arguments) => config::run(&arguments, output),
         CliCommand::Api(arguments) => api::run(&arguments, output),

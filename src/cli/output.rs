@@ -16,11 +16,11 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::Utc;
 
 /// The file name that means standard input or standard output.
-pub(crate) const STREAM: &str = "-";
+pub(crate) const STDIO_PATH: &str = "-";
 
 /// The output format of a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// Human-readable text.
     #[default]
     Human,
@@ -45,20 +45,20 @@ pub enum OutputError {
 /// A handle that writes to standard output in one format. It stores only the format, so every task can hold a
 /// copy. Each call writes whole lines.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Output {
-    format: Format,
+pub struct CliOutput {
+    format: OutputFormat,
 }
 
-impl Output {
+impl CliOutput {
     /// Creates a handle that writes in `format`.
     #[must_use]
-    pub const fn new(format: Format) -> Self {
+    pub const fn new(format: OutputFormat) -> Self {
         Self { format }
     }
 
     /// Returns the format, for commands whose human-readable and JSON output differ in structure.
     #[must_use]
-    pub const fn format(self) -> Format {
+    pub const fn format(self) -> OutputFormat {
         self.format
     }
 
@@ -68,8 +68,8 @@ impl Output {
     /// Returns [`OutputError`] if the write fails.
     pub fn event<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
-            Format::Human => line(&mut io::stdout().lock(), event),
-            Format::Jsonl => record(&mut io::stdout().lock(), event),
+            OutputFormat::Human => write_line(&mut io::stdout().lock(), event),
+            OutputFormat::Jsonl => record(&mut io::stdout().lock(), event),
         }
     }
 
@@ -77,10 +77,10 @@ impl Output {
     ///
     /// # Errors
     /// Returns [`OutputError`] if the write fails.
-    pub fn happened<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
+    pub fn timestamped_event<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
-            Format::Human => self.say(format_args!("{} {event}", time_of_day())),
-            Format::Jsonl => self.record(event),
+            OutputFormat::Human => self.human_line(format_args!("{} {event}", time_of_day())),
+            OutputFormat::Jsonl => self.record(event),
         }
     }
 
@@ -88,10 +88,10 @@ impl Output {
     ///
     /// # Errors
     /// Returns [`OutputError`] if the write fails.
-    pub fn say(self, text: impl Display) -> Result<(), OutputError> {
+    pub fn human_line(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
-            Format::Human => line(&mut io::stdout().lock(), &text),
-            Format::Jsonl => Ok(()),
+            OutputFormat::Human => write_line(&mut io::stdout().lock(), &text),
+            OutputFormat::Jsonl => Ok(()),
         }
     }
 
@@ -102,8 +102,8 @@ impl Output {
     /// Returns [`OutputError`] if the write fails.
     pub fn warn(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
-            Format::Human => line(&mut io::stdout().lock(), &format_args!("warning: {text}")),
-            Format::Jsonl => line(&mut io::stderr().lock(), &format_args!("warning: {text}")),
+            OutputFormat::Human => write_line(&mut io::stdout().lock(), &format_args!("warning: {text}")),
+            OutputFormat::Jsonl => write_line(&mut io::stderr().lock(), &format_args!("warning: {text}")),
         }
     }
 
@@ -113,8 +113,8 @@ impl Output {
     /// Returns [`OutputError`] if the write fails.
     pub fn record<T: Serialize>(self, value: &T) -> Result<(), OutputError> {
         match self.format {
-            Format::Human => Ok(()),
-            Format::Jsonl => record(&mut io::stdout().lock(), value),
+            OutputFormat::Human => Ok(()),
+            OutputFormat::Jsonl => record(&mut io::stdout().lock(), value),
         }
     }
 
@@ -136,11 +136,11 @@ pub(crate) fn time_of_day() -> String {
 
 /// Returns whether `path` refers to standard output: `-`, `/dev/stdout`, or the file that it is redirected
 /// to. Two handles would overwrite each other there, so the caller must write its result with
-/// [`Output::document`] and print nothing after it.
+/// [`CliOutput::document`] and print nothing after it.
 pub(crate) fn is_stdout(path: &Path) -> bool {
     let place = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
     let stdout = || rustix::fs::fstat(io::stdout()).map(place);
-    path == Path::new(STREAM) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(place(found)))
+    path == Path::new(STDIO_PATH) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(place(found)))
 }
 
 /// Returns the terminal's width in columns, or `None` if standard output is not a terminal with a known
@@ -152,19 +152,19 @@ pub(crate) fn terminal_width() -> Option<usize> {
 }
 
 /// Writes a human-readable message to standard error, regardless of the format.
-pub fn complain(text: impl Display) {
+pub fn print_error(text: impl Display) {
     // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
 /// Prints the argument parser's message: help and version text to standard output, usage errors to standard
 /// error.
-pub(crate) fn parser_message(error: &clap::Error) {
+pub(crate) fn print_parser_message(error: &clap::Error) {
     // Ignore write errors. A closed pipe after `--help | head` is not a failure.
     let _ = error.print();
 }
 
-fn line(writer: &mut impl Write, text: &impl Display) -> Result<(), OutputError> {
+fn write_line(writer: &mut impl Write, text: &impl Display) -> Result<(), OutputError> {
     writeln!(writer, "{text}").and_then(|()| writer.flush()).map_err(classify)
 }
 
@@ -178,14 +178,26 @@ fn classify(error: io::Error) -> OutputError {
     if error.kind() == io::ErrorKind::BrokenPipe { OutputError::Closed } else { OutputError::Failed(error) }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CliOutput {
+    pub fn happened<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
+        self.timestamped_event(event)
+    }
+
+    pub fn say(self, text: impl Display) -> Result<(), OutputError> {
+        self.human_line(text)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{OutputError, line, record};
+    use super::{OutputError, record, write_line};
     use std::io::{self, Write};
 
-    struct Refusing(io::ErrorKind);
+    struct FailingWriter(io::ErrorKind);
 
-    impl Write for Refusing {
+    impl Write for FailingWriter {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(self.0.into())
         }
@@ -203,8 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_is_told_apart_from_a_full_disk() {
-        let write = |kind| line(&mut Refusing(kind), &"text");
+    fn a_closed_pipe_is_distinguished_from_a_full_disk() {
+        let write = |kind| write_line(&mut FailingWriter(kind), &"text");
         assert!(matches!(write(io::ErrorKind::BrokenPipe), Err(OutputError::Closed)));
         assert!(matches!(write(io::ErrorKind::StorageFull), Err(OutputError::Failed(_))));
     }

@@ -8,7 +8,7 @@ use quorate_runtime::config_file::ConfigError;
 
 /// A configuration file that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Checked {
+pub enum ValidatedFile {
     /// A policy file.
     Policy(PolicyFile),
     /// A replica file.
@@ -19,34 +19,34 @@ pub enum Checked {
 ///
 /// # Errors
 /// Returns [`ConfigError`] with the problem and its location.
-pub fn check_file(path: &Path) -> Result<Checked, ConfigError> {
+pub fn check_file(path: &Path) -> Result<ValidatedFile, ConfigError> {
     let file = path.display().to_string();
     let text = quorate_runtime::text_file::read(path)
         .map_err(|error| ConfigError::of_file(&file, format!("cannot be read: {error}")))?;
     check_text(&file, &text)
 }
 
-fn check_text(file: &str, text: &str) -> Result<Checked, ConfigError> {
+fn check_text(file: &str, text: &str) -> Result<ValidatedFile, ConfigError> {
     // If the text is not valid TOML, the parser that is called below reports the error.
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
     let is_policy = ["cycle", "target", "source", "policy"].iter().any(|key| table.contains_key(*key));
     let looks_like_a_replica = ReplicaConfig::KEYS.iter().any(|key| table.contains_key(*key));
     if looks_like_a_replica && !is_policy {
-        ReplicaConfig::check_text(file, text).map(|()| Checked::Replica)
+        ReplicaConfig::check_text(file, text).map(|()| ValidatedFile::Replica)
     } else {
-        PolicyFile::parse(file, text).map(Checked::Policy)
+        PolicyFile::parse(file, text).map(ValidatedFile::Policy)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Checked, check_text};
+    use super::{ValidatedFile, check_text};
     use crate::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 
     #[test]
-    fn the_kind_of_a_file_follows_from_its_keys() {
-        assert_eq!(check_text("replica.toml", REPLICA_EXAMPLE), Ok(Checked::Replica));
-        assert!(matches!(check_text("policy.toml", POLICY_EXAMPLE), Ok(Checked::Policy(_))));
+    fn the_kind_of_a_file_is_inferred_from_its_keys() {
+        assert_eq!(check_text("replica.toml", REPLICA_EXAMPLE), Ok(ValidatedFile::Replica));
+        assert!(matches!(check_text("policy.toml", POLICY_EXAMPLE), Ok(ValidatedFile::Policy(_))));
         let error = check_text("f", "data_dir = \"a\"\npeer = []").expect_err("a misspelt key");
         assert_eq!(error.to_string(), "f:2:1: `peer` is not known here; did you mean `peers`?");
         let error = check_text("f", "[[polcy]]").expect_err("a misspelt key");

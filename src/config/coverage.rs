@@ -12,26 +12,26 @@ use std::{
 
 use quorate_documents::{
     genesis::{Genesis, Template, some_names},
-    policy::{Change, Mode, Selector, matches},
+    policy::{ActionKind, PolicyMode, Selector, matches},
 };
 use quorate_types::TargetId;
 
 /// The minimum number of new targets that triggers a warning if a template's coverage also at least doubles.
 /// Operators can review fewer targets one by one.
-const MANY_MORE: usize = 10;
+const GROWTH_WARNING_MIN_TARGETS: usize = 10;
 
 /// A report of the targets that the policy templates of a genesis cover.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Coverage {
+pub struct CoverageReport {
     /// The coverage of each template.
-    pub templates: Vec<Covered>,
+    pub templates: Vec<TemplateCoverage>,
     /// Human-readable warnings about likely mistakes.
     pub warnings: Vec<String>,
 }
 
 /// The coverage of one policy template.
 #[derive(Clone, Debug, Serialize)]
-pub struct Covered {
+pub struct TemplateCoverage {
     policy: String,
     instances: usize,
     /// The number of instances that are in shadow mode.
@@ -42,29 +42,29 @@ pub struct Covered {
     lost: Vec<TargetId>,
 }
 
-impl Coverage {
+impl CoverageReport {
     /// Computes the coverage of `genesis` and compares it with the previous genesis, if one is given.
     pub fn of(genesis: &Genesis, before: Option<&Genesis>) -> Self {
         let mut coverage = Self::default();
         for template in genesis.templates() {
             let name = &template.policy.name;
-            let now = covered(genesis, name);
-            let was = before.map_or_else(|| now.clone(), |before| covered(before, name));
+            let now = covered_targets(genesis, name);
+            let was = before.map_or_else(|| now.clone(), |before| covered_targets(before, name));
             let gained: Vec<TargetId> = now.difference(&was).copied().cloned().collect();
-            if !was.is_empty() && gained.len() >= MANY_MORE.max(was.len()) {
+            if !was.is_empty() && gained.len() >= GROWTH_WARNING_MIN_TARGETS.max(was.len()) {
                 let (now, was, new) = (now.len(), was.len(), some_names(&gained));
                 coverage.warnings.push(format!(
                     "policy {name} would cover {now} targets, up from {was}; new targets: {new}"
                 ));
             }
-            coverage.warnings.extend(doubts(template, genesis));
+            coverage.warnings.extend(template_warnings(template, genesis));
             let actions =
                 genesis.policies[template.places.clone()].iter().filter_map(|policy| policy.action.as_ref());
             let in_shadow = actions.filter(|action| {
-                action.controls.mode == Mode::Shadow
-                    || genesis.target(&action.target).is_some_and(|target| target.mode == Mode::Shadow)
+                action.controls.mode == PolicyMode::Shadow
+                    || genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Shadow)
             });
-            coverage.templates.push(Covered {
+            coverage.templates.push(TemplateCoverage {
                 policy: name.clone(),
                 instances: now.len(),
                 in_shadow: in_shadow.count(),
@@ -72,7 +72,7 @@ impl Coverage {
                 lost: was.difference(&now).copied().cloned().collect(),
             });
         }
-        coverage.warnings.extend(overlaps(genesis));
+        coverage.warnings.extend(overlap_warnings(genesis));
         for (policy, _) in genesis.declarations().filter(|(policy, _)| policy.for_each.is_none()) {
             if policy.selectors().into_iter().any(Selector::has_placeholder) {
                 coverage.warnings.push(format!(
@@ -91,7 +91,7 @@ impl Coverage {
 }
 
 /// Returns the targets of the declared policy with this name.
-fn covered<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetId> {
+fn covered_targets<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetId> {
     match genesis.templates().iter().find(|template| template.policy.name == name) {
         Some(template) => template.targets.iter().map(|place| &genesis.targets[*place].id).collect(),
         None => {
@@ -101,7 +101,7 @@ fn covered<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetId> {
 }
 
 /// Returns warnings about likely mistakes in a template.
-fn doubts(template: &Template, genesis: &Genesis) -> Vec<String> {
+fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
     let (name, count, mut doubts) = (&template.policy.name, template.targets.len(), Vec::new());
     let Some(each) = &template.policy.for_each else { return doubts };
     let all: Vec<&TargetId> = genesis.present_targets().map(|(_, target)| &target.id).collect();
@@ -143,12 +143,12 @@ fn doubts(template: &Template, genesis: &Genesis) -> Vec<String> {
 
 /// Returns a warning for each group of policies that change the same targets, if at least one of them is a
 /// template.
-fn overlaps(genesis: &Genesis) -> Vec<String> {
+fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
     let declared: Vec<_> = genesis.declarations().collect();
     let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
     for (place, (_, instances)) in declared.iter().enumerate() {
         let actions = genesis.policies[instances.clone()].iter().filter_map(|policy| policy.action.as_ref());
-        for action in actions.filter(|action| action.change != Change::Notify) {
+        for action in actions.filter(|action| action.change != ActionKind::Notify) {
             by_target.entry(&action.target).or_default().insert(place);
         }
     }
@@ -158,7 +158,7 @@ fn overlaps(genesis: &Genesis) -> Vec<String> {
             shared.entry(policies).or_default().push(target);
         }
     }
-    let told = |(policies, targets): (BTreeSet<usize>, Vec<&TargetId>)| {
+    let reported = |(policies, targets): (BTreeSet<usize>, Vec<&TargetId>)| {
         let policies = some_names(policies.iter().map(|place| &declared[*place].0.name));
         format!(
             "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and \
@@ -167,10 +167,10 @@ fn overlaps(genesis: &Genesis) -> Vec<String> {
             some_names(targets)
         )
     };
-    shared.into_iter().map(told).collect()
+    shared.into_iter().map(reported).collect()
 }
 
-impl fmt::Display for Covered {
+impl fmt::Display for TemplateCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { policy, instances, in_shadow, gained, lost } = self;
         write!(f, "policy {policy}: instances: {instances}, in shadow: {in_shadow}")?;
@@ -181,7 +181,7 @@ impl fmt::Display for Covered {
     }
 }
 
-impl fmt::Display for Coverage {
+impl fmt::Display for CoverageReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
         let lines: Vec<String> = self.templates.iter().map(ToString::to_string).chain(warnings).collect();

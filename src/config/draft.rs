@@ -18,24 +18,24 @@ use std::{fmt, io, path::Path};
 use jiff::{civil::Date, tz::TimeZone};
 use serde::Deserialize;
 
-use closings::ClosedText;
-pub use closings::NoRecovery;
+use closings::ClosingEntry;
+pub use closings::DraftRecoveryError;
 pub use error::DraftError;
 use error::missing;
-use proof::statement;
+use proof::proof_payload;
 
 use crate::{
-    policy_file::{Completion, PolicyFile},
+    policy_file::{GenesisDefaults, PolicyFile},
     policy_text::policy_text,
 };
-use quorate_consensus::Closing;
+use quorate_consensus::ClosingStatement;
 use quorate_documents::{
     genesis::Genesis,
     root::{Root, RootOwner, VerifiedRoot, is_address},
     rules::Rules,
 };
 use quorate_runtime::{
-    config_file::{ConfigError, Source, SpanText},
+    config_file::{ConfigError, ConfigText, DurationText},
     durable::replace_file,
     text_file,
 };
@@ -61,35 +61,35 @@ pub struct Draft {
     #[serde(default)]
     standby: bool,
     /// The window length of the next epoch. Omit it to keep the current value.
-    window: Option<SpanText>,
+    window: Option<DurationText>,
     /// The maximum number of series in one report. Omit it to keep the current value.
     series_limit: Option<u32>,
     /// The number of blocks between two checkpoints. Omit it to keep the current value.
     checkpoint_interval: Option<u64>,
     #[serde(default, rename = "party")]
-    parties: Vec<Party>,
+    parties: Vec<DraftParty>,
     /// The replicas that have closed the previous epoch because it lost its quorum.
     #[serde(default)]
-    closed: Vec<ClosedText>,
+    closed: Vec<ClosingEntry>,
     genesis: Option<GenesisText>,
 }
 
 /// One owner with its replicas and operators.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Party {
+struct DraftParty {
     name: String,
-    owner: Option<Key>,
+    owner: Option<DraftKey>,
     #[serde(default)]
-    replicas: Vec<Key>,
+    replicas: Vec<DraftKey>,
     #[serde(default)]
-    operators: Vec<Key>,
+    operators: Vec<DraftKey>,
 }
 
 /// A public key with its proof of possession.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Key {
+struct DraftKey {
     /// The address of a replica or the name of an operator. An owner uses the name of its party instead.
     #[serde(default)]
     name: String,
@@ -107,7 +107,7 @@ struct GenesisText {
 
 /// The role of a key in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum KeyRole {
     /// An owner key, which signs roots.
     Owner,
     /// A replica key, which takes part in consensus.
@@ -116,7 +116,7 @@ pub enum Role {
     Operator,
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for KeyRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Owner => "owner",
@@ -153,11 +153,11 @@ impl Draft {
     /// addresses in the root's order.
     #[must_use]
     pub fn of(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
-        let key = |name: &str, key| Key { name: name.to_owned(), key, proof: String::new() };
+        let key = |name: &str, key| DraftKey { name: name.to_owned(), key, proof: String::new() };
         let party = |owner: &RootOwner| {
             let replicas = in_force.replicas.iter().zip(addresses).filter(|(it, _)| it.owner == owner.name);
             let operators = in_force.operators.iter().filter(|it| it.owner == owner.name);
-            Party {
+            DraftParty {
                 name: owner.name.clone(),
                 owner: Some(key("", owner.ed25519)),
                 replicas: replicas.map(|(it, address)| key(address, it.ed25519)).collect(),
@@ -197,7 +197,7 @@ impl Draft {
     }
 
     /// Sets the consensus protocol of the next epoch, and whether its root is a standby root.
-    pub const fn agree_by(&mut self, protocol: Protocol, standby: bool) {
+    pub const fn set_protocol(&mut self, protocol: Protocol, standby: bool) {
         (self.protocol, self.standby) = (Some(protocol), standby);
     }
 
@@ -208,7 +208,7 @@ impl Draft {
     /// [`Self::add`].
     pub fn replace(&mut self, replica: Digest, address: &str, key: &SecretKey) -> Result<(), DraftError> {
         let party = self.remove(replica)?;
-        self.add(&party, Role::Replica, address, key)
+        self.add(&party, KeyRole::Replica, address, key)
     }
 
     /// Removes a replica and returns the name of its party.
@@ -216,7 +216,7 @@ impl Draft {
     /// # Errors
     /// Returns [`DraftError::Missing`] if the draft does not contain the replica.
     pub fn remove(&mut self, replica: Digest) -> Result<String, DraftError> {
-        let has = |party: &&mut Party| party.replicas.iter().any(|known| known.key == replica);
+        let has = |party: &&mut DraftParty| party.replicas.iter().any(|known| known.key == replica);
         let party = self.parties.iter_mut().find(has);
         let party = party.ok_or_else(|| {
             missing("it does not contain this replica, which may already have been replaced or removed")
@@ -232,7 +232,7 @@ impl Draft {
     pub fn read(path: &Path) -> Result<Option<Self>, ConfigError> {
         let name = path.display().to_string();
         match text_file::read(path) {
-            Ok(text) => Source { file: &name, text: &text }.parse().map(Some),
+            Ok(text) => ConfigText { file: &name, text: &text }.parse().map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(ConfigError::of_file(&name, format!("cannot be read: {error}"))),
         }
@@ -251,29 +251,30 @@ impl Draft {
     ///
     /// # Errors
     /// Returns [`DraftError::Name`] for an invalid name and [`DraftError::Address`] for an invalid address.
-    pub fn add(&mut self, party: &str, role: Role, name: &str, key: &SecretKey) -> Result<(), DraftError> {
+    pub fn add(&mut self, party: &str, role: KeyRole, name: &str, key: &SecretKey) -> Result<(), DraftError> {
         check_name(party)?;
         match role {
-            Role::Owner => {}
-            Role::Replica => check_address(name)?,
-            Role::Operator => check_name(name)?,
+            KeyRole::Owner => {}
+            KeyRole::Replica => check_address(name)?,
+            KeyRole::Operator => check_name(name)?,
         }
         let raw = Digest::from_bytes(key.public().to_bytes());
-        let proof = base16ct::lower::encode_string(key.sign(&statement(party, role, name, raw)).as_bytes());
-        let entry = Key { name: name.to_owned(), key: raw, proof };
+        let proof =
+            base16ct::lower::encode_string(key.sign(&proof_payload(party, role, name, raw)).as_bytes());
+        let entry = DraftKey { name: name.to_owned(), key: raw, proof };
         let place = self.parties.iter().position(|known| known.name == party).unwrap_or_else(|| {
             let (owner, replicas, operators) = (None, Vec::new(), Vec::new());
-            self.parties.push(Party { name: party.to_owned(), owner, replicas, operators });
+            self.parties.push(DraftParty { name: party.to_owned(), owner, replicas, operators });
             self.parties.len() - 1
         });
         let party = &mut self.parties[place];
         let list = match role {
-            Role::Owner => {
+            KeyRole::Owner => {
                 party.owner = Some(entry);
                 return Ok(());
             }
-            Role::Replica => &mut party.replicas,
-            Role::Operator => &mut party.operators,
+            KeyRole::Replica => &mut party.replicas,
+            KeyRole::Operator => &mut party.operators,
         };
         match list.iter_mut().find(|known| known.name == entry.name || known.key == entry.key) {
             Some(known) => *known = entry,
@@ -284,16 +285,20 @@ impl Draft {
 
     /// Records that a replica has closed the epoch of this root, and removes the closing statements of other
     /// epochs.
-    pub fn close(&mut self, closing: &Closing, epoch: &VerifiedRoot) {
-        self.closed.retain(|known| known.stands_beside(closing, epoch));
-        self.closed.push(ClosedText::of(closing));
+    pub fn close(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
+        self.closed.retain(|known| known.can_coexist_with(closing, epoch));
+        self.closed.push(ClosingEntry::of(closing));
     }
 
     /// Sets the timing parameters, targets and initial policies.
     ///
     /// # Errors
     /// Returns [`DraftError`] if a target has no owner or no agent.
-    pub fn set_policies(&mut self, file: &PolicyFile, completion: &Completion) -> Result<(), DraftError> {
+    pub fn set_policies(
+        &mut self,
+        file: &PolicyFile,
+        completion: &GenesisDefaults,
+    ) -> Result<(), DraftError> {
         let policies = policy_text(&file.genesis(completion)?);
         if policies.contains("'''") {
             return Err(DraftError::Quotes);
@@ -311,14 +316,14 @@ impl Draft {
             .genesis
             .as_ref()
             .ok_or_else(|| missing("no policy file has been added; add one with --policy"))?;
-        Ok(PolicyFile::parse("the draft's policies", &text.policies)?.genesis(&Completion::default())?)
+        Ok(PolicyFile::parse("the draft's policies", &text.policies)?.genesis(&GenesisDefaults::default())?)
     }
 
     /// Returns whether the draft is for a successor root. Such a draft lists the current members without
     /// proofs.
     #[must_use]
     pub fn is_next(&self) -> bool {
-        let keys = |party: &'_ Party| {
+        let keys = |party: &'_ DraftParty| {
             let members = party.replicas.iter().chain(&party.operators).chain(&party.owner);
             members.map(|key| key.proof.is_empty()).collect::<Vec<_>>()
         };
@@ -339,4 +344,12 @@ fn check_name(name: &str) -> Result<(), DraftError> {
 
 fn check_address(address: &str) -> Result<(), DraftError> {
     if is_address(address) { Ok(()) } else { Err(DraftError::Address(address.to_owned())) }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Draft {
+    pub const fn agree_by(&mut self, protocol: Protocol, standby: bool) {
+        self.set_protocol(protocol, standby)
+    }
 }

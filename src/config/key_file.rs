@@ -11,7 +11,7 @@ use std::{
 };
 
 use quorate_runtime::{
-    durable::{Readers, create_file},
+    durable::{ReadPermission, create_file},
     secret_file::{SecretFileError, open_secret},
     text_file,
 };
@@ -65,7 +65,7 @@ pub fn generate_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
 /// # Errors
 /// Returns [`KeyFileError`] if the file is missing, malformed or readable by other users.
 pub fn read_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
-    Ok(SecretKey::from_seed(line_of(open_secret(path)?, path)?.as_bytes()))
+    Ok(SecretKey::from_seed(read_key_bytes(open_secret(path)?, path)?.as_bytes()))
 }
 
 /// Reads a public key.
@@ -74,11 +74,11 @@ pub fn read_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
 /// Returns [`KeyFileError`] if the file is missing or malformed, or the key is not an acceptable public key.
 pub fn read_public_key(path: &Path) -> Result<PublicKey, KeyFileError> {
     let file = File::open(path).map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
-    PublicKey::from_bytes(line_of(file, path)?.as_bytes())
+    PublicKey::from_bytes(read_key_bytes(file, path)?.as_bytes())
         .map_err(|error| KeyFileError::NotAdmissible { path: path.to_owned(), error })
 }
 
-fn line_of(file: File, path: &Path) -> Result<Digest, KeyFileError> {
+fn read_key_bytes(file: File, path: &Path) -> Result<Digest, KeyFileError> {
     // A key takes fewer than 256 bytes even in UTF-16, so the rest of a longer file is not read.
     let text = text_file::read_from(file.take(256));
     let text = text.map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
@@ -90,7 +90,7 @@ fn line_of(file: File, path: &Path) -> Result<Digest, KeyFileError> {
 /// # Errors
 /// Returns [`KeyFileError::Io`] if the file already exists or cannot be written.
 pub fn write_secret_key(path: &Path, key: &SecretKey) -> Result<(), KeyFileError> {
-    write_line(path, Readers::Owner, Digest::from_bytes(key.to_seed()))
+    write_line(path, ReadPermission::Owner, Digest::from_bytes(key.to_seed()))
 }
 
 /// Atomically writes a public key to a new, world-readable file.
@@ -98,10 +98,10 @@ pub fn write_secret_key(path: &Path, key: &SecretKey) -> Result<(), KeyFileError
 /// # Errors
 /// Returns [`KeyFileError::Io`] if the file already exists or cannot be written.
 pub fn write_public_key(path: &Path, key: &PublicKey) -> Result<(), KeyFileError> {
-    write_line(path, Readers::All, Digest::from_bytes(key.to_bytes()))
+    write_line(path, ReadPermission::All, Digest::from_bytes(key.to_bytes()))
 }
 
-fn write_line(path: &Path, readers: Readers, line: Digest) -> Result<(), KeyFileError> {
+fn write_line(path: &Path, readers: ReadPermission, line: Digest) -> Result<(), KeyFileError> {
     create_file(path, format!("{line}\n").as_bytes(), readers)
         .map_err(|source| KeyFileError::Io { path: path.to_owned(), source })
 }
@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_key_reads_back_and_is_never_overwritten() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("key");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("key");
         let key = SecretKey::from_seed(&[7; 32]);
         write_secret_key(&path, &key).expect("the directory is writable");
         assert_eq!(read_secret_key(&path).expect("it was written").public(), key.public());
@@ -124,9 +124,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_and_what_others_can_read_is_refused() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("key");
+    fn malformed_and_world_readable_key_files_are_rejected() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("key");
         let missing = read_secret_key(&path);
         assert!(
             matches!(missing, Err(KeyFileError::Secret(SecretFileError::Unreadable { .. }))),
@@ -143,7 +143,7 @@ mod tests {
         }
         fs::write(&path, hex).expect("the directory is writable");
         assert!(read_secret_key(&path).is_ok());
-        for path in [folder.path(), &path] {
+        for path in [directory.path(), &path] {
             fs::set_permissions(path, open.clone()).expect("the test owns the path");
         }
         assert!(matches!(read_secret_key(&path), Err(KeyFileError::Secret(SecretFileError::Exposed(_)))));

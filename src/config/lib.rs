@@ -7,11 +7,11 @@
 //! This crate starts nothing, and reads only these files and the secrets that they refer to. Invariant: a
 //! value of one of these types has passed every check that is possible without starting a service.
 
+pub mod bootstrap;
 mod check;
 pub mod coverage;
 pub mod draft;
 mod example;
-pub mod founding;
 pub mod key_file;
 mod policy_diff;
 mod policy_file;
@@ -20,10 +20,13 @@ mod replica;
 mod scale;
 mod values;
 
-pub use check::{Checked, check_file};
+pub use check::{ValidatedFile, check_file};
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
-pub use policy_diff::{Difference, DifferenceKind, PolicyDiff};
-pub use policy_file::{Completion, Found, IncompleteTarget, Listing, MetricLabel, PolicyFile, Proposal};
+pub use policy_diff::{DifferenceKind, PolicyDiff, PolicyDiffEntry};
+pub use policy_file::{
+    DiscoveredState, DiscoveryProposal, EngineListing, GenesisDefaults, IncompleteTarget, MetricLabel,
+    PolicyFile,
+};
 pub use policy_text::{attribute_text, policy_text};
 pub use replica::{DatabaseUrl, ReplicaConfig, ReplicaFlags};
-pub use scale::{Speed, SpeedError, scaled};
+pub use scale::{ReplaySpeed, SpeedError, scaled};

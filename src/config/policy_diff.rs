@@ -13,22 +13,22 @@ use crate::policy_text::flat_policy_text;
 use quorate_documents::genesis::Genesis;
 
 /// The tables of a policy file that contain policies.
-const POLICIES: [&str; 2] = ["policy", "conservation"];
+const POLICY_TABLES: [&str; 2] = ["policy", "conservation"];
 
 /// The keys that can change only with a new epoch, because a replica's components are constructed from them.
-const FIXED: [&str; 4] = ["rules", "window", "series_limit", "checkpoint_interval"];
+const EPOCH_FIXED_KEYS: [&str; 4] = ["rules", "window", "series_limit", "checkpoint_interval"];
 
 /// The differences between two genesis documents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PolicyDiff {
     /// The differences that can take effect only with a new epoch.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub fixed: Vec<Difference>,
+    pub fixed: Vec<PolicyDiffEntry>,
     /// The differences in timing parameters, targets and source owners.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub beside: Vec<Difference>,
+    pub beside: Vec<PolicyDiffEntry>,
     /// The differences in policies.
-    pub policies: Vec<Difference>,
+    pub policies: Vec<PolicyDiffEntry>,
     /// The policy names in their new order, if the policies that both documents contain were reordered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<Vec<String>>,
@@ -36,7 +36,7 @@ pub struct PolicyDiff {
 
 /// One entry of a policy file that was added, removed or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Difference {
+pub struct PolicyDiffEntry {
     /// The entry's table in the file, such as `policy`.
     pub table: String,
     /// The entry's name. Empty for a table that occurs only once.
@@ -69,7 +69,7 @@ impl DifferenceKind {
     }
 }
 
-type Entries = BTreeMap<(String, String), BTreeMap<String, String>>;
+type FlattenedEntries = BTreeMap<(String, String), BTreeMap<String, String>>;
 
 impl PolicyDiff {
     /// Computes the changes from `before` to `after`.
@@ -79,11 +79,11 @@ impl PolicyDiff {
         let all: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
         let differing = all.into_iter().filter_map(|entry| difference(entry, old.get(entry), new.get(entry)));
         let (policies, others): (Vec<_>, Vec<_>) =
-            differing.partition(|one| POLICIES.contains(&one.table.as_str()));
+            differing.partition(|one| POLICY_TABLES.contains(&one.table.as_str()));
         let (beside, fixed): (Vec<_>, Vec<_>) = others
             .into_iter()
-            .partition(|one| before.rules.reconfigures_within_an_epoch() && one.can_change());
-        Self { fixed, beside, policies, order: order(before, after) }
+            .partition(|one| before.rules.reconfigures_within_an_epoch() && one.can_change_within_epoch());
+        Self { fixed, beside, policies, order: changed_order(before, after) }
     }
 
     /// Returns whether there are no differences.
@@ -93,7 +93,7 @@ impl PolicyDiff {
     }
 }
 
-impl Difference {
+impl PolicyDiffEntry {
     /// Splits the difference into a part that other targets may share and a line with the rest. This lets a
     /// fleet be shown with one line per target.
     fn split(&self) -> (Self, String) {
@@ -114,8 +114,8 @@ impl Difference {
     }
 
     /// Returns whether operators can make this whole change without a new epoch.
-    fn can_change(&self) -> bool {
-        self.table != "cycle" || !self.keys.keys().any(|key| FIXED.contains(&key.as_str()))
+    fn can_change_within_epoch(&self) -> bool {
+        self.table != "cycle" || !self.keys.keys().any(|key| EPOCH_FIXED_KEYS.contains(&key.as_str()))
     }
 }
 
@@ -123,7 +123,7 @@ fn difference(
     (table, name): &(String, String),
     old: Option<&BTreeMap<String, String>>,
     new: Option<&BTreeMap<String, String>>,
-) -> Option<Difference> {
+) -> Option<PolicyDiffEntry> {
     let kind = match (old, new) {
         (None, _) => DifferenceKind::Added,
         (Some(_), None) => DifferenceKind::Removed,
@@ -134,11 +134,11 @@ fn difference(
     let keys = old.into_iter().chain(new).flat_map(BTreeMap::keys);
     let keys = keys.map(|key| (key.clone(), (value(old, key), value(new, key))));
     let keys = keys.filter(|(_, (old, new))| old != new).collect();
-    Some(Difference { table: table.clone(), name: name.clone(), kind, keys })
+    Some(PolicyDiffEntry { table: table.clone(), name: name.clone(), kind, keys })
 }
 
 /// Returns the policy names in their new order, if the policies that both documents contain were reordered.
-fn order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
+fn changed_order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
     let names = |genesis: &Genesis| -> Vec<String> {
         genesis.declarations().map(|(policy, _)| policy.name.clone()).collect()
     };
@@ -150,9 +150,9 @@ fn order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
     moved.then_some(after)
 }
 
-fn entries(genesis: &Genesis) -> Entries {
+fn entries(genesis: &Genesis) -> FlattenedEntries {
     let file: toml::Table = toml::from_str(&flat_policy_text(genesis)).expect("its text is a policy file");
-    let mut entries = Entries::new();
+    let mut entries = FlattenedEntries::new();
     for (table, value) in file {
         let items = value.as_array().map_or_else(|| std::slice::from_ref(&value), Vec::as_slice);
         for item in items {
@@ -179,7 +179,7 @@ fn flatten(key: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) 
     }
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for PolicyDiffEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { table, name, kind, keys } = self;
         let sign = kind.sign();
@@ -199,19 +199,19 @@ impl fmt::Display for Difference {
 
 impl fmt::Display for PolicyDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut groups, mut places) = (Vec::<(Difference, Vec<String>)>::new(), BTreeMap::new());
+        let (mut groups, mut places) = (Vec::<(PolicyDiffEntry, Vec<String>)>::new(), BTreeMap::new());
         for one in self.fixed.iter().chain(&self.beside).chain(&self.policies) {
             let (common, line) = one.split();
             let place = *places.entry(common.to_string()).or_insert(groups.len());
             match groups.get_mut(place) {
                 Some((shown, lines)) => {
                     lines.push(line);
-                    *shown = Difference { table: format!("{} targets", lines.len()), ..common };
+                    *shown = PolicyDiffEntry { table: format!("{} targets", lines.len()), ..common };
                 }
                 None => groups.push((one.clone(), vec![line])),
             }
         }
-        let group = |(shown, lines): (Difference, Vec<String>)| {
+        let group = |(shown, lines): (PolicyDiffEntry, Vec<String>)| {
             if lines.len() == 1 { shown.to_string() } else { format!("{shown}\n{}", lines.join("\n")) }
         };
         let mut lines: Vec<String> = groups.into_iter().map(group).collect();
@@ -223,7 +223,7 @@ impl fmt::Display for PolicyDiff {
 #[cfg(test)]
 mod tests {
     use super::{DifferenceKind, PolicyDiff};
-    use crate::{Completion, POLICY_EXAMPLE, PolicyFile};
+    use crate::{GenesisDefaults, POLICY_EXAMPLE, PolicyFile};
     use quorate_documents::{genesis::Genesis, rules::Rules};
     use quorate_types::{Millis, SecretKey};
 
@@ -231,7 +231,7 @@ mod tests {
         let file = PolicyFile::parse("example", POLICY_EXAMPLE).expect("the example is correct");
         let key = SecretKey::from_seed(&[1; 32]).public();
         let agents = file.targets().map(|target| (target.clone(), key)).collect();
-        let completion = Completion { rules: Rules::NEWEST, agents, owner: Some("owner".to_owned()) };
+        let completion = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner".to_owned()) };
         file.genesis(&completion).expect("it is complete")
     }
 
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_that_differs_is_told_with_both_values() {
+    fn each_changed_key_is_reported_with_both_values() {
         let (before, mut after) = (example(), example());
         let policy = after
             .policies
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_gone_moved_or_fixed_is_told_apart() {
+    fn added_removed_reordered_and_epoch_fixed_entries_are_distinguished() {
         let (before, mut after) = (example(), example());
         let gone = after.policies.remove(0).name;
         after.policies[0].name = "another".to_owned();

@@ -14,22 +14,25 @@ use toml::Spanned;
 
 use self::action::check_then;
 pub(crate) use self::each::ROW_KEYS;
-use self::expression::Written;
-pub use self::proposal::{Found, Listing, MetricLabel, Proposal};
+use self::expression::ParsedCondition;
+pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel};
 use self::target::FileTarget;
-use self::text::{CapacityText, CycleText, FileText, ForEachText, PolicyText, SeriesText, WhenText};
+use self::text::{CapacityText, CycleText, ForEachText, PolicyFileText, PolicyText, SeriesText, WhenText};
 use crate::values::Decimal;
 use quorate_documents::{
     genesis::{
-        Genesis, GenesisError, Parameters, REMEMBERED, check_capacity, check_detection, check_fallback,
-        check_over, some_names,
+        Genesis, GenesisError, PLAN_HISTORY_RETENTION, Parameters, check_capacity, check_detection,
+        check_fallback, check_over, some_names,
     },
-    plan::Measure,
-    policy::{Capacity, Combine, Condition, ForEach, Indicator, Policy, Selector, Side, Statistic},
+    plan::DecimalValue,
+    policy::{
+        CapacityModelSpec, Condition, ForEach, Indicator, Policy, Selector, SeriesAggregation, Statistic,
+        ThresholdSide,
+    },
     rules::Rules,
 };
-use quorate_plan::{Unwitnessed, witnessed};
-use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_plan::{WitnessError, witnessed};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::{Millis, PublicKey, SecretKey, ShortName, TargetId};
 
 /// The maximum length of a metric name. It equals OpenTelemetry's limit for instrument names.
@@ -44,9 +47,9 @@ pub struct PolicyFile {
     /// the file specifies none.
     outline: Box<Genesis>,
     /// Whether the file has a `[cycle]` table.
-    has_times: bool,
+    has_cycle_table: bool,
     /// The timing parameters under rules 1, which have different defaults for omitted keys.
-    first_parameters: Box<Parameters>,
+    rules_1_parameters: Box<Parameters>,
     targets: Vec<FileTarget>,
 }
 
@@ -63,7 +66,7 @@ pub enum IncompleteTarget {
 
 /// Default values for the settings that a policy file omits. They never override the file.
 #[derive(Clone, Debug, Default)]
-pub struct Completion {
+pub struct GenesisDefaults {
     /// The agent key for each target that has none in the file.
     pub agents: BTreeMap<TargetId, PublicKey>,
     /// The owner of the targets that specify none.
@@ -89,8 +92,8 @@ impl PolicyFile {
     /// # Errors
     /// Returns [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
-        let source = Source { file, text };
-        source.parse::<FileText>()?.check(source)
+        let source = ConfigText { file, text };
+        source.parse::<PolicyFileText>()?.check(source)
     }
 
     /// Returns the timing parameters and limits of the control cycle.
@@ -152,8 +155,8 @@ impl PolicyFile {
         self.outline.declarations().filter_map(move |(policy, places)| match &policy.action {
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
             None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
-            Some(action) => match self.witnessed(places) {
-                Ok(()) => advice::of(policy, action, &declared),
+            Some(action) => match self.check_required_witnesses(places) {
+                Ok(()) => advice::note_for(policy, action, &declared),
                 Err(why) => {
                     Some(format!("policy {} is above low risk and stays in shadow: {why}", policy.name))
                 }
@@ -163,7 +166,7 @@ impl PolicyFile {
 
     /// Checks that the policies at these indexes have the witnesses that their risk level requires. All
     /// instances of a template have the same result, so only the first is checked.
-    fn witnessed(&self, places: Range<usize>) -> Result<(), Unwitnessed> {
+    fn check_required_witnesses(&self, places: Range<usize>) -> Result<(), WitnessError> {
         let Some(policy @ Policy { action: Some(action), .. }) = self.policies()[places].first() else {
             return Ok(());
         };
@@ -174,12 +177,12 @@ impl PolicyFile {
     ///
     /// # Errors
     /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key.
-    pub fn genesis(&self, completion: &Completion) -> Result<Genesis, IncompleteTarget> {
+    pub fn genesis(&self, completion: &GenesisDefaults) -> Result<Genesis, IncompleteTarget> {
         let complete = |target: &FileTarget| {
             let agent = target.agent.or_else(|| completion.agents.get(&target.id).copied());
             let owner = target.owner.clone().or_else(|| completion.owner.clone());
             let owner = owner.ok_or_else(|| IncompleteTarget::Owner(target.id.clone()))?;
-            Ok(target.completed(owner, agent.ok_or_else(|| IncompleteTarget::Agent(target.id.clone()))?))
+            Ok(target.to_target(owner, agent.ok_or_else(|| IncompleteTarget::Agent(target.id.clone()))?))
         };
         let rules = self.rules.unwrap_or(completion.rules);
         Ok(Genesis {
@@ -187,7 +190,7 @@ impl PolicyFile {
             parameters: if rules.has_fixed_default_grace() {
                 *self.parameters()
             } else {
-                *self.first_parameters
+                *self.rules_1_parameters
             },
             targets: self.targets.iter().map(complete).collect::<Result<_, _>>()?,
             ..Genesis::clone(&self.outline)
@@ -201,7 +204,7 @@ impl PolicyFile {
     /// # Errors
     /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key in either the file
     /// or `known`.
-    pub fn genesis_beside(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
+    pub fn genesis_with_defaults_from(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
         let mut own = self.clone();
         let mut shared = BTreeMap::new();
         for (table, known) in
@@ -217,18 +220,18 @@ impl PolicyFile {
             target.owner = target.owner.take().or_else(|| owner.cloned());
             target.agent = target.agent.or(agent);
         }
-        let genesis = own.genesis(&Completion { rules: known.rules, ..Completion::default() })?;
-        let parameters = if self.has_times { genesis.parameters } else { known.parameters };
+        let genesis = own.genesis(&GenesisDefaults { rules: known.rules, ..GenesisDefaults::default() })?;
+        let parameters = if self.has_cycle_table { genesis.parameters } else { known.parameters };
         Ok(Genesis { parameters, ..genesis })
     }
 }
 
-impl FileText {
-    fn check(self, source: Source<'_>) -> Result<PolicyFile, ConfigError> {
+impl PolicyFileText {
+    fn check(self, source: ConfigText<'_>) -> Result<PolicyFile, ConfigError> {
         let rules = self.cycle.as_ref().and_then(|cycle| cycle.get_ref().rules.clone());
         let rules = rules.map(|number| check_rules(&number, source)).transpose()?;
         let times = |rules| check_cycle(self.cycle.as_ref(), rules, source);
-        let (parameters, first_parameters) =
+        let (parameters, rules_1_parameters) =
             (times(rules.unwrap_or(Rules::NEWEST))?, Box::new(times(Rules::OLDEST)?));
         let targets = each::check_targets(self.target, source)?;
         let sources = trust::check_sources(self.source, source)?;
@@ -258,14 +261,14 @@ impl FileText {
             }
             policies.push(conservation.check(&parameters, source)?);
         }
-        expression::settle(&mut policies, &places, source)?;
+        expression::resolve_policy_references(&mut policies, &places, source)?;
         for (policy, written) in witnesses {
             trust::check_witnesses(&policies[policy], &written, &policies, source)?;
         }
-        let has_times = self.cycle.is_some();
+        let has_cycle_table = self.cycle.is_some();
         // No limit depends on keys or owners, so one placeholder is enough for all targets.
         let any_key = SecretKey::from_seed(&[0; 32]).public();
-        let completed = targets.iter().map(|target| target.completed("owner".to_owned(), any_key)).collect();
+        let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
         let outline = Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources)
             .with_policies(&policies)
             .and_then(|genesis| genesis.check().map(|()| Box::new(genesis)))
@@ -275,11 +278,11 @@ impl FileText {
                 }
                 ConfigError::of_file(source.file, error.to_string())
             })?;
-        Ok(PolicyFile { rules, outline, has_times, first_parameters, targets })
+        Ok(PolicyFile { rules, outline, has_cycle_table, rules_1_parameters, targets })
     }
 }
 
-fn check_rules(number: &Spanned<u32>, source: Source<'_>) -> Result<Rules, ConfigError> {
+fn check_rules(number: &Spanned<u32>, source: ConfigText<'_>) -> Result<Rules, ConfigError> {
     let unknown = || {
         let newest = Rules::NEWEST.number();
         let message =
@@ -292,7 +295,7 @@ fn check_rules(number: &Spanned<u32>, source: Source<'_>) -> Result<Rules, Confi
 fn check_cycle(
     text: Option<&Spanned<CycleText>>,
     rules: Rules,
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<Parameters, ConfigError> {
     let Some(text) = text else {
         return Ok(Parameters::default_times(rules, DEFAULT_WINDOW));
@@ -300,7 +303,7 @@ fn check_cycle(
     let span = text.span();
     let text = text.get_ref();
     let defaults = Parameters::default_times(rules, text.window.map_or(DEFAULT_WINDOW, |window| window.0));
-    let or = |given: Option<SpanText>, default| given.map_or(default, |given| given.0);
+    let or = |given: Option<DurationText>, default| given.map_or(default, |given| given.0);
     let parameters = Parameters {
         window: defaults.window,
         grace: or(text.grace, defaults.grace),
@@ -313,7 +316,7 @@ fn check_cycle(
         series_limit: text.series_limit.unwrap_or(defaults.series_limit),
         checkpoint_interval: text.checkpoint_interval.unwrap_or(defaults.checkpoint_interval),
         changing_milli: match &text.changing_at_once {
-            Some(share) => check_share("changing_at_once", share, source)?,
+            Some(share) => check_fraction("changing_at_once", share, source)?,
             None => defaults.changing_milli,
         },
     };
@@ -328,10 +331,10 @@ fn check_cycle(
 const DEFAULT_WINDOW: Millis = Millis::from_secs(10);
 
 /// Parses a flag that must be `true` or omitted. If it is set, returns `meaning` with the flag's location.
-fn stated<T>(
+fn parse_true_flag<T>(
     flag: Option<&Spanned<bool>>,
     meaning: T,
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<Option<(T, Range<usize>)>, ConfigError> {
     match flag {
         Some(flag) if *flag.get_ref() => Ok(Some((meaning, flag.span()))),
@@ -351,13 +354,13 @@ impl PolicyText {
         whole: Range<usize>,
         targets: &[FileTarget],
         parameters: &Parameters,
-        source: Source<'_>,
+        source: ConfigText<'_>,
     ) -> Result<(Policy, Vec<usize>), ConfigError> {
         check_policy_name(&self.name, source)?;
         let (name, then) = (self.name.clone(), self.then.take());
         let for_each = self.for_each.take().map(|text| check_for_each(text, source)).transpose()?;
         let over = self.when.get_ref().over.map(|over| over.0);
-        let Written { indicator, condition, places } = self.check_condition(whole, source)?;
+        let ParsedCondition { indicator, condition, offsets } = self.check_condition(whole, source)?;
         let mut policy =
             Policy { name: name.get_ref().clone(), indicator, condition, action: None, for_each, over };
         policy.action =
@@ -367,12 +370,16 @@ impl PolicyText {
             .and_then(|()| check_fallback(&policy))
             .and_then(|()| check_over(&policy))
             .map_err(|why| source.error(name.span(), why))?;
-        Ok((policy, places))
+        Ok((policy, offsets))
     }
 
     /// Validates the policy's input and condition: either one series with a condition on it, or an expression
     /// over named inputs.
-    fn check_condition(self, whole: Range<usize>, source: Source<'_>) -> Result<Written, ConfigError> {
+    fn check_condition(
+        self,
+        whole: Range<usize>,
+        source: ConfigText<'_>,
+    ) -> Result<ParsedCondition, ConfigError> {
         let when = self.when.get_ref();
         let Some(expression) = &when.expr else {
             if let Some(name) = self.inputs.keys().next() {
@@ -385,7 +392,11 @@ impl PolicyText {
                 statistic: self.statistic.ok_or_else(|| missing("statistic"))?,
                 combine: self.combine.unwrap_or_default(),
             };
-            return Ok(Written { indicator, condition: check_when(self.when, source)?, places: Vec::new() });
+            return Ok(ParsedCondition {
+                indicator,
+                condition: check_when(self.when, source)?,
+                offsets: Vec::new(),
+            });
         };
         if when.has_bounds() || when.has_detector() {
             let message = "`expr` can only be combined with `for`";
@@ -401,14 +412,14 @@ impl PolicyText {
     }
 }
 
-fn check_for_each(text: Spanned<ForEachText>, source: Source<'_>) -> Result<Box<ForEach>, ConfigError> {
+fn check_for_each(text: Spanned<ForEachText>, source: ConfigText<'_>) -> Result<Box<ForEach>, ConfigError> {
     let (span, ForEachText { target, except }) = (text.span(), text.into_inner());
     let for_each = ForEach { target, except: except.into_iter().collect() };
     for_each.check().map_err(|why| source.error(span, why))?;
     Ok(Box::new(for_each))
 }
 
-fn check_policy_name(name: &Spanned<String>, source: Source<'_>) -> Result<(), ConfigError> {
+fn check_policy_name(name: &Spanned<String>, source: ConfigText<'_>) -> Result<(), ConfigError> {
     if ShortName::new(name.get_ref()).is_err() {
         let message = "a policy name must have 1 to 64 characters of a-z A-Z 0-9 . _ - / :";
         return Err(source.error(name.span(), message));
@@ -416,7 +427,7 @@ fn check_policy_name(name: &Spanned<String>, source: Source<'_>) -> Result<(), C
     Ok(())
 }
 
-fn check_series(series: SeriesText, source: Source<'_>) -> Result<Selector, ConfigError> {
+fn check_series(series: SeriesText, source: ConfigText<'_>) -> Result<Selector, ConfigError> {
     if !(1..=MAX_METRIC_NAME_BYTES).contains(&series.name.get_ref().len()) {
         return Err(source.error(series.name.span(), "a metric name must have 1 to 255 bytes"));
     }
@@ -425,7 +436,7 @@ fn check_series(series: SeriesText, source: Source<'_>) -> Result<Selector, Conf
 }
 
 /// Validates a fraction from 0.001 to 1 and returns it in thousandths.
-fn check_share(key: &str, share: &Spanned<Decimal>, source: Source<'_>) -> Result<u32, ConfigError> {
+fn check_fraction(key: &str, share: &Spanned<Decimal>, source: ConfigText<'_>) -> Result<u32, ConfigError> {
     thousandths(share.get_ref()).filter(|milli| (1..=1000).contains(milli)).ok_or_else(|| {
         let message =
             format!("`{key}` must be a fraction from 0.001 to 1, with at most three decimal places");
@@ -437,23 +448,23 @@ fn thousandths(number: &Decimal) -> Option<u32> {
     number.0.times(1000).to_i64().and_then(|milli| u32::try_from(milli).ok())
 }
 
-fn check_model(text: CapacityText, source: Source<'_>) -> Result<Condition, ConfigError> {
-    let utilization_milli = check_share("utilization", &text.utilization, source)?;
+fn check_capacity_model(text: CapacityText, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
+    let utilization_milli = check_fraction("utilization", &text.utilization, source)?;
     if text.drain.get_ref().0 == Millis::ZERO {
         let message = "`drain` must be more than 0, because a pool cannot empty a queue instantly";
         return Err(source.error(text.drain.span(), message));
     }
     let smooth = text.smooth.as_ref();
     for span in [Some(&text.drain), Some(&text.lead), smooth, Some(&text.keep)].into_iter().flatten() {
-        if span.get_ref().0 > REMEMBERED {
+        if span.get_ref().0 > PLAN_HISTORY_RETENTION {
             return Err(source.error(span.span(), "`drain`, `lead`, `smooth` and `keep` must be at most 1h"));
         }
     }
     let indicator = |series, statistic| {
         let selector = check_series(series, source)?;
-        Ok(Indicator { selector, statistic, combine: Combine::Sum })
+        Ok(Indicator { selector, statistic, combine: SeriesAggregation::Sum })
     };
-    Ok(Condition::Capacity(Box::new(Capacity {
+    Ok(Condition::Capacity(Box::new(CapacityModelSpec {
         utilization_milli,
         drain: text.drain.get_ref().0,
         lead: text.lead.get_ref().0,
@@ -465,7 +476,7 @@ fn check_model(text: CapacityText, source: Source<'_>) -> Result<Condition, Conf
     })))
 }
 
-fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, ConfigError> {
+fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
     let whole = when.span();
     let mut text = when.into_inner();
     if let Some(condition) = text.take_detection(whole.clone(), source)? {
@@ -477,10 +488,10 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
     let key = if text.inactive.is_some() { "inactive" } else { "absent" };
     let silence = text.absent.as_ref().or(text.inactive.as_ref());
     let (side, enter) = match (text.above, text.below, silence, text.capacity) {
-        (Some(enter), None, None, None) => (Side::Above, enter.0),
-        (None, Some(enter), None, None) => (Side::Below, enter.0),
+        (Some(enter), None, None, None) => (ThresholdSide::Above, enter.0),
+        (None, Some(enter), None, None) => (ThresholdSide::Below, enter.0),
         (None, None, None, Some(capacity)) if text.until.is_none() && text.hold.is_none() => {
-            return check_model(capacity.into_inner(), source);
+            return check_capacity_model(capacity.into_inner(), source);
         }
         (None, None, None, Some(capacity)) => {
             let message = "a capacity model is evaluated in every window; remove `until` and `for`";
@@ -516,15 +527,15 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
     };
     let leave = until.get_ref().0;
     let apart = match side {
-        Side::Above => leave < enter,
-        Side::Below => leave > enter,
+        ThresholdSide::Above => leave < enter,
+        ThresholdSide::Below => leave > enter,
     };
     if !apart {
         let message =
             "`until` must be on the healthy side of the threshold: less than `above`, or more than `below`";
         return Err(source.error(until.span(), message));
     }
-    if [enter, leave].iter().any(|bound| Measure::exactly(*bound, "").is_none()) {
+    if [enter, leave].iter().any(|bound| DecimalValue::exactly(*bound, "").is_none()) {
         return Err(
             source.error(whole, "a threshold has more than 18 digits, the most that a plan can store")
         );
@@ -534,7 +545,11 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
 }
 
 /// Validates a multiple of a series' learned sample interval and returns it in thousandths.
-fn check_intervals(key: &str, intervals: &Spanned<Decimal>, source: Source<'_>) -> Result<u32, ConfigError> {
+fn check_intervals(
+    key: &str,
+    intervals: &Spanned<Decimal>,
+    source: ConfigText<'_>,
+) -> Result<u32, ConfigError> {
     thousandths(intervals.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
         let message = format!(
             "`{key}` is a multiple of the series' usual sample interval and must be 1 to 1000, with at \
@@ -546,6 +561,7 @@ fn check_intervals(key: &str, intervals: &Spanned<Decimal>, source: Source<'_>) 
 
 mod action;
 mod advice;
+mod candidate;
 mod conservation;
 mod controls;
 mod detection;
@@ -554,9 +570,16 @@ mod expression;
 mod fallback;
 mod limit;
 mod proposal;
-mod screen;
 mod target;
 #[cfg(test)]
 mod tests;
 mod text;
 mod trust;
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PolicyFile {
+    pub fn genesis_beside(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
+        self.genesis_with_defaults_from(known)
+    }
+}

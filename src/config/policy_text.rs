@@ -9,19 +9,19 @@ use quorate_documents::{
     genesis::Genesis,
     observation::AttributeValue,
     policy::{
-        Action, Approvals, BoundSource, Capacity, Change, Condition, Controls, Detection, Fallback, IfWorse,
-        Indicator, Judged, Labels, Mode, OwnersApproval, Policy, Selector, Side, Target, TargetKind, Tunable,
-        Way,
+        ActionKind, Approvals, BoundSource, CapacityModelSpec, Condition, DetectorSpec, DirectionState,
+        Fallback, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction, PolicyControls, PolicyMode,
+        Selector, SuccessCriterion, Target, TargetKind, TargetLabels, ThresholdSide, TunableDetector,
     },
 };
-use quorate_types::{Digest, Millis, Quantity, span_text};
+use quorate_types::{Digest, Millis, Quantity, format_duration};
 
 /// Returns the text of a policy file that produces this genesis.
 #[must_use]
 pub fn policy_text(genesis: &Genesis) -> String {
     let (mut tables, mut places) = (Vec::<Vec<&Target>>::new(), BTreeMap::new());
     for (_, target) in genesis.present_targets() {
-        let mut common = Lines::default();
+        let mut common = PolicyTextWriter::default();
         put_common(&mut common, target);
         let place = *places.entry((row(target).0, common.0)).or_insert(tables.len());
         match tables.get_mut(place) {
@@ -29,31 +29,33 @@ pub fn policy_text(genesis: &Genesis) -> String {
             None => tables.push(vec![target]),
         }
     }
-    text_with(genesis, |lines| tables.iter().for_each(|targets| put_targets(lines, targets)))
+    render_with_targets(genesis, |lines| tables.iter().for_each(|targets| put_targets(lines, targets)))
 }
 
 /// Returns the same policy file as [`policy_text`], but with a separate table for each target.
 pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
-    text_with(genesis, |lines| genesis.present_targets().for_each(|(_, target)| put_target(lines, target)))
+    render_with_targets(genesis, |lines| {
+        genesis.present_targets().for_each(|(_, target)| put_target(lines, target))
+    })
 }
 
-fn text_with(genesis: &Genesis, put_tables: impl Fn(&mut Lines)) -> String {
-    let mut lines = Lines::default();
+fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWriter)) -> String {
+    let mut lines = PolicyTextWriter::default();
     let parameters = &genesis.parameters;
     lines.put("[cycle]");
     // Versions that support only rules 1 do not accept this key.
     lines.key("rules", genesis.rules.is_numbered().then(|| genesis.rules.number()));
-    lines.key("window", span_text(parameters.window));
-    lines.key("grace", span_text(parameters.grace));
-    lines.key("settle", span_text(parameters.settle));
-    lines.key("deadline", span_text(parameters.deadline));
-    lines.key("activation_limit", span_text(parameters.activation_limit));
-    lines.key("head_slot", span_text(parameters.head_slot));
-    lines.key("stale_after", span_text(parameters.stale_after));
-    lines.key("longest_hold", span_text(parameters.longest_hold));
+    lines.key("window", format_duration(parameters.window));
+    lines.key("grace", format_duration(parameters.grace));
+    lines.key("settle", format_duration(parameters.settle));
+    lines.key("deadline", format_duration(parameters.deadline));
+    lines.key("activation_limit", format_duration(parameters.activation_limit));
+    lines.key("head_slot", format_duration(parameters.head_slot));
+    lines.key("stale_after", format_duration(parameters.stale_after));
+    lines.key("longest_hold", format_duration(parameters.longest_hold));
     lines.key("series_limit", parameters.series_limit);
     lines.key("checkpoint_interval", parameters.checkpoint_interval);
-    lines.key("changing_at_once", share(parameters.changing_milli));
+    lines.key("changing_at_once", format_thousandths(parameters.changing_milli));
     put_tables(&mut lines);
     for BoundSource { id, owner } in &genesis.sources {
         lines.put("\n[[source]]");
@@ -69,9 +71,9 @@ fn text_with(genesis: &Genesis, put_tables: impl Fn(&mut Lines)) -> String {
 }
 
 #[derive(Default)]
-struct Lines(String);
+struct PolicyTextWriter(String);
 
-impl Lines {
+impl PolicyTextWriter {
     fn put(&mut self, line: impl std::fmt::Display) {
         writeln!(self.0, "{line}").expect("writing to memory does not fail");
     }
@@ -85,15 +87,15 @@ impl Lines {
     }
 }
 
-fn put_target(lines: &mut Lines, target: &Target) {
+fn put_target(lines: &mut PolicyTextWriter, target: &Target) {
     lines.put("\n[[target]]");
     lines.key("id", &target.id);
     put_common(lines, target);
-    own_keys(&target.labels, target.mode).for_each(|key| lines.put(key));
+    per_target_keys(&target.labels, target.mode).for_each(|key| lines.put(key));
 }
 
 /// Writes one table for targets that differ only in their labels and their mode.
-fn put_targets(lines: &mut Lines, targets: &[&Target]) {
+fn put_targets(lines: &mut PolicyTextWriter, targets: &[&Target]) {
     match targets {
         [] => {}
         [only] if row(only).0 == only.id.as_str() => put_target(lines, only),
@@ -122,17 +124,17 @@ fn row(target: &Target) -> (String, Vec<String>) {
         keys.push(format!("{key} = {}", text(value)));
         false
     });
-    keys.extend(own_keys(&labels, target.mode));
+    keys.extend(per_target_keys(&labels, target.mode));
     (parts.join("/"), keys)
 }
 
-fn own_keys(labels: &Labels, mode: Mode) -> impl Iterator<Item = String> {
+fn per_target_keys(labels: &TargetLabels, mode: PolicyMode) -> impl Iterator<Item = String> {
     let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key} = {}", text(value))).collect();
     let labels = (!pairs.is_empty()).then(|| format!("labels = {{ {} }}", pairs.join(", ")));
-    labels.into_iter().chain((mode == Mode::Shadow).then(|| format!("mode = {}", text(mode))))
+    labels.into_iter().chain((mode == PolicyMode::Shadow).then(|| format!("mode = {}", text(mode))))
 }
 
-fn put_common(lines: &mut Lines, target: &Target) {
+fn put_common(lines: &mut PolicyTextWriter, target: &Target) {
     match &target.kind {
         TargetKind::Pool { initial, min, max, max_step } => lines.put(format_args!(
             "pool = {{ initial = {initial}, min = {min}, max = {max}, max_step = {max_step} }}"
@@ -142,7 +144,7 @@ fn put_common(lines: &mut Lines, target: &Target) {
             lines.put(format_args!("switch = {{ initially = \"{state}\" }}"));
         }
         TargetKind::Tasks { most, within } => {
-            lines.put(format_args!("tasks = {{ most = {most}, within = \"{}\" }}", span_text(*within)));
+            lines.put(format_args!("tasks = {{ most = {most}, within = \"{}\" }}", format_duration(*within)));
         }
         TargetKind::Number { unit, initial, min, max, max_step } => lines.put(format_args!(
             "number = {{ unit = {}, initial = {initial}, min = {min}, max = {max}, max_step = {max_step} }}",
@@ -154,7 +156,7 @@ fn put_common(lines: &mut Lines, target: &Target) {
         TargetKind::Notice => lines.put("notice = true"),
         TargetKind::Removed => {}
     }
-    lines.key("cooldown", span_text(target.cooldown));
+    lines.key("cooldown", format_duration(target.cooldown));
     lines.key("plans_per_hour", target.plans_per_hour);
     lines.key("owner", &target.owner);
     if !target.seen.is_empty() {
@@ -176,7 +178,7 @@ fn keys_of_series(Selector { source, name, attributes }: &Selector) -> String {
     format!("{source}name = {}, attributes = {{ {} }}", text(name), attributes.join(", "))
 }
 
-fn put_policy(lines: &mut Lines, policy: &Policy, kind: Option<&TargetKind>) {
+fn put_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&TargetKind>) {
     let Policy { name, indicator, condition, action, for_each, over } = policy;
     let is_check = matches!(condition, Condition::Conservation { .. });
     lines.put(if is_check { "\n[[conservation]]" } else { "\n[[policy]]" });
@@ -201,7 +203,12 @@ fn put_policy(lines: &mut Lines, policy: &Policy, kind: Option<&TargetKind>) {
     }
 }
 
-fn put_condition(lines: &mut Lines, condition: &Condition, indicator: &Indicator, over: Option<Millis>) {
+fn put_condition(
+    lines: &mut PolicyTextWriter,
+    condition: &Condition,
+    indicator: &Indicator,
+    over: Option<Millis>,
+) {
     match condition {
         Condition::Conservation { outflow, stock, tolerance, over } => {
             let inflow = &indicator.selector;
@@ -211,10 +218,10 @@ fn put_condition(lines: &mut Lines, condition: &Condition, indicator: &Indicator
                 lines.put(format_args!("{term} = {}", series(&selector)));
             }
             lines.key("tolerance", tolerance.to_string());
-            lines.key("over", span_text(*over));
+            lines.key("over", format_duration(*over));
         }
         Condition::Expression { expression, others, hold } => {
-            let (written, hold) = (text(expression.text()), span_text(*hold));
+            let (written, hold) = (text(expression.text()), format_duration(*hold));
             lines.put(format_args!("when = {{ expr = {written}, for = \"{hold}\" }}"));
             if !expression.names().is_empty() {
                 lines.put("[policy.inputs]");
@@ -229,84 +236,91 @@ fn put_condition(lines: &mut Lines, condition: &Condition, indicator: &Indicator
         }
         Condition::Threshold { side, enter, leave, hold } => {
             let side = match side {
-                Side::Above => "above",
-                Side::Below => "below",
+                ThresholdSide::Above => "above",
+                ThresholdSide::Below => "below",
             };
-            let hold = span_text(*hold);
-            let over = over.map_or_else(String::new, |over| format!(", over = \"{}\"", span_text(over)));
+            let hold = format_duration(*hold);
+            let over =
+                over.map_or_else(String::new, |over| format!(", over = \"{}\"", format_duration(over)));
             lines.put(format_args!(
                 "when = {{ {side} = \"{enter}\", until = \"{leave}\", for = \"{hold}\"{over} }}"
             ));
         }
         Condition::Inactivity { after_milli_intervals } => {
-            lines.put(format_args!("when = {{ inactive = \"{}\" }}", share(*after_milli_intervals)));
+            lines.put(format_args!(
+                "when = {{ inactive = \"{}\" }}",
+                format_thousandths(*after_milli_intervals)
+            ));
         }
         Condition::Absence { after_milli_intervals } => {
-            lines.put(format_args!("when = {{ absent = \"{}\" }}", share(*after_milli_intervals)));
+            lines.put(format_args!(
+                "when = {{ absent = \"{}\" }}",
+                format_thousandths(*after_milli_intervals)
+            ));
         }
         Condition::Capacity(capacity) => put_capacity(lines, capacity),
         Condition::Detection { detection, hold } => {
             let hold = if *hold == Millis::ZERO {
                 String::new()
             } else {
-                format!(", for = \"{}\"", span_text(*hold))
+                format!(", for = \"{}\"", format_duration(*hold))
             };
             lines.put(format_args!("when = {{ {}{hold} }}", detector(detection)));
         }
     }
 }
 
-fn detector(detection: &Detection) -> String {
+fn detector(detection: &DetectorSpec) -> String {
     match detection {
-        Detection::Novelty
-        | Detection::Holt
-        | Detection::Range
-        | Detection::LevelShift
-        | Detection::Outlier
-        | Detection::Frozen => {
+        DetectorSpec::Novelty
+        | DetectorSpec::Holt
+        | DetectorSpec::Range
+        | DetectorSpec::LevelShift
+        | DetectorSpec::Outlier
+        | DetectorSpec::Frozen => {
             format!("unusual = {}", text(detection))
         }
-        Detection::Tuned { unusual, sensitivity } => {
+        DetectorSpec::Tuned { unusual, sensitivity } => {
             let unusual = match unusual {
-                Tunable::Novelty => Detection::Novelty,
-                Tunable::Outlier => Detection::Outlier,
+                TunableDetector::Novelty => DetectorSpec::Novelty,
+                TunableDetector::Outlier => DetectorSpec::Outlier,
             };
             format!("unusual = {}, sensitivity = {}", text(&unusual), text(sensitivity))
         }
-        Detection::BurnRate { objective, of } => {
+        DetectorSpec::BurnRate { objective, of } => {
             format!("burns = {{ objective = \"{objective}\", of = {} }}", series(&of.selector))
         }
-        Detection::Limit { limit, within } => {
-            format!("reaches = {{ limit = \"{limit}\", within = \"{}\" }}", span_text(*within))
+        DetectorSpec::Limit { limit, within } => {
+            format!("reaches = {{ limit = \"{limit}\", within = \"{}\" }}", format_duration(*within))
         }
-        Detection::Stall { backlog } => format!("stalls_while = {}", series(&backlog.selector)),
+        DetectorSpec::Stall { backlog } => format!("stalls_while = {}", series(&backlog.selector)),
     }
 }
 
-fn put_capacity(lines: &mut Lines, capacity: &Capacity) {
+fn put_capacity(lines: &mut PolicyTextWriter, capacity: &CapacityModelSpec) {
     lines.put("[policy.when.capacity]");
     lines.put(format_args!("work = {}", series(&capacity.work.selector)));
     lines.put(format_args!("completions = {}", series(&capacity.completions.selector)));
     lines.put(format_args!("backlog = {}", series(&capacity.backlog.selector)));
-    lines.key("utilization", share(capacity.utilization_milli));
-    lines.key("drain", span_text(capacity.drain));
-    lines.key("lead", span_text(capacity.lead));
-    lines.key("smooth", span_text(capacity.smooth));
-    lines.key("keep", span_text(capacity.keep));
+    lines.key("utilization", format_thousandths(capacity.utilization_milli));
+    lines.key("drain", format_duration(capacity.drain));
+    lines.key("lead", format_duration(capacity.lead));
+    lines.key("smooth", format_duration(capacity.smooth));
+    lines.key("keep", format_duration(capacity.keep));
 }
 
 /// Formats a number of thousandths as a decimal.
-fn share(milli: u32) -> String {
+fn format_thousandths(milli: u32) -> String {
     Quantity::from_nanos(i128::from(milli) * 1_000_000).to_string()
 }
 
-fn put_action(lines: &mut Lines, action: &Action, kind: Option<&TargetKind>) {
+fn put_action(lines: &mut PolicyTextWriter, action: &PolicyAction, kind: Option<&TargetKind>) {
     lines.put(change_text(action.change, kind));
-    lines.key("cooldown", span_text(action.cooldown));
-    lines.key("expiry", span_text(action.expiry));
+    lines.key("cooldown", format_duration(action.cooldown));
+    lines.key("expiry", format_duration(action.expiry));
     lines.key("risk", action.risk);
     lines.key("on_stale", action.on_stale);
-    lines.key("verify_within", span_text(action.verify_within));
+    lines.key("verify_within", format_duration(action.verify_within));
     put_controls(lines, &action.controls, kind);
     if !action.witnesses.is_empty() {
         let witnesses: Vec<String> = action.witnesses.iter().map(text).collect();
@@ -314,50 +328,50 @@ fn put_action(lines: &mut Lines, action: &Action, kind: Option<&TargetKind>) {
     }
     let Approvals { needed, within, of_owner } = action.controls.approvals;
     if needed > 0 {
-        let (within, owner) = (span_text(within), of_owner == OwnersApproval::Required);
+        let (within, owner) = (format_duration(within), of_owner == OwnersApproval::Required);
         lines
             .put(format_args!("approvals = {{ needed = {needed}, within = \"{within}\", owner = {owner} }}"));
     }
 }
 
-fn change_text(change: Change, kind: Option<&TargetKind>) -> String {
+fn change_text(change: ActionKind, kind: Option<&TargetKind>) -> String {
     let of_slots = if matches!(kind, Some(TargetKind::Number { .. })) { "" } else { "_slots" };
     match change {
-        Change::AddSlots(amount) => format!("add{of_slots} = {amount}"),
-        Change::SetSlots(amount) => format!("set{of_slots} = {amount}"),
-        Change::Choose(choice) => format!("choose = \"{choice}\""),
-        Change::Notify => "notify = true".to_owned(),
-        Change::Pause => "pause = true".to_owned(),
-        Change::Resume => "resume = true".to_owned(),
-        Change::ResumeManualPause => "resume = true\nundo_manual_pause = true".to_owned(),
-        Change::Retry => "retry = true".to_owned(),
-        Change::Scale => "scale = true".to_owned(),
+        ActionKind::AddSlots(amount) => format!("add{of_slots} = {amount}"),
+        ActionKind::SetSlots(amount) => format!("set{of_slots} = {amount}"),
+        ActionKind::Choose(choice) => format!("choose = \"{choice}\""),
+        ActionKind::Notify => "notify = true".to_owned(),
+        ActionKind::Pause => "pause = true".to_owned(),
+        ActionKind::Resume => "resume = true".to_owned(),
+        ActionKind::ResumeManualPause => "resume = true\nundo_manual_pause = true".to_owned(),
+        ActionKind::Retry => "retry = true".to_owned(),
+        ActionKind::Scale => "scale = true".to_owned(),
     }
 }
 
-fn put_controls(lines: &mut Lines, controls: &Controls, kind: Option<&TargetKind>) {
-    let Controls { up, down, judged, if_worse, .. } = *controls;
+fn put_controls(lines: &mut PolicyTextWriter, controls: &PolicyControls, kind: Option<&TargetKind>) {
+    let PolicyControls { up, down, judged, if_worse, .. } = *controls;
     let is_one_band = up.dead_band == down.dead_band;
     let band = |slots: u32, is_written: bool| (slots > 0 && is_written).then_some(slots);
     lines.key("mode", controls.mode);
     lines.key("max_step", controls.max_step);
     lines.key("dead_band", band(up.dead_band, is_one_band));
     lines.key("plans_per_hour", controls.plans_per_hour);
-    lines.key("changing_at_once", controls.changing_milli.map(share));
+    lines.key("changing_at_once", controls.changing_milli.map(format_thousandths));
     for (name, other, direction) in [("up", "down", up), ("down", "up", down)] {
-        lines.key(name, (direction.way != Way::Open).then_some(false));
+        lines.key(name, (direction.way != DirectionState::Open).then_some(false));
         lines.key(&format!("{name}_per_hour"), direction.slots_per_hour);
         lines.key(&format!("{name}_dead_band"), band(direction.dead_band, !is_one_band));
         let wait = Some(direction.after_reversal).filter(|wait| *wait > Millis::ZERO);
-        lines.key(&format!("{name}_after_{other}"), wait.map(span_text));
+        lines.key(&format!("{name}_after_{other}"), wait.map(format_duration));
     }
-    lines.key("judged", (judged != Judged::BySymptom).then_some(false));
+    lines.key("judged", (judged != SuccessCriterion::BySymptom).then_some(false));
     lines.key("if_worse", (if_worse != IfWorse::Rollback).then_some(if_worse));
     if let Some(Fallback { change, after }) = controls.fallback {
         lines.put(format_args!(
             "fallback = {{ {}, after = \"{}\" }}",
             change_text(change, kind),
-            span_text(after)
+            format_duration(after)
         ));
     }
 }

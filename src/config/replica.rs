@@ -15,9 +15,9 @@ use std::{
 };
 use toml::Spanned;
 
-use quorate_api::entrance::{EntranceConfig, EntranceFlags};
+use quorate_api::listener::{ListenerConfig, ListenerFlags};
 use quorate_runtime::{
-    config_file::{ConfigError, Source},
+    config_file::{ConfigError, ConfigText},
     http::server::TlsFiles,
     secret_file::{SecretFileError, open_secret},
     telemetry::LogFormat,
@@ -50,7 +50,7 @@ pub struct ReplicaConfig {
     /// The listen address of the API and the telemetry ingest endpoint.
     pub http: SocketAddr,
     /// The TLS and authentication settings of the HTTP listener.
-    pub entrance: EntranceConfig,
+    pub entrance: ListenerConfig,
     /// The URL of the replica's database. Without a database, nothing is stored for queries.
     pub database: Option<DatabaseUrl>,
     /// The file from which the database URL was read, if any.
@@ -125,7 +125,7 @@ pub struct ReplicaFlags {
     pub http: Option<SocketAddr>,
     /// TLS and authentication settings of the HTTP listener
     #[command(flatten)]
-    pub entrance: EntranceFlags,
+    pub entrance: ListenerFlags,
     /// URL of this replica's Postgres database; use --database-url-file if it contains a password
     #[arg(long, env = "QUORATE_DATABASE_URL", value_name = "URL", hide_env_values = true)]
     pub database_url: Option<String>,
@@ -151,7 +151,7 @@ pub struct ReplicaFlags {
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FileText {
+struct ReplicaFileText {
     data_dir: Option<PathBuf>,
     key_file: Option<PathBuf>,
     root_file: Option<PathBuf>,
@@ -207,12 +207,12 @@ impl ReplicaConfig {
     /// Returns [`ConfigError`] with the missing or invalid setting and its location.
     pub fn resolve(flags: ReplicaFlags) -> Result<Self, ConfigError> {
         let Some(path) = flags.config.clone() else {
-            let source = Source { file: "command line", text: "" };
-            return Self::merge(flags, FileText::default(), Path::new(""), source);
+            let source = ConfigText { file: "command line", text: "" };
+            return Self::merge(flags, ReplicaFileText::default(), Path::new(""), source);
         };
         let name = path.display().to_string();
         let (text, file) = read_file(&path, &name)?;
-        let source = Source { file: &name, text: &text };
+        let source = ConfigText { file: &name, text: &text };
         check_file(&file, source)?;
         Self::merge(flags, file, path.parent().unwrap_or(Path::new("")), source)
     }
@@ -220,7 +220,7 @@ impl ReplicaConfig {
     /// Returns the root file and the peers from the file of a replica that is in the first root. The other
     /// settings may still be incomplete.
     #[must_use]
-    pub fn founding_peers(path: &Path) -> Option<(PathBuf, Vec<String>)> {
+    pub fn bootstrap_peers(path: &Path) -> Option<(PathBuf, Vec<String>)> {
         let (_, file) = read_file(path, "").ok().filter(|(_, file)| file.next_root_file.is_none())?;
         Some((path.parent()?.join(file.root_file?), file.peers?.into_inner()))
     }
@@ -264,19 +264,19 @@ impl ReplicaConfig {
     /// # Errors
     /// Returns [`ConfigError`] with the problem and its location.
     pub fn check_text(file: &str, text: &str) -> Result<(), ConfigError> {
-        let source = Source { file, text };
+        let source = ConfigText { file, text };
         check_file(&source.parse()?, source)
     }
 
     fn merge(
         flags: ReplicaFlags,
-        file: FileText,
-        folder: &Path,
-        source: Source<'_>,
+        file: ReplicaFileText,
+        directory: &Path,
+        source: ConfigText<'_>,
     ) -> Result<Self, ConfigError> {
         let file_name = source.file;
-        let in_folder =
-            |path: Option<PathBuf>| path.map(|path| PathBuf::from_iter(folder.join(path).components()));
+        let in_directory =
+            |path: Option<PathBuf>| path.map(|path| PathBuf::from_iter(directory.join(path).components()));
         let missing = |key: &str| {
             let (flag, variable) = (key.replace('_', "-"), key.to_uppercase());
             let message =
@@ -284,7 +284,7 @@ impl ReplicaConfig {
             ConfigError::of_file(file_name, message)
         };
         let path = |flag: Option<PathBuf>, file: Option<PathBuf>, key| {
-            flag.or_else(|| in_folder(file)).ok_or_else(|| missing(key))
+            flag.or_else(|| in_directory(file)).ok_or_else(|| missing(key))
         };
         let peers = if flags.peers.is_empty() {
             file.peers.map(Spanned::into_inner).ok_or_else(|| missing("peers"))?
@@ -293,15 +293,17 @@ impl ReplicaConfig {
         };
         check_peers(&peers).map_err(|message| ConfigError::of_file(file_name, message))?;
         let tls = file.tls.map(|TlsText { certificate, key }| TlsFiles {
-            certificate: folder.join(certificate),
-            key: folder.join(key),
+            certificate: directory.join(certificate),
+            key: directory.join(key),
         });
-        let entrance = EntranceConfig {
+        let listener = ListenerConfig {
             tls: flags.entrance.tls().or(tls),
-            tokens: flags.entrance.tokens.or_else(|| in_folder(file.tokens)),
+            tokens: flags.entrance.tokens.or_else(|| in_directory(file.tokens)),
         };
         let (url, database_url_file) = match (flags.database_url, flags.database_url_file) {
-            (None, None) => (file.database_url.map(Spanned::into_inner), in_folder(file.database_url_file)),
+            (None, None) => {
+                (file.database_url.map(Spanned::into_inner), in_directory(file.database_url_file))
+            }
             from_flags => from_flags,
         };
         let database = read_database(url, database_url_file.as_deref())?;
@@ -309,12 +311,12 @@ impl ReplicaConfig {
             data_dir: path(flags.data_dir, file.data_dir, "data_dir")?,
             key_file: path(flags.key_file, file.key_file, "key_file")?,
             root_file: path(flags.root_file, file.root_file, "root_file")?,
-            next_root_file: flags.next_root_file.or_else(|| in_folder(file.next_root_file)),
+            next_root_file: flags.next_root_file.or_else(|| in_directory(file.next_root_file)),
             genesis_file: path(flags.genesis_file, file.genesis_file, "genesis_file")?,
             listen: flags.listen.or(file.listen).ok_or_else(|| missing("listen"))?,
             peers,
-            http: http_address(flags.http, file.http, &entrance, source)?.ok_or_else(|| missing("http"))?,
-            entrance,
+            http: http_address(flags.http, file.http, &listener, source)?.ok_or_else(|| missing("http"))?,
+            entrance: listener,
             database,
             database_url_file,
             database_keep_days: flags.database_keep_days.or(file.database_keep_days).unwrap_or(KEEP_DAYS),
@@ -334,32 +336,32 @@ impl ReplicaConfig {
 fn http_address(
     flag: Option<SocketAddr>,
     file: Option<Spanned<SocketAddr>>,
-    entrance: &EntranceConfig,
-    source: Source<'_>,
+    listener: &ListenerConfig,
+    source: ConfigText<'_>,
 ) -> Result<Option<SocketAddr>, ConfigError> {
     match (flag, file) {
         (None, None) => Ok(None),
         (Some(address), _) => {
-            let allowed = entrance.allows(address);
+            let allowed = listener.allows(address);
             allowed.map_err(|error| ConfigError::of_file("--http", error.to_string()))?;
             Ok(Some(address))
         }
         (None, Some(spanned)) => {
             let (span, address) = (spanned.span(), spanned.into_inner());
-            entrance.allows(address).map_err(|error| source.error(span, format!("http: {error}")))?;
+            listener.allows(address).map_err(|error| source.error(span, format!("http: {error}")))?;
             Ok(Some(address))
         }
     }
 }
 
-fn read_file(path: &Path, name: &str) -> Result<(String, FileText), ConfigError> {
+fn read_file(path: &Path, name: &str) -> Result<(String, ReplicaFileText), ConfigError> {
     let text = quorate_runtime::text_file::read(path)
         .map_err(|error| ConfigError::of_file(name, format!("cannot be read: {error}")))?;
-    let file = Source { file: name, text: &text }.parse()?;
+    let file = ConfigText { file: name, text: &text }.parse()?;
     Ok((text, file))
 }
 
-fn check_file(file: &FileText, source: Source<'_>) -> Result<(), ConfigError> {
+fn check_file(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<(), ConfigError> {
     if let (Some(url), Some(_)) = (&file.database_url, &file.database_url_file) {
         return Err(source.error(url.span(), "set either database_url or database_url_file, not both"));
     }

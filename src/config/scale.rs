@@ -3,35 +3,35 @@
 
 use quorate_documents::{
     genesis::{Genesis, Parameters},
-    policy::{Condition, Detection},
+    policy::{Condition, DetectorSpec},
 };
 use quorate_types::Millis;
 
 /// The minimum scaled grace period, unless the window is shorter. Real exporters, relays and disks do not
 /// speed up with the replay.
-const LEAST_GRACE: Millis = Millis::new(500);
+const MIN_GRACE: Millis = Millis::new(500);
 /// The minimum scaled settle time. Reports from a busy machine do not arrive sooner in a replay.
-const LEAST_SETTLE: Millis = Millis::new(300);
+const MIN_SETTLE: Millis = Millis::new(300);
 /// The minimum scaled deadline. Consensus does not order reports faster in a replay. The deadline adds no
 /// delay while a quorum reports.
-const LEAST_DEADLINE: Millis = Millis::new(3000);
+const MIN_DEADLINE: Millis = Millis::new(3000);
 /// The minimum scaled activation limit. Certificates do not form faster in a replay.
-const LEAST_ACTIVATION_LIMIT: Millis = Millis::new(5000);
+const MIN_ACTIVATION_LIMIT: Millis = Millis::new(5000);
 /// The minimum scaled `stale_after`. Agents still poll over real networks.
-const LEAST_STALE_AFTER: Millis = Millis::new(5000);
+const MIN_STALE_AFTER: Millis = Millis::new(5000);
 /// The minimum of any scaled duration that was not zero.
-const LEAST_SPAN: Millis = Millis::new(1);
+const MIN_DURATION: Millis = Millis::new(1);
 
 /// The speed of a replay as a multiple of real time. It is at least 1 and is stored in thousandths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Speed(u32);
+pub struct ReplaySpeed(u32);
 
 /// The error for an invalid replay speed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a valid speed: use a number from 1 to {max} with at most three decimal places", max = Speed::MAX)]
+#[error("{0:?} is not a valid speed: use a number from 1 to {max} with at most three decimal places", max = ReplaySpeed::MAX)]
 pub struct SpeedError(String);
 
-impl Speed {
+impl ReplaySpeed {
     /// Real-time speed, a factor of 1.
     pub const REAL_TIME: Self = Self(1000);
     /// The maximum speed, at which a 10 s window takes 10 ms.
@@ -45,17 +45,17 @@ impl Speed {
         }
         // The quotient is at most the original duration, because a speed is at least 1.
         let shortened = u128::from(span.as_millis()) * 1000 / u128::from(self.0);
-        Millis::new(u64::try_from(shortened).unwrap_or(u64::MAX)).max(LEAST_SPAN)
+        Millis::new(u64::try_from(shortened).unwrap_or(u64::MAX)).max(MIN_DURATION)
     }
 }
 
-impl std::fmt::Display for Speed {
+impl std::fmt::Display for ReplaySpeed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         quorate_types::Quantity::from_nanos(i128::from(self.0) * 1_000_000).fmt(f)
     }
 }
 
-impl std::str::FromStr for Speed {
+impl std::str::FromStr for ReplaySpeed {
     type Err = SpeedError;
 
     fn from_str(text: &str) -> Result<Self, SpeedError> {
@@ -75,7 +75,7 @@ impl std::str::FromStr for Speed {
 /// # Panics
 /// Panics if the genesis has more policies than are allowed.
 #[must_use]
-pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
+pub fn scaled(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     let mut scaled = genesis.clone();
     scaled.parameters = scaled_parameters(&genesis.parameters, speed);
     for target in &mut scaled.targets {
@@ -93,7 +93,7 @@ pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
             Condition::Absence { .. } | Condition::Inactivity { .. } => {}
             Condition::Detection { detection, hold } => {
                 *hold = speed.shorten(*hold);
-                if let Detection::Limit { within, .. } = detection.as_mut() {
+                if let DetectorSpec::Limit { within, .. } = detection.as_mut() {
                     *within = speed.shorten(*within);
                 }
             }
@@ -124,22 +124,21 @@ pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
     scaled.with_policies(&policies).expect("scaling durations does not change the set of instances")
 }
 
-fn scaled_parameters(parameters: &Parameters, speed: Speed) -> Parameters {
+fn scaled_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     // A minimum never makes a duration longer than its unscaled value.
     let with_floor = |span: Millis, least: Millis| speed.shorten(span).max(least.min(span));
     let window = speed.shorten(parameters.window);
-    let grace = with_floor(parameters.grace, LEAST_GRACE).min(window);
-    let settle = with_floor(parameters.settle, LEAST_SETTLE);
+    let grace = with_floor(parameters.grace, MIN_GRACE).min(window);
+    let settle = with_floor(parameters.settle, MIN_SETTLE);
     let head_slot = speed.shorten(parameters.head_slot).max(window);
     Parameters {
         window,
         grace,
         settle,
-        deadline: with_floor(parameters.deadline, LEAST_DEADLINE)
-            .max(grace.plus(settle).plus(window.times(2))),
-        activation_limit: with_floor(parameters.activation_limit, LEAST_ACTIVATION_LIMIT).max(window),
+        deadline: with_floor(parameters.deadline, MIN_DEADLINE).max(grace.plus(settle).plus(window.times(2))),
+        activation_limit: with_floor(parameters.activation_limit, MIN_ACTIVATION_LIMIT).max(window),
         head_slot,
-        stale_after: with_floor(parameters.stale_after, LEAST_STALE_AFTER).max(head_slot.times(3)),
+        stale_after: with_floor(parameters.stale_after, MIN_STALE_AFTER).max(head_slot.times(3)),
         longest_hold: speed.shorten(parameters.longest_hold).max(window),
         series_limit: parameters.series_limit,
         checkpoint_interval: parameters.checkpoint_interval,

@@ -15,12 +15,12 @@ pub(crate) struct Decimal(pub(crate) Quantity);
 
 /// An attribute value to match: a string, an integer or a boolean.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Attribute(pub(crate) AttributeValue);
+pub(crate) struct AttributeLiteral(pub(crate) AttributeValue);
 
 impl<'de> Deserialize<'de> for Decimal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Number;
-        impl Visitor<'_> for Number {
+        struct DecimalVisitor;
+        impl Visitor<'_> for DecimalVisitor {
             type Value = Decimal;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a number, such as 20, 1.5 or \"0.000000001\"")
@@ -38,49 +38,49 @@ impl<'de> Deserialize<'de> for Decimal {
                 text.parse().map(Decimal).map_err(E::custom)
             }
         }
-        deserializer.deserialize_any(Number)
+        deserializer.deserialize_any(DecimalVisitor)
     }
 }
 
-impl<'de> Deserialize<'de> for Attribute {
+impl<'de> Deserialize<'de> for AttributeLiteral {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Value;
-        impl Visitor<'_> for Value {
-            type Value = Attribute;
+        struct AttributeLiteralVisitor;
+        impl Visitor<'_> for AttributeLiteralVisitor {
+            type Value = AttributeLiteral;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a string, an integer, true or false")
             }
-            fn visit_str<E: Error>(self, text: &str) -> Result<Attribute, E> {
-                Ok(Attribute(AttributeValue::Text(text.to_owned())))
+            fn visit_str<E: Error>(self, text: &str) -> Result<AttributeLiteral, E> {
+                Ok(AttributeLiteral(AttributeValue::Text(text.to_owned())))
             }
-            fn visit_i64<E: Error>(self, number: i64) -> Result<Attribute, E> {
-                Ok(Attribute(AttributeValue::Integer(number)))
+            fn visit_i64<E: Error>(self, number: i64) -> Result<AttributeLiteral, E> {
+                Ok(AttributeLiteral(AttributeValue::Integer(number)))
             }
-            fn visit_bool<E: Error>(self, truth: bool) -> Result<Attribute, E> {
-                Ok(Attribute(AttributeValue::Bool(truth)))
+            fn visit_bool<E: Error>(self, truth: bool) -> Result<AttributeLiteral, E> {
+                Ok(AttributeLiteral(AttributeValue::Bool(truth)))
             }
         }
-        deserializer.deserialize_any(Value)
+        deserializer.deserialize_any(AttributeLiteralVisitor)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Attribute, Decimal};
+    use super::{AttributeLiteral, Decimal};
     use quorate_documents::observation::AttributeValue;
-    use quorate_runtime::config_file::SpanText;
-    use quorate_types::{Millis, Quantity, span_text};
+    use quorate_runtime::config_file::DurationText;
+    use quorate_types::{Millis, Quantity, format_duration};
 
     fn read<T: serde::de::DeserializeOwned>(value: &str) -> Option<T> {
         #[derive(serde::Deserialize)]
-        struct Line<T> {
+        struct SingleValueTable<T> {
             value: T,
         }
-        toml::from_str(&format!("value = {value}")).ok().map(|line: Line<T>| line.value)
+        toml::from_str(&format!("value = {value}")).ok().map(|line: SingleValueTable<T>| line.value)
     }
 
     #[test]
-    fn spans_have_units() {
+    fn durations_need_a_unit() {
         let rows = [
             ("\"500ms\"", Some(500)),
             ("\"10s\"", Some(10_000)),
@@ -97,15 +97,15 @@ mod tests {
             ("\"18446744073709551615h\"", None),
         ];
         for (text, millis) in rows {
-            assert_eq!(read(text), millis.map(|millis| SpanText(Millis::new(millis))), "{text}");
+            assert_eq!(read(text), millis.map(|millis| DurationText(Millis::new(millis))), "{text}");
         }
     }
 
     #[test]
-    fn spans_are_written_as_they_are_read() {
+    fn durations_round_trip_through_text() {
         for (millis, text) in [(0, "0ms"), (1, "1ms"), (1500, "1500ms"), (90_000, "90s"), (7_200_000, "2h")] {
-            assert_eq!(span_text(Millis::new(millis)), text);
-            assert_eq!(read(&format!("{text:?}")), Some(SpanText(Millis::new(millis))));
+            assert_eq!(format_duration(Millis::new(millis)), text);
+            assert_eq!(read(&format!("{text:?}")), Some(DurationText(Millis::new(millis))));
         }
     }
 
@@ -122,11 +122,11 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_strings_integers_and_truths() {
-        assert_eq!(read("\"1\""), Some(Attribute(AttributeValue::Text("1".to_owned()))));
-        assert_eq!(read("1"), Some(Attribute(AttributeValue::Integer(1))));
-        assert_eq!(read("true"), Some(Attribute(AttributeValue::Bool(true))));
-        assert_eq!(read::<Attribute>("1.5"), None);
-        assert_eq!(read::<Attribute>("[1]"), None);
+    fn attributes_are_strings_integers_or_booleans() {
+        assert_eq!(read("\"1\""), Some(AttributeLiteral(AttributeValue::Text("1".to_owned()))));
+        assert_eq!(read("1"), Some(AttributeLiteral(AttributeValue::Integer(1))));
+        assert_eq!(read("true"), Some(AttributeLiteral(AttributeValue::Bool(true))));
+        assert_eq!(read::<AttributeLiteral>("1.5"), None);
+        assert_eq!(read::<AttributeLiteral>("[1]"), None);
     }
 }

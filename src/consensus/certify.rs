@@ -36,8 +36,8 @@ use quorate_types::{
 };
 
 /// The minimum capacity, both for open subjects per kind and for buffered early endorsements per peer and
-/// kind. Large clusters use a higher capacity, see [`Collector::expect`].
-const LEAST_ROOM: usize = 512;
+/// kind. Large clusters use a higher capacity, see [`EndorsementCollector::expect`].
+const MIN_CAPACITY: usize = 512;
 
 /// The maximum number of open subjects per target, shard or policy. Few are needed, because a plan expires
 /// within two or three cycles and each head supersedes the previous one.
@@ -45,7 +45,7 @@ const MAX_OPEN_PER_NAME: usize = 16;
 
 /// How many endorsements with no matching local document are remembered per peer, so that each is reported
 /// only once.
-pub const MAX_UNFOUNDED_PER_PEER: usize = 256;
+pub const MAX_UNMATCHED_PER_PEER: usize = 256;
 
 /// The maximum number of subjects per peer for which conflicting pledges are reported. The first report
 /// already proves the misbehaviour.
@@ -56,7 +56,7 @@ pub const MAX_SUBJECT_NAME_BYTES: usize = 128;
 
 /// Identifies the document that is endorsed, by kind, sequence number and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub struct Subject {
+pub struct EndorsementSubject {
     /// The document's kind.
     pub kind: SubjectKind,
     /// The sequence number: the control cycle of a plan or advice, or the number of a head. Larger is newer.
@@ -78,7 +78,7 @@ pub enum SubjectKind {
 
 impl SubjectKind {
     /// Returns whether documents of this kind can only be derived in the control cycle given by their number.
-    const fn is_decided(self) -> bool {
+    const fn is_per_cycle(self) -> bool {
         match self {
             Self::Plan | Self::Advice => true,
             Self::Head => false,
@@ -90,7 +90,7 @@ impl SubjectKind {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Endorsement {
     /// The identifier of the endorsed document.
-    pub subject: Subject,
+    pub subject: EndorsementSubject,
     /// SHA-256 of the document's body.
     pub digest: Digest,
     /// The replica that signed the document.
@@ -105,7 +105,7 @@ impl Endorsement {
     /// Signs a document's body and returns the endorsement.
     #[must_use]
     pub fn sign(
-        subject: Subject,
+        subject: EndorsementSubject,
         document_type: &str,
         body: &[u8],
         committee: &Committee,
@@ -118,7 +118,7 @@ impl Endorsement {
     }
 
     /// Returns the pledge together with the bytes that it signs.
-    fn pledged(&self, committee: &Committee) -> SignedStatement {
+    fn signed_pledge(&self, committee: &Committee) -> SignedStatement {
         let bytes = pledge_bytes(committee, &self.subject, self.digest);
         SignedStatement { bytes, signature: self.pledge }
     }
@@ -127,7 +127,7 @@ impl Endorsement {
 /// Returns the bytes that a pledge signs: the subject and digest, in a signing domain that is independent of
 /// the consensus protocol.
 #[must_use]
-pub fn pledge_bytes(committee: &Committee, subject: &Subject, digest: Digest) -> Vec<u8> {
+pub fn pledge_bytes(committee: &Committee, subject: &EndorsementSubject, digest: Digest) -> Vec<u8> {
     let body = borsh::to_vec(&(subject, digest)).expect("writing to memory does not fail");
     statement_bytes(StatementKind::Endorsement, &committee.domain(0), &body)
 }
@@ -138,14 +138,14 @@ pub enum Certification {
     /// A quorum has endorsed the locally derived document.
     Certified {
         /// The identifier of the certified document.
-        subject: Subject,
+        subject: EndorsementSubject,
         /// The document with its certificate.
         envelope: Envelope,
     },
     /// A peer endorsed a document that this replica did not derive.
     Contradicted {
         /// The identifier of the disputed document.
-        subject: Subject,
+        subject: EndorsementSubject,
         /// The peer that sent the conflicting endorsement.
         by: ReplicaIndex,
         /// The digest that the peer endorsed.
@@ -181,49 +181,49 @@ pub enum EndorsementError {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenSubject {
     document_type: String,
     body: Vec<u8>,
     digest: Digest,
     signatures: BTreeMap<ReplicaIndex, Signature>,
     contradicted_by: BTreeMap<ReplicaIndex, Digest>,
     /// The first endorsement of each peer, with its valid pledge. Boxed, because a map node reserves space for eleven values.
-    pledged: BTreeMap<ReplicaIndex, Box<Endorsement>>,
+    first_endorsements: BTreeMap<ReplicaIndex, Box<Endorsement>>,
     certified: bool,
 }
 
-impl Open {
+impl OpenSubject {
     /// Adds this replica's own endorsement.
     fn endorse(&mut self, own: Endorsement) {
         self.signatures.insert(own.signer, own.signature);
-        self.pledged.insert(own.signer, Box::new(own));
+        self.first_endorsements.insert(own.signer, Box::new(own));
     }
 }
 
 /// Collects endorsements of the documents that this replica has derived.
 #[derive(Debug)]
-pub struct Collector {
+pub struct EndorsementCollector {
     committee: Arc<Committee>,
     me: ReplicaIndex,
-    open: BTreeMap<Subject, Open>,
+    open: BTreeMap<EndorsementSubject, OpenSubject>,
     /// The numbers of the open subjects, by kind and name.
     numbers: BTreeMap<(SubjectKind, String), BTreeSet<u64>>,
     /// The number of open subjects of each kind.
     open_of_kind: [usize; 3],
     /// The limit on open subjects per kind, and on buffered early endorsements per peer and kind.
-    room: usize,
-    early: BTreeMap<(ReplicaIndex, SubjectKind), BTreeMap<Subject, Endorsement>>,
+    capacity: usize,
+    early: BTreeMap<(ReplicaIndex, SubjectKind), BTreeMap<EndorsementSubject, Endorsement>>,
     /// The last control cycle for which this replica has derived all its plans.
     settled_cycle: u64,
     /// The last control cycle for which there is no record of what was derived (rule CERT-6).
-    passed_cycle: u64,
+    forgotten_cycle: u64,
     /// Endorsements that match no local document and have already been reported.
-    told: BTreeMap<ReplicaIndex, BTreeMap<Subject, Endorsement>>,
+    reported_unmatched: BTreeMap<ReplicaIndex, BTreeMap<EndorsementSubject, Endorsement>>,
     /// For each peer, the subjects for which conflicting pledges have been reported.
-    proven: BTreeMap<ReplicaIndex, BTreeSet<Subject>>,
+    proven: BTreeMap<ReplicaIndex, BTreeSet<EndorsementSubject>>,
 }
 
-impl Collector {
+impl EndorsementCollector {
     /// Creates an empty collector for replica `me`.
     #[must_use]
     pub const fn new(committee: Arc<Committee>, me: ReplicaIndex) -> Self {
@@ -233,24 +233,24 @@ impl Collector {
             open: BTreeMap::new(),
             numbers: BTreeMap::new(),
             open_of_kind: [0; 3],
-            room: LEAST_ROOM,
+            capacity: MIN_CAPACITY,
             early: BTreeMap::new(),
             settled_cycle: 0,
-            passed_cycle: 0,
-            told: BTreeMap::new(),
+            forgotten_cycle: 0,
+            reported_unmatched: BTreeMap::new(),
             proven: BTreeMap::new(),
         }
     }
 
     /// Sets the capacity to hold two control cycles, each with `documents` documents per kind.
     pub fn expect(&mut self, documents: usize) {
-        self.room = LEAST_ROOM.max(2 * documents);
+        self.capacity = MIN_CAPACITY.max(2 * documents);
     }
 
     /// Returns the maximum number of open subjects per kind.
     #[must_use]
-    pub const fn room(&self) -> usize {
-        self.room
+    pub const fn capacity(&self) -> usize {
+        self.capacity
     }
 
     /// Endorses a locally derived document (rule CERT-1). Returns the endorsement and the events caused by
@@ -261,7 +261,7 @@ impl Collector {
     /// otherwise. A replica never endorses two digests for one subject.
     pub fn endorse(
         &mut self,
-        subject: &Subject,
+        subject: &EndorsementSubject,
         document_type: &str,
         body: Vec<u8>,
         key: &SecretKey,
@@ -273,50 +273,61 @@ impl Collector {
         let me = self.me;
         let endorsement =
             Endorsement::sign(subject.clone(), document_type, &body, &self.committee, (me, key));
-        self.begin(subject, document_type, body).endorse(endorsement.clone());
-        Some((endorsement, self.take_early(subject)))
+        self.open_subject(subject, document_type, body).endorse(endorsement.clone());
+        Some((endorsement, self.count_buffered(subject)))
     }
 
     /// Starts collecting endorsements of a locally derived document, without endorsing it.
-    pub fn collect(&mut self, subject: &Subject, document_type: &str, body: Vec<u8>) -> Vec<Certification> {
-        self.begin(subject, document_type, body);
-        self.take_early(subject)
+    pub fn collect(
+        &mut self,
+        subject: &EndorsementSubject,
+        document_type: &str,
+        body: Vec<u8>,
+    ) -> Vec<Certification> {
+        self.open_subject(subject, document_type, body);
+        self.count_buffered(subject)
     }
 
-    fn begin(&mut self, subject: &Subject, document_type: &str, body: Vec<u8>) -> &mut Open {
+    fn open_subject(
+        &mut self,
+        subject: &EndorsementSubject,
+        document_type: &str,
+        body: Vec<u8>,
+    ) -> &mut OpenSubject {
         if !self.open.contains_key(subject) {
-            self.make_room(subject);
+            self.evict_if_full(subject);
             self.numbers.entry((subject.kind, subject.of.clone())).or_default().insert(subject.number);
             self.open_of_kind[subject.kind as usize] += 1;
         }
-        self.open.entry(subject.clone()).or_insert_with(|| Open {
+        self.open.entry(subject.clone()).or_insert_with(|| OpenSubject {
             document_type: document_type.to_owned(),
             digest: Digest::of(&body),
             body,
             signatures: BTreeMap::new(),
             contradicted_by: BTreeMap::new(),
-            pledged: BTreeMap::new(),
+            first_endorsements: BTreeMap::new(),
             certified: false,
         })
     }
 
     /// Counts the buffered endorsements that arrived before the document was derived.
-    fn take_early(&mut self, subject: &Subject) -> Vec<Certification> {
+    fn count_buffered(&mut self, subject: &EndorsementSubject) -> Vec<Certification> {
         let waiting: Vec<Endorsement> =
             self.early.values_mut().filter_map(|of_peer| of_peer.remove(subject)).collect();
         if subject.kind == SubjectKind::Head {
-            let is_older = |early: &Subject| early.of == subject.of && early.number < subject.number;
+            let is_older =
+                |early: &EndorsementSubject| early.of == subject.of && early.number < subject.number;
             let heads = self.early.iter_mut().filter(|((_, kind), _)| *kind == SubjectKind::Head);
             heads.for_each(|(_, of_peer)| of_peer.retain(|early, _| !is_older(early)));
         }
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         for early in waiting {
             // A buffered endorsement with an invalid signature is dropped, just like one that arrives later.
             // The error is discarded here.
-            said.extend(self.count(early).unwrap_or_default());
+            output.extend(self.count(early).unwrap_or_default());
         }
-        said.extend(self.certify(subject));
-        said
+        output.extend(self.certify(subject));
+        output
     }
 
     /// Processes an endorsement from a peer (rules CERT-2, CERT-3, CERT-7).
@@ -335,11 +346,11 @@ impl Collector {
         if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
             return Err(EndorsementError::NameTooLong(from));
         }
-        let known = self.known(&endorsement);
+        let known = self.stored_endorsement(&endorsement);
         if known == Some(&endorsement) {
             return Ok(Vec::new());
         }
-        let pledged = endorsement.pledged(&self.committee);
+        let pledged = endorsement.signed_pledge(&self.committee);
         let key = self.committee.key(from);
         if key.is_none_or(|key| key.verify(&pledged.bytes, &pledged.signature).is_err()) {
             return Err(EndorsementError::BadSignature(from));
@@ -347,39 +358,39 @@ impl Collector {
         if let Some(known) = known
             && known.digest != endorsement.digest
         {
-            let evidence = Evidence::contradiction(from, known.pledged(&self.committee), pledged);
+            let evidence = Evidence::contradiction(from, known.signed_pledge(&self.committee), pledged);
             let proven = self.proven.entry(from).or_default();
             let is_new = proven.len() < MAX_PROVEN_PER_PEER && proven.insert(endorsement.subject.clone());
-            let mut said: Vec<_> = is_new.then_some(Certification::Proven(evidence)).into_iter().collect();
+            let mut output: Vec<_> = is_new.then_some(Certification::Proven(evidence)).into_iter().collect();
             // The first endorsement is kept. The second is reported like any other that differs from the
             // local document.
             if self.open.contains_key(&endorsement.subject) {
-                said.extend(self.count(endorsement)?);
+                output.extend(self.count(endorsement)?);
             }
-            return Ok(said);
+            return Ok(output);
         }
         if self.open.contains_key(&endorsement.subject) {
             let subject = endorsement.subject.clone();
-            let mut said = self.count(endorsement)?;
-            said.extend(self.certify(&subject));
-            return Ok(said);
+            let mut output = self.count(endorsement)?;
+            output.extend(self.certify(&subject));
+            return Ok(output);
         }
-        if self.is_passed(&endorsement.subject) {
+        if self.is_forgotten(&endorsement.subject) {
             return Ok(Vec::new()); // CERT-6
         }
-        if self.is_unfounded(&endorsement.subject) {
-            return Ok(self.unfounded(endorsement).into_iter().collect());
+        if self.is_in_settled_cycle(&endorsement.subject) {
+            return Ok(self.report_unmatched(endorsement).into_iter().collect());
         }
-        self.keep_early(endorsement);
+        self.buffer_early(endorsement);
         Ok(Vec::new())
     }
 
     /// Buffers an early endorsement. If the buffer is full, drops the one furthest in the future (rule
     /// CERT-3).
-    fn keep_early(&mut self, endorsement: Endorsement) {
+    fn buffer_early(&mut self, endorsement: Endorsement) {
         let early = self.early.entry((endorsement.signer, endorsement.subject.kind)).or_default();
         early.insert(endorsement.subject.clone(), endorsement);
-        if early.len() > self.room {
+        if early.len() > self.capacity {
             early.pop_last();
         }
     }
@@ -394,73 +405,75 @@ impl Collector {
         for of_peer in self.early.values_mut() {
             let (settled, waiting): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(of_peer)
                 .into_iter()
-                .partition(|(subject, _)| subject.kind.is_decided() && subject.number <= cycle);
+                .partition(|(subject, _)| subject.kind.is_per_cycle() && subject.number <= cycle);
             *of_peer = waiting;
             unfounded.extend(settled.into_values());
         }
-        unfounded.into_iter().filter_map(|endorsement| self.unfounded(endorsement)).collect()
+        unfounded.into_iter().filter_map(|endorsement| self.report_unmatched(endorsement)).collect()
     }
 
     /// Resets the collector after the state was replaced with the state at the end of `cycle` (rule CERT-6).
-    pub fn begin_after(&mut self, cycle: u64) {
+    pub fn reset_to_cycle(&mut self, cycle: u64) {
         // Past heads are not derived again, and future ones are superseded within a slot.
-        let decided = |(subject, _): &(Subject, Open)| subject.kind.is_decided();
+        let decided = |(subject, _): &(EndorsementSubject, OpenSubject)| subject.kind.is_per_cycle();
         let open = std::mem::take(&mut self.open).into_iter().filter(decided);
-        let pledged = open.flat_map(|(_, open)| open.pledged.into_values().map(|boxed| *boxed));
-        let told = std::mem::take(&mut self.told).into_values().flat_map(BTreeMap::into_values);
+        let pledged = open.flat_map(|(_, open)| open.first_endorsements.into_values().map(|boxed| *boxed));
+        let reported =
+            std::mem::take(&mut self.reported_unmatched).into_values().flat_map(BTreeMap::into_values);
         (self.numbers, self.open_of_kind) = (BTreeMap::new(), [0; 3]);
         self.settled_cycle = cycle;
-        self.pass_plans(cycle);
-        for endorsement in pledged.chain(told) {
-            if endorsement.signer != self.me && !self.is_passed(&endorsement.subject) {
-                self.keep_early(endorsement);
+        self.forget_through_cycle(cycle);
+        for endorsement in pledged.chain(reported) {
+            if endorsement.signer != self.me && !self.is_forgotten(&endorsement.subject) {
+                self.buffer_early(endorsement);
             }
         }
     }
 
     /// Records that the documents derived up to `cycle` are unknown, and drops buffered endorsements of them
     /// (rule CERT-6).
-    fn pass_plans(&mut self, cycle: u64) {
-        if cycle <= self.passed_cycle {
+    fn forget_through_cycle(&mut self, cycle: u64) {
+        if cycle <= self.forgotten_cycle {
             return;
         }
-        self.passed_cycle = cycle;
+        self.forgotten_cycle = cycle;
 
         for of_peer in self.early.values_mut() {
-            of_peer.retain(|subject, _| !subject.kind.is_decided() || subject.number > cycle);
+            of_peer.retain(|subject, _| !subject.kind.is_per_cycle() || subject.number > cycle);
         }
     }
 
-    fn is_passed(&self, subject: &Subject) -> bool {
-        subject.kind.is_decided() && subject.number <= self.passed_cycle
+    fn is_forgotten(&self, subject: &EndorsementSubject) -> bool {
+        subject.kind.is_per_cycle() && subject.number <= self.forgotten_cycle
     }
 
     /// Returns the first endorsement from the same signer for the same subject, if it is still stored.
-    fn known(&self, endorsement: &Endorsement) -> Option<&Endorsement> {
+    fn stored_endorsement(&self, endorsement: &Endorsement) -> Option<&Endorsement> {
         let Endorsement { subject, signer, .. } = endorsement;
-        let open = self.open.get(subject).and_then(|open| open.pledged.get(signer)).map(Box::as_ref);
+        let open =
+            self.open.get(subject).and_then(|open| open.first_endorsements.get(signer)).map(Box::as_ref);
         let early = || self.early.get(&(*signer, subject.kind)).and_then(|early| early.get(subject));
-        let told = || self.told.get(signer).and_then(|told| told.get(subject));
-        open.or_else(early).or_else(told)
+        let reported = || self.reported_unmatched.get(signer).and_then(|reported| reported.get(subject));
+        open.or_else(early).or_else(reported)
     }
 
-    fn is_unfounded(&self, subject: &Subject) -> bool {
-        subject.kind.is_decided() && subject.number <= self.settled_cycle
+    fn is_in_settled_cycle(&self, subject: &EndorsementSubject) -> bool {
+        subject.kind.is_per_cycle() && subject.number <= self.settled_cycle
     }
 
-    fn oldest(&self, kind: SubjectKind) -> Option<(&Subject, &Open)> {
-        let first = Subject { kind, number: 0, of: String::new() };
+    fn oldest(&self, kind: SubjectKind) -> Option<(&EndorsementSubject, &OpenSubject)> {
+        let first = EndorsementSubject { kind, number: 0, of: String::new() };
         self.open.range(first..).next().filter(|(subject, _)| subject.kind == kind)
     }
 
     /// Closes the oldest subject with the same name or kind if a new subject would exceed a limit.
-    fn make_room(&mut self, subject: &Subject) {
+    fn evict_if_full(&mut self, subject: &EndorsementSubject) {
         let numbers = self.numbers.get(&(subject.kind, subject.of.clone()));
         if let Some(&number) =
             numbers.filter(|numbers| numbers.len() >= MAX_OPEN_PER_NAME).and_then(BTreeSet::first)
         {
-            self.close(Subject { number, ..subject.clone() });
-        } else if self.open_of_kind[subject.kind as usize] >= self.room
+            self.close(EndorsementSubject { number, ..subject.clone() });
+        } else if self.open_of_kind[subject.kind as usize] >= self.capacity
             && let Some((oldest, _)) = self.oldest(subject.kind)
         {
             self.close(oldest.clone());
@@ -469,7 +482,7 @@ impl Collector {
 
     /// Frees memory after a cycle with many documents, once they are certified or have expired.
     fn shrink(&mut self, kind: SubjectKind) {
-        while self.open_of_kind[kind as usize] > LEAST_ROOM
+        while self.open_of_kind[kind as usize] > MIN_CAPACITY
             && let Some((oldest, open)) = self.oldest(kind)
             && self.settled_cycle.saturating_sub(oldest.number)
                 > if open.certified { 1 } else { MAX_OPEN_PER_NAME as u64 }
@@ -480,9 +493,9 @@ impl Collector {
 
     /// Removes an open subject. A closed plan is indistinguishable from one that was never derived, so its
     /// cycle is forgotten (rule CERT-6).
-    fn close(&mut self, subject: Subject) {
+    fn close(&mut self, subject: EndorsementSubject) {
         self.open.remove(&subject);
-        let Subject { kind, number, of } = subject;
+        let EndorsementSubject { kind, number, of } = subject;
         self.open_of_kind[kind as usize] -= 1;
         if let Entry::Occupied(mut numbers) = self.numbers.entry((kind, of)) {
             numbers.get_mut().remove(&number);
@@ -490,22 +503,22 @@ impl Collector {
                 numbers.remove();
             }
         }
-        if kind.is_decided() {
-            self.pass_plans(number);
+        if kind.is_per_cycle() {
+            self.forget_through_cycle(number);
         }
     }
 
     /// Reports an endorsement that matches no local document, once (rule CERT-5). Its document signature
     /// cannot be checked without the document, but it arrived on the signer's own connection.
-    fn unfounded(&mut self, endorsement: Endorsement) -> Option<Certification> {
+    fn report_unmatched(&mut self, endorsement: Endorsement) -> Option<Certification> {
         let Endorsement { subject, signer, digest, .. } = endorsement.clone();
-        let told = self.told.entry(signer).or_default();
-        if told.contains_key(&subject) {
+        let reported = self.reported_unmatched.entry(signer).or_default();
+        if reported.contains_key(&subject) {
             return None;
         }
-        told.insert(subject.clone(), endorsement);
-        if told.len() > MAX_UNFOUNDED_PER_PEER {
-            told.pop_first();
+        reported.insert(subject.clone(), endorsement);
+        if reported.len() > MAX_UNMATCHED_PER_PEER {
+            reported.pop_first();
         }
         Some(Certification::Contradicted { subject, by: signer, theirs: digest, ours: None })
     }
@@ -515,21 +528,22 @@ impl Collector {
     pub fn memory_bytes(&self) -> usize {
         let open = self.open.iter().map(|(subject, open)| {
             let signatures = open.signatures.len() * size_of::<Signature>();
-            size_of::<Open>() + subject.of.len() + open.body.len() + signatures
+            size_of::<OpenSubject>() + subject.of.len() + open.body.len() + signatures
         });
         let early = self.early.values().map(|of_peer| of_peer.len() * size_of::<Endorsement>());
-        let told = self.told.values().map(|told| told.len() * size_of::<Subject>());
-        open.chain(early).chain(told).sum()
+        let reported =
+            self.reported_unmatched.values().map(|reported| reported.len() * size_of::<EndorsementSubject>());
+        open.chain(early).chain(reported).sum()
     }
 
     /// Returns the largest number of endorsements stored for any one peer, either buffered as early or
     /// remembered as unmatched.
     #[must_use]
-    pub fn most_of_one_peer(&self) -> usize {
+    pub fn max_stored_per_peer(&self) -> usize {
         let of_peer =
             |peer| self.early.iter().filter(move |((of, _), _)| *of == peer).map(|(_, early)| early.len());
         let waiting: usize = self.early.keys().map(|(peer, _)| of_peer(*peer).sum()).max().unwrap_or(0);
-        waiting.max(self.told.values().map(BTreeMap::len).max().unwrap_or(0))
+        waiting.max(self.reported_unmatched.values().map(BTreeMap::len).max().unwrap_or(0))
     }
 
     /// Returns this replica's endorsements that a reconnecting peer may have missed: those of the newest
@@ -539,8 +553,9 @@ impl Collector {
         const NEWEST_PER_KIND: usize = 32;
         let newest = |kind| {
             let of_kind = self.open.iter().rev().filter(move |(subject, _)| subject.kind == kind);
-            let is_new =
-                |subject: &Subject| subject.kind.is_decided() && subject.number == self.settled_cycle;
+            let is_new = |subject: &EndorsementSubject| {
+                subject.kind.is_per_cycle() && subject.number == self.settled_cycle
+            };
             let newest = of_kind
                 .enumerate()
                 .take_while(move |(nth, (subject, _))| *nth < NEWEST_PER_KIND || is_new(subject));
@@ -549,14 +564,14 @@ impl Collector {
         newest(SubjectKind::Plan)
             .chain(newest(SubjectKind::Head))
             .chain(newest(SubjectKind::Advice))
-            .filter_map(|(_, open)| open.pledged.get(&self.me).map(|own| Endorsement::clone(own)))
+            .filter_map(|(_, open)| open.first_endorsements.get(&self.me).map(|own| Endorsement::clone(own)))
             .collect()
     }
 
     fn count(&mut self, endorsement: Endorsement) -> Result<Vec<Certification>, EndorsementError> {
         let Some(open) = self.open.get_mut(&endorsement.subject) else { return Ok(Vec::new()) };
         let signer = endorsement.signer;
-        open.pledged.entry(signer).or_insert_with(|| Box::new(endorsement.clone()));
+        open.first_endorsements.entry(signer).or_insert_with(|| Box::new(endorsement.clone()));
         if endorsement.digest != open.digest {
             if open.contradicted_by.insert(signer, endorsement.digest).is_some() {
                 return Ok(Vec::new());
@@ -584,7 +599,7 @@ impl Collector {
     }
 
     /// Creates the certificate once a quorum has signed (rule CERT-4).
-    fn certify(&mut self, subject: &Subject) -> Option<Certification> {
+    fn certify(&mut self, subject: &EndorsementSubject) -> Option<Certification> {
         let open = self.open.get_mut(subject)?;
         if open.certified || open.signatures.len() < self.committee.size().quorum() {
             return None;
@@ -600,9 +615,30 @@ impl Collector {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EndorsementCollector {
+    #[must_use]
+    pub const fn room(&self) -> usize {
+        self.capacity()
+    }
+
+    pub fn begin_after(&mut self, cycle: u64) {
+        self.reset_to_cycle(cycle)
+    }
+
+    #[must_use]
+    pub fn most_of_one_peer(&self) -> usize {
+        self.max_stored_per_peer()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Certification, Collector, Endorsement, EndorsementError, LEAST_ROOM, Subject, SubjectKind};
+    use super::{
+        Certification, Endorsement, EndorsementCollector, EndorsementError, EndorsementSubject, MIN_CAPACITY,
+        SubjectKind,
+    };
     use quorate_knowledge::evidence::{EvidenceKind, VerifiedEvidence};
     use quorate_types::{Committee, Digest, Epoch, ReplicaIndex, SecretKey};
     use std::sync::Arc;
@@ -618,13 +654,13 @@ mod tests {
         Arc::new(Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("four keys"))
     }
 
-    fn subject() -> Subject {
-        Subject { number: 7, kind: SubjectKind::Plan, of: "pool".to_owned() }
+    fn subject() -> EndorsementSubject {
+        EndorsementSubject { number: 7, kind: SubjectKind::Plan, of: "pool".to_owned() }
     }
 
     fn endorsement_of(place: u16, body: &[u8]) -> Endorsement {
         let me = ReplicaIndex::new(place);
-        let mut collector = Collector::new(committee(), me);
+        let mut collector = EndorsementCollector::new(committee(), me);
         let key = &keys()[usize::from(place)];
         collector
             .endorse(&subject(), TYPE, body.to_vec(), key)
@@ -632,26 +668,26 @@ mod tests {
             .0
     }
 
-    fn certified(said: &[Certification]) -> bool {
-        said.iter().any(|one| matches!(one, Certification::Certified { .. }))
+    fn certified(output: &[Certification]) -> bool {
+        output.iter().any(|one| matches!(one, Certification::Certified { .. }))
     }
 
     #[test]
-    fn a_quorum_of_equal_bytes_is_a_certificate_whoever_comes_first() {
-        let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
+    fn a_quorum_of_matching_endorsements_forms_a_certificate_in_any_order() {
+        let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         let early = collector
             .receive(ReplicaIndex::new(1), endorsement_of(1, b"plan"))
             .expect("the endorsement is accepted");
         assert!(early.is_empty());
-        let (_, said) = collector
+        let (_, output) = collector
             .endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0])
             .expect("the subject has not been endorsed before");
-        assert!(!certified(&said), "only two of the three required signatures are present");
-        let said = collector
+        assert!(!certified(&output), "only two of the three required signatures are present");
+        let output = collector
             .receive(ReplicaIndex::new(2), endorsement_of(2, b"plan"))
             .expect("the endorsement is accepted");
-        let [Certification::Certified { envelope, .. }] = said.as_slice() else {
-            panic!("expected a certificate, got {said:?}")
+        let [Certification::Certified { envelope, .. }] = output.as_slice() else {
+            panic!("expected a certificate, got {output:?}")
         };
         let committee = committee();
         assert!(envelope.verify(TYPE, committee.iter().map(|(_, key)| key), 3).is_ok());
@@ -662,31 +698,31 @@ mod tests {
     }
 
     #[test]
-    fn another_digest_is_named_and_does_not_count() {
-        let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
+    fn a_different_digest_is_reported_and_does_not_count() {
+        let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         let endorsed = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
         assert!(endorsed.is_some());
-        let said = collector
+        let output = collector
             .receive(ReplicaIndex::new(1), endorsement_of(1, b"forged"))
             .expect("the endorsement is accepted");
-        assert!(matches!(said.as_slice(), [Certification::Contradicted { by, .. }] if by.place() == 1));
-        let said = collector
+        assert!(matches!(output.as_slice(), [Certification::Contradicted { by, .. }] if by.as_u16() == 1));
+        let output = collector
             .receive(ReplicaIndex::new(1), endorsement_of(1, b"forged"))
             .expect("the endorsement is accepted");
-        assert!(said.is_empty(), "the contradiction is reported only once");
-        let said = collector
+        assert!(output.is_empty(), "the contradiction is reported only once");
+        let output = collector
             .receive(ReplicaIndex::new(2), endorsement_of(2, b"plan"))
             .expect("the endorsement is accepted");
-        assert!(said.is_empty(), "only two of the three required signatures are present");
-        let said = collector
+        assert!(output.is_empty(), "only two of the three required signatures are present");
+        let output = collector
             .receive(ReplicaIndex::new(3), endorsement_of(3, b"plan"))
             .expect("the endorsement is accepted");
-        assert!(certified(&said));
+        assert!(certified(&output));
     }
 
     #[test]
-    fn a_signature_in_anothers_name_or_over_other_bytes_is_refused() {
-        let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
+    fn an_endorsement_with_the_wrong_signer_or_over_other_bytes_is_rejected() {
+        let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         let _ = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
         let stolen = endorsement_of(2, b"plan");
         let refused = collector.receive(ReplicaIndex::new(1), stolen.clone());
@@ -702,17 +738,17 @@ mod tests {
 
     #[test]
     fn one_replica_never_endorses_two_digests_for_one_subject() {
-        let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
+        let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         assert!(collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]).is_some());
         assert!(collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]).is_some());
         assert!(collector.endorse(&subject(), TYPE, b"other".to_vec(), &keys()[0]).is_none());
     }
 
     #[test]
-    fn endorsements_of_numbers_far_ahead_push_out_none_that_is_due_next() {
-        let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
+    fn far_future_endorsements_do_not_evict_the_next_expected_one() {
+        let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         let of = |number: u64, body: &[u8]| {
-            let subject = Subject { number, ..subject() };
+            let subject = EndorsementSubject { number, ..subject() };
             let (committee, signer) = (committee(), ReplicaIndex::new(1));
             Endorsement::sign(subject, TYPE, body, &committee, (signer, &keys()[1]))
         };
@@ -725,31 +761,31 @@ mod tests {
                     .is_empty()
             );
         }
-        assert_eq!(collector.most_of_one_peer(), LEAST_ROOM);
-        let said = collector
+        assert_eq!(collector.max_stored_per_peer(), MIN_CAPACITY);
+        let output = collector
             .receive(ReplicaIndex::new(1), of(next, b"forged"))
             .expect("the endorsement is accepted");
         assert!(
-            matches!(said.as_slice(), [Certification::Proven(_)]),
-            "the first endorsement should still be buffered: {said:?}"
+            matches!(output.as_slice(), [Certification::Proven(_)]),
+            "the first endorsement should still be buffered: {output:?}"
         );
     }
 
     /// Sends replica 0 an endorsement of each body from replica 1, and returns the proven offenders. If
     /// `knows` is set, replica 0 derives the document first.
-    fn proven(knows: bool, bodies: &[&[u8]]) -> Vec<ReplicaIndex> {
-        let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
+    fn proven_offenders(knows: bool, bodies: &[&[u8]]) -> Vec<ReplicaIndex> {
+        let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         if knows {
             let _ = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
         }
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         for body in bodies {
             let endorsement = endorsement_of(1, body);
-            said.extend(
+            output.extend(
                 collector.receive(ReplicaIndex::new(1), endorsement).expect("the sender is the signer"),
             );
         }
-        let proven = said.into_iter().filter_map(|one| match one {
+        let proven = output.into_iter().filter_map(|one| match one {
             Certification::Proven(evidence) => {
                 let verified =
                     VerifiedEvidence::verify(evidence, &committee()).expect("the evidence is valid");
@@ -762,14 +798,18 @@ mod tests {
     }
 
     #[test]
-    fn two_pledges_for_one_subject_are_evidence_whether_it_is_derived_here_or_not() {
+    fn conflicting_pledges_are_evidence_with_or_without_a_local_document() {
         let offender = vec![ReplicaIndex::new(1)];
         for knows in [true, false] {
-            assert_eq!(proven(knows, &[b"plan", b"plan"]), [], "a duplicate is not evidence");
-            assert_eq!(proven(knows, &[b"forged"]), [], "a single differing digest is not evidence");
-            assert_eq!(proven(knows, &[b"plan", b"forged"]), offender);
+            assert_eq!(proven_offenders(knows, &[b"plan", b"plan"]), [], "a duplicate is not evidence");
             assert_eq!(
-                proven(knows, &[b"forged", b"plan", b"plan", b"third"]),
+                proven_offenders(knows, &[b"forged"]),
+                [],
+                "a single differing digest is not evidence"
+            );
+            assert_eq!(proven_offenders(knows, &[b"plan", b"forged"]), offender);
+            assert_eq!(
+                proven_offenders(knows, &[b"forged", b"plan", b"plan", b"third"]),
                 offender,
                 "the evidence is reported only once"
             );
@@ -777,8 +817,8 @@ mod tests {
     }
 
     #[test]
-    fn an_endorsement_without_its_pledge_counts_nowhere() {
-        let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
+    fn an_endorsement_without_a_valid_pledge_is_rejected() {
+        let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         let _ = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
         let endorsement = endorsement_of(1, b"plan");
         let without = Endorsement { pledge: endorsement.signature, ..endorsement };

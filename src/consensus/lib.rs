@@ -188,38 +188,40 @@ pub mod pbft;
 pub mod testing;
 
 pub use chain::{
-    block::{Block, Header, Payload},
+    block::{Block, ConsensusBlockHeader, Payload},
     command::{Command, CommandError, read_batch, weight},
     tree::CommittedBlock,
 };
 pub use checkpoints::{
     checkpoint::{Checkpoint, CheckpointCertificate, CheckpointVote, StableCheckpoint},
-    closing::{CLOSED, Closing},
-    heirs::{EpochEnd, Heirs},
-    snapshot::{ProvenChunk, Snapshot, SnapshotId, SnapshotTooLarge},
+    closing::{CLOSED, ClosingStatement},
+    continuing_members::{ContinuingMembers, EpochEnd},
+    snapshot::{ProvenChunk, SnapshotId, SnapshotTooLarge, StateSnapshot},
 };
-pub use core::{Core, Recovery};
+pub use core::{Core, CoreRecovery};
 pub use machine::{
-    Buffered, Caution, Config, Input, InvalidProposal, Output, RecoveryError, Rejected, ViewTimes,
+    BufferUsage, Config, Input, InputRejection, InvalidProposal, Output, RecoveryError, TimerAdjustment,
+    ViewTimes,
 };
-pub use mempool::pending::Share;
+pub use mempool::pending::CommandClass;
 pub use message::{
-    Asked, BlockRequest, BlockResponse, Certificates, ChunkRequest, Chunks, Gone, Message, Proposal, Timeout,
+    BlockRequest, BlockResponse, CatchUpRequest, Certificates, ChunkRequest, Chunks, GoneResponse, Message,
+    Proposal, Timeout,
 };
 pub use pbft::{
-    NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, Suspicion,
+    NewView, PbftMessage, PbftRecord, PbftSafety, PbftStatus, PrePrepare, PreparedBlock, Suspicion,
     SuspicionCertificate, ViewChange,
 };
 pub use storage::{
     archive::ArchiveError,
-    base::{Base, HotStuffSafety, Restated, RestatedSafety},
-    history::{History, HistoryError, Kept, PeerAnswer, Recovered},
-    record::{BASE, NOTE, RECORD, Record, StoredProposal, VoteEntry},
+    checkpoint_record::{CheckpointRecord, HotStuffSafety, ProtocolSafetyState, SavedConsensusState},
+    history::{ConsensusHistory, HistoryOpenError, HistoryStats, PeerAnswer, RecoveredHistory},
+    record::{CHECKPOINT_RECORD, ConsensusRecord, NOTE, RECORD, StoredProposal, VoteEntry},
 };
 pub use sync::transfer::TransferProgress;
 pub use voting::{
     certificate::{
-        BlockId, CertificateError, QuorumCertificate, SignedTimeoutView, TimeoutCertificate, Verified,
+        BlockId, ConsensusVerifyError, QuorumCertificate, SignedTimeoutView, TimeoutCertificate, Verified,
     },
     slot::Slot,
     vote::Vote,

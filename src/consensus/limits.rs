@@ -11,7 +11,7 @@ pub const MAX_BLOCK_BYTES: usize = 6 * 1024 * 1024;
 
 /// The floor of a leader's block size limit while views fail, and the amount by which each commit raises the
 /// limit (rule CONS-D3).
-pub const LEAST_BLOCK_ROOM: usize = 64 * 1024;
+pub const MIN_BLOCK_SIZE_LIMIT: usize = 64 * 1024;
 
 /// The maximum number of commands in one block. Beyond it, latency grows faster than throughput.
 pub const MAX_BLOCK_COMMANDS: usize = 4_096;
@@ -135,7 +135,7 @@ pub const MAX_OPEN_CHECKPOINTS: usize = 64;
 
 /// The maximum number of snapshots held in memory while they wait for a certificate: the newest checkpoint's
 /// and the previous one's.
-pub const MAX_NAMED_SNAPSHOTS: usize = 2;
+pub const MAX_UNCERTIFIED_SNAPSHOTS: usize = 2;
 
 /// The maximum number of checkpoints that the journal retains while the application still needs the blocks
 /// below them.
@@ -188,7 +188,7 @@ pub const KEPT_CHECKPOINT_VOTES: usize = 2;
 /// sustained load, the slowest application lags by the maximum: a full queue of blocks plus one fetch
 /// response. Two intervals must cover that lag. With a much shorter interval, no state is certified until the
 /// load ends, and the journals grow.
-pub const LEAST_CHECKPOINT_INTERVAL: u64 = ((MAX_WAITING_BLOCKS + MAX_FETCHED_BLOCKS) / 2) as u64;
+pub const MIN_CHECKPOINT_INTERVAL: u64 = ((MAX_WAITING_BLOCKS + MAX_FETCHED_BLOCKS) / 2) as u64;
 
 /// The number of heights above the committed one that a PBFT primary has in flight: one for each of the three
 /// phases, and one in transit.

@@ -10,13 +10,13 @@ use std::{
 };
 
 use crate::{
-    Caution, Command, CommittedBlock, Config, Core, Input, Message, Output, PeerAnswer, Recovery, Rejected,
-    ViewTimes, limits::MAX_FETCHED_BLOCKS,
+    Command, CommittedBlock, Config, Core, CoreRecovery, Input, InputRejection, Message, Output, PeerAnswer,
+    TimerAdjustment, ViewTimes, limits::MAX_FETCHED_BLOCKS,
 };
 use quorate_types::{Committee, CommitteeError, Digest, Epoch, Millis, Protocol, ReplicaIndex, SecretKey};
 
 /// How long to wait for a commit, in virtual time. This is enough for many views with the longest timeout.
-const PATIENCE: Millis = Millis::from_secs(3_600);
+const COMMIT_TIMEOUT: Millis = Millis::from_secs(3_600);
 
 /// The fault settings of the simulated network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Conditions {
 
 /// The behaviour of a simulated replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behaviour {
+pub enum LocalReplicaBehaviour {
     /// The replica follows the protocol.
     Honest,
     /// The replica sends no messages.
@@ -53,7 +53,7 @@ pub enum Behaviour {
 
 /// The total traffic sent by all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficTotals {
     /// The number of messages, counted once per receiver.
     pub messages: u64,
     /// The total size of the messages.
@@ -62,7 +62,7 @@ pub struct Traffic {
 
 /// An encoded message in the simulated network.
 #[derive(Clone, Debug)]
-struct Underway {
+struct InFlightMessage {
     from: ReplicaIndex,
     bytes: Vec<u8>,
 }
@@ -77,11 +77,11 @@ pub struct LocalCommittee {
     sent: u64,
     cores: Vec<Core>,
     /// The messages in flight to each replica, ordered by arrival time.
-    queues: Vec<BTreeMap<(Millis, u64), Underway>>,
+    queues: Vec<BTreeMap<(Millis, u64), InFlightMessage>>,
     /// For each replica, its committed blocks in order and how many of them the caller has taken.
     committed: Vec<(Vec<CommittedBlock>, usize)>,
-    behaviours: Vec<Behaviour>,
-    traffic: Traffic,
+    behaviours: Vec<LocalReplicaBehaviour>,
+    traffic: TrafficTotals,
     /// The digest of the command that `agree` is waiting for. `found` holds the block in which each replica
     /// committed it.
     awaited: Option<Digest>,
@@ -111,18 +111,18 @@ impl LocalCommittee {
             .collect();
         let members = keys.iter().map(SecretKey::public).collect();
         let committee = Committee::new(Digest::of_value(&seed), Epoch::new(1), members)?;
-        let committee = Arc::new(committee.agreeing_by(protocol));
+        let committee = Arc::new(committee.with_protocol(protocol));
         let core = |(me, key)| {
             let (committee, times) = (Arc::clone(&committee), ViewTimes::default());
-            Recovery::new(Config { committee, me, key, times, checkpoint_interval: 0 }).finish()
+            CoreRecovery::new(Config { committee, me, key, times, checkpoint_interval: 0 }).finish()
         };
         let places = committee.replicas();
         Ok(Self {
             cores: places.zip(keys).map(core).collect(),
             queues: vec![BTreeMap::new(); usize::from(replicas)],
             committed: vec![(Vec::new(), 0); usize::from(replicas)],
-            behaviours: vec![Behaviour::Honest; usize::from(replicas)],
-            traffic: Traffic::default(),
+            behaviours: vec![LocalReplicaBehaviour::Honest; usize::from(replicas)],
+            traffic: TrafficTotals::default(),
             awaited: None,
             found: BTreeMap::new(),
             committee,
@@ -146,12 +146,12 @@ impl LocalCommittee {
     }
 
     /// Sets a replica's behaviour from now on. If more than f replicas are faulty, nothing is committed.
-    pub fn behave(&mut self, replica: ReplicaIndex, behaviour: Behaviour) {
+    pub fn behave(&mut self, replica: ReplicaIndex, behaviour: LocalReplicaBehaviour) {
         self.behaviours[replica.as_usize()] = behaviour;
     }
 
     /// Makes all replicas apply `caution`, which shortens how long they wait for certain leaders.
-    pub fn heed(&mut self, caution: &Caution) {
+    pub fn set_caution(&mut self, caution: &TimerAdjustment) {
         for core in &mut self.cores {
             // Only messages and commands can be rejected.
             let _ = core.handle(self.now, Input::Caution(caution.clone()));
@@ -160,7 +160,7 @@ impl LocalCommittee {
 
     /// Returns the traffic sent since the committee was created.
     #[must_use]
-    pub const fn traffic(&self) -> Traffic {
+    pub const fn traffic(&self) -> TrafficTotals {
         self.traffic
     }
 
@@ -171,11 +171,12 @@ impl LocalCommittee {
     /// Returns [`NotCommitted`] if an honest replica has not committed the command within an hour of virtual
     /// time.
     pub fn agree(&mut self, at: ReplicaIndex, command: &Command) -> Result<CommittedBlock, NotCommitted> {
-        let until = self.now.plus(PATIENCE);
+        let until = self.now.plus(COMMIT_TIMEOUT);
         (self.awaited, self.found) = (Some(command.digest()), BTreeMap::new());
         // If the mempool is full, the command is not committed and the wait below fails.
-        let _ = self.give(at, Input::Submit(command.clone()));
-        let is_honest = |replica: &ReplicaIndex| self.behaviours[replica.as_usize()] == Behaviour::Honest;
+        let _ = self.deliver_input(at, Input::Submit(command.clone()));
+        let is_honest =
+            |replica: &ReplicaIndex| self.behaviours[replica.as_usize()] == LocalReplicaBehaviour::Honest;
         let honest: Vec<_> = self.committee.replicas().filter(is_honest).collect();
         while !honest.iter().all(|replica| self.found.contains_key(replica)) {
             if self.now > until || !self.step() {
@@ -212,17 +213,17 @@ impl LocalCommittee {
             queue.first_entry().filter(|first| first.key().0 <= self.now).map(OccupiedEntry::remove);
         let input = match arrived {
             // Drop a message that does not decode, as a real connection would.
-            Some(Underway { from, bytes }) => {
+            Some(InFlightMessage { from, bytes }) => {
                 borsh::from_slice(&bytes).ok().map(|message| Input::Message { from, message })
             }
             None => Some(Input::Timer),
         };
         // A rejected message has no effect.
-        let _ = input.map(|input| self.give(replica, input));
+        let _ = input.map(|input| self.deliver_input(replica, input));
         true
     }
 
-    fn give(&mut self, to: ReplicaIndex, input: Input) -> Result<(), Rejected> {
+    fn deliver_input(&mut self, to: ReplicaIndex, input: Input) -> Result<(), InputRejection> {
         let taken = self.cores[to.as_usize()].handle(self.now, input);
         while let Some(output) = self.cores[to.as_usize()].poll_output() {
             match output {
@@ -261,25 +262,25 @@ impl LocalCommittee {
     fn send(&mut self, from: ReplicaIndex, to: ReplicaIndex, message: &Message) {
         let Conditions { lost, garbled, delay, queue: most } = self.conditions;
         let (garbled, later) = match self.behaviours[from.as_usize()] {
-            Behaviour::Honest => (garbled, Millis::ZERO),
-            Behaviour::Silent => return,
-            Behaviour::Late(by) => (garbled, by),
-            Behaviour::Byzantine => (500, Millis::ZERO),
+            LocalReplicaBehaviour::Honest => (garbled, Millis::ZERO),
+            LocalReplicaBehaviour::Silent => return,
+            LocalReplicaBehaviour::Late(by) => (garbled, by),
+            LocalReplicaBehaviour::Byzantine => (500, Millis::ZERO),
         };
         let mut bytes = borsh::to_vec(message).expect("writing to memory does not fail");
         self.sent += 1;
         self.traffic.messages += 1;
         self.traffic.bytes += bytes.len() as u64;
-        if self.draw("loss", 1_000) < lost {
+        if self.random_below("loss", 1_000) < lost {
             return;
         }
-        if self.draw("garbling", 1_000) < garbled {
-            let (place, bit) = (self.draw("place", bytes.len() as u64), self.draw("bit", 8));
+        if self.random_below("garbling", 1_000) < garbled {
+            let (place, bit) = (self.random_below("place", bytes.len() as u64), self.random_below("bit", 8));
             bytes[usize::try_from(place).unwrap_or(0)] ^= 1 << bit;
         }
-        let takes = Millis::new(1 + self.draw("delay", delay.as_millis().max(1)));
+        let takes = Millis::new(1 + self.random_below("delay", delay.as_millis().max(1)));
         let queue = &mut self.queues[to.as_usize()];
-        queue.insert((self.now.plus(takes).plus(later), self.sent), Underway { from, bytes });
+        queue.insert((self.now.plus(takes).plus(later), self.sent), InFlightMessage { from, bytes });
         if queue.len() > most {
             queue.pop_first();
         }
@@ -287,15 +288,23 @@ impl LocalCommittee {
 
     /// Returns a pseudo-random number less than `below`, derived from the seed, the message number and the
     /// label `what`.
-    fn draw(&self, what: &str, below: u64) -> u64 {
+    fn random_below(&self, what: &str, below: u64) -> u64 {
         let digest = Digest::of_value(&(self.seed, self.sent, what));
         digest.as_bytes().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)) % below
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl LocalCommittee {
+    pub fn heed(&mut self, caution: &TimerAdjustment) {
+        self.set_caution(caution)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Behaviour, Conditions, LocalCommittee, NotCommitted};
+    use super::{Conditions, LocalCommittee, LocalReplicaBehaviour, NotCommitted};
     use crate::Command;
     use quorate_types::{Protocol, ReplicaIndex};
 
@@ -304,11 +313,11 @@ mod tests {
     }
 
     #[test]
-    fn honest_replicas_agree_on_a_stormy_network_beside_a_byzantine_one() {
+    fn honest_replicas_agree_despite_a_lossy_network_and_a_byzantine_replica() {
         for protocol in Protocol::ALL {
             let mut committee = LocalCommittee::new(protocol, 4, Conditions::STORMY, 7)
                 .expect("four is a valid committee size");
-            committee.behave(ReplicaIndex::new(3), Behaviour::Byzantine);
+            committee.behave(ReplicaIndex::new(3), LocalReplicaBehaviour::Byzantine);
             for number in 0..20 {
                 let at = ReplicaIndex::new(number % 3);
                 let committed = committee.agree(at, &command(number)).expect("one of four may be Byzantine");

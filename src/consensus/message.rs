@@ -19,7 +19,7 @@ use crate::{
     pbft::PbftMessage,
     voting::{
         certificate::{
-            BlockId, CertificateError, QuorumCertificate, TimeoutCertificate, Verified, check_signature,
+            BlockId, ConsensusVerifyError, QuorumCertificate, TimeoutCertificate, Verified, check_signature,
             proposal_statement, timeout_statement,
         },
         vote::Vote,
@@ -39,7 +39,7 @@ pub enum Message {
     /// The newest certificates, for a peer that is behind.
     Certificates(Certificates),
     /// Commands that are waiting to be ordered.
-    Commands(#[borsh(deserialize_with = "batch")] Vec<Command>),
+    Commands(#[borsh(deserialize_with = "read_commands")] Vec<Command>),
     /// A request for the blocks up to a certified one.
     BlockRequest(BlockRequest),
     /// A response to a block request, with a certified chain.
@@ -49,13 +49,13 @@ pub enum Message {
     /// A certified checkpoint (rule CONS-K2).
     Checkpoint(StableCheckpoint),
     /// A response that the requested blocks or chunks were deleted (rule CONS-K4).
-    Gone(Gone),
+    Gone(GoneResponse),
     /// A request for chunks of a checkpoint's snapshot (rule CONS-K4).
     ChunkRequest(ChunkRequest),
     /// A response to a chunk request, with a proof for each chunk.
     Chunks(Chunks),
     /// The digests of commands that the recipient sent and that are already committed (rule CONS-D1).
-    Committed(#[borsh(deserialize_with = "committed_commands")] Vec<Digest>),
+    Committed(#[borsh(deserialize_with = "read_command_digests")] Vec<Digest>),
     /// A PBFT-specific message.
     Pbft(PbftMessage),
 }
@@ -75,12 +75,12 @@ impl Proposal {
     /// Verifies the proposer's signature, but not the certificates inside the proposal.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if the proposer is not a committee member or the signature is invalid.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    /// Returns [`ConsensusVerifyError`] if the proposer is not a committee member or the signature is invalid.
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let certificates = self.certificates_digest();
         let statement = proposal_statement(committee, self.block.view(), self.block.id(), certificates);
         check_signature(committee, self.block.proposer(), &statement, &self.signature)?;
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 
     /// Returns the SHA-256 digest of [`Self::certificates_bytes`], which the signature covers.
@@ -123,15 +123,15 @@ impl Timeout {
     /// Verifies the sender's signature, but not the certificates inside the timeout.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if the sender is not a committee member, the signature is invalid, or the
+    /// Returns [`ConsensusVerifyError`] if the sender is not a committee member, the signature is invalid, or the
     /// QC is not from an earlier view.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let statement = timeout_statement(committee, self.view, self.high_qc.view);
         check_signature(committee, self.sender, &statement, &self.signature)?;
         if self.high_qc.view >= self.view {
-            return Err(CertificateError::FromTheFuture);
+            return Err(ConsensusVerifyError::FromTheFuture);
         }
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }
 
@@ -159,7 +159,7 @@ pub struct BlockRequest {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct BlockResponse {
     /// The blocks of the chain, lowest first.
-    #[borsh(deserialize_with = "fetched_blocks")]
+    #[borsh(deserialize_with = "read_blocks")]
     pub blocks: Vec<Arc<Block>>,
     /// The certificate of the last block.
     pub tip: QuorumCertificate,
@@ -167,7 +167,7 @@ pub struct BlockResponse {
 
 /// A request from one replica to another for blocks or snapshot chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Asked {
+pub enum CatchUpRequest {
     /// A request for blocks.
     Blocks(BlockRequest),
     /// A request for snapshot chunks.
@@ -176,9 +176,9 @@ pub enum Asked {
 
 /// A response that the requested blocks or chunks have been deleted (rule CONS-K4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Gone {
+pub struct GoneResponse {
     /// A copy of the request that this responds to.
-    pub asked: Asked,
+    pub asked: CatchUpRequest,
     /// The responder's newest certified checkpoint, which is above the requested data.
     pub checkpoint: StableCheckpoint,
 }
@@ -204,22 +204,22 @@ pub struct Chunks {
     /// The index of the first chunk.
     pub first: u32,
     /// The chunks, with consecutive indexes.
-    #[borsh(deserialize_with = "sent_chunks")]
+    #[borsh(deserialize_with = "read_chunks")]
     pub chunks: Vec<ProvenChunk>,
 }
 
-fn sent_chunks<R: io::Read>(reader: &mut R) -> io::Result<Vec<ProvenChunk>> {
+fn read_chunks<R: io::Read>(reader: &mut R) -> io::Result<Vec<ProvenChunk>> {
     bounded_list(reader, MAX_SENT_CHUNKS)
 }
 
-fn batch<R: io::Read>(reader: &mut R) -> io::Result<Vec<Command>> {
+fn read_commands<R: io::Read>(reader: &mut R) -> io::Result<Vec<Command>> {
     bounded_list(reader, MAX_GOSSIP_COMMANDS)
 }
 
-fn committed_commands<R: io::Read>(reader: &mut R) -> io::Result<Vec<Digest>> {
+fn read_command_digests<R: io::Read>(reader: &mut R) -> io::Result<Vec<Digest>> {
     bounded_list(reader, MAX_GOSSIP_COMMANDS)
 }
 
-fn fetched_blocks<R: io::Read>(reader: &mut R) -> io::Result<Vec<Arc<Block>>> {
+fn read_blocks<R: io::Read>(reader: &mut R) -> io::Result<Vec<Arc<Block>>> {
     bounded_list(reader, MAX_FETCHED_BLOCKS)
 }

@@ -4,17 +4,17 @@
 //! This module counts only endorsements; consensus supplies the other counts. Invariant: totals never
 //! decrease, even across a restart, because the newest totals are stored in a signing record.
 
-use crate::{Cycle, Output, Seal};
-use quorate_consensus::Caution;
+use crate::{Cycle, CycleOutput, SigningRecord};
+use quorate_consensus::TimerAdjustment;
 use quorate_knowledge::{
-    conduct::{ConductStatement, Response},
+    conduct::{ConductResponse, ConductStatement},
     log::command::ControlCommand,
 };
 use quorate_types::{ConductCounts, WindowIndex};
 
 /// The conduct counts that the control cycle adds to those from consensus.
 #[derive(Debug, Default)]
-pub(crate) struct OwnCounts {
+pub(crate) struct LocalConductCounts {
     /// The last totals signed before this process started. `None` until they are first looked up.
     before_start: Option<ConductCounts>,
     /// The counts for peers' endorsements since this process started.
@@ -25,8 +25,8 @@ impl Cycle {
     /// Signs and submits this replica's conduct statement for a window, at most once. `observed` holds the
     /// counts from consensus since the process started. Call it before reporting the window, so that the
     /// statement is already logged when the window closes.
-    pub fn testify(&mut self, window: WindowIndex, observed: &ConductCounts) {
-        let newest = self.seals.newest_conduct();
+    pub fn submit_conduct_statement(&mut self, window: WindowIndex, observed: &ConductCounts) {
+        let newest = self.signing_records.newest_conduct();
         let has_peers = self.committee.size().replicas() > 1;
         if self.state.conduct().is_none() || !has_peers || newest.is_some_and(|(newest, _)| window <= *newest)
         {
@@ -39,16 +39,24 @@ impl Cycle {
             observed.iter().chain(self.counts.endorsements.iter()).filter(|(peer, ..)| is_peer(*peer)),
         );
         let statement = ConductStatement::sign(self.me, window, &totals, &self.committee, &self.key);
-        self.seal(Seal::Conduct { window, totals });
-        self.outputs.push_back(Output::Submit(ControlCommand::Conduct(statement).encode()));
+        self.record_signature(SigningRecord::Conduct { window, totals });
+        self.outputs.push_back(CycleOutput::Submit(ControlCommand::Conduct(statement).encode()));
     }
 
     /// Returns the leader timeout adjustments that consensus should apply in the current state.
     #[must_use]
-    pub fn caution(&self) -> Caution {
-        self.state.conduct().map_or_else(Caution::default, |conduct| Caution {
-            distrusted: conduct.in_force(Response::LessInfluence),
+    pub fn caution(&self) -> TimerAdjustment {
+        self.state.conduct().map_or_else(TimerAdjustment::default, |conduct| TimerAdjustment {
+            distrusted: conduct.in_force(ConductResponse::LessInfluence),
             halves_timer: conduct.settings().respond && conduct.threat_level().halves_timer(),
         })
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Cycle {
+    pub fn testify(&mut self, window: WindowIndex, observed: &ConductCounts) {
+        self.submit_conduct_statement(window, observed)
     }
 }

@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use crate::{
     Cycle,
-    snapshot::{end_chunk, end_of, take_next},
+    snapshot::{encode_end_chunk, end_chunk, take_next_root},
 };
 use quorate_consensus::{
-    Base, CertificateError, CommittedBlock, EpochEnd, Heirs, ProvenChunk, StableCheckpoint,
+    CheckpointRecord, CommittedBlock, ConsensusVerifyError, ContinuingMembers, EpochEnd, ProvenChunk,
+    StableCheckpoint,
 };
 use quorate_documents::{
     root::{RootError, VerifiedRoot},
@@ -24,7 +25,7 @@ use quorate_types::{Epoch, Height, InclusionProof, View, leaf_hash};
 
 /// Proof of the end of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Ending {
+pub enum EpochEndProof {
     /// A quorum certified the end of the epoch.
     Certified {
         /// The checkpoint with the epoch's last height and its state.
@@ -48,7 +49,7 @@ pub enum EndingError {
         /// The epoch that the proof is for.
         epoch: Epoch,
         /// The reason why the certificate is invalid.
-        error: CertificateError,
+        error: ConsensusVerifyError,
     },
     /// The proof is for a different state, or for a state in which the epoch continues.
     #[error("the certified state does not end the epoch")]
@@ -88,16 +89,16 @@ impl Cycle {
     /// Returns the end-of-epoch information for consensus if `last` ended the epoch.
     #[must_use]
     pub fn end_with(&self, last: &CommittedBlock) -> Option<EpochEnd> {
-        let heirs = Heirs::of(&self.committee, self.state.next_root()?.committee());
+        let heirs = ContinuingMembers::of(&self.committee, self.state.next_root()?.committee());
         Some(EpochEnd { last: last.clone(), heirs })
     }
 }
 
-impl Ending {
+impl EpochEndProof {
     /// Extracts the proof from a checkpoint record. Returns `None` if the epoch continues after the
     /// checkpoint or starts with it.
     #[must_use]
-    pub fn of(base: &Base) -> Option<Self> {
+    pub fn of(base: &CheckpointRecord) -> Option<Self> {
         if base.checkpoint.checkpoint().view == View::ZERO {
             return None;
         }
@@ -111,14 +112,14 @@ impl Ending {
     /// Encodes the first chunk of an epoch's final state, which holds the envelope of the next root.
     #[must_use]
     pub fn chunk(next: Vec<u8>) -> Vec<u8> {
-        end_of(next)
+        encode_end_chunk(next)
     }
 
     /// Returns the envelope of the next root in this chunk, exactly as it was committed. Returns `None` for
     /// any other chunk.
     #[must_use]
     pub fn next_in(mut chunk: &[u8]) -> Option<Vec<u8>> {
-        take_next(&mut chunk).ok().flatten()
+        take_next_root(&mut chunk).ok().flatten()
     }
 
     /// Creates the proof for an epoch that lost its quorum, from the recovery root.
@@ -134,8 +135,8 @@ impl Ending {
     /// Returns [`EndingError`] if this is not a valid proof of the end of that epoch.
     pub fn verify(&self, root: &VerifiedRoot) -> Result<VerifiedRoot, EndingError> {
         let next = match self {
-            Self::Certified { last, next } => certified(root, last, next)?,
-            Self::Lost { next } => VerifiedRoot::following(root.before(), next)?,
+            Self::Certified { last, next } => verify_certified_end(root, last, next)?,
+            Self::Lost { next } => VerifiedRoot::following(root.as_predecessor(), next)?,
         };
         if matches!(self, Self::Lost { .. }) != next.root().recovery.is_some() {
             return Err(EndingError::NotAnEnd);
@@ -147,7 +148,7 @@ impl Ending {
     }
 }
 
-fn certified(
+fn verify_certified_end(
     root: &VerifiedRoot,
     last: &StableCheckpoint,
     next: &ProvenChunk,
@@ -159,10 +160,10 @@ fn certified(
     if !next.is_chunk_of(&checkpoint.state, 0) {
         return Err(EndingError::NotAnEnd);
     }
-    let next = Ending::next_in(&next.bytes).ok_or(EndingError::NotAnEnd)?;
-    let next = VerifiedRoot::following(root.before(), &next)?;
-    if !Heirs::of(committee, next.committee()).have_signed(&last.get().certificate) {
+    let next = EpochEndProof::next_in(&next.bytes).ok_or(EndingError::NotAnEnd)?;
+    let next = VerifiedRoot::following(root.as_predecessor(), &next)?;
+    if !ContinuingMembers::of(committee, next.committee()).have_signed(&last.get().certificate) {
         return Err(EndingError::NoHeirs(committee.epoch()));
     }
-    Ok(next.beginning_at(checkpoint.state.ends_at(checkpoint.height)))
+    Ok(next.with_origin(checkpoint.state.ends_at(checkpoint.height)))
 }

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{CycleConfig, Ending, EndingError};
+use crate::{CycleConfig, EndingError, EpochEndProof};
 use quorate_documents::{
     genesis::Genesis,
     root::{EpochParameters, Roots, VerifiedRoot},
@@ -32,7 +32,7 @@ pub struct EpochProgress {
 
 /// The role of a replica key in the newest epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum EpochRole {
     /// The key belongs to the committee member with this index.
     Member(ReplicaIndex),
     /// The key belonged to an earlier committee but not to the newest one.
@@ -60,13 +60,13 @@ impl EpochChain {
         self.roots.newest().committee().epoch()
     }
 
-    /// Returns the encoded [`Ending`] of each earlier epoch.
+    /// Returns the encoded [`EpochEndProof`] of each earlier epoch.
     #[must_use]
     pub const fn endings(&self) -> &BTreeMap<Epoch, Vec<u8>> {
         &self.endings
     }
 
-    /// Advances to the next epoch, given the encoded [`Ending`] of the newest epoch.
+    /// Advances to the next epoch, given the encoded [`EpochEndProof`] of the newest epoch.
     ///
     /// A recovery root carries only the owners' signatures, and stays valid even if the quorum returns and
     /// makes it unnecessary. It is therefore not allowed to undo blocks that this replica has committed,
@@ -75,7 +75,7 @@ impl EpochChain {
     /// # Errors
     /// Returns [`EndingError`] if the proof is rejected. The chain is then unchanged.
     pub fn follow(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EndingError> {
-        let ending: Ending = borsh::from_slice(bytes).map_err(|_| EndingError::NotAnEnd)?;
+        let ending: EpochEndProof = borsh::from_slice(bytes).map_err(|_| EndingError::NotAnEnd)?;
         let (epoch, next) = (self.epoch(), ending.verify(self.roots.newest())?);
         if let Some(recovery) =
             next.root().recovery.filter(|it| it.height < progress.height && !progress.is_closed)
@@ -93,12 +93,12 @@ impl EpochChain {
 
     /// Returns a key's role in the newest epoch.
     #[must_use]
-    pub fn role(&self, key: &PublicKey) -> Role {
-        let was_member = || self.roots.former().iter().any(|root| root.committee().place_of(key).is_some());
-        match self.roots.newest().committee().place_of(key) {
-            Some(place) => Role::Member(place),
-            None if was_member() => Role::Former,
-            None => Role::Outsider,
+    pub fn role(&self, key: &PublicKey) -> EpochRole {
+        let was_member = || self.roots.former().iter().any(|root| root.committee().index_of(key).is_some());
+        match self.roots.newest().committee().index_of(key) {
+            Some(place) => EpochRole::Member(place),
+            None if was_member() => EpochRole::Former,
+            None => EpochRole::Outsider,
         }
     }
 
@@ -107,7 +107,7 @@ impl EpochChain {
     pub fn former_members(&self) -> Vec<PublicKey> {
         let earlier = self.roots.former().iter().flat_map(|root| root.committee().iter());
         let mut keys: Vec<_> =
-            earlier.map(|(_, key)| *key).filter(|key| self.role(key) == Role::Former).collect();
+            earlier.map(|(_, key)| *key).filter(|key| self.role(key) == EpochRole::Former).collect();
         keys.sort_unstable_by_key(PublicKey::id);
         keys.dedup();
         keys
@@ -127,16 +127,16 @@ impl EpochChain {
     /// Returns how many peers must have seen a replica in the newest epoch to prove that its missing journal
     /// was lost.
     #[must_use]
-    pub fn witnesses_of_a_lost_journal(&self) -> usize {
+    pub fn peers_needed_to_prove_journal_loss(&self) -> usize {
         self.roots.newest().committee().size().one_honest()
     }
 
     /// Returns the control cycle configuration for `key` in `epoch`, or `None` if the key is not in that
     /// epoch's committee.
     #[must_use]
-    pub fn seat(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
+    pub fn cycle_config(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
         let root = self.roots.of(epoch)?;
-        let me = root.committee().place_of(&key.public())?;
+        let me = root.committee().index_of(&key.public())?;
         let before = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
         let rules = root.root().rules.and_then(Rules::numbered).unwrap_or(genesis.rules);
         let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
@@ -159,20 +159,22 @@ impl EpochChain {
 
 #[cfg(test)]
 mod tests {
-    use super::{EpochChain, EpochProgress, Role};
-    use crate::{Cycle, Ending, EndingError};
+    use super::{EpochChain, EpochProgress, EpochRole};
+    use crate::{Cycle, EndingError, EpochEndProof};
     use quorate_documents::{
-        fixtures::{finding_policy, next_root, owner_keys, replica_keys, roots, seal, verified_root},
+        fixtures::{
+            finding_policy, next_root, owner_keys, replica_keys, roots, signed_envelope, verified_root,
+        },
         genesis::{Genesis, Parameters},
         policy::{Condition, Statistic},
-        root::{EpochParameters, ROOT_TYPE, Recovery, Root, VerifiedRoot},
+        root::{EpochParameters, ROOT_TYPE, RecoveryPoint, Root, VerifiedRoot},
         rules::Rules,
     };
     use quorate_types::{Digest, Epoch, Height, Millis, Quantity, SourceId};
     use std::collections::BTreeMap;
 
     #[test]
-    fn the_founding_policies_need_not_fit_the_windows_of_a_later_epoch() {
+    fn original_policies_need_not_fit_the_window_length_of_a_later_epoch() {
         let mut policy = finding_policy("flow");
         policy.indicator.statistic = Statistic::Increase;
         policy.indicator.selector.source = SourceId::new("engine").ok();
@@ -191,12 +193,14 @@ mod tests {
         let parameters = EpochParameters { window, ..EpochParameters::default() };
         assert!(genesis.check().is_ok() && genesis.clone().with(parameters).check().is_err());
 
-        let next = seal(ROOT_TYPE, Root { parameters, ..next_root() }.to_bytes(), &owner_keys());
+        let next = signed_envelope(ROOT_TYPE, Root { parameters, ..next_root() }.to_bytes(), &owner_keys());
         let mut roots = roots();
-        roots.push(VerifiedRoot::following(verified_root().before(), &next).expect("its owners have signed"));
+        roots.push(
+            VerifiedRoot::following(verified_root().as_predecessor(), &next).expect("its owners have signed"),
+        );
         let epochs = EpochChain { roots, endings: BTreeMap::new() };
         let seat = epochs
-            .seat(Epoch::new(2), &genesis, &replica_keys()[0])
+            .cycle_config(Epoch::new(2), &genesis, &replica_keys()[0])
             .expect("the replica stays in the committee");
         assert_eq!(seat.genesis.parameters.window, Millis::from_secs(600));
         assert!(Cycle::new(seat).is_ok());
@@ -204,10 +208,11 @@ mod tests {
 
     #[test]
     fn a_recovery_root_is_refused_only_above_its_height_in_an_open_epoch() {
-        let recovery = Some(Recovery { height: Height::new(27), state: Digest::ZERO, chunks: 1, bytes: 1 });
+        let recovery =
+            Some(RecoveryPoint { height: Height::new(27), state: Digest::ZERO, chunks: 1, bytes: 1 });
         let mut next = Root { recovery, ..next_root() };
         next.replicas.pop();
-        let ending = Ending::Lost { next: seal(ROOT_TYPE, next.to_bytes(), &owner_keys()) };
+        let ending = EpochEndProof::Lost { next: signed_envelope(ROOT_TYPE, next.to_bytes(), &owner_keys()) };
         let ending = borsh::to_vec(&ending).expect("writing to memory does not fail");
         for (height, is_closed, follows) in
             [(124, false, false), (124, true, true), (27, false, true), (0, false, true)]
@@ -216,7 +221,7 @@ mod tests {
             let followed = chain.follow(&ending, EpochProgress { height: Height::new(height), is_closed });
             assert_eq!(matches!(followed, Err(EndingError::WouldRollBack { .. })), !follows, "{followed:?}");
             let last = replica_keys().last().expect("four").public();
-            assert_eq!(chain.role(&last) == Role::Former, follows, "at height {height}");
+            assert_eq!(chain.role(&last) == EpochRole::Former, follows, "at height {height}");
         }
     }
 }

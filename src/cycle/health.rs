@@ -1,14 +1,14 @@
 //! Computes the health level of the control loop for the status. The API renders the result as text, and the
 //! simulator compares it with the ground truth.
 //!
-//! The control loop does not depend on this module. Invariant: the level is [`Level::Full`] only if there is
-//! no [`Problem`].
+//! The control loop does not depend on this module. Invariant: the level is [`HealthLevel::Full`] only if there is
+//! no [`HealthProblem`].
 
 use std::collections::BTreeMap;
 
-use crate::hindered::{HALTED, is_blind};
-use quorate_documents::{genesis::Parameters, policy::Mode};
-use quorate_knowledge::{fold::State, log::change::ClosedWindow};
+use crate::blocked_policies::{HALTED, is_blind};
+use quorate_documents::{genesis::Parameters, policy::PolicyMode};
+use quorate_knowledge::{fold::ReplicatedState, log::change::MergedWindow};
 use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowIndex};
 
 /// The window lag that is allowed on top of three window lengths. Beyond that, the loop is considered to
@@ -25,7 +25,7 @@ const MAX_NAMED_TARGETS: usize = 16;
 
 /// The health level of the control loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
+pub enum HealthLevel {
     /// There is no problem.
     Full,
     /// The loop runs despite a problem.
@@ -38,17 +38,17 @@ pub enum Level {
 
 /// A replica's observations, before any threshold is applied.
 #[derive(Clone, Debug, Default)]
-pub struct Facts<'a> {
+pub struct HealthInputs<'a> {
     /// The reasons why the replica is not ready. Each entry has what is missing, and whether that prevents
     /// certification.
     pub not_ready: Vec<(&'a str, bool)>,
     /// The agreed time.
     pub now: UnixMillis,
-    /// How far closed windows lag behind. See [`Progress::lag`].
+    /// How far closed windows lag behind. See [`WindowProgress::lag`].
     pub window_lag: Millis,
-    /// The time since which all closed windows were empty. See [`Progress::without_series_since`].
+    /// The time since which all closed windows were empty. See [`WindowProgress::without_series_since`].
     pub without_series_since: Option<UnixMillis>,
-    /// Whether the replica has run long enough to assess its telemetry. See [`Progress::is_settled`].
+    /// Whether the replica has run long enough to assess its telemetry. See [`WindowProgress::is_settled`].
     pub is_settled: bool,
     /// The peers that the replica is not connected to.
     pub unreachable_peers: Vec<&'a str>,
@@ -62,7 +62,7 @@ pub struct Facts<'a> {
     pub replicas_without_telemetry: Vec<&'a str>,
     /// Whether some source reaches too few replicas to produce a reading.
     pub has_unreadable_source: bool,
-    /// The name and reason label (`by`) of each [`BlockedPolicy`](crate::hindered::BlockedPolicy).
+    /// The name and reason label (`by`) of each [`BlockedPolicy`](crate::blocked_policies::BlockedPolicy).
     pub blocked_policies: Vec<(&'a str, &'a str)>,
     /// The failing exports of the replica's own telemetry.
     pub failing_collectors: Vec<&'a str>,
@@ -108,14 +108,14 @@ impl TargetFault {
 /// Returns whether the target at index `place` needs an agent, so that never having had one is a problem. A
 /// target that is stopped or in shadow mode needs none.
 #[must_use]
-pub fn needs_agent(state: &State, place: usize) -> bool {
+pub fn needs_agent(state: &ReplicatedState, place: usize) -> bool {
     state.operations().target(place).is_some_and(|permit| !permit.is_stopped())
-        && state.genesis().targets.get(place).is_some_and(|target| target.mode == Mode::Act)
+        && state.genesis().targets.get(place).is_some_and(|target| target.mode == PolicyMode::Act)
 }
 
-/// A reason why the level is not [`Level::Full`].
+/// A reason why the level is not [`HealthLevel::Full`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Problem<'a> {
+pub enum HealthProblem<'a> {
     /// The replica is not ready. Carries what is missing.
     NotReady(&'a str),
     /// Closed windows lag too far behind. Carries the age of the newest one.
@@ -146,83 +146,87 @@ pub enum Problem<'a> {
     FailingCollector(&'a str),
 }
 
-impl<'a> Facts<'a> {
+impl<'a> HealthInputs<'a> {
     /// Returns the level, and the problems in the order in which the status lists them.
     #[must_use]
-    pub fn assess(&self, parameters: &Parameters) -> (Level, Vec<Problem<'a>>) {
+    pub fn assess(&self, parameters: &Parameters) -> (HealthLevel, Vec<HealthProblem<'a>>) {
         let is_stale = self.window_lag > parameters.window.times(3).plus(MAX_LAG);
         // Exporters may send as rarely as once per `longest_hold`, so a shorter gap is normal.
         let blind_since =
             self.without_series_since.filter(|since| self.now.since(*since) >= parameters.longest_hold);
-        let mut problems: Vec<_> = self.not_ready.iter().map(|(lacks, _)| Problem::NotReady(lacks)).collect();
-        problems.extend(is_stale.then_some(Problem::StaleWindows(self.window_lag)));
-        problems.extend(blind_since.map(Problem::NoSeries));
-        problems.extend(self.unreachable_peers.iter().copied().map(Problem::UnreachablePeer));
-        problems.extend(self.peers_not_voting.iter().copied().map(Problem::PeerNotVoting));
+        let mut problems: Vec<_> =
+            self.not_ready.iter().map(|(lacks, _)| HealthProblem::NotReady(lacks)).collect();
+        problems.extend(is_stale.then_some(HealthProblem::StaleWindows(self.window_lag)));
+        problems.extend(blind_since.map(HealthProblem::NoSeries));
+        problems.extend(self.unreachable_peers.iter().copied().map(HealthProblem::UnreachablePeer));
+        problems.extend(self.peers_not_voting.iter().copied().map(HealthProblem::PeerNotVoting));
         for unserved in self.unserved_targets.iter().take(MAX_NAMED_TARGETS) {
             let UnservedTarget { target, is_agent_silent, fault, unapplied } = *unserved;
             // An agent is not counted as alive for a target that it cannot read.
             let is_silent = is_agent_silent && fault != Some(TargetFault::Unreadable);
-            problems.extend(is_silent.then_some(Problem::SilentAgent(target)));
-            problems.extend(fault.map(|fault| Problem::FaultyTarget(target, fault)));
-            problems.extend(unapplied.map(|(seq, issued)| Problem::MissingReceipt(target, seq, issued)));
+            problems.extend(is_silent.then_some(HealthProblem::SilentAgent(target)));
+            problems.extend(fault.map(|fault| HealthProblem::FaultyTarget(target, fault)));
+            problems
+                .extend(unapplied.map(|(seq, issued)| HealthProblem::MissingReceipt(target, seq, issued)));
         }
         if let more @ 1.. = self.unserved_targets.len().saturating_sub(MAX_NAMED_TARGETS) {
-            problems.push(Problem::MoreTargets(more));
+            problems.push(HealthProblem::MoreTargets(more));
         }
         let halted = self.blocked_policies.iter().filter(|(_, by)| *by == HALTED);
         let halted: Vec<&str> = halted.map(|(policy, _)| *policy).collect();
-        problems.extend((!halted.is_empty()).then_some(Problem::HaltedPolicies(halted)));
+        problems.extend((!halted.is_empty()).then_some(HealthProblem::HaltedPolicies(halted)));
         if self.is_settled {
             problems.extend(self.telemetry_problems());
         }
-        problems.extend(self.failing_collectors.iter().copied().map(Problem::FailingCollector));
+        problems.extend(self.failing_collectors.iter().copied().map(HealthProblem::FailingCollector));
         let level = if is_stale || self.not_ready.iter().any(|(_, holds)| *holds) {
-            Level::Holding
+            HealthLevel::Holding
         } else if blind_since.is_some() || self.has_unreadable_source {
-            Level::Blind
+            HealthLevel::Blind
         } else if problems.is_empty() {
-            Level::Full
+            HealthLevel::Full
         } else {
-            Level::Degraded
+            HealthLevel::Degraded
         };
         (level, problems)
     }
 
     /// Lists the telemetry problems that prevent the control loop from detecting symptoms.
-    fn telemetry_problems(&self) -> impl Iterator<Item = Problem<'a>> {
+    fn telemetry_problems(&self) -> impl Iterator<Item = HealthProblem<'a>> {
         let mut by_cause: BTreeMap<&str, Vec<&SourceId>> = BTreeMap::new();
         for (source, cause) in &self.unknown_sources {
             by_cause.entry(cause).or_default().push(source);
         }
-        let sources = by_cause.into_iter().map(|(cause, sources)| Problem::UnknownSources(cause, sources));
-        let replicas = self.replicas_without_telemetry.iter().copied().map(Problem::ReplicaWithoutTelemetry);
+        let sources =
+            by_cause.into_iter().map(|(cause, sources)| HealthProblem::UnknownSources(cause, sources));
+        let replicas =
+            self.replicas_without_telemetry.iter().copied().map(HealthProblem::ReplicaWithoutTelemetry);
         let blind = self.blocked_policies.iter().filter(|(_, by)| is_blind(by));
         let blind: Vec<&str> = blind.map(|(policy, _)| *policy).collect();
-        sources.chain(replicas).chain((!blind.is_empty()).then_some(Problem::BlindPolicies(blind)))
+        sources.chain(replicas).chain((!blind.is_empty()).then_some(HealthProblem::BlindPolicies(blind)))
     }
 }
 
 /// The progress of agreed time and windows since the replica or its epoch started.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub struct WindowProgress {
     /// The first agreed time that was recorded, or zero if there is none yet.
-    began: UnixMillis,
+    started_at: UnixMillis,
     /// The delay, in agreed time, between the end of the newest closed window and the moment it closed.
     closing_lag: Millis,
     without_series_since: Option<UnixMillis>,
 }
 
-impl Progress {
+impl WindowProgress {
     /// Records the agreed time. `agreed` is zero if there is no agreed time yet.
     pub fn record_time(&mut self, agreed: UnixMillis) {
-        if self.began == UnixMillis::ZERO {
-            self.began = agreed;
+        if self.started_at == UnixMillis::ZERO {
+            self.started_at = agreed;
         }
     }
 
     /// Records the next closed window, and returns how late it closed.
-    pub fn record_window(&mut self, closed: &ClosedWindow, parameters: &Parameters) -> Millis {
+    pub fn record_window(&mut self, closed: &MergedWindow, parameters: &Parameters) -> Millis {
         let since = self.without_series_since.unwrap_or(closed.closed_at);
         self.without_series_since = closed.series.is_empty().then_some(since);
         self.closing_lag = closed.closed_at.since(closed.window.close(parameters.window));
@@ -231,14 +235,15 @@ impl Progress {
 
     /// Returns the first agreed time that was recorded, or zero.
     #[must_use]
-    pub const fn began(&self) -> UnixMillis {
-        self.began
+    pub const fn started_at(&self) -> UnixMillis {
+        self.started_at
     }
 
     /// Returns whether the replica has run long enough to assess its telemetry.
     #[must_use]
     pub fn is_settled(&self, agreed: UnixMillis, parameters: &Parameters) -> bool {
-        self.began > UnixMillis::ZERO && agreed >= self.began.plus(parameters.window.times(SETTLING_WINDOWS))
+        self.started_at > UnixMillis::ZERO
+            && agreed >= self.started_at.plus(parameters.window.times(SETTLING_WINDOWS))
     }
 
     /// Returns how far closed windows lag behind. `now` must come from the replica's own clock, because

@@ -7,18 +7,18 @@
 //! Like consensus, it is sans-IO: methods take inputs and the current time, and [`Cycle::poll_output`]
 //! returns the resulting actions in order. It implements no protocol itself and reads no clock.
 //!
-//! Invariants: an [`Output::Seal`] is durable before any later output leaves the replica, and no output
+//! Invariants: an [`CycleOutput::Seal`] is durable before any later output leaves the replica, and no output
 //! carries a plan's bytes to a peer before a quorum has endorsed them.
 
+pub mod blocked_policies;
 mod conduct;
 mod ending;
 mod epoch_chain;
 pub mod health;
-pub mod hindered;
 mod journal_mark;
 mod reporting;
 mod reports;
-mod seals;
+mod signing_records;
 mod snapshot;
 mod submissions;
 #[cfg(test)]
@@ -33,7 +33,9 @@ use std::{
 use quorate_analyze::Analyzer;
 use quorate_consensus::{
     Block,
-    certify::{Certification, Collector, Endorsement, EndorsementError, Subject, SubjectKind},
+    certify::{
+        Certification, Endorsement, EndorsementCollector, EndorsementError, EndorsementSubject, SubjectKind,
+    },
 };
 use quorate_documents::{
     advice::{ADVICE_TYPE, Advice},
@@ -41,35 +43,35 @@ use quorate_documents::{
     finding::Finding,
     genesis::{Genesis, GenesisError},
     head::{HEAD_TYPE, Head},
-    observation::{Missed, MissedSources, ReportHeader, Tick, Unheard, WindowSummary},
+    observation::{MissedSamples, MissedSources, ReportHeader, Tick, UnconfirmedSources, WindowSummary},
     plan::{PLAN_TYPE, Plan},
     root::{Operators, VerifiedRoot},
 };
 use quorate_knowledge::{
-    evidence::{EvidenceKind, MAX_PROOFS, Slot, VerifiedEvidence, false_signature},
-    fold::State,
+    evidence::{EvidenceKind, MAX_PROOFS, StatementSlot, VerifiedEvidence, false_signature},
+    fold::ReplicatedState,
     log::{
-        change::{Change, ClosedWindow},
+        change::{FoldChange, MergedWindow},
         command::{ControlCommand, EncodedCommand, SharedBody},
     },
 };
-use quorate_monitor::Unseen;
+use quorate_monitor::UnseenSources;
 use quorate_plan::{PlanningReport, plan};
 use quorate_types::{
     Committee, ConductCounter, CycleNumber, Digest, Evidence, ReplicaIndex, SecretKey, SourceId, UnixMillis,
     WindowIndex,
 };
 
-use conduct::OwnCounts;
-pub use ending::{Ending, EndingError};
-pub use epoch_chain::{EpochChain, EpochProgress, Role};
+use conduct::LocalConductCounts;
+pub use ending::{EndingError, EpochEndProof};
+pub use epoch_chain::{EpochChain, EpochProgress, EpochRole};
 pub use journal_mark::JournalMark;
-pub use reporting::Reporting;
-use reports::HeardReports;
-pub use seals::Seal;
-use seals::{Known, Seals};
-use submissions::Submission;
-pub use visibility::{Undecided, Visibility};
+pub use reporting::ReportSchedule;
+use reports::DoubleReportDetector;
+pub use signing_records::SigningRecord;
+use signing_records::{SigningRecords, SigningStatus};
+use submissions::PlanSubmission;
+pub use visibility::{TelemetryProblemTracker, UndecidedReason};
 
 /// The configuration that a replica needs to run the control cycle.
 #[derive(Clone, Debug)]
@@ -90,18 +92,18 @@ pub struct CycleConfig {
 
 /// An action or event for the driver of a [`Cycle`]. The driver must handle outputs in order.
 #[derive(Clone, Debug)]
-pub enum Output {
+pub enum CycleOutput {
     /// Write this signing record to the journal. It must be durable before any later output leaves the
     /// replica.
-    Seal(Seal),
+    Seal(SigningRecord),
     /// Send this endorsement to every other replica.
     Endorse(Endorsement),
     /// Submit this command to consensus.
     Submit(EncodedCommand),
     /// A committed block was applied to the replicated state.
-    Folded(Folded),
+    Folded(FoldedBlock),
     /// A control cycle ran. Carries this replica's findings and plans.
-    Decided(Decided),
+    Decided(CycleResult),
     /// A quorum certified a plan. The plan is not logged yet.
     PlanCertified(Box<Certified<Plan>>),
     /// A quorum certified the advice of a policy in shadow mode. No action follows from it.
@@ -114,12 +116,12 @@ pub enum Output {
     /// A quorum certified a head.
     HeadCertified(Box<Certified<Head>>),
     /// An anomaly that should be reported to operators.
-    Alarm(Alarm),
+    Alarm(CycleAlarm),
 }
 
 /// The documents that a replica still derives but does not endorse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Withheld {
+pub enum WithheldEndorsements {
     /// The replica endorses everything that it derives.
     Nothing,
     /// The replica endorses no plans or advice. Its knowledge base is too far behind, so it leaves the
@@ -131,19 +133,19 @@ pub enum Withheld {
 
 /// A committed block and the changes that it made to the replicated state.
 #[derive(Clone, Debug)]
-pub struct Folded {
+pub struct FoldedBlock {
     /// The committed block.
     pub block: Arc<Block>,
     /// The changes that the block's commands made, in command order. A window's findings come before its
-    /// [`Change::WindowClosed`].
-    pub changes: Vec<Change>,
+    /// [`FoldChange::WindowClosed`].
+    pub changes: Vec<FoldChange>,
     /// The evidence bundles of the control cycles that this block triggered. See [`Decided::bundle`].
     pub bundles: Vec<Arc<[u8]>>,
 }
 
 /// The result of one control cycle on this replica.
 #[derive(Clone, Debug)]
-pub struct Decided {
+pub struct CycleResult {
     /// The cycle number.
     pub cycle: CycleNumber,
     /// The window that the cycle analyzed.
@@ -161,11 +163,11 @@ pub struct Decided {
 
 /// An anomaly that does not stop the control loop but should be reported to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Alarm {
+pub enum CycleAlarm {
     /// A peer endorsed a different document from the one that this replica derived.
     Disagreement {
         /// The subject of the endorsement.
-        subject: Subject,
+        subject: EndorsementSubject,
         /// The peer that sent the endorsement.
         by: ReplicaIndex,
         /// The digest that the peer endorsed.
@@ -176,7 +178,7 @@ pub enum Alarm {
     /// This replica previously endorsed a different digest for the subject, so it does not sign the new one.
     OwnContradiction {
         /// The subject of the earlier endorsement.
-        subject: Subject,
+        subject: EndorsementSubject,
         /// The digest that this replica endorsed earlier.
         endorsed: Digest,
         /// The digest that this replica derived now.
@@ -189,30 +191,30 @@ pub enum Alarm {
 pub struct Cycle {
     committee: Arc<Committee>,
     /// The root of the previous epoch.
-    before: Option<Arc<VerifiedRoot>>,
+    previous_root: Option<Arc<VerifiedRoot>>,
     me: ReplicaIndex,
     key: SecretKey,
-    state: State,
+    state: ReplicatedState,
     analyzer: Analyzer,
-    collector: Collector,
-    seals: Seals,
-    reports: HeardReports,
-    counts: OwnCounts,
+    collector: EndorsementCollector,
+    signing_records: SigningRecords,
+    reports: DoubleReportDetector,
+    counts: LocalConductCounts,
     /// Evidence that this replica has submitted and that can still be logged.
-    accused: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<Slot, VerifiedEvidence>>,
+    submitted_evidence: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, VerifiedEvidence>>,
     /// Certified plans that are not logged yet.
-    submissions: BTreeMap<Subject, Submission>,
+    submissions: BTreeMap<EndorsementSubject, PlanSubmission>,
     /// The number of plans that the newest control cycle derived.
-    planned: usize,
+    planned_count: usize,
     /// The cycle number of the most recently certified plan, and the time of its certification.
     last_certified: (CycleNumber, UnixMillis),
     /// The latest time passed in by the driver. Used only to stagger submissions.
     clock: UnixMillis,
     /// The latest timestamp that this replica has signed and submitted since it started.
-    told: UnixMillis,
+    last_signed_time: UnixMillis,
     /// The documents that this replica derives but does not endorse.
-    withheld: Withheld,
-    outputs: VecDeque<Output>,
+    withheld: WithheldEndorsements,
+    outputs: VecDeque<CycleOutput>,
 }
 
 impl Cycle {
@@ -224,24 +226,25 @@ impl Cycle {
         let CycleConfig { genesis, committee, operators, former, me, key } = config;
         let committees = former.iter().map(|root| root.committee().clone()).collect();
         // `genesis` carries this epoch's rules, but roots refer to the digest of the original genesis.
-        let founding = former.first().map_or_else(|| genesis.digest(), |root| root.root().genesis);
-        let mut collector = Collector::new(Arc::clone(&committee), me);
+        let bootstrap = former.first().map_or_else(|| genesis.digest(), |root| root.root().genesis);
+        let mut collector = EndorsementCollector::new(Arc::clone(&committee), me);
         collector.expect(genesis.policies.len());
         Ok(Self {
             analyzer: Analyzer::new(&genesis),
-            state: State::new(genesis, Committee::clone(&committee), operators)?.after(founding, committees),
-            before: former.last().cloned(),
+            state: ReplicatedState::new(genesis, Committee::clone(&committee), operators)?
+                .after(bootstrap, committees),
+            previous_root: former.last().cloned(),
             collector,
-            seals: Seals::default(),
-            reports: HeardReports::default(),
-            counts: OwnCounts::default(),
-            accused: BTreeMap::new(),
+            signing_records: SigningRecords::default(),
+            reports: DoubleReportDetector::default(),
+            counts: LocalConductCounts::default(),
+            submitted_evidence: BTreeMap::new(),
             submissions: BTreeMap::new(),
-            planned: 0,
+            planned_count: 0,
             last_certified: (CycleNumber::ZERO, UnixMillis::ZERO),
             clock: UnixMillis::ZERO,
-            told: UnixMillis::ZERO,
-            withheld: Withheld::Nothing,
+            last_signed_time: UnixMillis::ZERO,
+            withheld: WithheldEndorsements::Nothing,
             outputs: VecDeque::new(),
             committee,
             me,
@@ -251,14 +254,14 @@ impl Cycle {
 
     /// Restores a signing record from the journal after a restart. Restore all records before committing the
     /// first block, so that the replica never signs anything that conflicts with an earlier signature.
-    pub fn restore(&mut self, seal: Seal) {
-        self.seals.keep(seal);
+    pub fn restore(&mut self, seal: SigningRecord) {
+        self.signing_records.insert(seal);
     }
 
     /// Returns all signing records that must survive a restart, in the form that [`Self::restore`] accepts.
     #[must_use]
-    pub fn seals(&self) -> Vec<Seal> {
-        self.seals.all()
+    pub fn signing_records(&self) -> Vec<SigningRecord> {
+        self.signing_records.all()
     }
 
     /// Applies a committed block to the replicated state. Blocks must be passed in height order, each exactly
@@ -267,24 +270,24 @@ impl Cycle {
         if self.state.next_root().is_some() {
             return;
         }
-        let mut folded = Folded { block: Arc::clone(block), changes: Vec::new(), bundles: Vec::new() };
+        let mut folded = FoldedBlock { block: Arc::clone(block), changes: Vec::new(), bundles: Vec::new() };
         let before = self.outputs.len();
         let mut bodies = BTreeMap::new();
         for command in block.payload().commands() {
             let body = bodies
                 .entry(command.body_digest())
-                .or_insert_with(|| SharedBody::known(command.body(), command.body_digest()));
+                .or_insert_with(|| SharedBody::with_digest(command.body(), command.body_digest()));
             self.fold(command.head(), body, &mut folded);
         }
         for head in self.state.end_block() {
-            self.consider(&head, Vec::new(), &mut folded.changes);
+            self.process_change(&head, Vec::new(), &mut folded.changes);
             folded.changes.push(head);
         }
-        if folded.changes.iter().any(|change| matches!(change, Change::PlanLogged(_))) {
+        if folded.changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))) {
             self.forget_logged();
         }
         // Emit the state changes before the decisions that are based on them.
-        self.outputs.insert(before, Output::Folded(folded));
+        self.outputs.insert(before, CycleOutput::Folded(folded));
     }
 
     /// Handles an endorsement from a peer.
@@ -293,7 +296,7 @@ impl Cycle {
     /// Returns [`EndorsementError`] if the endorsement is not the peer's own, or refers to an unknown target
     /// or shard. The state is then unchanged.
     pub fn receive(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> Result<(), EndorsementError> {
-        let Subject { kind, of, .. } = &endorsement.subject;
+        let EndorsementSubject { kind, of, .. } = &endorsement.subject;
         let is_known = match kind {
             SubjectKind::Plan => self.state.has_target(of),
             SubjectKind::Head => self.state.has_shard(of),
@@ -310,20 +313,26 @@ impl Cycle {
                 SubjectKind::Advice | SubjectKind::Plan | SubjectKind::Head => Ok(()),
             };
         }
-        let said = self.collector.receive(from, endorsement)?;
-        self.take(said);
+        let output = self.collector.receive(from, endorsement)?;
+        self.handle_certifications(output);
         Ok(())
     }
 
     /// Signs and submits this replica's report for a window. Does nothing if the window was already reported,
     /// even if the summary differs.
-    pub fn report(&mut self, window: WindowIndex, summary: WindowSummary, unseen: &Unseen, now: UnixMillis) {
+    pub fn report(
+        &mut self,
+        window: WindowIndex,
+        summary: WindowSummary,
+        unseen: &UnseenSources,
+        now: UnixMillis,
+    ) {
         self.clock = self.clock.max(now);
-        if self.seals.newest_report().is_some_and(|newest| window <= newest) {
+        if self.signing_records.newest_report().is_some_and(|newest| window <= newest) {
             return;
         }
         let body = Digest::of_value(&summary);
-        let missed = missed(unseen, self.state.genesis());
+        let missed = encode_missed_samples(unseen, self.state.genesis());
         let header = ReportHeader {
             replica: self.me,
             window,
@@ -337,9 +346,9 @@ impl Cycle {
 
     /// Signs this replica's last report from the previous epoch again for this epoch, and submits it (rule
     /// FOLD-N2).
-    pub fn report_again(&mut self, before: &Seal, now: UnixMillis) {
-        let Seal::Report { window, head, body } = before else { return };
-        if self.seals.newest_report().is_some() || self.state.newest_closed() >= Some(*window) {
+    pub fn report_again(&mut self, before: &SigningRecord, now: UnixMillis) {
+        let SigningRecord::Report { window, head, body } = before else { return };
+        if self.signing_records.newest_report().is_some() || self.state.newest_closed() >= Some(*window) {
             return;
         }
         if let Ok(ControlCommand::Report { report, summary }) =
@@ -353,29 +362,33 @@ impl Cycle {
         let ReportHeader { window, signed_at, .. } = header;
         let report = header.sign(&self.committee.domain(0), &self.key);
         let command = ControlCommand::Report { report, summary }.encode();
-        self.seal(Seal::Report { window, head: command.head.clone(), body: command.body.clone() });
-        self.outputs.push_back(Output::Submit(command));
-        self.told = self.told.max(signed_at);
+        self.record_signature(SigningRecord::Report {
+            window,
+            head: command.head.clone(),
+            body: command.body.clone(),
+        });
+        self.outputs.push_back(CycleOutput::Submit(command));
+        self.last_signed_time = self.last_signed_time.max(signed_at);
     }
 
     /// Resubmits the newest signed report with its original bytes, and any evidence that was detected in the
     /// log but is not logged yet. A restarted replica cannot determine whether a peer received them.
     pub fn resubmit(&mut self) {
-        self.outputs.extend(self.seals.newest_report_command().map(Output::Submit));
-        let evidence = self.accused.values().flat_map(BTreeMap::values);
+        self.outputs.extend(self.signing_records.newest_report_command().map(CycleOutput::Submit));
+        let evidence = self.submitted_evidence.values().flat_map(BTreeMap::values);
         let unknown = evidence.filter(|evidence| self.state.admits(&evidence.claim()).is_ok());
-        let commands = unknown.map(|evidence| self.accusation(evidence)).collect::<Vec<_>>();
-        self.outputs.extend(commands.into_iter().map(Output::Submit));
+        let commands = unknown.map(|evidence| self.evidence_command(evidence)).collect::<Vec<_>>();
+        self.outputs.extend(commands.into_iter().map(CycleOutput::Submit));
     }
 
     /// Runs the work that is due on this replica's clock: submits a signed tick if one is needed, and the
     /// certificates whose turn has come.
     pub fn tick(&mut self, now: UnixMillis) {
-        if self.state.wants_tick(self.me, self.told, now) {
-            self.told = now;
+        if self.state.wants_tick(self.me, self.last_signed_time, now) {
+            self.last_signed_time = now;
             let tick = Tick { replica: self.me, signed_at: now };
             let signed = tick.sign(&self.committee.domain(0), &self.key);
-            self.outputs.push_back(Output::Submit(ControlCommand::Tick(signed).encode()));
+            self.outputs.push_back(CycleOutput::Submit(ControlCommand::Tick(signed).encode()));
         }
         self.pass(now);
     }
@@ -389,22 +402,22 @@ impl Cycle {
 
     /// Sets which endorsements are withheld. The replica still derives those documents and collects its
     /// peers' endorsements of them.
-    pub const fn withhold(&mut self, withheld: Withheld) {
+    pub const fn withhold(&mut self, withheld: WithheldEndorsements) {
         self.withheld = withheld;
     }
 
     /// Submits evidence of misbehaviour to consensus, unless it proves nothing new.
     pub fn accuse(&mut self, evidence: Evidence) {
         let Ok(verified) = self.state.judge(evidence) else { return };
-        let accused = self.accused.entry((verified.offender(), verified.kind())).or_default();
+        let accused = self.submitted_evidence.entry((verified.offender(), verified.kind())).or_default();
         if accused.len() < MAX_PROOFS && !accused.contains_key(verified.slot()) {
             accused.insert(verified.slot().clone(), verified.clone());
-            self.outputs.push_back(Output::Submit(self.accusation(&verified)));
+            self.outputs.push_back(CycleOutput::Submit(self.evidence_command(&verified)));
         }
     }
 
     /// Builds the command that submits evidence to consensus (rule FOLD-V5).
-    fn accusation(&self, verified: &VerifiedEvidence) -> EncodedCommand {
+    fn evidence_command(&self, verified: &VerifiedEvidence) -> EncodedCommand {
         let evidence = verified.evidence().clone();
         let place = false_signature(&evidence, &self.committee);
         match place.filter(|_| self.state.genesis().rules.evidence_names_the_false_signature()) {
@@ -420,14 +433,14 @@ impl Cycle {
     }
 
     /// Returns the largest number of endorsements stored for any one peer. See
-    /// [`Collector::most_of_one_peer`].
+    /// [`EndorsementCollector::max_stored_per_peer`].
     #[must_use]
-    pub fn kept_of_one_peer(&self) -> usize {
-        self.collector.most_of_one_peer()
+    pub fn max_endorsements_per_peer(&self) -> usize {
+        self.collector.max_stored_per_peer()
     }
 
     /// Returns the next output in order, or `None` if there is none.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub fn poll_output(&mut self) -> Option<CycleOutput> {
         if self.outputs.is_empty() {
             // Release the queue's memory after a window with thousands of plans.
             self.outputs.shrink_to(64);
@@ -437,32 +450,32 @@ impl Cycle {
 
     /// Returns the replicated state.
     #[must_use]
-    pub const fn state(&self) -> &State {
+    pub const fn state(&self) -> &ReplicatedState {
         &self.state
     }
 
     /// Returns the policies whose detectors are not ready yet, each with a reason label and a description of
     /// the reason.
-    pub fn hindered(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
-        self.analyzer.hindered().map(|(policy, why)| (policy, why.name(), why.to_string()))
+    pub fn unready_detectors(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
+        self.analyzer.not_ready().map(|(policy, why)| (policy, why.name(), why.to_string()))
     }
 
     /// Returns the newest window that this replica has reported, including before a restart.
     #[must_use]
     pub const fn newest_report(&self) -> Option<WindowIndex> {
-        self.seals.newest_report()
+        self.signing_records.newest_report()
     }
 
-    fn fold(&mut self, head: &[u8], body: &SharedBody<'_>, folded: &mut Folded) {
+    fn fold(&mut self, head: &[u8], body: &SharedBody<'_>, folded: &mut FoldedBlock) {
         let applied = self.state.apply_in_block(head, body);
         let closed = self.state.newest_closed();
-        if let Some(evidence) = self.reports.hear(head, &applied.changes, closed, &self.committee) {
+        if let Some(evidence) = self.reports.observe(head, &applied.changes, closed, &self.committee) {
             self.accuse(evidence);
         }
-        let newest = applied.newest_closed().map(ClosedWindow::without_series);
+        let newest = applied.newest_closed().map(MergedWindow::without_series);
         let mut findings = Vec::new();
         for change in applied.changes {
-            findings = self.consider(&change, findings, &mut folded.changes);
+            findings = self.process_change(&change, findings, &mut folded.changes);
             folded.changes.push(change);
         }
         if let Some(closed) = newest {
@@ -472,28 +485,28 @@ impl Cycle {
 
     /// Processes one state change: analyzes closed windows and gaps in order, and endorses heads. Returns the
     /// findings of the newest window.
-    fn consider(
+    fn process_change(
         &mut self,
-        change: &Change,
+        change: &FoldChange,
         mut findings: Vec<Finding>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<FoldChange>,
     ) -> Vec<Finding> {
         match change {
-            Change::WindowClosed(closed) => {
+            FoldChange::WindowClosed(closed) => {
                 let now = self.state.now().unwrap_or(closed.closed_at);
                 let found = self.analyzer.advance(closed, now);
                 let cycle = closed.cycle;
-                changes.extend(found.iter().cloned().map(|finding| Change::Found { cycle, finding }));
+                changes.extend(found.iter().cloned().map(|finding| FoldChange::Found { cycle, finding }));
                 found
             }
-            Change::Gap { last, cycle, .. } => {
+            FoldChange::Gap { last, cycle, .. } => {
                 let now = self.state.now().unwrap_or_default();
                 let finding = self.analyzer.pass_gap(*last, now);
-                changes.push(Change::Found { cycle: *cycle, finding });
+                changes.push(FoldChange::Found { cycle: *cycle, finding });
                 findings
             }
-            Change::HeadDerived(head) => {
-                let subject = Subject {
+            FoldChange::HeadDerived(head) => {
+                let subject = EndorsementSubject {
                     number: head.number.number(),
                     kind: SubjectKind::Head,
                     of: head.shard.to_string(),
@@ -501,52 +514,52 @@ impl Cycle {
                 self.endorse(&subject, HEAD_TYPE, head.to_bytes());
                 findings
             }
-            Change::PoliciesChanged(change) => {
+            FoldChange::PoliciesChanged(change) => {
                 self.analyzer.change_policies(&change.ran, self.state.genesis());
                 self.collector.expect(self.state.genesis().policies.len());
-                self.drop_removed_seals();
+                self.drop_obsolete_signing_records();
                 findings
             }
-            Change::EvidenceLogged(_) => {
-                for accused in self.accused.values_mut() {
+            FoldChange::EvidenceLogged(_) => {
+                for accused in self.submitted_evidence.values_mut() {
                     accused.retain(|_, evidence| self.state.admits(&evidence.claim()).is_ok());
                 }
                 findings
             }
-            Change::Found { finding, .. } => {
+            FoldChange::Found { finding, .. } => {
                 findings.push(finding.clone());
                 findings
             }
-            Change::TimeMoved(_)
-            | Change::PlanLogged(_)
-            | Change::PlanRefused { .. }
-            | Change::ReceiptLogged { .. }
-            | Change::ReceiptRefused { .. }
-            | Change::ReportRefused { .. }
-            | Change::EffectSettled { .. }
-            | Change::AdviceScored { .. }
-            | Change::OperatorRequestLogged { .. }
-            | Change::OperatorRequestRefused { .. }
-            | Change::EvidenceRefused { .. }
-            | Change::Conduct(_)
-            | Change::EpochEnded(_)
-            | Change::RootRefused(_)
-            | Change::Target { .. }
-            | Change::Malformed => findings,
+            FoldChange::TimeMoved(_)
+            | FoldChange::PlanLogged(_)
+            | FoldChange::PlanRefused { .. }
+            | FoldChange::ReceiptLogged { .. }
+            | FoldChange::ReceiptRefused { .. }
+            | FoldChange::ReportRefused { .. }
+            | FoldChange::EffectSettled { .. }
+            | FoldChange::AdviceScored { .. }
+            | FoldChange::OperatorRequestLogged { .. }
+            | FoldChange::OperatorRequestRefused { .. }
+            | FoldChange::EvidenceRefused { .. }
+            | FoldChange::Conduct(_)
+            | FoldChange::EpochEnded(_)
+            | FoldChange::RootRefused(_)
+            | FoldChange::Target { .. }
+            | FoldChange::Malformed => findings,
         }
     }
 
     /// Derives the plans and advice for the newest closed window, and endorses them.
-    fn decide(&mut self, closed: &ClosedWindow, findings: Vec<Finding>, folded: &mut Folded) {
+    fn decide(&mut self, closed: &MergedWindow, findings: Vec<Finding>, folded: &mut FoldedBlock) {
         let earlier = self.analyzer.remembered().filter(|finding| finding.window != closed.window);
         let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
         let planned = plan(&self.state.snapshot(closed), &known);
-        self.planned = planned.plans.len();
+        self.planned_count = planned.plans.len();
         let mut plans = Vec::with_capacity(planned.plans.len());
         for plan in planned.plans {
             let mut body = plan.to_bytes();
             body.shrink_to_fit();
-            let subject = Subject {
+            let subject = EndorsementSubject {
                 number: plan.seq.number(),
                 kind: SubjectKind::Plan,
                 of: plan.target.as_str().to_owned(),
@@ -555,7 +568,7 @@ impl Cycle {
         }
         let bundle = planned.bundle.map(Arc::from);
         folded.bundles.extend(bundle.clone());
-        self.outputs.push_back(Output::Decided(Decided {
+        self.outputs.push_back(CycleOutput::Decided(CycleResult {
             cycle: closed.cycle,
             window: closed.window,
             findings,
@@ -568,63 +581,66 @@ impl Cycle {
         }
         for (policy, advice) in planned.advice {
             folded.changes.extend(self.state.advise(&policy, &advice));
-            let subject = Subject { number: closed.cycle.number(), kind: SubjectKind::Advice, of: policy };
+            let subject =
+                EndorsementSubject { number: closed.cycle.number(), kind: SubjectKind::Advice, of: policy };
             self.endorse(&subject, ADVICE_TYPE, advice.to_bytes());
         }
         let unfounded = self.collector.settle_plans(closed.cycle.number());
-        self.take(unfounded);
+        self.handle_certifications(unfounded);
     }
 
-    fn endorse(&mut self, subject: &Subject, document_type: &str, body: Vec<u8>) {
+    fn endorse(&mut self, subject: &EndorsementSubject, document_type: &str, body: Vec<u8>) {
         let is_withheld = match self.withheld {
-            Withheld::Nothing => false,
-            Withheld::Plans => subject.kind != SubjectKind::Head,
-            Withheld::Everything => true,
+            WithheldEndorsements::Nothing => false,
+            WithheldEndorsements::Plans => subject.kind != SubjectKind::Head,
+            WithheldEndorsements::Everything => true,
         };
         if is_withheld {
-            let said = self.collector.collect(subject, document_type, body);
-            return self.take(said);
+            let output = self.collector.collect(subject, document_type, body);
+            return self.handle_certifications(output);
         }
         let derived = Digest::of(&body);
-        match self.seals.endorsed(subject) {
-            Known::Endorsed(endorsed) if endorsed != derived => {
-                let alarm = Alarm::OwnContradiction { subject: subject.clone(), endorsed, derived };
-                self.outputs.push_back(Output::Alarm(alarm));
-                let said = self.collector.collect(subject, document_type, body);
-                return self.take(said);
+        match self.signing_records.endorsed(subject) {
+            SigningStatus::Endorsed(endorsed) if endorsed != derived => {
+                let alarm = CycleAlarm::OwnContradiction { subject: subject.clone(), endorsed, derived };
+                self.outputs.push_back(CycleOutput::Alarm(alarm));
+                let output = self.collector.collect(subject, document_type, body);
+                return self.handle_certifications(output);
             }
-            Known::Endorsed(_) => {}
-            Known::New => self.seal(Seal::Endorsed { subject: subject.clone(), digest: derived }),
-            Known::Forgotten => {
-                let said = self.collector.collect(subject, document_type, body);
-                return self.take(said);
+            SigningStatus::Endorsed(_) => {}
+            SigningStatus::New => {
+                self.record_signature(SigningRecord::Endorsed { subject: subject.clone(), digest: derived })
+            }
+            SigningStatus::Forgotten => {
+                let output = self.collector.collect(subject, document_type, body);
+                return self.handle_certifications(output);
             }
         }
-        if let Some((endorsement, said)) = self.collector.endorse(subject, document_type, body, &self.key) {
-            self.outputs.push_back(Output::Endorse(endorsement));
-            self.take(said);
+        if let Some((endorsement, output)) = self.collector.endorse(subject, document_type, body, &self.key) {
+            self.outputs.push_back(CycleOutput::Endorse(endorsement));
+            self.handle_certifications(output);
         }
     }
 
-    fn drop_removed_seals(&mut self) {
+    fn drop_obsolete_signing_records(&mut self) {
         let state = &self.state;
         let present: BTreeSet<&str> =
             state.genesis().present_targets().map(|(_, it)| it.id.as_str()).collect();
-        self.seals.drop_removed(state.cycle().number(), |kind, name| match kind {
+        self.signing_records.drop_removed(state.cycle().number(), |kind, name| match kind {
             SubjectKind::Plan => !present.contains(name),
             SubjectKind::Advice => !state.has_policy(name),
             SubjectKind::Head => false,
         });
     }
 
-    fn seal(&mut self, seal: Seal) {
-        self.seals.keep(seal.clone());
-        self.outputs.push_back(Output::Seal(seal));
+    fn record_signature(&mut self, seal: SigningRecord) {
+        self.signing_records.insert(seal.clone());
+        self.outputs.push_back(CycleOutput::Seal(seal));
     }
 
     #[expect(clippy::disallowed_methods, reason = "the collector has verified each signature")]
-    fn take(&mut self, said: Vec<Certification>) {
-        for certification in said {
+    fn handle_certifications(&mut self, output: Vec<Certification>) {
+        for certification in output {
             match certification {
                 Certification::Certified { subject, envelope } => match subject.kind {
                     SubjectKind::Plan => {
@@ -635,26 +651,31 @@ impl Cycle {
                         if let Ok(certified) = assume_verified::<Plan>(envelope)
                             && !self.state.is_logged(&certified.document().target, certified.document().seq)
                         {
-                            self.await_logging(subject, envelope_json, &certified);
-                            self.outputs.push_back(Output::PlanCertified(Box::new(certified)));
+                            self.schedule_submission(subject, envelope_json, &certified);
+                            self.outputs.push_back(CycleOutput::PlanCertified(Box::new(certified)));
                         }
                     }
                     SubjectKind::Head => {
                         if let Ok(certified) = assume_verified(envelope) {
-                            self.outputs.push_back(Output::HeadCertified(Box::new(certified)));
+                            self.outputs.push_back(CycleOutput::HeadCertified(Box::new(certified)));
                         }
                     }
                     SubjectKind::Advice => {
                         if let Ok(certified) = assume_verified(envelope) {
                             let (policy, advice) = (subject.of, Box::new(certified));
-                            self.outputs.push_back(Output::AdviceCertified { policy, advice });
+                            self.outputs.push_back(CycleOutput::AdviceCertified { policy, advice });
                         }
                     }
                 },
                 Certification::Proven(evidence) => self.accuse(evidence),
                 Certification::Contradicted { subject, by, theirs, ours } => {
                     self.counts.endorsements.add(by, ConductCounter::OtherEndorsements, 1);
-                    self.outputs.push_back(Output::Alarm(Alarm::Disagreement { subject, by, theirs, ours }));
+                    self.outputs.push_back(CycleOutput::Alarm(CycleAlarm::Disagreement {
+                        subject,
+                        by,
+                        theirs,
+                        ours,
+                    }));
                 }
             }
         }
@@ -663,35 +684,53 @@ impl Cycle {
 
 /// Encodes which samples the monitor may have missed. The encoding refers to the sources that the current
 /// policies name, because every replica has that list.
-fn missed(unseen: &Unseen, genesis: &Genesis) -> Missed {
-    let Unseen { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
+fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
+    let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
     let (rules, known) = (genesis.rules, genesis.named_sources());
     let named_of = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
         sources.iter().filter(|source| known.contains(source)).cloned().collect()
     };
     let unheard_of = |sources: &BTreeSet<SourceId>, others: bool| {
         if sources.is_empty() && !others {
-            Unheard::Nobody
+            UnconfirmedSources::Nobody
         } else {
-            Unheard::of(named_of(sources), &known, rules)
+            UnconfirmedSources::of(named_of(sources), &known, rules)
         }
     };
     if rules.partial_values_are_bounds() {
         // MERGE-14: the samples that did arrive count, regardless of how the others were lost.
         let unheard = if *anything {
-            Unheard::Anybody
+            UnconfirmedSources::Anybody
         } else {
             unheard_of(&(sources | unheard), *others || *unheard_others)
         };
-        return Missed::of(MissedSources { unheard, ..MissedSources::default() });
+        return MissedSamples::of(MissedSources { unheard, ..MissedSources::default() });
     }
     if *anything {
-        return Missed::Anything;
+        return MissedSamples::Anything;
     }
     if !rules.reports_name_missed_sources() {
-        return if sources.is_empty() && !others { Missed::Nothing } else { Missed::Anything };
+        return if sources.is_empty() && !others { MissedSamples::Nothing } else { MissedSamples::Anything };
     }
     let named = named_of(sources);
     let unnamed = (*others || named.len() < sources.len()).then(|| Digest::of_value(&known));
-    Missed::of(MissedSources { named, unnamed, unheard: unheard_of(unheard, *unheard_others) })
+    MissedSamples::of(MissedSources { named, unnamed, unheard: unheard_of(unheard, *unheard_others) })
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Cycle {
+    #[must_use]
+    pub fn seals(&self) -> Vec<SigningRecord> {
+        self.signing_records()
+    }
+
+    #[must_use]
+    pub fn kept_of_one_peer(&self) -> usize {
+        self.max_endorsements_per_peer()
+    }
+
+    pub fn hindered(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
+        self.unready_detectors()
+    }
 }

@@ -7,18 +7,18 @@ use quorate_documents::genesis::Parameters;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// The number of clock checks per window. The two constants below bound the resulting interval.
-const BEATS_A_WINDOW: u64 = 20;
-const SHORTEST_BEAT_MS: u64 = 10;
-const LONGEST_BEAT_MS: u64 = 200;
+const CHECKS_PER_WINDOW: u64 = 20;
+const MIN_CHECK_INTERVAL_MS: u64 = 10;
+const MAX_CHECK_INTERVAL_MS: u64 = 200;
 
 /// One replica's schedule of reports.
 #[derive(Clone, Copy, Debug)]
-pub struct Reporting {
+pub struct ReportSchedule {
     parameters: Parameters,
     next: WindowIndex,
 }
 
-impl Reporting {
+impl ReportSchedule {
     /// Creates a schedule that starts after the newest reported window, but no earlier than the current
     /// window.
     #[must_use]
@@ -29,7 +29,7 @@ impl Reporting {
 
     /// Creates a schedule that starts right after `window`, no matter how old that window is.
     #[must_use]
-    pub const fn go_on_after(window: WindowIndex, parameters: Parameters) -> Self {
+    pub const fn continue_after(window: WindowIndex, parameters: Parameters) -> Self {
         Self { parameters, next: window.next() }
     }
 
@@ -40,9 +40,9 @@ impl Reporting {
 
     /// Returns the maximum interval between two checks of the clock.
     #[must_use]
-    pub fn beat(parameters: &Parameters) -> Millis {
-        let beat_ms = parameters.window.as_millis() / BEATS_A_WINDOW;
-        Millis::new(beat_ms.clamp(SHORTEST_BEAT_MS, LONGEST_BEAT_MS))
+    pub fn check_interval(parameters: &Parameters) -> Millis {
+        let beat_ms = parameters.window.as_millis() / CHECKS_PER_WINDOW;
+        Millis::new(beat_ms.clamp(MIN_CHECK_INTERVAL_MS, MAX_CHECK_INTERVAL_MS))
     }
 
     /// Returns the next window whose grace period has ended, and advances past it.
@@ -62,9 +62,23 @@ impl Reporting {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReportSchedule {
+    #[must_use]
+    pub const fn go_on_after(window: WindowIndex, parameters: Parameters) -> Self {
+        Self::continue_after(window, parameters)
+    }
+
+    #[must_use]
+    pub fn beat(parameters: &Parameters) -> Millis {
+        Self::check_interval(parameters)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Reporting;
+    use super::ReportSchedule;
     use quorate_documents::genesis::Parameters;
     use quorate_types::{Millis, UnixMillis, WindowIndex};
 
@@ -73,7 +87,7 @@ mod tests {
     #[test]
     fn windows_are_due_in_order_after_their_grace_and_not_past_their_deadline() {
         let at = |seconds| UnixMillis::ZERO.plus(Millis::from_secs(seconds));
-        let mut reporting = Reporting::resume_after(None, PARAMETERS, at(105));
+        let mut reporting = ReportSchedule::resume_after(None, PARAMETERS, at(105));
         // Each step is the time in seconds and the window that is due at that time.
         let steps =
             [(111, None), (112, Some(10)), (112, None), (122, Some(11)), (300, Some(27)), (300, Some(28))];
@@ -85,16 +99,16 @@ mod tests {
     #[test]
     fn a_window_that_was_reported_before_a_restart_is_not_due_again() {
         let at = |seconds| UnixMillis::ZERO.plus(Millis::from_secs(seconds));
-        let mut reporting = Reporting::resume_after(Some(WindowIndex::new(10)), PARAMETERS, at(113));
+        let mut reporting = ReportSchedule::resume_after(Some(WindowIndex::new(10)), PARAMETERS, at(113));
         assert_eq!(reporting.due(at(115)), None);
         assert_eq!(reporting.due(at(122)), Some(WindowIndex::new(11)));
     }
 
     #[test]
-    fn a_replica_looks_at_its_clock_twenty_times_a_window_within_bounds() {
+    fn the_clock_is_checked_twenty_times_per_window_within_bounds() {
         for (window_ms, beat_ms) in [(100, 10), (1_000, 50), (10_000, 200)] {
             let parameters = Parameters::for_window(Millis::new(window_ms));
-            assert_eq!(Reporting::beat(&parameters), Millis::new(beat_ms));
+            assert_eq!(ReportSchedule::check_interval(&parameters), Millis::new(beat_ms));
         }
     }
 }

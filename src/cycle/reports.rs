@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use quorate_documents::observation::SignedReport;
-use quorate_knowledge::log::{change::Change, command::ControlCommand, refusal::ReportRefusal};
+use quorate_knowledge::log::{change::FoldChange, command::ControlCommand, refusal::ReportRefusal};
 use quorate_types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIndex};
 
 /// The number of windows before the newest closed one that are always retained. This is twice the number that
@@ -20,32 +20,32 @@ const PAST_WINDOWS: u64 = 16;
 const MAX_WINDOWS: usize = 33;
 
 #[derive(Debug, Default)]
-pub(crate) struct HeardReports {
+pub(crate) struct DoubleReportDetector {
     by_replica: BTreeMap<ReplicaIndex, BTreeMap<WindowIndex, SignedReport>>,
 }
 
-impl HeardReports {
+impl DoubleReportDetector {
     /// Inspects a committed command and the changes that it caused. Returns evidence if it is a second,
     /// conflicting report for a window. `closed` is the newest closed window.
-    pub(crate) fn hear(
+    pub(crate) fn observe(
         &mut self,
         head: &[u8],
-        changes: &[Change],
+        changes: &[FoldChange],
         closed: Option<WindowIndex>,
         committee: &Committee,
     ) -> Option<Evidence> {
         let report = ControlCommand::report_in(head)?;
-        let is_void = |change: &Change| {
+        let is_void = |change: &FoldChange| {
             let bad = ReportRefusal::BadSignature;
-            matches!(change, Change::Malformed)
-                || matches!(change, Change::ReportRefused { why, .. } if *why == bad)
+            matches!(change, FoldChange::Malformed)
+                || matches!(change, FoldChange::ReportRefused { why, .. } if *why == bad)
         };
         if changes.iter().any(is_void) {
             return None;
         }
         let (replica, window) = (report.header.replica, report.header.window);
-        let heard = self.by_replica.entry(replica).or_default();
-        if let Some(first) = heard.get(&window) {
+        let received = self.by_replica.entry(replica).or_default();
+        if let Some(first) = received.get(&window) {
             let signed = |report: &SignedReport| SignedStatement {
                 bytes: report.header.statement(&committee.domain(0)),
                 signature: report.signature,
@@ -53,14 +53,14 @@ impl HeardReports {
             let contradicts = first.header != report.header;
             return contradicts.then(|| Evidence::contradiction(replica, signed(first), signed(&report)));
         }
-        heard.insert(window, report);
-        if heard.len() > MAX_WINDOWS {
+        received.insert(window, report);
+        if received.len() > MAX_WINDOWS {
             let past = closed.map_or(0, |closed| closed.index().saturating_sub(PAST_WINDOWS));
-            let is_past = heard.first_key_value().is_some_and(|(oldest, _)| oldest.index() < past);
+            let is_past = received.first_key_value().is_some_and(|(oldest, _)| oldest.index() < past);
             if is_past {
-                heard.pop_first()
+                received.pop_first()
             } else {
-                heard.pop_last()
+                received.pop_last()
             };
         }
         None
@@ -71,23 +71,23 @@ impl HeardReports {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{HeardReports, MAX_WINDOWS};
+    use super::{DoubleReportDetector, MAX_WINDOWS};
     use quorate_documents::{
         fixtures::{committee, replica_keys},
-        observation::{Missed, ReportHeader, WindowSummary},
+        observation::{MissedSamples, ReportHeader, WindowSummary},
     };
     use quorate_knowledge::{
         evidence::{EvidenceKind, VerifiedEvidence},
-        log::{change::Change, command::ControlCommand, refusal::ReportRefusal},
+        log::{change::FoldChange, command::ControlCommand, refusal::ReportRefusal},
     };
     use quorate_types::{Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
-    fn head(window: u64, signed_at: u64) -> Vec<u8> {
+    fn report_head(window: u64, signed_at: u64) -> Vec<u8> {
         let header = ReportHeader {
             replica: ReplicaIndex::new(2),
             window: WindowIndex::new(window),
             selection: None,
-            missed: Missed::Nothing,
+            missed: MissedSamples::Nothing,
             signed_at: UnixMillis::new(signed_at),
             body: Digest::ZERO,
         };
@@ -96,33 +96,37 @@ mod tests {
     }
 
     #[test]
-    fn a_second_report_on_a_window_is_evidence_and_a_copy_or_a_false_one_is_not() {
-        let mut heard = HeardReports::default();
-        let refused = |why| [Change::ReportRefused { replica: ReplicaIndex::new(2), why }];
-        let mut hear = |closed: u64, head: &[u8], changes: &[Change]| {
-            let evidence = heard.hear(head, changes, Some(WindowIndex::new(closed)), &committee())?;
+    fn a_conflicting_report_is_evidence_but_a_duplicate_or_forged_one_is_not() {
+        let mut received = DoubleReportDetector::default();
+        let refused = |why| [FoldChange::ReportRefused { replica: ReplicaIndex::new(2), why }];
+        let mut hear = |closed: u64, head: &[u8], changes: &[FoldChange]| {
+            let evidence = received.observe(head, changes, Some(WindowIndex::new(closed)), &committee())?;
             let verified = VerifiedEvidence::verify(evidence, &committee()).expect("the evidence is valid");
-            Some((verified.offender().place(), verified.kind()))
+            Some((verified.offender().as_u16(), verified.kind()))
         };
-        assert_eq!(hear(6, &head(7, 1), &refused(ReportRefusal::BadSignature)), None);
-        assert_eq!(hear(6, &head(7, 2), &[]), None);
-        assert_eq!(hear(6, &head(7, 2), &refused(ReportRefusal::Duplicate)), None, "a copy");
-        assert_eq!(hear(6, &head(8, 3), &[]), None, "another window");
+        assert_eq!(hear(6, &report_head(7, 1), &refused(ReportRefusal::BadSignature)), None);
+        assert_eq!(hear(6, &report_head(7, 2), &[]), None);
+        assert_eq!(hear(6, &report_head(7, 2), &refused(ReportRefusal::Duplicate)), None, "a copy");
+        assert_eq!(hear(6, &report_head(8, 3), &[]), None, "another window");
         let late = refused(ReportRefusal::OutsideOpenWindows);
-        assert_eq!(hear(6, &head(7, 3), &late), Some((2, EvidenceKind::DoubleReport)));
+        assert_eq!(hear(6, &report_head(7, 3), &late), Some((2, EvidenceKind::DoubleReport)));
         for window in 9..80 {
-            assert_eq!(hear(window, &head(window, 2), &[]), None);
+            assert_eq!(hear(window, &report_head(window, 2), &[]), None);
         }
-        assert_eq!(hear(80, &head(70, 4), &late), Some((2, EvidenceKind::DoubleReport)), "an open window");
-        assert_eq!(heard.by_replica.values().map(BTreeMap::len).sum::<usize>(), MAX_WINDOWS);
+        assert_eq!(
+            hear(80, &report_head(70, 4), &late),
+            Some((2, EvidenceKind::DoubleReport)),
+            "an open window"
+        );
+        assert_eq!(received.by_replica.values().map(BTreeMap::len).sum::<usize>(), MAX_WINDOWS);
     }
 
     #[test]
-    fn reports_far_away_push_out_none_of_the_present() {
-        let mut heard = HeardReports::default();
+    fn reports_for_distant_windows_do_not_evict_current_ones() {
+        let mut received = DoubleReportDetector::default();
         let mut hear = |closed: u64, window: u64, signed_at: u64| {
             let closed = Some(WindowIndex::new(closed));
-            heard.hear(&head(window, signed_at), &[], closed, &committee()).is_some()
+            received.observe(&report_head(window, signed_at), &[], closed, &committee()).is_some()
         };
         assert!(!hear(1_000, 1_001, 1));
         for far in (5_000..5_100).chain(0..100) {

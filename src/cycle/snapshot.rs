@@ -12,36 +12,36 @@ use std::{io, sync::Arc};
 
 use crate::Cycle;
 use quorate_analyze::Analyzer;
-use quorate_consensus::{Snapshot, SnapshotId, SnapshotTooLarge, limits::SNAPSHOT_CHUNK_BYTES};
+use quorate_consensus::{SnapshotId, SnapshotTooLarge, StateSnapshot, limits::SNAPSHOT_CHUNK_BYTES};
 use quorate_documents::root::VerifiedRoot;
-use quorate_knowledge::fold::{RestoreError, State};
+use quorate_knowledge::fold::{ReplicatedState, RestoreError};
 use quorate_types::Digest;
 
 /// The marker at the start of an epoch's final state. Any other state starts with its format version, which
 /// is a small number.
-const END: [u8; 12] = *b"quorate end\0";
+const EPOCH_END_MARKER: [u8; 12] = *b"quorate end\0";
 
 /// The first chunk of an epoch's final state.
 #[derive(BorshSerialize, BorshDeserialize)]
-struct End {
-    mark: [u8; 12],
+struct EpochEndChunk {
+    marker: [u8; 12],
     /// The envelope of the next root, exactly as it was committed.
     next: Vec<u8>,
 }
 
 /// Encodes the first chunk of an epoch's final state.
-pub(crate) fn end_of(next: Vec<u8>) -> Vec<u8> {
-    borsh::to_vec(&End { mark: END, next }).expect("writing to memory does not fail")
+pub(crate) fn encode_end_chunk(next: Vec<u8>) -> Vec<u8> {
+    borsh::to_vec(&EpochEndChunk { marker: EPOCH_END_MARKER, next }).expect("writing to memory does not fail")
 }
 
 /// Consumes and returns the next root's envelope from the start of an encoded state. Returns `None` if the
 /// state does not end the epoch.
-pub(crate) fn take_next(bytes: &mut &[u8]) -> Result<Option<Vec<u8>>, RestoreError> {
-    if !bytes.starts_with(&END) {
+pub(crate) fn take_next_root(bytes: &mut &[u8]) -> Result<Option<Vec<u8>>, RestoreError> {
+    if !bytes.starts_with(&EPOCH_END_MARKER) {
         return Ok(None);
     }
-    let End { next, .. } =
-        End::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
+    let EpochEndChunk { next, .. } =
+        EpochEndChunk::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
     Ok(Some(next))
 }
 
@@ -49,7 +49,7 @@ impl Cycle {
     /// Returns the canonical encoding of the replicated state and the analyzer's state.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
-        [self.end(), self.state_bytes()].concat()
+        [self.end_chunk_bytes(), self.state_bytes()].concat()
     }
 
     /// Returns the snapshot split into the chunks that checkpoints refer to.
@@ -59,14 +59,14 @@ impl Cycle {
     ///
     /// # Panics
     /// Never panics, because writing to memory does not fail.
-    pub fn snapshot_in_chunks(&self) -> Result<Snapshot, SnapshotTooLarge> {
-        let end = self.end();
+    pub fn snapshot_in_chunks(&self) -> Result<StateSnapshot, SnapshotTooLarge> {
+        let end = self.end_chunk_bytes();
         let mut writer = ChunkWriter::default();
         writer.chunks.extend((!end.is_empty()).then(|| end.into()));
         borsh::to_writer(&mut writer, &(&self.state, &self.analyzer))
             .expect("writing to memory does not fail");
         writer.finish_chunk();
-        Snapshot::of_chunks(writer.chunks)
+        StateSnapshot::of_chunks(writer.chunks)
     }
 
     /// Returns the snapshot's root digest, which is what a checkpoint certifies. Replicas that applied the
@@ -82,8 +82,8 @@ impl Cycle {
     }
 
     /// Returns the end-of-epoch chunk if this state ends the epoch, and no bytes otherwise.
-    fn end(&self) -> Vec<u8> {
-        self.state.next_root().map_or_else(Vec::new, |next| end_of(next.envelope().to_json()))
+    fn end_chunk_bytes(&self) -> Vec<u8> {
+        self.state.next_root().map_or_else(Vec::new, |next| encode_end_chunk(next.envelope().to_json()))
     }
 
     /// Installs another replica's [`Self::snapshot`], which a quorum has signed, as if this replica had
@@ -95,14 +95,15 @@ impl Cycle {
     /// unchanged.
     pub fn install(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let mut rest = snapshot;
-        let next = take_next(&mut rest)?;
+        let next = take_next_root(&mut rest)?;
         let end = &snapshot[..snapshot.len() - rest.len()];
-        let begins = |origin| in_chunks(end, rest).is_ok_and(|it| it.id() == SnapshotId::of_origin(origin));
-        let state = match (&self.before, next) {
+        let begins =
+            |origin| split_into_chunks(end, rest).is_ok_and(|it| it.id() == SnapshotId::of_origin(origin));
+        let state = match (&self.previous_root, next) {
             (Some(before), _) if self.committee.origin().is_some_and(begins) => {
-                self.state.begun(before, &mut rest)?
+                self.state.restore_from_previous_epoch(before, &mut rest)?
             }
-            (_, Some(next)) => self.restored_end(&next, &mut rest)?,
+            (_, Some(next)) => self.restore_final_state(&next, &mut rest)?,
             (_, None) => self.state.restored(&mut rest)?,
         };
         let mut analyzer: Analyzer =
@@ -110,25 +111,25 @@ impl Cycle {
         if analyzer.is_outdated(state.genesis()) {
             analyzer = Analyzer::new(state.genesis()); // FOLD-N7, FOLD-N9
         }
-        if !analyzer.fits(state.genesis()) {
+        if !analyzer.matches_genesis(state.genesis()) {
             return Err(RestoreError::Unsound("its analyzer state does not match the current policies"));
         }
         (self.state, self.analyzer) = (state, analyzer);
         self.collector.expect(self.state.genesis().policies.len());
-        self.collector.begin_after(self.state.cycle().number());
+        self.collector.reset_to_cycle(self.state.cycle().number());
         self.forget_logged();
         Ok(())
     }
 
     /// Restores the final state of this epoch.
-    fn restored_end(&self, next: &[u8], state: &mut &[u8]) -> Result<State, RestoreError> {
+    fn restore_final_state(&self, next: &[u8], state: &mut &[u8]) -> Result<ReplicatedState, RestoreError> {
         let next = VerifiedRoot::following(self.state.before(), next)
             .map_err(|error| RestoreError::Malformed(error.to_string()))?;
         Ok(self.state.restored(state)?.ended_by(next))
     }
 }
 
-/// A writer that splits its input into chunks as [`Snapshot::of`] does, so that a large state is never in
+/// A writer that splits its input into chunks as [`StateSnapshot::of`] does, so that a large state is never in
 /// memory twice.
 #[derive(Default)]
 struct ChunkWriter {
@@ -161,33 +162,36 @@ impl io::Write for ChunkWriter {
 }
 
 /// Splits an encoded state into chunks. The end-of-epoch prefix `end`, if present, gets a separate chunk.
-fn in_chunks(end: &[u8], state: &[u8]) -> Result<Snapshot, SnapshotTooLarge> {
-    let state = Snapshot::of(state)?;
+fn split_into_chunks(end: &[u8], state: &[u8]) -> Result<StateSnapshot, SnapshotTooLarge> {
+    let state = StateSnapshot::of(state)?;
     if end.is_empty() {
         return Ok(state);
     }
-    Snapshot::of_chunks([end.into()].into_iter().chain(state.chunks().iter().cloned()).collect())
+    StateSnapshot::of_chunks([end.into()].into_iter().chain(state.chunks().iter().cloned()).collect())
 }
 
 /// Returns the snapshot's end-of-epoch chunk, or `None` if the snapshot does not end an epoch.
-pub(crate) fn end_chunk(snapshot: &Snapshot) -> Option<&Arc<[u8]>> {
-    snapshot.chunks().first().filter(|chunk| chunk.starts_with(&END))
+pub(crate) fn end_chunk(snapshot: &StateSnapshot) -> Option<&Arc<[u8]>> {
+    snapshot.chunks().first().filter(|chunk| chunk.starts_with(&EPOCH_END_MARKER))
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
 
-    use super::{ChunkWriter, SNAPSHOT_CHUNK_BYTES, Snapshot};
+    use super::{ChunkWriter, SNAPSHOT_CHUNK_BYTES, StateSnapshot};
 
     #[test]
-    fn a_streamed_state_has_the_same_chunks_as_one_that_is_cut_afterwards() {
+    fn a_streamed_state_has_the_same_chunks_as_one_that_is_split_afterwards() {
         for length in [1, SNAPSHOT_CHUNK_BYTES, 2 * SNAPSHOT_CHUNK_BYTES + 7] {
             let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
             let mut writer = ChunkWriter::default();
             bytes.chunks(100_003).for_each(|part| writer.write_all(part).expect("it is in memory"));
             writer.finish_chunk();
-            assert!(writer.chunks == Snapshot::of(&bytes).expect("it is small").chunks(), "{length} bytes");
+            assert!(
+                writer.chunks == StateSnapshot::of(&bytes).expect("it is small").chunks(),
+                "{length} bytes"
+            );
         }
     }
 }

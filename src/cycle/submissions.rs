@@ -3,8 +3,8 @@
 //!
 //! This module does not log plans itself. Invariant: a replica submits each certificate at most once.
 
-use crate::{Cycle, Output};
-use quorate_consensus::certify::Subject;
+use crate::{Cycle, CycleOutput};
+use quorate_consensus::certify::EndorsementSubject;
 use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, TargetId, UnixMillis};
@@ -23,14 +23,14 @@ const MAX_SUBMITTED_SINGLY: usize = 16;
 /// The quiet period for a cycle with more than `MAX_SUBMITTED_SINGLY` plans: its certificates are submitted
 /// once no new one has formed for this long, which is longer than a tick. Logging earlier would take CPU time
 /// from certification and need more blocks.
-const LULL: Millis = Millis::new(300);
+const BATCH_QUIET_PERIOD: Millis = Millis::new(300);
 
 /// The maximum time that a certificate waits for the quiet period, so that a cycle too large to finish still
 /// logs as many plans as it can.
-const LONGEST_GATHERING: Millis = Millis::from_secs(2);
+const MAX_BATCH_DELAY: Millis = Millis::from_secs(2);
 
 #[derive(Debug)]
-pub(crate) struct Submission {
+pub(crate) struct PlanSubmission {
     target: TargetId,
     seq: CycleNumber,
     /// The certificate's envelope, or `None` once it is submitted. Consensus then holds the command until it
@@ -50,18 +50,23 @@ impl Cycle {
         self.submissions.retain(|_, submission| !state.is_logged(&submission.target, submission.seq));
     }
 
-    pub(crate) fn await_logging(&mut self, subject: Subject, envelope: Vec<u8>, certified: &Certified<Plan>) {
+    pub(crate) fn schedule_submission(
+        &mut self,
+        subject: EndorsementSubject,
+        envelope: Vec<u8>,
+        certified: &Certified<Plan>,
+    ) {
         let replicas = self.committee.size().replicas() as u64;
-        let place = u64::from(self.me.place());
+        let place = u64::from(self.me.as_u16());
         let turn = (place + replicas - subject.number % replicas) % replicas;
         // Regardless of the number of plans, the extra delay for the last turn is at most half of the time
         // allowed for logging them.
         let longest =
             Millis::new(self.state.genesis().parameters.activation_limit.as_millis() / (2 * replicas));
-        let longer = STAGGER_PER_PLAN.times(self.planned.saturating_sub(1) as u64).min(longest);
+        let longer = STAGGER_PER_PLAN.times(self.planned_count.saturating_sub(1) as u64).min(longest);
         let wait = STAGGER.plus(longer).times(turn);
         let Plan { target, seq, issued_at, .. } = certified.document();
-        let submission = Submission {
+        let submission = PlanSubmission {
             target: target.clone(),
             seq: *seq,
             envelope: Some(envelope),
@@ -71,7 +76,7 @@ impl Cycle {
         };
         self.last_certified = (*seq, self.clock);
         self.submissions.insert(subject, submission);
-        if self.submissions.len() > self.collector.room() {
+        if self.submissions.len() > self.collector.capacity() {
             self.submissions.pop_first();
         }
         if self.submissions.len() <= MAX_SUBMITTED_SINGLY {
@@ -86,14 +91,14 @@ impl Cycle {
         // While this replica is still certifying a cycle's plans, the replica whose turn it is may be just as
         // busy. Duplicate submissions would slow every replica down.
         let ((cycle, last), now) = (self.last_certified, self.clock);
-        let is_gathering = self.planned > MAX_SUBMITTED_SINGLY && now.since(last) < LULL;
+        let is_gathering = self.planned_count > MAX_SUBMITTED_SINGLY && now.since(last) < BATCH_QUIET_PERIOD;
         let due = self.submissions.values_mut().filter(|submission| {
             let since = if submission.seq == cycle { last } else { submission.certified_at };
             since.plus(submission.wait) <= now
-                && (!is_gathering || now.since(submission.certified_at) >= LONGEST_GATHERING)
+                && (!is_gathering || now.since(submission.certified_at) >= MAX_BATCH_DELAY)
         });
         for envelope in due.filter_map(|submission| submission.envelope.take()) {
-            self.outputs.push_back(Output::Submit(ControlCommand::Certified { envelope }.encode()));
+            self.outputs.push_back(CycleOutput::Submit(ControlCommand::Certified { envelope }.encode()));
         }
     }
 }

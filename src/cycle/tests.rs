@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use base64::Engine as _;
 
-use super::{Alarm, Cycle, CycleConfig, Output, Seal};
+use super::{Cycle, CycleAlarm, CycleConfig, CycleOutput, SigningRecord};
 use quorate_consensus::{
     Block, Command, Payload, QuorumCertificate,
     certify::{Endorsement, pledge_bytes},
@@ -29,23 +29,23 @@ use quorate_documents::{
     advice::Advice,
     certified::Certified,
     finding::Symptom,
-    fixtures::{agent_key, committee, operators, receipt, replica_keys, seal, target},
+    fixtures::{agent_key, committee, operators, receipt, replica_keys, signed_envelope, target},
     genesis::{Genesis, Parameters},
     head::Head,
     observation::{SeriesKey, SeriesSummary, WindowSummary},
     plan::{DesiredState, OnStale, Plan},
     policy::{
-        Action, Change as PolicyChange, Combine, Condition, Controls, Indicator, Mode, Policy, Risk,
-        Selector, Side, Statistic, Target, TargetKind,
+        ActionKind as PolicyChange, Condition, Indicator, Policy, PolicyAction, PolicyControls, PolicyMode,
+        Risk, Selector, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
-    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
     rules::Rules,
 };
 use quorate_knowledge::log::{
-    change::Change,
+    change::FoldChange,
     command::{ControlCommand, EncodedCommand},
 };
-use quorate_monitor::Unseen;
+use quorate_monitor::UnseenSources;
 use quorate_types::{
     Committee, Digest, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View, WindowIndex,
 };
@@ -68,7 +68,7 @@ fn genesis() -> Genesis {
             agent: agent_key().public(),
             seen: Vec::new(),
             labels: Default::default(),
-            mode: Mode::Act,
+            mode: PolicyMode::Act,
         }],
         policies: vec![Policy {
             name: "backlog".to_owned(),
@@ -79,15 +79,15 @@ fn genesis() -> Genesis {
                     attributes: Default::default(),
                 },
                 statistic: Statistic::Last,
-                combine: Combine::Sum,
+                combine: SeriesAggregation::Sum,
             },
             condition: Condition::Threshold {
-                side: Side::Above,
+                side: ThresholdSide::Above,
                 enter: Quantity::from_i64(20),
                 leave: Quantity::from_i64(5),
                 hold: Millis::ZERO,
             },
-            action: Some(Action {
+            action: Some(PolicyAction {
                 target: target(),
                 change: PolicyChange::AddSlots(3),
                 cooldown: minute,
@@ -95,7 +95,7 @@ fn genesis() -> Genesis {
                 risk: Risk::Low,
                 on_stale: OnStale::Hold,
                 verify_within: minute,
-                controls: Controls::ACTING,
+                controls: PolicyControls::ACTING,
                 witnesses: Vec::new(),
             }),
             for_each: None,
@@ -119,28 +119,28 @@ fn backlog(value: i64) -> WindowSummary {
 
 /// The outputs of one replica, grouped by kind.
 #[derive(Default)]
-struct Said {
-    seals: Vec<Seal>,
+struct CollectedOutputs {
+    signing_records: Vec<SigningRecord>,
     endorsements: Vec<Endorsement>,
     submitted: Vec<EncodedCommand>,
-    changes: Vec<Change>,
+    changes: Vec<FoldChange>,
     plans: Vec<Plan>,
     certified_plans: Vec<Certified<Plan>>,
     certified_heads: Vec<Certified<Head>>,
     certified_advice: Vec<(String, Certified<Advice>)>,
-    alarms: Vec<Alarm>,
+    alarms: Vec<CycleAlarm>,
 }
 
-struct Cluster {
+struct CycleTestCluster {
     committee: Arc<Committee>,
     cycles: Vec<Cycle>,
-    said: Vec<Said>,
+    outputs: Vec<CollectedOutputs>,
     tip: QuorumCertificate,
     /// The newest ordered block.
     newest: Option<Arc<Block>>,
 }
 
-impl Cluster {
+impl CycleTestCluster {
     fn new() -> Self {
         Self::of(&genesis())
     }
@@ -153,29 +153,37 @@ impl Cluster {
         let committee = Arc::new(committee);
         let tip = QuorumCertificate::genesis(&committee);
         let cycles = (0..4).map(|place| cycle_of(genesis, &committee, place)).collect();
-        Self { committee, cycles, said: (0..4).map(|_| Said::default()).collect(), tip, newest: None }
+        Self {
+            committee,
+            cycles,
+            outputs: (0..4).map(|_| CollectedOutputs::default()).collect(),
+            tip,
+            newest: None,
+        }
     }
 
     fn collect(&mut self, place: usize) {
-        let said = &mut self.said[place];
+        let text = &mut self.outputs[place];
         while let Some(output) = self.cycles[place].poll_output() {
             match output {
-                Output::Seal(seal) => said.seals.push(seal),
-                Output::Endorse(endorsement) => said.endorsements.push(endorsement),
-                Output::Submit(command) => said.submitted.push(command),
-                Output::Folded(folded) => said.changes.extend(folded.changes),
-                Output::Decided(decided) => {
-                    let of_cycle = |change: &Change| matches!(change, Change::WindowClosed(closed) if closed.cycle == decided.cycle);
+                CycleOutput::Seal(seal) => text.signing_records.push(seal),
+                CycleOutput::Endorse(endorsement) => text.endorsements.push(endorsement),
+                CycleOutput::Submit(command) => text.submitted.push(command),
+                CycleOutput::Folded(folded) => text.changes.extend(folded.changes),
+                CycleOutput::Decided(decided) => {
+                    let of_cycle = |change: &FoldChange| matches!(change, FoldChange::WindowClosed(closed) if closed.cycle == decided.cycle);
                     assert!(
-                        said.changes.iter().any(of_cycle),
+                        text.changes.iter().any(of_cycle),
                         "a closed window is emitted before its decisions"
                     );
-                    said.plans.extend(decided.plans.into_iter().map(|(_, plan)| plan));
+                    text.plans.extend(decided.plans.into_iter().map(|(_, plan)| plan));
                 }
-                Output::PlanCertified(plan) => said.certified_plans.push(*plan),
-                Output::HeadCertified(head) => said.certified_heads.push(*head),
-                Output::AdviceCertified { policy, advice } => said.certified_advice.push((policy, *advice)),
-                Output::Alarm(alarm) => said.alarms.push(alarm),
+                CycleOutput::PlanCertified(plan) => text.certified_plans.push(*plan),
+                CycleOutput::HeadCertified(head) => text.certified_heads.push(*head),
+                CycleOutput::AdviceCertified { policy, advice } => {
+                    text.certified_advice.push((policy, *advice))
+                }
+                CycleOutput::Alarm(alarm) => text.alarms.push(alarm),
             }
         }
     }
@@ -185,7 +193,7 @@ impl Cluster {
         let window = WindowIndex::new(window);
         let now = window.close(WINDOW).plus(Millis::from_secs(2));
         for place in 0..4 {
-            self.cycles[place].report(window, of(place), &Unseen::default(), now);
+            self.cycles[place].report(window, of(place), &UnseenSources::default(), now);
             self.collect(place);
         }
         self.order();
@@ -194,8 +202,8 @@ impl Cluster {
     /// Commits all submitted commands in one block, without duplicates.
     fn order(&mut self) {
         let mut commands: Vec<EncodedCommand> = Vec::new();
-        for said in &mut self.said {
-            for command in said.submitted.drain(..) {
+        for output in &mut self.outputs {
+            for command in output.submitted.drain(..) {
                 if !commands.contains(&command) {
                     commands.push(command);
                 }
@@ -218,7 +226,7 @@ impl Cluster {
     /// Delivers the endorsements of these replicas to all others.
     fn endorse(&mut self, from: &[usize]) {
         for sender in from.iter().copied() {
-            let endorsements = std::mem::take(&mut self.said[sender].endorsements);
+            let endorsements = std::mem::take(&mut self.outputs[sender].endorsements);
             for receiver in (0..4).filter(|receiver| *receiver != sender) {
                 for endorsement in endorsements.clone() {
                     let from = ReplicaIndex::new(u16::try_from(sender).expect("four"));
@@ -233,9 +241,9 @@ impl Cluster {
 
     /// Runs one full window on all replicas. Returns the logged plan, if any, after checking that all
     /// replicas derived the same one.
-    fn window(&mut self, index: u64, summary: &WindowSummary) -> Option<Plan> {
-        for said in &mut self.said {
-            said.plans.clear();
+    fn run_window(&mut self, index: u64, summary: &WindowSummary) -> Option<Plan> {
+        for output in &mut self.outputs {
+            output.plans.clear();
         }
         self.report(index, |_| summary.clone());
         self.endorse(&[0, 1, 2, 3]);
@@ -245,18 +253,19 @@ impl Cluster {
             self.collect(place);
         }
         self.order();
-        let plans = self.said[0].plans.clone();
-        for said in &self.said {
-            assert_eq!(said.plans, plans, "equal logs give equal plans");
-            assert_eq!(said.alarms, []);
+        let plans = self.outputs[0].plans.clone();
+        for output in &self.outputs {
+            assert_eq!(output.plans, plans, "equal logs give equal plans");
+            assert_eq!(output.alarms, []);
         }
         assert!(plans.len() <= 1);
         plans.into_iter().next()
     }
 
     /// Commits the agent's receipt for a plan.
-    fn answer(&mut self, plan: &Plan, counter: u64, outcome: Outcome) {
-        let after = if outcome == (Outcome::Applied {}) { plan.desired } else { plan.preconditions.state };
+    fn commit_receipt(&mut self, plan: &Plan, counter: u64, outcome: ReceiptOutcome) {
+        let after =
+            if outcome == (ReceiptOutcome::Applied {}) { plan.desired } else { plan.preconditions.state };
         let receipt = Receipt {
             cluster: self.committee.cluster(),
             target: target(),
@@ -268,8 +277,8 @@ impl Cluster {
             counter,
             ..receipt()
         };
-        let envelope = seal(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()]);
-        self.said[0].submitted.push(ControlCommand::Receipt { envelope }.encode());
+        let envelope = signed_envelope(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()]);
+        self.outputs[0].submitted.push(ControlCommand::Receipt { envelope }.encode());
         self.order();
     }
 }
@@ -290,30 +299,30 @@ fn cycle_of(genesis: &Genesis, committee: &Arc<Committee>, place: u16) -> Cycle 
     .expect("the genesis is valid")
 }
 
-const FIRST: u64 = 1000;
+const FIRST_WINDOW: u64 = 1000;
 
 #[test]
-fn a_backlog_becomes_one_logged_plan_that_every_replica_derived_alone() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |_| backlog(37));
-    for said in &cluster.said {
-        let [plan] = said.plans.as_slice() else { panic!("one plan, not {:?}", said.plans) };
+fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    for output in &cluster.outputs {
+        let [plan] = output.plans.as_slice() else { panic!("one plan, not {:?}", output.plans) };
         assert_eq!(plan.desired, DesiredState::Slots { slots: 6 });
-        assert!(said.certified_plans.is_empty(), "no peer's signature has arrived yet");
+        assert!(output.certified_plans.is_empty(), "no peer's signature has arrived yet");
     }
     cluster.endorse(&[0, 1, 2, 3]);
-    assert!(cluster.said.iter().all(|said| said.certified_plans.len() == 1));
-    let late = UnixMillis::new((FIRST + 2) * WINDOW.as_millis() + 4_000);
+    assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
+    let late = UnixMillis::new((FIRST_WINDOW + 2) * WINDOW.as_millis() + 4_000);
     for place in 0..4 {
         cluster.cycles[place].tick(late);
         cluster.collect(place);
     }
     cluster.order();
-    for said in &cluster.said {
-        let logged = said.changes.iter().filter(|change| matches!(change, Change::PlanLogged(_)));
+    for output in &cluster.outputs {
+        let logged = output.changes.iter().filter(|change| matches!(change, FoldChange::PlanLogged(_)));
         assert_eq!(logged.count(), 1, "a plan is logged once, however many submit it");
-        assert!(said.alarms.is_empty());
+        assert!(output.alarms.is_empty());
     }
     let roots: Vec<_> = cluster.cycles.iter().map(Cycle::root).collect();
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]), "equal logs give equal state");
@@ -321,16 +330,16 @@ fn a_backlog_becomes_one_logged_plan_that_every_replica_derived_alone() {
 
 #[test]
 fn a_tick_that_is_not_committed_yet_is_not_followed_by_another_for_the_same_window() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    for window in [FIRST + 1, FIRST + 2] {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    for window in [FIRST_WINDOW + 1, FIRST_WINDOW + 2] {
         let window = WindowIndex::new(window);
         let close = window.close(WINDOW);
         for place in 0..3 {
             cluster.cycles[place].report(
                 window,
                 backlog(2),
-                &Unseen::default(),
+                &UnseenSources::default(),
                 close.plus(Millis::from_secs(2)),
             );
             cluster.collect(place);
@@ -341,22 +350,22 @@ fn a_tick_that_is_not_committed_yet_is_not_followed_by_another_for_the_same_wind
             cluster.cycles[0].tick(close.plus(Millis::from_secs(seconds)));
             cluster.collect(0);
         }
-        assert_eq!(cluster.said[0].submitted.len(), 1, "window {window}");
-        cluster.said[0].submitted.clear();
+        assert_eq!(cluster.outputs[0].submitted.len(), 1, "window {window}");
+        cluster.outputs[0].submitted.clear();
     }
 }
 
 #[test]
-fn nothing_that_is_sent_before_the_certificate_holds_the_plans_bytes() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |_| backlog(37));
-    for said in &cluster.said {
-        let [plan] = said.plans.as_slice() else { panic!("one plan, not {:?}", said.plans) };
+fn no_message_sent_before_certification_contains_the_plan_bytes() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    for output in &cluster.outputs {
+        let [plan] = output.plans.as_slice() else { panic!("one plan, not {:?}", output.plans) };
         let body = plan.to_bytes();
         let mut sent: Vec<Vec<u8>> =
-            said.endorsements.iter().map(|one| borsh::to_vec(one).expect("in memory")).collect();
-        sent.extend(said.submitted.iter().map(|one| [one.head.clone(), one.body.clone()].concat()));
+            output.endorsements.iter().map(|one| borsh::to_vec(one).expect("in memory")).collect();
+        sent.extend(output.submitted.iter().map(|one| [one.head.clone(), one.body.clone()].concat()));
         assert!(!sent.is_empty());
         // Search for bytes that only the plan contains, both raw and in base64 as in an envelope. The offset
         // is a multiple of 3, so the base64 text matches.
@@ -370,13 +379,13 @@ fn nothing_that_is_sent_before_the_certificate_holds_the_plans_bytes() {
 
 /// One of four replicas is down, so there is no way to determine which of the other three is wrong.
 #[test]
-fn three_reports_that_disagree_are_disputed_and_no_plan_rests_on_them() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    let window = WindowIndex::new(FIRST + 1);
+fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    let window = WindowIndex::new(FIRST_WINDOW + 1);
     let after = |secs| window.close(WINDOW).plus(Millis::from_secs(secs));
     for (place, length) in [2, 37, 37].into_iter().enumerate() {
-        cluster.cycles[place].report(window, backlog(length), &Unseen::default(), after(2));
+        cluster.cycles[place].report(window, backlog(length), &UnseenSources::default(), after(2));
         cluster.collect(place);
     }
     cluster.order();
@@ -385,204 +394,212 @@ fn three_reports_that_disagree_are_disputed_and_no_plan_rests_on_them() {
         cluster.collect(place);
     }
     cluster.order();
-    for said in &cluster.said {
-        let found = |change: &Change| {
-            let Change::Found { finding, .. } = change else { return None };
+    for output in &cluster.outputs {
+        let found = |change: &FoldChange| {
+            let FoldChange::Found { finding, .. } = change else { return None };
             Some(finding.symptom)
         };
-        let found: Vec<Symptom> = said.changes.iter().filter_map(found).collect();
-        assert_eq!((found.as_slice(), said.plans.len()), (&[Symptom::Disputed][..], 0));
+        let found: Vec<Symptom> = output.changes.iter().filter_map(found).collect();
+        assert_eq!((found.as_slice(), output.plans.len()), (&[Symptom::Disputed][..], 0));
     }
 }
 
 #[test]
-fn a_replica_that_lies_about_what_it_saw_changes_no_plan_and_is_named_when_it_endorses_another() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |place| backlog(if place == 3 { 1_000_000 } else { 2 }));
-    assert!(cluster.said.iter().all(|said| said.plans.is_empty()), "one lying replica cannot trigger a plan");
-    cluster.report(FIRST + 2, |place| backlog(if place == 3 { 0 } else { 40 }));
+fn a_lying_replica_changes_no_plan_and_raises_an_alarm_when_it_endorses_another() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |place| backlog(if place == 3 { 1_000_000 } else { 2 }));
     assert!(
-        cluster.said.iter().all(|said| said.plans.len() == 1),
+        cluster.outputs.iter().all(|output| output.plans.is_empty()),
+        "one lying replica cannot trigger a plan"
+    );
+    cluster.report(FIRST_WINDOW + 2, |place| backlog(if place == 3 { 0 } else { 40 }));
+    assert!(
+        cluster.outputs.iter().all(|output| output.plans.len() == 1),
         "one lying replica cannot suppress a plan"
     );
-    for endorsement in &mut cluster.said[3].endorsements {
+    for endorsement in &mut cluster.outputs[3].endorsements {
         endorsement.digest = Digest::of(b"forged");
         let pledge = pledge_bytes(&cluster.committee, &endorsement.subject, endorsement.digest);
         endorsement.pledge = replica_keys()[3].sign(&pledge);
     }
     cluster.endorse(&[0, 1, 2, 3]);
-    for said in &cluster.said[..3] {
-        assert_eq!(said.certified_plans.len(), 1, "the certificate forms without it");
-        let named = |alarm: &Alarm| matches!(alarm, Alarm::Disagreement { by, .. } if by.place() == 3);
-        assert!(said.alarms.iter().any(named), "{:?}", said.alarms);
+    for output in &cluster.outputs[..3] {
+        assert_eq!(output.certified_plans.len(), 1, "the certificate forms without it");
+        let named =
+            |alarm: &CycleAlarm| matches!(alarm, CycleAlarm::Disagreement { by, .. } if by.as_u16() == 3);
+        assert!(output.alarms.iter().any(named), "{:?}", output.alarms);
     }
 }
 
 #[test]
-fn a_replica_that_starts_again_signs_what_it_signed_before() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
+fn a_restarted_replica_resends_the_report_that_it_signed_before() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
     let mut again = cycle(&cluster.committee, 0);
-    for seal in cluster.said[0].seals.clone() {
+    for seal in cluster.outputs[0].signing_records.clone() {
         again.restore(seal);
     }
-    assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST)));
-    let anything = Unseen::of_any();
-    again.report(WindowIndex::new(FIRST), backlog(99), &anything, UnixMillis::new(99_999_999));
+    assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST_WINDOW)));
+    let anything = UnseenSources::of_any();
+    again.report(WindowIndex::new(FIRST_WINDOW), backlog(99), &anything, UnixMillis::new(99_999_999));
     assert!(again.poll_output().is_none(), "a window is reported once, even if the summary differs");
     again.resubmit();
-    let Some(Output::Submit(command)) = again.poll_output() else {
+    let Some(CycleOutput::Submit(command)) = again.poll_output() else {
         panic!("the recorded bytes are sent again")
     };
-    let sealed = cluster.said[0].seals.iter().find_map(|seal| match seal {
-        Seal::Report { head, .. } => Some(head.clone()),
-        Seal::Endorsed { .. } | Seal::Forgotten(_) | Seal::Conduct { .. } => None,
+    let sealed = cluster.outputs[0].signing_records.iter().find_map(|seal| match seal {
+        SigningRecord::Report { head, .. } => Some(head.clone()),
+        SigningRecord::Endorsed { .. } | SigningRecord::Forgotten(_) | SigningRecord::Conduct { .. } => None,
     });
     assert_eq!(Some(command.head), sealed);
 }
 
 #[test]
 fn heads_are_certified_for_every_slot() {
-    let mut cluster = Cluster::new();
-    for window in FIRST..FIRST + 4 {
+    let mut cluster = CycleTestCluster::new();
+    for window in FIRST_WINDOW..FIRST_WINDOW + 4 {
         cluster.report(window, |_| backlog(2));
         cluster.endorse(&[0, 1, 2, 3]);
     }
-    for said in &cluster.said {
+    for output in &cluster.outputs {
         let numbers: Vec<_> =
-            said.certified_heads.iter().map(|head| head.document().number.number()).collect();
+            output.certified_heads.iter().map(|head| head.document().number.number()).collect();
         assert!(numbers.len() >= 3 && numbers.is_sorted(), "{numbers:?}");
     }
 }
 
 #[test]
-fn a_replica_that_holds_its_endorsements_accuses_nobody_and_still_learns_the_certificate() {
-    let mut cluster = Cluster::new();
-    cluster.cycles[0].withhold(super::Withheld::Plans);
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |_| backlog(37));
-    let plans = |said: &Said| {
-        said.endorsements.iter().filter(|one| one.subject.kind == super::SubjectKind::Plan).count()
+fn a_replica_that_withholds_endorsements_raises_no_alarm_and_still_gets_the_certificate() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.cycles[0].withhold(super::WithheldEndorsements::Plans);
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    let plans = |output: &CollectedOutputs| {
+        output.endorsements.iter().filter(|one| one.subject.kind == super::SubjectKind::Plan).count()
     };
-    assert_eq!((plans(&cluster.said[0]), plans(&cluster.said[1])), (0, 1));
+    assert_eq!((plans(&cluster.outputs[0]), plans(&cluster.outputs[1])), (0, 1));
     cluster.endorse(&[1, 2, 3]);
-    assert!(cluster.said[0].alarms.is_empty(), "{:?}", cluster.said[0].alarms);
-    assert_eq!(cluster.said[0].certified_plans.len(), 1);
+    assert!(cluster.outputs[0].alarms.is_empty(), "{:?}", cluster.outputs[0].alarms);
+    assert_eq!(cluster.outputs[0].certified_plans.len(), 1);
 }
 
 /// Creates a fresh replica and installs another replica's snapshot in it.
-fn joined(cluster: &Cluster, place: u16, snapshot: &[u8]) -> Cycle {
+fn restored_from_snapshot(cluster: &CycleTestCluster, place: u16, snapshot: &[u8]) -> Cycle {
     let mut joined = cycle(&cluster.committee, place);
     joined.install(snapshot).expect("the snapshot is this cluster's");
     joined
 }
 
 #[test]
-fn a_replica_that_goes_on_from_a_snapshot_takes_part_as_if_it_had_been_there() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |_| backlog(2));
+fn a_replica_restored_from_a_snapshot_behaves_like_its_peers() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(2));
     let snapshot = cluster.cycles[1].snapshot();
-    cluster.cycles[0] = joined(&cluster, 0, &snapshot);
-    cluster.said[0] = Said::default();
-    cluster.report(FIRST + 2, |_| backlog(37));
-    assert_eq!(cluster.said[0].plans, cluster.said[1].plans, "it derives the same plan");
+    cluster.cycles[0] = restored_from_snapshot(&cluster, 0, &snapshot);
+    cluster.outputs[0] = CollectedOutputs::default();
+    cluster.report(FIRST_WINDOW + 2, |_| backlog(37));
+    assert_eq!(cluster.outputs[0].plans, cluster.outputs[1].plans, "it derives the same plan");
     cluster.endorse(&[0, 1, 2, 3]);
-    let late = UnixMillis::new((FIRST + 3) * WINDOW.as_millis() + 4_000);
+    let late = UnixMillis::new((FIRST_WINDOW + 3) * WINDOW.as_millis() + 4_000);
     for place in 0..4 {
         cluster.cycles[place].tick(late);
         cluster.collect(place);
     }
     cluster.order();
-    assert!(cluster.said.iter().all(|said| said.alarms.is_empty()));
-    assert_eq!(cluster.said[0].certified_plans.len(), 1);
+    assert!(cluster.outputs.iter().all(|output| output.alarms.is_empty()));
+    assert_eq!(cluster.outputs[0].certified_plans.len(), 1);
     let roots: Vec<_> = cluster.cycles.iter().map(Cycle::root).collect();
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]));
     let newest = cluster.cycles[0].state().newest_plans().next().cloned();
-    assert_eq!(newest.map(|newest| newest.document().clone()), cluster.said[1].plans.first().cloned());
+    assert_eq!(newest.map(|newest| newest.document().clone()), cluster.outputs[1].plans.first().cloned());
 }
 
 #[test]
-fn endorsements_of_what_was_derived_before_a_snapshot_accuse_nobody() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |_| backlog(37));
+fn endorsements_from_before_a_snapshot_raise_no_alarm() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
     let endorsements = cluster.cycles[1].endorsements();
     let snapshot = cluster.cycles[1].snapshot();
-    let mut joined = joined(&cluster, 0, &snapshot);
+    let mut joined = restored_from_snapshot(&cluster, 0, &snapshot);
     for endorsement in endorsements {
         joined.receive(ReplicaIndex::new(1), endorsement).expect("honest endorsements are accepted");
     }
     cluster.cycles[0] = joined;
-    cluster.report(FIRST + 2, |_| backlog(37));
-    assert!(cluster.said[0].alarms.is_empty(), "{:?}", cluster.said[0].alarms);
+    cluster.report(FIRST_WINDOW + 2, |_| backlog(37));
+    assert!(cluster.outputs[0].alarms.is_empty(), "{:?}", cluster.outputs[0].alarms);
 }
 
 #[test]
-fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_counts_again() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
+fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
     cluster.endorse(&[0, 1, 2, 3]);
     let (certified, tip) = (cluster.cycles[1].snapshot(), cluster.tip.clone());
     // Replica 0 diverges: it applies a block that was never committed, with reports that the real cluster
     // never signed.
-    let mut wrong = Cluster::new();
+    let mut wrong = CycleTestCluster::new();
     std::mem::swap(&mut wrong.cycles[0], &mut cluster.cycles[0]);
     for place in 1..4 {
         wrong.cycles[place].install(&certified).expect("the snapshot is this cluster's");
     }
-    wrong.report(FIRST + 1, |_| backlog(60));
-    let plan_of = |said: &Said| {
-        said.endorsements.iter().find(|one| one.subject.kind == super::SubjectKind::Plan).cloned()
+    wrong.report(FIRST_WINDOW + 1, |_| backlog(60));
+    let plan_of = |output: &CollectedOutputs| {
+        output.endorsements.iter().find(|one| one.subject.kind == super::SubjectKind::Plan).cloned()
     };
-    let own = plan_of(&wrong.said[0]).expect("it derived a plan");
+    let own = plan_of(&wrong.outputs[0]).expect("it derived a plan");
     std::mem::swap(&mut wrong.cycles[0], &mut cluster.cycles[0]);
     cluster.tip = tip;
 
     // The others continue without it. Their endorsements contradict what it derived.
     let mut absent = cycle(&cluster.committee, 0);
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
-    cluster.report(FIRST + 1, |_| backlog(37));
-    let others: Vec<_> = (1..4).filter_map(|place| plan_of(&cluster.said[place])).collect();
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    let others: Vec<_> = (1..4).filter_map(|place| plan_of(&cluster.outputs[place])).collect();
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
     assert!(others.iter().all(|other| other.subject == own.subject && other.digest != own.digest));
-    cluster.said[0] = Said::default();
+    cluster.outputs[0] = CollectedOutputs::default();
     for other in &others {
         cluster.cycles[0].receive(other.signer, other.clone()).expect("honest endorsements are accepted");
     }
     cluster.collect(0);
-    assert_eq!(cluster.said[0].alarms.len(), 3, "each peer endorses a different digest from this replica's");
+    assert_eq!(
+        cluster.outputs[0].alarms.len(),
+        3,
+        "each peer endorses a different digest from this replica's"
+    );
 
     // Replica 0 restarts from the certified state and applies the committed block.
     cluster.cycles[0].install(&certified).expect("the snapshot is this cluster's");
     assert!(cluster.cycles[0].endorsements().iter().all(|one| one.subject != own.subject));
-    cluster.said[0] = Said::default();
+    cluster.outputs[0] = CollectedOutputs::default();
     cluster.cycles[0].commit(&cluster.newest.clone().expect("a block was ordered"));
     cluster.collect(0);
-    let said = &cluster.said[0];
-    let [Alarm::OwnContradiction { subject, endorsed, .. }] = said.alarms.as_slice() else {
-        panic!("expected only an alarm about its own earlier endorsement: {:?}", said.alarms)
+    let output = &cluster.outputs[0];
+    let [CycleAlarm::OwnContradiction { subject, endorsed, .. }] = output.alarms.as_slice() else {
+        panic!("expected only an alarm about its own earlier endorsement: {:?}", output.alarms)
     };
     assert_eq!((subject, *endorsed), (&own.subject, own.digest));
-    assert!(plan_of(said).is_none(), "it endorses one digest for a subject");
-    let [certified] = said.certified_plans.as_slice() else { panic!("the others are a quorum") };
+    assert!(plan_of(output).is_none(), "it endorses one digest for a subject");
+    let [certified] = output.certified_plans.as_slice() else { panic!("the others are a quorum") };
     assert_eq!(certified.digest(), others[0].digest);
 }
 
 /// When the format of a snapshot changes, raise `Rules::state_version` and pin the new digest here. A replica must refuse another
 /// format, not misread it.
 #[test]
-fn the_form_of_a_snapshot_has_its_own_version() {
+fn each_snapshot_format_has_a_distinct_version() {
     let pinned = [
         (Rules::One, 10, "b1672f79ab6f03b134fc55cda9e9194bc3ac9923039dc2fc0fe3379f3467ba62"),
         (Rules::Two, 17, "c880456dc992f201aadbaec493088f17336d92e7c2f44fef2c70759d16dd1fc5"),
         (Rules::Three, 19, "82e97ea6aad46a32c3ad2665f56e7ea30afe07c327613afb2dcc9c876084ea7f"),
     ];
     for (rules, pinned_version, digest) in pinned {
-        let mut cluster = Cluster::of(&Genesis { rules, ..genesis() });
-        cluster.report(FIRST, |_| backlog(2));
-        cluster.report(FIRST + 1, |_| backlog(37));
+        let mut cluster = CycleTestCluster::of(&Genesis { rules, ..genesis() });
+        cluster.report(FIRST_WINDOW, |_| backlog(2));
+        cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
         cluster.endorse(&[0, 1, 2, 3]);
         let cycle = &cluster.cycles[0];
         let snapshot = cycle.snapshot();
@@ -604,26 +621,26 @@ fn the_form_of_a_snapshot_has_its_own_version() {
 }
 
 #[test]
-fn what_was_signed_stays_known_when_a_snapshot_is_installed_and_when_the_seals_are_restated() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |_| backlog(37));
+fn signing_records_survive_a_snapshot_install_and_a_restore() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
     let snapshot = cluster.cycles[1].snapshot();
-    let before = cluster.cycles[0].seals();
+    let before = cluster.cycles[0].signing_records();
     cluster.cycles[0].install(&snapshot).expect("the snapshot is this cluster's");
-    assert_eq!(cluster.cycles[0].seals(), before);
-    let mut again = joined(&cluster, 0, &snapshot);
+    assert_eq!(cluster.cycles[0].signing_records(), before);
+    let mut again = restored_from_snapshot(&cluster, 0, &snapshot);
     before.iter().for_each(|seal| again.restore(seal.clone()));
-    assert_eq!(again.seals(), before);
-    assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST + 1)));
+    assert_eq!(again.signing_records(), before);
+    assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST_WINDOW + 1)));
 }
 
 #[test]
 fn a_snapshot_that_is_refused_changes_nothing() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
     let sound = cluster.cycles[1].snapshot();
-    cluster.report(FIRST + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
     let root = cluster.cycles[0].root();
     let longer = [sound.as_slice(), &[0]].concat();
     for refused in [&sound[..sound.len() - 1], &sound[1..], &longer, &[]] {
@@ -633,27 +650,27 @@ fn a_snapshot_that_is_refused_changes_nothing() {
 }
 
 #[test]
-fn nothing_that_a_replica_keeps_grows_with_the_number_of_windows() {
-    let mut cluster = Cluster::new();
+fn replica_memory_does_not_grow_with_the_number_of_windows() {
+    let mut cluster = CycleTestCluster::new();
     // The last replica acts like the store's follower: it derives everything and endorses nothing.
-    cluster.cycles[3].withhold(super::Withheld::Everything);
+    cluster.cycles[3].withhold(super::WithheldEndorsements::Everything);
     let mut kept = Vec::new();
     for window in 0..96 {
-        cluster.report(FIRST + window, |_| backlog(if window % 12 < 6 { 40 } else { 2 }));
+        cluster.report(FIRST_WINDOW + window, |_| backlog(if window % 12 < 6 { 40 } else { 2 }));
         cluster.endorse(&[0, 1, 2]);
-        let now = UnixMillis::new((FIRST + window + 1) * WINDOW.as_millis() + 4_000);
+        let now = UnixMillis::new((FIRST_WINDOW + window + 1) * WINDOW.as_millis() + 4_000);
         for place in 0..4 {
             cluster.cycles[place].tick(now);
             cluster.collect(place);
-            cluster.said[place].seals.clear();
+            cluster.outputs[place].signing_records.clear();
         }
         cluster.order();
         if window == 47 || window == 95 {
-            let of = |cycle: &Cycle| (cycle.seals().len(), cycle.collector.memory_bytes());
+            let of = |cycle: &Cycle| (cycle.signing_records().len(), cycle.collector.memory_bytes());
             kept.push(cluster.cycles.iter().map(of).collect::<Vec<_>>());
         }
     }
-    let plans: usize = cluster.said[0].certified_plans.len();
+    let plans: usize = cluster.outputs[0].certified_plans.len();
     assert!(plans > 1, "plans were made");
     let [half, whole] = kept.as_slice() else { panic!("expected two measurements") };
     for ((seals, bytes), (more_seals, more_bytes)) in half.iter().zip(whole) {
@@ -664,10 +681,10 @@ fn nothing_that_a_replica_keeps_grows_with_the_number_of_windows() {
 
 /// Targets are added while some replicas are behind (FOLD-F5).
 #[test]
-fn a_peer_that_knows_a_new_target_first_is_not_accused() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(37));
-    let endorsements = &cluster.said[1].endorsements;
+fn an_endorsement_for_a_target_that_is_not_known_yet_is_not_an_error() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(37));
+    let endorsements = &cluster.outputs[1].endorsements;
     let mut ahead = endorsements.first().expect("it derived a plan").clone();
     ahead.subject.of = "airflow/added".into();
     assert_eq!(cluster.cycles[0].receive(ahead.signer, ahead.clone()), Ok(()));

@@ -6,29 +6,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_documents::{
     finding::Interval,
     genesis::Genesis,
-    policy::{Condition, Policy, Side},
-    reading::Reading,
+    policy::{Condition, Policy, ThresholdSide},
+    reading::IndicatorReading,
 };
 use quorate_knowledge::{
-    log::change::ClosedWindow,
+    log::change::MergedWindow,
     windows::{
         merge::has_source,
-        uneven::{Difference, Uneven},
+        uneven_telemetry::{TelemetryDifference, UnevenTelemetry},
     },
 };
 use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
 
 /// The number of windows in which a problem must appear before it is reported. A restart usually affects up
 /// to two.
-const WINDOWS: u32 = 3;
+const MIN_WINDOWS_TO_REPORT: u32 = 3;
 
 /// The maximum number of telemetry differences that are tracked. A faulty replica can invent new sources in
 /// every window.
-const MAX_UNEVEN: usize = 1_024;
+const MAX_TRACKED_DIFFERENCES: usize = 1_024;
 
 /// The reason why a policy cannot determine whether its symptom is present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Undecided {
+pub enum UndecidedReason {
     /// Too few replicas have the policy's samples or can prove that there were none.
     Unknown,
     /// The policy's reading is a range that is too wide.
@@ -37,30 +37,30 @@ pub enum Undecided {
 
 /// The telemetry problems in recent windows, each with the number of windows in which it appeared.
 #[derive(Clone, Debug, Default)]
-pub struct Visibility {
+pub struct TelemetryProblemTracker {
     /// The differences between replicas' telemetry, each with its window count and the time it was last seen.
-    uneven: BTreeMap<Uneven, (u32, UnixMillis)>,
+    uneven: BTreeMap<UnevenTelemetry, (u32, UnixMillis)>,
     /// The undecided policies by declared name, each with its window count. A template represents all of its
     /// instances.
-    undecided: BTreeMap<String, (u32, Undecided)>,
+    undecided: BTreeMap<String, (u32, UndecidedReason)>,
     /// The readings of the newest closed window.
-    readings: Vec<Reading>,
+    readings: Vec<IndicatorReading>,
 }
 
-impl Visibility {
+impl TelemetryProblemTracker {
     /// Records the next closed window.
-    pub fn observe(&mut self, closed: &ClosedWindow, genesis: &Genesis) {
-        let shown: BTreeSet<&Uneven> = closed.uneven.iter().collect();
+    pub fn observe(&mut self, closed: &MergedWindow, genesis: &Genesis) {
+        let shown: BTreeSet<&UnevenTelemetry> = closed.uneven.iter().collect();
         self.uneven.retain(|uneven, (_, last)| {
             let has_reported = closed.reporters.iter().any(|(replica, _)| *replica == uneven.replica);
-            let has_recovered = uneven.difference == Difference::Missing
+            let has_recovered = uneven.difference == TelemetryDifference::Missing
                 && has_reported
                 && has_source(&closed.series, &uneven.source);
             shown.contains(uneven)
                 || !has_recovered && closed.closed_at.since(*last) <= genesis.parameters.longest_hold
         });
         for uneven in shown {
-            if self.uneven.len() < MAX_UNEVEN || self.uneven.contains_key(uneven) {
+            if self.uneven.len() < MAX_TRACKED_DIFFERENCES || self.uneven.contains_key(uneven) {
                 let (windows, last) = self.uneven.entry(uneven.clone()).or_default();
                 (*windows, *last) = (windows.saturating_add(1), closed.closed_at);
             }
@@ -68,13 +68,13 @@ impl Visibility {
         let undecided = genesis.declarations().filter_map(|(declared, mut places)| {
             // A conservation check gets no new data between exports, so such a window neither ends nor
             // prolongs its problem.
-            if let (Condition::Conservation { .. }, Some(Reading::Held { .. })) =
+            if let (Condition::Conservation { .. }, Some(IndicatorReading::Held { .. })) =
                 (&declared.condition, closed.readings.get(places.start))
             {
                 return self.undecided.get(&declared.name).map(|before| (declared.name.clone(), *before));
             }
-            let why =
-                places.find_map(|place| undecided(&genesis.policies[place], *closed.readings.get(place)?))?;
+            let why = places
+                .find_map(|place| undecided_reason(&genesis.policies[place], *closed.readings.get(place)?))?;
             let before = self.undecided.get(&declared.name).map_or(0, |(windows, _)| *windows);
             Some((declared.name.clone(), (before.saturating_add(1), why)))
         });
@@ -82,17 +82,19 @@ impl Visibility {
         self.readings.clone_from(&closed.readings);
     }
 
-    pub(crate) fn readings(&self) -> &[Reading] {
+    pub(crate) fn readings(&self) -> &[IndicatorReading] {
         &self.readings
     }
 
     /// Returns the replicas whose telemetry persistently shows this kind of difference, each with the
     /// affected sources.
     #[must_use]
-    pub fn uneven(&self, difference: Difference) -> BTreeMap<ReplicaIndex, BTreeSet<SourceId>> {
+    pub fn uneven(&self, difference: TelemetryDifference) -> BTreeMap<ReplicaIndex, BTreeSet<SourceId>> {
         let mut replicas: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (uneven, _) in
-            self.uneven.iter().filter(|(it, (windows, _))| it.difference == difference && *windows >= WINDOWS)
+        for (uneven, _) in self
+            .uneven
+            .iter()
+            .filter(|(it, (windows, _))| it.difference == difference && *windows >= MIN_WINDOWS_TO_REPORT)
         {
             replicas.entry(uneven.replica).or_default().insert(uneven.source.clone());
         }
@@ -100,19 +102,19 @@ impl Visibility {
     }
 
     /// Returns the policies that have been unable to decide for several windows in a row.
-    pub fn undecided(&self) -> impl Iterator<Item = (&str, Undecided)> {
-        let lasting = self.undecided.iter().filter(|(_, (windows, _))| *windows >= WINDOWS);
+    pub fn undecided(&self) -> impl Iterator<Item = (&str, UndecidedReason)> {
+        let lasting = self.undecided.iter().filter(|(_, (windows, _))| *windows >= MIN_WINDOWS_TO_REPORT);
         lasting.map(|(policy, (_, why))| (policy.as_str(), *why))
     }
 }
 
-fn undecided(policy: &Policy, reading: Reading) -> Option<Undecided> {
+fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<UndecidedReason> {
     let Some(value) = reading.value() else {
-        return (reading == Reading::Unknown).then_some(Undecided::Unknown);
+        return (reading == IndicatorReading::Unknown).then_some(UndecidedReason::Unknown);
     };
     let is_too_wide = match &policy.condition {
         // A lower bound can never prove that the value is below a threshold.
-        Condition::Threshold { side: Side::Below, .. }
+        Condition::Threshold { side: ThresholdSide::Below, .. }
             if value.is_open()
                 && !value.is_open_below()
                 && policy.indicator.statistic.quantile().is_none() =>
@@ -129,23 +131,23 @@ fn undecided(policy: &Policy, reading: Reading) -> Option<Undecided> {
         }
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,
     };
-    is_too_wide.then_some(Undecided::Range(value))
+    is_too_wide.then_some(UndecidedReason::Range(value))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Condition, Interval, Policy, Reading, Side, undecided};
+    use super::{Condition, IndicatorReading, Interval, Policy, ThresholdSide, undecided_reason};
     use quorate_documents::fixtures::finding_policy;
     use quorate_types::{Millis, Quantity};
 
     #[test]
-    fn a_lower_bound_past_the_threshold_decides_above_but_blinds_below() {
-        let reading = Reading::Fresh(Interval::point(Quantity::from_i64(8)).or_more());
-        for (side, is_blind) in [(Side::Above, false), (Side::Below, true)] {
+    fn a_lower_bound_past_the_threshold_decides_an_above_condition_but_not_a_below_one() {
+        let reading = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(8)).or_more());
+        for (side, is_blind) in [(ThresholdSide::Above, false), (ThresholdSide::Below, true)] {
             let (enter, leave) = (Quantity::ONE, Quantity::ONE);
             let condition = Condition::Threshold { side, enter, leave, hold: Millis::ZERO };
             let policy = Policy { condition, ..finding_policy("pollers") };
-            assert_eq!(undecided(&policy, reading).is_some(), is_blind, "{side:?}");
+            assert_eq!(undecided_reason(&policy, reading).is_some(), is_blind, "{side:?}");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use crate::error::DevError;
 use quorate_config::{
     PolicyFile,
-    founding::{AgentKeys, Layout},
+    bootstrap::{AgentKeys, Layout},
     key_file::read_secret_key,
 };
 use quorate_documents::{
@@ -20,14 +20,14 @@ use quorate_runtime::{causes::with_causes, durable::replace_file};
 use quorate_types::TargetId;
 
 /// The prefix of agent process names.
-pub(crate) const AGENT: &str = "agent";
+pub(crate) const AGENT_NAME_PREFIX: &str = "agent";
 
 /// The maximum number of targets for which each gets a separate agent process, so that users can kill one and
 /// watch the effect.
-const MOST_SEPARATE: usize = 16;
+const MAX_SEPARATE_AGENTS: usize = 16;
 
 pub(crate) fn keys_for(policies: &PolicyFile) -> AgentKeys {
-    if policies.targets_without_agent().count() > MOST_SEPARATE {
+    if policies.targets_without_agent().count() > MAX_SEPARATE_AGENTS {
         AgentKeys::Shared
     } else {
         AgentKeys::Separate
@@ -56,17 +56,17 @@ pub(crate) fn agents(layout: &Layout, genesis: &Genesis, otlp: &str) -> Result<V
             .public();
         let targets: Vec<&Target> = genesis.targets.iter().filter(|target| target.agent == key).collect();
         if !targets.is_empty() {
-            return Ok(vec![shared(layout, genesis, &targets, otlp)?]);
+            return Ok(vec![shared_agent(layout, genesis, &targets, otlp)?]);
         }
     }
     let with_key = genesis.targets.iter().filter(|target| layout.agent_key(&target.id).exists());
-    Ok(with_key.map(|target| separate(layout, target, otlp)).collect())
+    Ok(with_key.map(|target| separate_agent(layout, target, otlp)).collect())
 }
 
-fn separate(layout: &Layout, target: &Target, otlp: &str) -> DevAgent {
+fn separate_agent(layout: &Layout, target: &Target, otlp: &str) -> DevAgent {
     let (id, own) = (&target.id, layout.agent(&target.id));
     DevAgent {
-        name: format!("{AGENT}-{}", id.as_str().replace(['/', ':'], "_")),
+        name: format!("{AGENT_NAME_PREFIX}-{}", id.as_str().replace(['/', ':'], "_")),
         serves: format!("{id} with a worker pool"),
         flags: vec![
             ("--actuator", "worker-pool".to_owned()),
@@ -82,7 +82,12 @@ fn separate(layout: &Layout, target: &Target, otlp: &str) -> DevAgent {
     }
 }
 
-fn shared(layout: &Layout, genesis: &Genesis, targets: &[&Target], otlp: &str) -> Result<DevAgent, DevError> {
+fn shared_agent(
+    layout: &Layout,
+    genesis: &Genesis,
+    targets: &[&Target],
+    otlp: &str,
+) -> Result<DevAgent, DevError> {
     let mut text = format!(
         "# `quorate dev` writes this at each start. `quorate config example --agent` explains every key.\n\
          key_file = \"agent.key\"\n\
@@ -106,7 +111,7 @@ fn shared(layout: &Layout, genesis: &Genesis, targets: &[&Target], otlp: &str) -
         (layout.shared_agent().join("agent.toml"), layout.shared_agent().join("envelopes"));
     replace_file(&path, text.as_bytes()).map_err(|error| DevError::Write { path: path.clone(), error })?;
     Ok(DevAgent {
-        name: AGENT.to_owned(),
+        name: AGENT_NAME_PREFIX.to_owned(),
         serves: format!("{} targets, each with a worker pool", targets.len()),
         flags: vec![("--config", path.display().to_string())],
         envelopes: targets

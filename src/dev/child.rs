@@ -15,27 +15,27 @@ use tokio::{
     sync::mpsc,
 };
 
-use crate::{folder::open_log, leftovers::FOLDER_VARIABLE};
+use crate::{directory::open_log, leftovers::DIRECTORY_VARIABLE};
 use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 const LOG_TARGET: &str = "quorate::dev::child";
 
 /// The prefix of quorate's environment variables. Children do not inherit them, because they configure a
 /// single process. For example, if all replicas shared one data directory, all but one would fail.
-const OWN_VARIABLES: &str = "QUORATE_";
+const ENV_PREFIX: &str = "QUORATE_";
 
 /// The only `QUORATE_` variable that children inherit, because all processes can use the same log filter.
 const SHARED_VARIABLE: &str = "QUORATE_LOG_FILTER";
 
 /// How long a child may take to exit after it is asked to stop.
-const END_TIMEOUT: Duration = Duration::from_secs(8);
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The buffer size for reading a child's output. Event lines are far shorter.
 const MAX_LINE_BYTES: usize = 64 * 1024;
 
 /// An output line or the exit of a child process.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum ChildEvent {
     /// The child wrote a line to its standard output.
     Line {
         /// The name of the child.
@@ -44,7 +44,7 @@ pub(crate) enum Heard {
         line: String,
     },
     /// The child closed its standard output, normally because it exited.
-    Ended {
+    Exited {
         /// The name of the child.
         name: String,
     },
@@ -72,10 +72,10 @@ impl Child {
     /// file.
     pub(crate) fn start(
         name: &str,
-        folder: &Path,
+        directory: &Path,
         arguments: &[String],
         log: PathBuf,
-        heard: mpsc::Sender<Heard>,
+        received: mpsc::Sender<ChildEvent>,
     ) -> Result<Self, SpawnError> {
         let failed = |error| SpawnError { name: name.to_owned(), error };
         let program = std::env::current_exe().map_err(failed)?;
@@ -83,14 +83,14 @@ impl Child {
         let mut command = Command::new(program);
         for (variable, _) in std::env::vars_os() {
             let text = variable.to_string_lossy();
-            if text.starts_with(OWN_VARIABLES) && text != SHARED_VARIABLE {
+            if text.starts_with(ENV_PREFIX) && text != SHARED_VARIABLE {
                 command.env_remove(&variable);
             }
         }
         let mut process = command
             .args(arguments)
             .env(END_WITH_PARENT, "1")
-            .env(FOLDER_VARIABLE, folder)
+            .env(DIRECTORY_VARIABLE, directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(errors)
@@ -106,9 +106,9 @@ impl Child {
                 let mut lines = BufReader::with_capacity(MAX_LINE_BYTES, output).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
                     // The receiver is closed during shutdown.
-                    let _ = heard.send(Heard::Line { name: name.clone(), line }).await;
+                    let _ = received.send(ChildEvent::Line { name: name.clone(), line }).await;
                 }
-                let _ = heard.send(Heard::Ended { name }).await;
+                let _ = received.send(ChildEvent::Exited { name }).await;
             });
         }
         Ok(Self { name: name.to_owned(), log, process })
@@ -119,7 +119,7 @@ impl Child {
     }
 
     /// Returns the child's exit status as text, or `None` if it is still running.
-    pub(crate) fn has_ended(&mut self) -> Option<String> {
+    pub(crate) fn exit_status(&mut self) -> Option<String> {
         match self.process.try_wait() {
             Ok(Some(status)) => Some(status.to_string()),
             Ok(None) => None,
@@ -128,7 +128,7 @@ impl Child {
     }
 
     /// Returns the last lines of the child's log, for an error message.
-    pub(crate) fn last_words(&self) -> String {
+    pub(crate) fn log_tail(&self) -> String {
         const LINES: usize = 3;
         let bytes = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(MAX_LINE_BYTES)..]);
@@ -137,9 +137,9 @@ impl Child {
     }
 
     /// Asks the child to stop and waits for it. Kills the child if it does not exit in time.
-    pub(crate) async fn end(mut self) {
+    pub(crate) async fn stop(mut self) {
         drop(self.process.stdin.take());
-        if tokio::time::timeout(END_TIMEOUT, self.process.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.process.wait()).await.is_err() {
             tracing::warn!(target: LOG_TARGET, child = self.name, "child process did not exit in time; killing it");
             // Killing fails only if the child has just exited.
             let _ = self.process.kill().await;

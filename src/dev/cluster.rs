@@ -15,19 +15,21 @@ use tokio::{
 };
 
 use crate::{
-    agents::{AGENT, agents, keys_for},
-    child::{Child, Heard},
+    agents::{AGENT_NAME_PREFIX, agents, keys_for},
+    child::{Child, ChildEvent},
     database::{DatabaseTemplate, ReplicaDatabase},
+    directory::DevDirectory,
     error::DevError,
-    folder::DevFolder,
-    leftovers,
-    plan::{Asked, DatabaseKind, DevPlan, Resolved},
-    ports,
+    leftovers, ports,
     postgres::PrivatePostgres,
+    settings::{DatabaseKind, DevOptions, DevSettings, ResolvedDevSettings},
 };
 use quorate_config::{
-    Completion, PolicyFile, Speed,
-    founding::{Founding, Layout, ReplicaPlace, check_parameters, found_with, write_replica_files},
+    GenesisDefaults, PolicyFile, ReplaySpeed,
+    bootstrap::{
+        BootstrapConfig, Layout, ReplicaLocation, check_parameters, create_cluster_with_agent_keys,
+        write_replica_files,
+    },
     key_file::read_secret_key,
     scaled,
 };
@@ -45,13 +47,13 @@ const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml"
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns a notice if the policy file has changed since the cluster was created from it.
-fn edited(path: &Path, founded: &Genesis, speed: Speed) -> Option<String> {
+fn policy_change_notice(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
     let file = path.display();
-    let policies = PolicyFile::read(path).map(|file| file.genesis_beside(founded));
+    let policies = PolicyFile::read(path).map(|file| file.genesis_with_defaults_from(created));
     let differs = match policies {
         Ok(Ok(genesis)) => {
             let now = scaled(&genesis, speed);
-            if now.policies == founded.policies && now.targets == founded.targets {
+            if now.policies == created.policies && now.targets == created.targets {
                 return None;
             }
             "has changed since this cluster was created, and editing it has no effect by itself".to_owned()
@@ -69,10 +71,10 @@ fn edited(path: &Path, founded: &Genesis, speed: Speed) -> Option<String> {
 
 /// The start of the line that the relay prints once it is listening. The relay prints human-readable text,
 /// not JSON.
-const LISTENING: &str = "relay: http";
+const RELAY_READY_PREFIX: &str = "relay: http";
 
 /// The capacity of the queue for the children's output lines.
-const HEARD_QUEUE: usize = 1_024;
+const EVENT_QUEUE_CAPACITY: usize = 1_024;
 
 /// How often to check whether the private Postgres is still running.
 const POSTGRES_POLL: Duration = Duration::from_secs(1);
@@ -84,7 +86,7 @@ const DATABASE_URL_FILE: &str = "database.url";
 #[derive(Clone, Debug, Default)]
 pub struct DevConfig {
     /// The options from the command line.
-    pub asked: Asked,
+    pub asked: DevOptions,
     /// The OTLP URL to which all processes export their traces.
     pub otlp_traces: Option<String>,
     /// Whether to start the agents with their targets.
@@ -93,7 +95,7 @@ pub struct DevConfig {
 
 /// An update from the development cluster to display to the user.
 #[derive(Clone, Debug)]
-pub enum Shown {
+pub enum DevClusterUpdate {
     /// A progress message about startup or shutdown.
     Step(String),
     /// An event from a child process, as the JSON object that the child wrote.
@@ -129,14 +131,14 @@ pub struct ReadyInfo {
 /// A running development cluster.
 #[derive(Debug)]
 pub struct DevCluster {
-    folder: DevFolder,
+    directory: DevDirectory,
     layout: Layout,
-    plan: DevPlan,
+    plan: DevSettings,
     config: DevConfig,
     postgres: Option<PrivatePostgres>,
     children: Vec<Child>,
-    heard: mpsc::Receiver<Heard>,
-    hear: mpsc::Sender<Heard>,
+    event_receiver: mpsc::Receiver<ChildEvent>,
+    event_sender: mpsc::Sender<ChildEvent>,
 }
 
 impl DevCluster {
@@ -145,30 +147,40 @@ impl DevCluster {
     /// # Errors
     /// Returns [`DevError`] if the start fails, after stopping the processes that were already started.
     pub async fn start(
-        folder: DevFolder,
+        directory: DevDirectory,
         config: DevConfig,
         interrupted: watch::Receiver<bool>,
-        show: &mut impl FnMut(Shown),
+        show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<Self, DevError> {
-        let layout = Layout::of(folder.path().to_owned());
-        let Resolved { plan, founded } = DevPlan::resolve(folder.path(), &config.asked)?;
-        let policies = if founded { None } else { Some(read_policies(plan.policy.as_deref())?) };
-        let cluster = if founded { Some(check_founded(&layout, &plan)?) } else { None };
-        let killed = leftovers::await_end(folder.path()).await;
+        let layout = Layout::of(directory.path().to_owned());
+        let ResolvedDevSettings { plan, is_created } = DevSettings::resolve(directory.path(), &config.asked)?;
+        let policies = if is_created { None } else { Some(read_policies(plan.policy.as_deref())?) };
+        let cluster = if is_created { Some(check_existing_cluster(&layout, &plan)?) } else { None };
+        let killed = leftovers::wait_for_orphans(directory.path()).await;
         if killed > 0 {
-            show(Shown::Step(format!("killed {killed} processes from an earlier run that did not exit")));
+            show(DevClusterUpdate::Step(format!(
+                "killed {killed} processes from an earlier run that did not exit"
+            )));
         }
         ports::check_free(plan.addresses(), plan.base_port, plan.otlp_port)?;
-        let (hear, heard) = mpsc::channel(HEARD_QUEUE);
-        let mut started =
-            Self { folder, layout, plan, config, postgres: None, children: Vec::new(), heard, hear };
+        let (event_sender, event_receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let mut started = Self {
+            directory,
+            layout,
+            plan,
+            config,
+            postgres: None,
+            children: Vec::new(),
+            event_receiver,
+            event_sender,
+        };
         match started.start_all(policies, cluster, interrupted, show).await {
             Ok(info) => {
-                show(Shown::Ready(Box::new(info)));
+                show(DevClusterUpdate::Ready(Box::new(info)));
                 Ok(started)
             }
             Err(error) => {
-                started.end(show).await;
+                started.stop(show).await;
                 Err(error)
             }
         }
@@ -179,34 +191,34 @@ impl DevCluster {
         policies: Option<PolicyFile>,
         cluster: Option<Digest>,
         mut interrupted: watch::Receiver<bool>,
-        show: &mut impl FnMut(Shown),
+        show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<ReadyInfo, DevError> {
         if self.plan.database == DatabaseKind::Private {
-            show(Shown::Step("starting a private Postgres".to_owned()));
-            self.postgres = Some(PrivatePostgres::start(&self.folder.path().join("postgres")).await?);
+            show(DevClusterUpdate::Step("starting a private Postgres".to_owned()));
+            self.postgres = Some(PrivatePostgres::start(&self.directory.path().join("postgres")).await?);
         }
         let urls = self.database_urls().await?;
         for (place, url) in (0..self.plan.replicas).zip(&urls) {
-            ReplicaDatabase::of(place, url)?.make_sure(cluster).await?;
+            ReplicaDatabase::of(place, url)?.ensure_usable(cluster).await?;
         }
         if *interrupted.borrow() {
             return Err(DevError::Interrupted);
         }
         let genesis = self.write_files(policies, &urls, show)?;
-        let replicas = counted(self.plan.replicas.into(), "replica");
-        show(Shown::Step(format!("starting {replicas}")));
+        let replicas = pluralize(self.plan.replicas.into(), "replica");
+        show(DevClusterUpdate::Step(format!("starting {replicas}")));
         let names = self.start_replicas()?;
-        self.await_said(&event("ready"), names, &mut interrupted, show).await?;
+        self.await_output(&event_marker("ready"), names, &mut interrupted, show).await?;
         let apis: Vec<String> =
             (0..self.plan.replicas).map(|place| format!("http://{}", self.plan.replica(place).1)).collect();
-        show(Shown::Step("starting the relay".to_owned()));
+        show(DevClusterUpdate::Step("starting the relay".to_owned()));
         self.start_relay(&apis)?;
         let relay = BTreeSet::from([RELAY.to_owned()]);
-        self.await_said(LISTENING, relay, &mut interrupted, show).await?;
+        self.await_output(RELAY_READY_PREFIX, relay, &mut interrupted, show).await?;
         let envelopes = self.start_agents(&apis, &genesis, &mut interrupted, show).await?;
         let status = apis.first().map(|api| format!("{api}/v1/status"));
-        let path = self.folder.path().to_owned();
-        self.folder.tell(status).map_err(|error| DevError::Write { path, error })?;
+        let path = self.directory.path().to_owned();
+        self.directory.write_lock_info(status).map_err(|error| DevError::Write { path, error })?;
         let processes =
             self.children.iter().filter_map(|child| child.id().map(|id| (child.name.clone(), id))).collect();
         Ok(ReadyInfo {
@@ -221,7 +233,7 @@ impl DevCluster {
     }
 
     fn logs(&self) -> PathBuf {
-        self.folder.path().join("logs")
+        self.directory.path().join("logs")
     }
 
     /// Returns the URL of each replica's database, taken from the private server, from `--database-url`, or
@@ -257,10 +269,10 @@ impl DevCluster {
         &self,
         policies: Option<PolicyFile>,
         urls: &[String],
-        show: &mut impl FnMut(Shown),
+        show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<Genesis, DevError> {
         let Self { plan, layout, .. } = self;
-        plan.keep(self.folder.path())?;
+        plan.save(self.directory.path())?;
         for (place, url) in urls.iter().enumerate() {
             let path = layout.replica(place).join(DATABASE_URL_FILE);
             std::fs::create_dir_all(layout.replica(place))
@@ -270,26 +282,27 @@ impl DevCluster {
         let replicas: Vec<_> = (0..plan.replicas)
             .map(|place| {
                 let (peer, http) = plan.replica(place);
-                ReplicaPlace { peer, http, database_url_file: Some(DATABASE_URL_FILE.into()) }
+                ReplicaLocation { peer, http, database_url_file: Some(DATABASE_URL_FILE.into()) }
             })
             .collect();
         let Some(policies) = policies else {
             write_replica_files(layout, &replicas)?;
-            let genesis = PolicyFile::read(&layout.genesis())?.genesis(&Completion::default())?;
+            let genesis = PolicyFile::read(&layout.genesis())?.genesis(&GenesisDefaults::default())?;
             if let Some(path) = &plan.policy
-                && let Some(told) = edited(path, &genesis, plan.speed.parse()?)
+                && let Some(reported) = policy_change_notice(path, &genesis, plan.speed.parse()?)
             {
-                show(Shown::Step(told));
+                show(DevClusterUpdate::Step(reported));
             }
             return Ok(genesis);
         };
-        let (folder, now) = (self.folder.path().to_owned(), clock::wall_clock());
-        let founding = Founding { folder, policies, speed: plan.speed.parse()?, replicas, now };
-        let (_, root, genesis) = found_with(&founding, keys_for(&founding.policies))?;
+        let (directory, now) = (self.directory.path().to_owned(), clock::wall_clock());
+        let bootstrap =
+            BootstrapConfig { folder: directory, policies, speed: plan.speed.parse()?, replicas, now };
+        let (_, root, genesis) = create_cluster_with_agent_keys(&bootstrap, keys_for(&bootstrap.policies))?;
         let size = root.committee().size();
-        show(Shown::Step(format!(
+        show(DevClusterUpdate::Step(format!(
             "created a cluster of {}: quorum is {}, {} may fail",
-            counted(size.replicas(), "replica"),
+            pluralize(size.replicas(), "replica"),
             size.quorum(),
             match size.faults() {
                 0 => "none".to_owned(),
@@ -303,7 +316,13 @@ impl DevCluster {
         let logs = self.logs();
         std::fs::create_dir_all(&logs).map_err(|error| DevError::Write { path: logs.clone(), error })?;
         let log = logs.join(format!("{name}.log"));
-        self.children.push(Child::start(name, self.folder.path(), arguments, log, self.hear.clone())?);
+        self.children.push(Child::start(
+            name,
+            self.directory.path(),
+            arguments,
+            log,
+            self.event_sender.clone(),
+        )?);
         Ok(())
     }
 
@@ -311,9 +330,9 @@ impl DevCluster {
         let mut names = BTreeSet::new();
         for place in 0..self.plan.replicas {
             let name = ReplicaIndex::new(place).to_string();
-            let mut arguments = words(["-o", "jsonl", "run", "--config"]);
+            let mut arguments = to_strings(["-o", "jsonl", "run", "--config"]);
             arguments.push(self.layout.replica_config(place.into()).display().to_string());
-            arguments.extend(self.traces());
+            arguments.extend(self.trace_arguments());
             self.start_child(&name, &arguments)?;
             names.insert(name);
         }
@@ -321,9 +340,9 @@ impl DevCluster {
     }
 
     fn start_relay(&mut self, apis: &[String]) -> Result<(), DevError> {
-        let mut arguments = words(["relay", "--listen"]);
+        let mut arguments = to_strings(["relay", "--listen"]);
         arguments.push(self.plan.otlp().to_string());
-        arguments.extend(["--queue".to_owned(), self.folder.path().join("relay").display().to_string()]);
+        arguments.extend(["--queue".to_owned(), self.directory.path().join("relay").display().to_string()]);
         let named = apis.iter().enumerate().map(|(place, api)| format!("r{place}={api}"));
         arguments.extend(named.flat_map(|replica| ["--to".to_owned(), replica]));
         self.start_child(RELAY, &arguments)
@@ -336,19 +355,19 @@ impl DevCluster {
         apis: &[String],
         genesis: &Genesis,
         interrupted: &mut watch::Receiver<bool>,
-        show: &mut impl FnMut(Shown),
+        show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<BTreeMap<TargetId, PathBuf>, DevError> {
         let (mut envelopes, mut names, mut ready) = (BTreeMap::new(), BTreeSet::new(), "");
         if !self.config.agents {
             return Ok(envelopes);
         }
         for agent in agents(&self.layout, genesis, &format!("http://{}", self.plan.otlp()))? {
-            show(Shown::Step(format!("starting the agent for {}", agent.serves)));
-            let mut arguments = words(["-o", "jsonl", "agent", "run", "--root"]);
+            show(DevClusterUpdate::Step(format!("starting the agent for {}", agent.serves)));
+            let mut arguments = to_strings(["-o", "jsonl", "agent", "run", "--root"]);
             arguments.push(self.layout.root().display().to_string());
             arguments.extend(apis.iter().flat_map(|api| ["--replica".to_owned(), api.clone()]));
             arguments.extend(agent.flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
-            arguments.extend(self.traces());
+            arguments.extend(self.trace_arguments());
             self.start_child(&agent.name, &arguments)?;
             envelopes.extend(agent.envelopes);
             names.insert(agent.name);
@@ -361,43 +380,43 @@ impl DevCluster {
                 0 => "has an external agent".to_owned(),
                 more => format!("and {more} more targets have external agents"),
             };
-            show(Shown::Step(format!(
+            show(DevClusterUpdate::Step(format!(
                 "{first} {have} in the policy file, which `quorate dev` does not start"
             )));
         }
-        self.await_said(&event(ready), names, interrupted, show).await?;
+        self.await_output(&event_marker(ready), names, interrupted, show).await?;
         Ok(envelopes)
     }
 
-    fn traces(&self) -> Vec<String> {
+    fn trace_arguments(&self) -> Vec<String> {
         self.config.otlp_traces.iter().flat_map(|url| ["--otlp-traces".to_owned(), url.clone()]).collect()
     }
 
-    /// Waits until each child in `missing` has printed a line that contains `said`.
-    async fn await_said(
+    /// Waits until each child in `missing` has printed a line that contains `output`.
+    async fn await_output(
         &mut self,
-        said: &str,
+        output: &str,
         mut missing: BTreeSet<String>,
         interrupted: &mut watch::Receiver<bool>,
-        show: &mut impl FnMut(Shown),
+        show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<(), DevError> {
         let mut deadline = Instant::now() + READY_TIMEOUT;
         while !missing.is_empty() {
-            let heard = tokio::select! {
-                heard = timeout_at(deadline, self.heard.recv()) => heard,
+            let received = tokio::select! {
+                received = timeout_at(deadline, self.event_receiver.recv()) => received,
                 Ok(_) = interrupted.wait_for(|interrupted| *interrupted) => return Err(DevError::Interrupted),
             };
-            match heard {
-                Ok(Some(Heard::Line { name, line })) => {
+            match received {
+                Ok(Some(ChildEvent::Line { name, line })) => {
                     if missing.contains(&name) {
                         deadline = Instant::now() + READY_TIMEOUT;
                     }
-                    if line.contains(said) {
+                    if line.contains(output) {
                         missing.remove(&name);
                     }
-                    show(Shown::Event { name, json: line });
+                    show(DevClusterUpdate::Event { name, json: line });
                 }
-                Ok(Some(Heard::Ended { name })) => return Err(self.ended(&name)),
+                Ok(Some(ChildEvent::Exited { name })) => return Err(self.early_exit_error(&name)),
                 Ok(None) | Err(_) => {
                     let missing = missing.into_iter().collect();
                     return Err(DevError::NotReady { missing, logs: self.logs() });
@@ -407,43 +426,47 @@ impl DevCluster {
         Ok(())
     }
 
-    fn ended(&mut self, name: &str) -> DevError {
+    fn early_exit_error(&mut self, name: &str) -> DevError {
         let child = self.children.iter_mut().find(|child| child.name == name);
         let (how, log, last_words) = child.map_or_else(Default::default, |child| {
-            let how = child.has_ended().unwrap_or_else(|| "it closed its output".to_owned());
-            (how, child.log.clone(), child.last_words())
+            let how = child.exit_status().unwrap_or_else(|| "it closed its output".to_owned());
+            (how, child.log.clone(), child.log_tail())
         });
         DevError::Ended { name: name.to_owned(), how, log, last_words }
     }
 
     /// Waits for the next update to display. This method is cancel safe.
-    pub async fn next(&mut self) -> Shown {
+    pub async fn next(&mut self) -> DevClusterUpdate {
         loop {
             // Check Postgres first, because a steady stream of child output would otherwise starve this
             // check.
             if let Some(how) = self.postgres.as_mut().and_then(PrivatePostgres::has_ended) {
                 // Report the exit only once. Dropping the handle stops any remaining processes.
                 self.postgres = None;
-                return Shown::Step(format!(
+                return DevClusterUpdate::Step(format!(
                     "Postgres exited ({how}): the replicas keep running and retain the data that it \
                      misses; to restart it, restart `quorate dev`"
                 ));
             }
-            let heard = tokio::time::timeout(POSTGRES_POLL, self.heard.recv()).await;
-            match heard {
-                Ok(Some(Heard::Line { name, line })) => return Shown::Event { name, json: line },
-                Ok(Some(Heard::Ended { name })) => return Shown::Step(self.told_end(&name)),
+            let received = tokio::time::timeout(POSTGRES_POLL, self.event_receiver.recv()).await;
+            match received {
+                Ok(Some(ChildEvent::Line { name, line })) => {
+                    return DevClusterUpdate::Event { name, json: line };
+                }
+                Ok(Some(ChildEvent::Exited { name })) => {
+                    return DevClusterUpdate::Step(self.exit_message(&name));
+                }
                 Ok(None) | Err(_) => {}
             }
         }
     }
 
-    fn told_end(&mut self, name: &str) -> String {
+    fn exit_message(&mut self, name: &str) -> String {
         let config = (0..self.plan.replicas)
             .find(|place| ReplicaIndex::new(*place).to_string() == name)
             .map(|place| self.layout.replica_config(place.into()));
         let child = self.children.iter_mut().find(|child| child.name == name);
-        let how = child.and_then(Child::has_ended).unwrap_or_else(|| "its output is closed".to_owned());
+        let how = child.and_then(Child::exit_status).unwrap_or_else(|| "its output is closed".to_owned());
         match config {
             Some(config) => format!(
                 "{name} exited ({how}); the other processes keep running. To restart it: quorate run \
@@ -461,24 +484,25 @@ impl DevCluster {
 
     /// Stops all processes: first the agents, then the relay, the replicas and Postgres. Each step has a
     /// timeout.
-    pub async fn end(mut self, show: &mut impl FnMut(Shown)) {
-        self.heard.close();
-        let (agents, rest): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.children).into_iter().partition(|child| child.name.starts_with(AGENT));
+    pub async fn stop(mut self, show: &mut impl FnMut(DevClusterUpdate)) {
+        self.event_receiver.close();
+        let (agents, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.children)
+            .into_iter()
+            .partition(|child| child.name.starts_with(AGENT_NAME_PREFIX));
         let (relay, replicas): (Vec<_>, Vec<_>) = rest.into_iter().partition(|child| child.name == RELAY);
         for (what, children) in [("agents", agents), ("the relay", relay), ("replicas", replicas)] {
             if children.is_empty() {
                 continue;
             }
-            show(Shown::Step(format!("stopping {what}")));
-            let ending: Vec<_> = children.into_iter().map(Child::end).map(tokio::spawn).collect();
+            show(DevClusterUpdate::Step(format!("stopping {what}")));
+            let ending: Vec<_> = children.into_iter().map(Child::stop).map(tokio::spawn).collect();
             for ended in ending {
                 // The task only stops a child and does not panic. The child is also killed on drop.
                 let _ = ended.await;
             }
         }
         if let Some(postgres) = self.postgres.take() {
-            show(Shown::Step("stopping Postgres".to_owned()));
+            show(DevClusterUpdate::Step("stopping Postgres".to_owned()));
             if let Err(error) = postgres.stop().await {
                 tracing::warn!(target: LOG_TARGET, %error, "Postgres did not shut down cleanly");
             }
@@ -490,11 +514,11 @@ impl DevCluster {
 const RELAY: &str = "relay";
 
 /// Formats a count with its noun, such as "1 replica" or "4 replicas".
-fn counted(count: usize, what: &str) -> String {
+fn pluralize(count: usize, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
-fn words<const N: usize>(words: [&str; N]) -> Vec<String> {
+fn to_strings<const N: usize>(words: [&str; N]) -> Vec<String> {
     words.map(str::to_owned).to_vec()
 }
 
@@ -510,7 +534,7 @@ fn read_policies(path: Option<&Path>) -> Result<PolicyFile, DevError> {
 
 /// Verifies the root, genesis and replica keys of an existing cluster before any process is started. Returns
 /// the cluster ID.
-fn check_founded(layout: &Layout, plan: &DevPlan) -> Result<Digest, DevError> {
+fn check_existing_cluster(layout: &Layout, plan: &DevSettings) -> Result<Digest, DevError> {
     let refused = |path: PathBuf, why: String| DevError::NotAsFounded { path, why };
     let path = layout.root();
     let bytes = std::fs::read(&path).map_err(|error: io::Error| refused(path.clone(), error.to_string()))?;
@@ -526,15 +550,15 @@ fn check_founded(layout: &Layout, plan: &DevPlan) -> Result<Digest, DevError> {
         return Err(refused(path, why));
     }
     let path = layout.genesis();
-    let genesis = PolicyFile::read(&path)?.genesis(&Completion::default())?;
+    let genesis = PolicyFile::read(&path)?.genesis(&GenesisDefaults::default())?;
     if genesis.digest() != root.root().genesis {
         return Err(refused(path, "does not match the genesis digest in root.json".to_owned()));
     }
     for place in 0..plan.replicas {
         let path = layout.replica(place.into()).join("replica.key");
         let key = read_secret_key(&path).map_err(|error| refused(path.clone(), with_causes(&error)))?;
-        match committee.place_of(&key.public()) {
-            Some(found) if found.place() == place => {}
+        match committee.index_of(&key.public()) {
+            Some(found) if found.as_u16() == place => {}
             Some(found) => {
                 return Err(refused(path, format!("contains the key of {found}, not of r{place}")));
             }
@@ -550,6 +574,14 @@ fn check_founded(layout: &Layout, plan: &DevPlan) -> Result<Digest, DevError> {
 }
 
 /// Returns the JSON fragment that identifies the event `name` in a child's output.
-fn event(name: &str) -> String {
+fn event_marker(name: &str) -> String {
     format!(r#""event":"{name}""#)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl DevCluster {
+    pub async fn end(self, show: &mut impl FnMut(DevClusterUpdate)) {
+        self.stop(show).await
+    }
 }

@@ -16,7 +16,7 @@ const PLACEHOLDER: &str = "{replica}";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The database to connect to for creating another one. Every server has it.
-const MAINTENANCE: &str = "postgres";
+const MAINTENANCE_DATABASE: &str = "postgres";
 
 /// A database URL that contains a `{replica}` placeholder. It may contain a password, so its `Debug` output
 /// is redacted.
@@ -174,23 +174,25 @@ impl ReplicaDatabase {
 
     /// Creates the database if it is missing, and checks that only this replica of `cluster` uses it. If
     /// `cluster` is `None`, the database must be unused.
-    pub(crate) async fn make_sure(&self, cluster: Option<Digest>) -> Result<(), DevDatabaseError> {
+    pub(crate) async fn ensure_usable(&self, cluster: Option<Digest>) -> Result<(), DevDatabaseError> {
         let mut connection = match connect(&self.options).await {
             Ok(connection) => connection,
             Err(error) if is_missing(&error) => self.create().await?,
-            Err(error) => return Err(self.not_connected(&error)),
+            Err(error) => return Err(self.connect_error(&error)),
         };
         let owner = owner(&mut connection).await;
         // The server detects a closed socket, so a failed close is harmless.
         let _ = connection.close().await;
-        let owner = owner
-            .map_err(|error| DevDatabaseError::Unreadable { database: self.shown(), why: told(&error) })?;
-        let mine = i32::from(self.replica.place());
+        let owner = owner.map_err(|error| DevDatabaseError::Unreadable {
+            database: self.redacted_url(),
+            why: error_message(&error),
+        })?;
+        let mine = i32::from(self.replica.as_u16());
         match owner {
             Some(owner) if cluster.is_none_or(|cluster| owner != (cluster.as_bytes().to_vec(), mine)) => {
                 let (of, replica) = owner;
                 Err(DevDatabaseError::Foreign {
-                    database: self.shown(),
+                    database: self.redacted_url(),
                     name: self.name().to_owned(),
                     expected: self.replica,
                     replica: format!("r{replica}"),
@@ -203,12 +205,12 @@ impl ReplicaDatabase {
 
     async fn create(&self) -> Result<PgConnection, DevDatabaseError> {
         let not_created = |error: sqlx::Error| DevDatabaseError::NotCreated {
-            database: self.shown(),
+            database: self.redacted_url(),
             name: self.name().to_owned(),
-            why: told(&error),
+            why: error_message(&error),
         };
         let mut connection =
-            connect(&self.options.clone().database(MAINTENANCE)).await.map_err(not_created)?;
+            connect(&self.options.clone().database(MAINTENANCE_DATABASE)).await.map_err(not_created)?;
         let name = self.name().replace('"', "\"\"");
         let statement =
             AssertSqlSafe(format!("CREATE DATABASE \"{name}\" TEMPLATE template0 ENCODING 'UTF8'"));
@@ -216,11 +218,11 @@ impl ReplicaDatabase {
         // The server detects a closed socket, so a failed close is harmless.
         let _ = connection.close().await;
         created.map_err(not_created)?;
-        connect(&self.options).await.map_err(|error| self.not_connected(&error))
+        connect(&self.options).await.map_err(|error| self.connect_error(&error))
     }
 
-    fn not_connected(&self, error: &sqlx::Error) -> DevDatabaseError {
-        let (database, why) = (self.shown(), told(error));
+    fn connect_error(&self, error: &sqlx::Error) -> DevDatabaseError {
+        let (database, why) = (self.redacted_url(), error_message(error));
         if error.as_database_error().is_some() {
             DevDatabaseError::Refused { database, why }
         } else {
@@ -233,7 +235,7 @@ impl ReplicaDatabase {
     }
 
     /// Returns the database URL without the password.
-    fn shown(&self) -> String {
+    fn redacted_url(&self) -> String {
         let options = &self.options;
         let host = match options.get_socket() {
             Some(socket) => socket.display().to_string(),
@@ -270,7 +272,7 @@ async fn owner(connection: &mut PgConnection) -> Result<Option<(Vec<u8>, i32)>, 
 }
 
 /// Returns the server's error message if there is one, or else the client's.
-fn told(error: &sqlx::Error) -> String {
+fn error_message(error: &sqlx::Error) -> String {
     error.as_database_error().map_or_else(|| error.to_string(), |error| error.message().to_owned())
 }
 
@@ -284,16 +286,16 @@ mod tests {
         let template: DatabaseTemplate = text.parse().expect("it is a template");
         assert_eq!(template.url(12), "postgres://me:secret@host:5433/quorate_r12?sslmode=disable");
         let database = ReplicaDatabase::of(12, &template.url(12)).expect("it is a URL");
-        assert_eq!(database.shown(), "postgres://me@host:5433/quorate_r12");
-        assert!(!format!("{template:?} {:?}", database.shown()).contains("secret"));
+        assert_eq!(database.redacted_url(), "postgres://me@host:5433/quorate_r12");
+        assert!(!format!("{template:?} {:?}", database.redacted_url()).contains("secret"));
         let by_socket: DatabaseTemplate =
             "postgres:///q_{replica}?host=%2Frun%2Fpg&user=me".parse().expect("it is a template");
         let database = ReplicaDatabase::of(0, &by_socket.url(0)).expect("it is a URL");
-        assert_eq!(database.shown(), "postgres://me@/run/pg:5432/q_r0");
+        assert_eq!(database.redacted_url(), "postgres://me@/run/pg:5432/q_r0");
     }
 
     #[test]
-    fn what_is_no_template_is_refused_without_repeating_it() {
+    fn an_invalid_template_is_rejected_without_being_printed() {
         let rows = [
             ("mysql://me:secret@host/{replica}", DatabaseTemplateError::Scheme),
             ("", DatabaseTemplateError::Scheme),

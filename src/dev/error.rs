@@ -7,12 +7,12 @@ use crate::{
     child::SpawnError,
     cluster::READY_TIMEOUT,
     database::DevDatabaseError,
-    folder::DevFolderError,
-    plan::DevPlanError,
-    ports::PortsTaken,
+    directory::DevDirectoryError,
+    ports::PortsInUseError,
     postgres::{EnsureDatabaseError, PostgresError},
+    settings::DevSettingsError,
 };
-use quorate_config::{IncompleteTarget, SpeedError, founding::FoundingError};
+use quorate_config::{IncompleteTarget, SpeedError, bootstrap::BootstrapError};
 use quorate_runtime::config_file::ConfigError;
 
 /// The reason why a development cluster failed to start.
@@ -20,10 +20,10 @@ use quorate_runtime::config_file::ConfigError;
 pub enum DevError {
     /// The cluster directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] DevFolderError),
+    Folder(#[from] DevDirectoryError),
     /// The directory was created with different settings, or the flags conflict.
     #[error(transparent)]
-    Plan(#[from] DevPlanError),
+    Plan(#[from] DevSettingsError),
     /// A file of an existing cluster is missing, or has changed since the cluster was created.
     #[error("{}: {why}; restore it from a backup, or choose another --data-dir", path.display())]
     NotAsFounded {
@@ -43,7 +43,7 @@ pub enum DevError {
     Incomplete(#[from] IncompleteTarget),
     /// Required ports are in use.
     #[error(transparent)]
-    Ports(#[from] PortsTaken),
+    Ports(#[from] PortsInUseError),
     /// The private Postgres server failed to start.
     #[error(transparent)]
     Postgres(#[from] PostgresError),
@@ -55,7 +55,7 @@ pub enum DevError {
     Database(#[from] DevDatabaseError),
     /// The cluster cannot be created.
     #[error(transparent)]
-    Founding(#[from] FoundingError),
+    Founding(#[from] BootstrapError),
     /// A file cannot be written.
     #[error("{}: {error}", path.display())]
     Write {

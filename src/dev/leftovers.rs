@@ -9,40 +9,40 @@ use std::{fs, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
 /// The environment variable that holds the cluster directory in every child. A later start uses it to find
 /// orphans.
-pub(crate) const FOLDER_VARIABLE: &str = "QUORATE_DEV_DATA_DIR";
+pub(crate) const DIRECTORY_VARIABLE: &str = "QUORATE_DEV_DATA_DIR";
 
 /// How long to wait for orphans to exit. It is longer than their own shutdown timeout.
-const PATIENCE: Duration = Duration::from_secs(15);
+const ORPHAN_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval between checks for remaining processes.
 const POLL: Duration = Duration::from_millis(50);
 
 /// Waits until no process of the directory is left, and returns how many had to be killed. A process is
 /// killed if it does not exit in time, for example because it is suspended.
-pub(crate) async fn await_end(folder: &Path) -> usize {
-    await_end_within(folder, PATIENCE).await
+pub(crate) async fn wait_for_orphans(directory: &Path) -> usize {
+    wait_for_orphans_within(directory, ORPHAN_EXIT_TIMEOUT).await
 }
 
-async fn await_end_within(folder: &Path, patience: Duration) -> usize {
+async fn wait_for_orphans_within(directory: &Path, patience: Duration) -> usize {
     let until = tokio::time::Instant::now() + patience;
     loop {
-        let left = of_folder(folder);
+        let left = find_processes(directory);
         if left.is_empty() {
             return 0;
         }
         if tokio::time::Instant::now() >= until {
-            return kill_all(folder).await;
+            return kill_all(directory).await;
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-async fn kill_all(folder: &Path) -> usize {
+async fn kill_all(directory: &Path) -> usize {
     let mut killed = 0;
     // A process that is blocked on disk I/O cannot be killed. Later checks then report the ports and locks
     // that it holds.
-    for _ in 0..PATIENCE.as_millis() / POLL.as_millis() {
-        let left = of_folder(folder);
+    for _ in 0..ORPHAN_EXIT_TIMEOUT.as_millis() / POLL.as_millis() {
+        let left = find_processes(directory);
         if left.is_empty() {
             break;
         }
@@ -56,8 +56,8 @@ async fn kill_all(folder: &Path) -> usize {
     killed
 }
 
-fn of_folder(folder: &Path) -> Vec<Pid> {
-    let mark = [FOLDER_VARIABLE.as_bytes(), b"=", folder.as_os_str().as_bytes()].concat();
+fn find_processes(directory: &Path) -> Vec<Pid> {
+    let mark = [DIRECTORY_VARIABLE.as_bytes(), b"=", directory.as_os_str().as_bytes()].concat();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbered =
         entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
@@ -82,40 +82,40 @@ fn is_alive(process: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{FOLDER_VARIABLE, POLL, await_end, await_end_within, of_folder};
+    use super::{DIRECTORY_VARIABLE, POLL, find_processes, wait_for_orphans, wait_for_orphans_within};
     use std::{
         path::Path,
         process::{Child, Command, Stdio},
         time::Duration,
     };
 
-    fn sleeper(folder: &Path, seconds: &str) -> Child {
+    fn spawn_sleep(directory: &Path, seconds: &str) -> Child {
         let mut command = Command::new("sleep");
-        command.arg(seconds).env(FOLDER_VARIABLE, folder).stdin(Stdio::null());
+        command.arg(seconds).env(DIRECTORY_VARIABLE, directory).stdin(Stdio::null());
         let child = command.spawn().expect("`sleep` is installed");
         // `spawn` returns while the kernel is still replacing the program: its environment reads as empty until then.
-        while of_folder(folder).is_empty() {
+        while find_processes(directory).is_empty() {
             std::thread::sleep(POLL);
         }
         child
     }
 
     #[tokio::test]
-    async fn only_processes_of_the_folder_are_waited_for() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        assert_eq!(await_end(folder.path()).await, 0);
-        let mut child = sleeper(folder.path(), "1");
+    async fn only_processes_of_the_directory_are_waited_for() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        assert_eq!(wait_for_orphans(directory.path()).await, 0);
+        let mut child = spawn_sleep(directory.path(), "1");
         let other = tempfile::tempdir().expect("a temporary directory");
-        assert!(of_folder(other.path()).is_empty());
-        assert_eq!(await_end(folder.path()).await, 0, "the process exited without being killed");
+        assert!(find_processes(other.path()).is_empty());
+        assert_eq!(wait_for_orphans(directory.path()).await, 0, "the process exited without being killed");
         assert!(child.wait().expect("the child can be waited for").success());
     }
 
     #[tokio::test]
-    async fn one_that_does_not_end_is_killed_and_told() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut child = sleeper(folder.path(), "600");
-        assert_eq!(await_end_within(folder.path(), Duration::ZERO).await, 1);
+    async fn a_process_that_does_not_exit_is_killed_and_counted() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut child = spawn_sleep(directory.path(), "600");
+        assert_eq!(wait_for_orphans_within(directory.path(), Duration::ZERO).await, 1);
         assert_eq!(child.wait().expect("the child can be waited for").code(), None);
     }
 }

@@ -21,17 +21,17 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
 use quorate_backtest::{
-    Plant, PlantFailure,
-    protocol::{MAX_LINE_BYTES, Order, PlantAnswer, Span},
+    BacktestPlant, PlantFailure,
+    protocol::{MAX_LINE_BYTES, PlantAnswer, PlantOrder, StepRange},
 };
 use quorate_types::Millis;
 
 /// How long a plant may take to exit after its standard input is closed.
-const FAREWELL: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to check whether the plant has exited.
-const GLANCE: Duration = Duration::from_millis(5);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The maximum number of orders that are queued for a plant that answers without reading them.
-const UNREAD_ORDERS: usize = 1_024;
+const MAX_UNREAD_ORDERS: usize = 1_024;
 
 /// A plant (the simulated system in a backtest) that runs as a child process.
 #[derive(Debug)]
@@ -43,17 +43,17 @@ pub struct ProcessPlant {
     line: u64,
     stopped: Arc<AtomicBool>,
     /// Whether the process has been reaped. After that, its ID may belong to another process.
-    has_ended: bool,
+    is_reaped: bool,
 }
 
 /// A handle for killing a plant from another thread.
 #[derive(Clone, Debug)]
-pub struct Stopper {
+pub struct PlantStopHandle {
     group: Option<Pid>,
     stopped: Arc<AtomicBool>,
 }
 
-impl Stopper {
+impl PlantStopHandle {
     /// Kills the plant and all its processes immediately.
     pub fn stop(&self) {
         self.stopped.store(true, Relaxed);
@@ -75,7 +75,7 @@ impl ProcessPlant {
             .spawn()?;
         // Each stream has a separate thread, so that the caller can time out on a plant that neither reads
         // nor writes.
-        let (orders, unread) = mpsc::sync_channel::<Vec<u8>>(UNREAD_ORDERS);
+        let (orders, unread) = mpsc::sync_channel::<Vec<u8>>(MAX_UNREAD_ORDERS);
         if let Some(mut stdin) = child.stdin.take() {
             thread::spawn(move || {
                 // Write errors are ignored, because the reader thread detects that the plant has exited.
@@ -110,34 +110,34 @@ impl ProcessPlant {
             time_out,
             line: 0,
             stopped: Arc::default(),
-            has_ended: false,
+            is_reaped: false,
         })
     }
 
     /// Returns a handle that kills the plant from another thread. The backtest loop then reports that the
     /// plant has stopped.
     #[must_use]
-    pub fn stopper(&self) -> Stopper {
-        Stopper { group: self.group(), stopped: Arc::clone(&self.stopped) }
+    pub fn stopper(&self) -> PlantStopHandle {
+        PlantStopHandle { group: self.group(), stopped: Arc::clone(&self.stopped) }
     }
 
     fn group(&self) -> Option<Pid> {
         i32::try_from(self.child.id()).ok().and_then(Pid::from_raw)
     }
 
-    fn answer(&self) -> Result<Vec<u8>, Silence> {
+    fn receive_answer(&self) -> Result<Vec<u8>, PlantReadError> {
         match self.answers.recv_timeout(self.time_out) {
-            Ok(Ok(line)) if line.len() > MAX_LINE_BYTES => Err(Silence::TooLong),
+            Ok(Ok(line)) if line.len() > MAX_LINE_BYTES => Err(PlantReadError::TooLong),
             // The last line may have no terminator.
             Ok(Ok(line)) if !line.is_empty() => Ok(line.trim_ascii_end().to_vec()),
-            Ok(Ok(_) | Err(_)) | Err(RecvTimeoutError::Disconnected) => Err(Silence::Ended),
-            Err(RecvTimeoutError::Timeout) => Err(Silence::Stalled),
+            Ok(Ok(_) | Err(_)) | Err(RecvTimeoutError::Disconnected) => Err(PlantReadError::Closed),
+            Err(RecvTimeoutError::Timeout) => Err(PlantReadError::TimedOut),
         }
     }
 
     /// Waits until the shell exits or the exit timeout expires, then kills its remaining processes. Returns
     /// the exit status if the shell exited in time.
-    fn end(&mut self) -> Option<ExitStatus> {
+    fn shut_down(&mut self) -> Option<ExitStatus> {
         // Closing its standard input signals the plant to exit.
         self.orders = None;
         let mut waited = Duration::ZERO;
@@ -147,13 +147,13 @@ impl ProcessPlant {
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
             group.is_none_or(|pid| !matches!(waitid(WaitId::Pid(pid), options), Ok(None)))
         };
-        while waited < FAREWELL && !has_ended(self.group()) {
-            thread::sleep(GLANCE);
-            waited += GLANCE;
+        while waited < EXIT_TIMEOUT && !has_ended(self.group()) {
+            thread::sleep(EXIT_POLL_INTERVAL);
+            waited += EXIT_POLL_INTERVAL;
         }
-        let by_itself = waited < FAREWELL;
+        let by_itself = waited < EXIT_TIMEOUT;
         kill(self.group());
-        self.has_ended = true;
+        self.is_reaped = true;
         self.child.wait().ok().filter(|_| by_itself)
     }
 }
@@ -164,9 +164,9 @@ fn kill(group: Option<Pid>) {
 }
 
 /// The reason why no answer was received from the plant.
-enum Silence {
-    Ended,
-    Stalled,
+enum PlantReadError {
+    Closed,
+    TimedOut,
     TooLong,
 }
 
@@ -176,30 +176,31 @@ fn read_line(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-impl Plant for ProcessPlant {
-    fn step(&mut self, order: &Order, span: Span) -> Result<PlantAnswer, PlantFailure> {
+impl BacktestPlant for ProcessPlant {
+    fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure> {
         self.line += 1;
         let (number, time_out) = (self.line, self.time_out.as_millis());
         let taken = self.orders.as_ref().map_or(Ok(()), |orders| orders.try_send(order.to_line()));
         if let Err(TrySendError::Full(_)) = taken {
             let why =
-                format!("the plant does not read its standard input: {UNREAD_ORDERS} orders are queued");
+                format!("the plant does not read its standard input: {MAX_UNREAD_ORDERS} orders are queued");
             return Err(PlantFailure(why));
         }
-        match self.answer() {
+        match self.receive_answer() {
             Ok(line) => {
                 PlantAnswer::read(number, &line, span).map_err(|error| PlantFailure(error.to_string()))
             }
-            Err(Silence::TooLong) => Err(PlantFailure(format!(
+            Err(PlantReadError::TooLong) => Err(PlantFailure(format!(
                 "the plant's line {number} is longer than {MAX_LINE_BYTES} bytes, the limit for one \
                  answer"
             ))),
-            Err(Silence::Stalled) => Err(PlantFailure(format!(
+            Err(PlantReadError::TimedOut) => Err(PlantFailure(format!(
                 "the plant did not write line {number} within {time_out} ms (--timeout); it must answer each \
                  order with one line and flush it (in Python: print(.., flush=True))"
             ))),
-            Err(Silence::Ended) => {
-                let how = self.end().map_or_else(|| "its output is closed".to_owned(), |s| s.to_string());
+            Err(PlantReadError::Closed) => {
+                let how =
+                    self.shut_down().map_or_else(|| "its output is closed".to_owned(), |s| s.to_string());
                 if self.stopped.load(Relaxed) {
                     return Err(PlantFailure("the plant was stopped on request".to_owned()));
                 }
@@ -211,8 +212,8 @@ impl Plant for ProcessPlant {
 
 impl Drop for ProcessPlant {
     fn drop(&mut self) {
-        if !self.has_ended {
-            self.end();
+        if !self.is_reaped {
+            self.shut_down();
         }
     }
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// The step between the base ports that are tried as suggestions.
-const OFFERED_APART: u16 = 100;
+const SUGGESTION_STEP: u16 = 100;
 
 /// An address that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,14 +27,14 @@ pub struct TakenPort {
 
 /// The error for addresses that cannot be bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PortsTaken {
+pub struct PortsInUseError {
     /// The addresses that cannot be bound. Never empty.
     pub taken: Vec<TakenPort>,
     /// Suggested flags with which all ports would be free.
     pub instead: Option<String>,
 }
 
-impl fmt::Display for PortsTaken {
+impl fmt::Display for PortsInUseError {
     /// Formats the error. Adjacent ports with the same reason, usually the two ports of a replica, are listed
     /// together.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,20 +55,20 @@ impl fmt::Display for PortsTaken {
     }
 }
 
-impl std::error::Error for PortsTaken {}
+impl std::error::Error for PortsInUseError {}
 
 /// Checks that every address is free: the replicas' ports from `base_port` upwards, and the relay's port.
 pub(crate) fn check_free(
     addresses: impl Iterator<Item = (SocketAddr, &'static str)>,
     base_port: u16,
     otlp_port: u16,
-) -> Result<(), PortsTaken> {
+) -> Result<(), PortsInUseError> {
     let mut count = 0u16;
     let mut taken = Vec::new();
     for (address, flag) in addresses {
         count = count.saturating_add(u16::from(flag == "--base-port"));
         if let Err(error) = TcpListener::bind(address) {
-            taken.push(TakenPort { address, flag, why: why(address, &error) });
+            taken.push(TakenPort { address, flag, why: describe_bind_error(address, &error) });
         }
     }
     if taken.is_empty() {
@@ -77,7 +77,7 @@ pub(crate) fn check_free(
     let host = taken[0].address.ip();
     let replicas = taken.iter().any(|taken| taken.flag == "--base-port");
     let relay = taken.iter().any(|taken| taken.flag == "--otlp-port");
-    let base = if replicas { free_from(host, base_port, count) } else { Some(base_port) };
+    let base = if replicas { next_free_base_port(host, base_port, count) } else { Some(base_port) };
     let base = base.filter(|base| relay || !(*base..base.saturating_add(count)).contains(&otlp_port));
     let otlp = base.and_then(|base| {
         let clear = |port: &u16| !(base..base.saturating_add(count)).contains(port);
@@ -86,7 +86,7 @@ pub(crate) fn check_free(
     let mut instead = Vec::new();
     instead.extend(base.filter(|_| replicas).map(|base| format!("--base-port {base}")));
     instead.extend(otlp.filter(|_| relay).map(|port| format!("--otlp-port {port}")));
-    Err(PortsTaken { taken, instead: Some(instead.join(" ")).filter(|instead| !instead.is_empty()) })
+    Err(PortsInUseError { taken, instead: Some(instead.join(" ")).filter(|instead| !instead.is_empty()) })
 }
 
 fn is_free(host: IpAddr, port: u16) -> bool {
@@ -94,10 +94,10 @@ fn is_free(host: IpAddr, port: u16) -> bool {
 }
 
 /// Returns the next base port, in steps of 100, at which `count` consecutive ports are free.
-fn free_from(host: IpAddr, base_port: u16, count: u16) -> Option<u16> {
+fn next_free_base_port(host: IpAddr, base_port: u16, count: u16) -> Option<u16> {
     let mut base = base_port;
     loop {
-        base = base.checked_add(OFFERED_APART)?;
+        base = base.checked_add(SUGGESTION_STEP)?;
         let last = base.checked_add(count)?;
         if (base..last).all(|port| is_free(host, port)) {
             return Some(base);
@@ -105,11 +105,11 @@ fn free_from(host: IpAddr, base_port: u16, count: u16) -> Option<u16> {
     }
 }
 
-fn why(address: SocketAddr, error: &io::Error) -> String {
+fn describe_bind_error(address: SocketAddr, error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::AddrInUse {
         return format!("not usable ({error})");
     }
-    match holder(Path::new("/proc"), address.port()) {
+    match listening_process(Path::new("/proc"), address.port()) {
         Some((pid, name)) => format!("taken by {name} (process {pid})"),
         None => "taken".to_owned(),
     }
@@ -117,7 +117,7 @@ fn why(address: SocketAddr, error: &io::Error) -> String {
 
 /// Returns the ID and name of the process that listens on a port. Returns `None` if it is not visible, as
 /// with other users' processes.
-fn holder(proc: &Path, port: u16) -> Option<(u32, String)> {
+fn listening_process(proc: &Path, port: u16) -> Option<(u32, String)> {
     let inode = ["net/tcp", "net/tcp6"].iter().find_map(|table| {
         let text = fs::read_to_string(proc.join(table)).ok()?;
         text.lines().find_map(|line| listening_inode(line, port)).map(str::to_owned)
@@ -138,10 +138,10 @@ fn holder(proc: &Path, port: u16) -> Option<(u32, String)> {
 /// Returns the inode from a line of `/proc/net/tcp` if its socket listens on this port.
 fn listening_inode(line: &str, port: u16) -> Option<&str> {
     /// `TCP_LISTEN` in the kernel's table.
-    const LISTENS: &str = "0A";
+    const TCP_LISTEN: &str = "0A";
     let mut fields = line.split_whitespace();
     let (_, local_port) = fields.nth(1)?.rsplit_once(':')?;
-    let listens = fields.nth(1)? == LISTENS && u16::from_str_radix(local_port, 16) == Ok(port);
+    let listens = fields.nth(1)? == TCP_LISTEN && u16::from_str_radix(local_port, 16) == Ok(port);
     // The inode follows five fields after the state: queues, timer, retransmissions, user and timeout.
     fields.nth(5).filter(|_| listens)
 }
@@ -152,7 +152,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
     #[test]
-    fn every_taken_port_is_named_with_who_has_it_and_what_is_free_instead() {
+    fn each_port_in_use_is_reported_with_its_process_and_a_free_alternative() {
         // The test needs two adjacent ports. The system chooses only the first, so it may take a few
         // attempts.
         let (one, two, base) = (0..50)
@@ -173,12 +173,15 @@ mod tests {
             .into_iter()
         };
         let taken = check_free(addresses(), base, base + 2).expect_err("two are taken");
-        let told = taken.to_string();
+        let reported = taken.to_string();
         let me = std::process::id();
         let line = format!("127.0.0.1:{base} and 127.0.0.1:{} are taken by ", base + 1);
-        assert!(told.starts_with(&line) && told.contains(&format!("(process {me})")), "{told}");
-        assert!(told.contains("stop the process that uses it, or choose another --base-port"), "{told}");
-        assert!(told.contains("currently free: --base-port "), "{told}");
+        assert!(reported.starts_with(&line) && reported.contains(&format!("(process {me})")), "{reported}");
+        assert!(
+            reported.contains("stop the process that uses it, or choose another --base-port"),
+            "{reported}"
+        );
+        assert!(reported.contains("currently free: --base-port "), "{reported}");
         drop((one, two));
         assert_eq!(check_free(addresses(), base, base + 2), Ok(()));
     }

@@ -16,7 +16,7 @@ use std::{
 use crate::ALIGNMENT;
 
 /// The minimum size of a direct write. A smaller one is not worth the extra round trip to the disk.
-const LEAST_DIRECT_BYTES: usize = 128 * 1024;
+const MIN_DIRECT_WRITE_BYTES: usize = 128 * 1024;
 
 /// A file open for appending, which uses direct I/O where possible.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Appender {
         let head = bytes.as_ptr().addr().wrapping_neg() % ALIGNMENT;
         let (mut cached, mut written) = (bytes, 0);
         if let Some(direct) = &self.direct
-            && bytes.len() >= LEAST_DIRECT_BYTES
+            && bytes.len() >= MIN_DIRECT_WRITE_BYTES
             && (self.file.metadata()?.len() + head as u64).is_multiple_of(ALIGNMENT as u64)
         {
             let (head, rest) = bytes.split_at(head);
@@ -66,22 +66,22 @@ impl Appender {
 mod tests {
     use std::fs::{self, OpenOptions};
 
-    use super::{ALIGNMENT, Appender, LEAST_DIRECT_BYTES};
+    use super::{ALIGNMENT, Appender, MIN_DIRECT_WRITE_BYTES};
 
     #[test]
-    fn the_file_has_the_same_bytes_wherever_they_lay_in_memory() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+    fn the_file_contents_do_not_depend_on_buffer_alignment() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
         let file = OpenOptions::new().append(true).create_new(true).open(&path).unwrap();
         let mut appender = Appender::new(file, &path);
-        let memory: Vec<u8> = (0..251).cycle().take(3 * LEAST_DIRECT_BYTES).collect();
+        let memory: Vec<u8> = (0..251).cycle().take(3 * MIN_DIRECT_WRITE_BYTES).collect();
         let mut expected = Vec::new();
-        let lengths = [LEAST_DIRECT_BYTES, 1, LEAST_DIRECT_BYTES - 1, LEAST_DIRECT_BYTES + 5_000];
+        let lengths = [MIN_DIRECT_WRITE_BYTES, 1, MIN_DIRECT_WRITE_BYTES - 1, MIN_DIRECT_WRITE_BYTES + 5_000];
         for (length, offset) in [0, 1].into_iter().flat_map(|offset| lengths.map(|length| (length, offset))) {
             let start = expected.len().wrapping_sub(memory.as_ptr().addr()) % ALIGNMENT + offset;
             let bytes = &memory[start..start + length];
             let cached = length - appender.append(bytes).unwrap();
-            if appender.direct.is_some() && offset == 0 && length >= LEAST_DIRECT_BYTES {
+            if appender.direct.is_some() && offset == 0 && length >= MIN_DIRECT_WRITE_BYTES {
                 assert!(cached < 2 * ALIGNMENT, "{cached} of {length}");
             } else {
                 assert_eq!(cached, length);

@@ -24,7 +24,7 @@ pub const LOCK_FILE: &str = "lock";
 #[derive(Debug)]
 pub struct FileDisk {
     path: PathBuf,
-    folder: File,
+    directory: File,
     /// The open lock file. The operating system releases the lock no matter how the process exits.
     _lock: File,
     /// The most recently appended file, which is kept open.
@@ -61,8 +61,8 @@ impl FileDisk {
     /// Returns [`FileDiskError`] if the directory is in use, or cannot be created, opened, locked or read.
     pub fn open(path: &Path) -> Result<Self, FileDiskError> {
         let failed = |action| move |error| FileDiskError::Io { path: path.to_owned(), action, error };
-        create_folder(path).map_err(failed("created"))?;
-        let folder = File::open(path).map_err(failed("opened"))?;
+        create_directory(path).map_err(failed("created"))?;
+        let directory = File::open(path).map_err(failed("opened"))?;
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -75,14 +75,14 @@ impl FileDisk {
             Err(Errno::WOULDBLOCK) => return Err(FileDiskError::InUse { path: path.to_owned() }),
             Err(error) => return Err(failed("locked")(error.into())),
         }
-        let disk = Self { path: path.to_owned(), folder, _lock: lock, appending: None };
-        disk.forget_cached_pages().map_err(failed("read"))?;
+        let disk = Self { path: path.to_owned(), directory, _lock: lock, appending: None };
+        disk.evict_cached_pages().map_err(failed("read"))?;
         Ok(disk)
     }
 
     /// Evicts the directory's files from the page cache. After a failed sync, the cache may still hold bytes
     /// that never reached the disk, and a restarted process must read what is really on disk.
-    fn forget_cached_pages(&self) -> io::Result<()> {
+    fn evict_cached_pages(&self) -> io::Result<()> {
         for item in fs::read_dir(&self.path)? {
             let item = item?;
             if !item.file_type()?.is_file() {
@@ -95,7 +95,7 @@ impl FileDisk {
         Ok(())
     }
 
-    fn appendable(&mut self, name: &str) -> Result<&mut Appender, DiskError> {
+    fn appender_for(&mut self, name: &str) -> Result<&mut Appender, DiskError> {
         let appending = match self.appending.take().filter(|(kept, _)| kept == name) {
             Some(kept) => kept,
             None => self.open_with(&mut OpenOptions::new(), name)?,
@@ -105,7 +105,7 @@ impl FileDisk {
 
     fn open_with(&self, options: &mut OpenOptions, name: &str) -> Result<(String, Appender), DiskError> {
         let path = self.path.join(name);
-        let file = options.append(true).open(&path).map_err(failed(name))?;
+        let file = options.append(true).open(&path).map_err(to_disk_error(name))?;
         Ok((name.to_owned(), Appender::new(file, &path)))
     }
 }
@@ -113,9 +113,9 @@ impl FileDisk {
 impl Disk for FileDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
-        for item in fs::read_dir(&self.path).map_err(failed(""))? {
+        for item in fs::read_dir(&self.path).map_err(to_disk_error(""))? {
             // Skip names that are not UTF-8, because the journal never creates them.
-            if let Ok(name) = item.map_err(failed(""))?.file_name().into_string() {
+            if let Ok(name) = item.map_err(to_disk_error(""))?.file_name().into_string() {
                 names.push(name);
             }
         }
@@ -133,48 +133,48 @@ impl Disk for FileDisk {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-        self.appendable(name)?.append(bytes).map(drop).map_err(failed(name))
+        self.appender_for(name)?.append(bytes).map(drop).map_err(to_disk_error(name))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let file = self.appendable(name)?.file();
-        fdatasync(file).map_err(|error| failed(name)(error.into()))
+        let file = self.appender_for(name)?.file();
+        fdatasync(file).map_err(|error| to_disk_error(name)(error.into()))
     }
 
     fn sync_folder(&mut self) -> Result<(), DiskError> {
-        fsync(&self.folder).map_err(|error| failed("")(error.into()))
+        fsync(&self.directory).map_err(|error| to_disk_error("")(error.into()))
     }
 
     fn len(&self, name: &str) -> Result<u64, DiskError> {
-        Ok(fs::metadata(self.path.join(name)).map_err(failed(name))?.len())
+        Ok(fs::metadata(self.path.join(name)).map_err(to_disk_error(name))?.len())
     }
 
     fn read(&self, name: &str, offset: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
         let mut buffer = vec![0; bytes];
-        let file = File::open(self.path.join(name)).map_err(failed(name))?;
-        file.read_exact_at(&mut buffer, offset).map_err(failed(name))?;
+        let file = File::open(self.path.join(name)).map_err(to_disk_error(name))?;
+        file.read_exact_at(&mut buffer, offset).map_err(to_disk_error(name))?;
         Ok(buffer)
     }
 
     fn truncate(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        let file = self.appendable(name)?.file();
-        let length = file.metadata().map_err(failed(name))?.len();
+        let file = self.appender_for(name)?.file();
+        let length = file.metadata().map_err(to_disk_error(name))?.len();
         if bytes > length {
             let error = format!("cannot truncate the file to {bytes} bytes because it has only {length}");
             return Err(DiskError::Io { name: name.to_owned(), error });
         }
-        file.set_len(bytes).map_err(failed(name))
+        file.set_len(bytes).map_err(to_disk_error(name))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.appending = None;
-        fs::remove_file(self.path.join(name)).map_err(failed(name))
+        fs::remove_file(self.path.join(name)).map_err(to_disk_error(name))
     }
 }
 
 /// Creates the directory and any missing parents, and makes their directory entries durable.
-fn create_folder(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|path| !is_folder(path)).collect();
+fn create_directory(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|path| !is_directory(path)).collect();
     if !missing.is_empty() {
         fs::create_dir_all(path)?;
         fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
@@ -196,11 +196,11 @@ fn create_folder(path: &Path) -> io::Result<()> {
 
 /// Returns whether `path` is a directory. The empty path counts as one, because it is the last ancestor of a
 /// relative path.
-fn is_folder(path: &Path) -> bool {
+fn is_directory(path: &Path) -> bool {
     path.as_os_str().is_empty() || path.is_dir()
 }
 
-fn failed(name: &str) -> impl Fn(io::Error) -> DiskError + '_ {
+fn to_disk_error(name: &str) -> impl Fn(io::Error) -> DiskError + '_ {
     move |error| {
         let name = name.to_owned();
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {

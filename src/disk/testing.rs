@@ -10,24 +10,24 @@ use crate::{Disk, DiskError};
 
 /// A handle to an in-memory disk. Clones share the same disk.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryDisk(Rc<RefCell<State>>);
+pub struct MemoryDisk(Rc<RefCell<MemoryDiskState>>);
 
 #[derive(Debug, Default)]
-struct State {
-    files: BTreeMap<String, File>,
+struct MemoryDiskState {
+    files: BTreeMap<String, MemoryFile>,
     durable_names: BTreeSet<String>,
     /// The removed files whose removal is not durable yet.
-    removed: BTreeMap<String, File>,
+    removed: BTreeMap<String, MemoryFile>,
     /// The number of operations that succeed before one fails, or `None` if no failure is scheduled.
     fails_after: Option<usize>,
     /// Whether every file removal fails.
-    keeps_all: bool,
+    fails_removals: bool,
     /// The number of operations performed so far.
     operations: usize,
 }
 
 #[derive(Clone, Debug, Default)]
-struct File {
+struct MemoryFile {
     bytes: Vec<u8>,
     /// The file's contents as of the last sync.
     durable: Vec<u8>,
@@ -35,7 +35,7 @@ struct File {
 
 /// The effect of a crash on bytes that were appended but not synced.
 #[derive(Clone, Copy, Debug)]
-pub enum Unsynced {
+pub enum UnsyncedDataLoss {
     /// Only this many of the unsynced bytes survive.
     Prefix(usize),
     /// The file keeps its length, but this range of the unsynced bytes is zeroed.
@@ -44,18 +44,18 @@ pub enum Unsynced {
 
 impl MemoryDisk {
     /// Simulates a power failure. `unsynced` determines what happens to data that is not durable.
-    pub fn crash(&self, unsynced: Unsynced) {
+    pub fn crash(&self, unsynced: UnsyncedDataLoss) {
         let mut state = self.0.borrow_mut();
         state.fails_after = None;
-        let State { files, durable_names, removed, .. } = &mut *state;
+        let MemoryDiskState { files, durable_names, removed, .. } = &mut *state;
         files.retain(|name, _| durable_names.contains(name));
         // A removal that was not synced may not have happened.
         files.append(removed);
         for file in files.values_mut() {
             let synced = file.durable.len().min(file.bytes.len());
             match unsynced {
-                Unsynced::Prefix(kept) => file.bytes.truncate(synced.saturating_add(kept)),
-                Unsynced::Zeroed { from, to } => {
+                UnsyncedDataLoss::Prefix(kept) => file.bytes.truncate(synced.saturating_add(kept)),
+                UnsyncedDataLoss::Zeroed { from, to } => {
                     let end = file.bytes.len();
                     file.bytes[(synced + from).min(end)..(synced + to).min(end)].fill(0);
                 }
@@ -70,8 +70,8 @@ impl MemoryDisk {
     }
 
     /// Sets whether every file removal fails.
-    pub fn keep_all(&self, keeps_all: bool) {
-        self.0.borrow_mut().keeps_all = keeps_all;
+    pub fn set_removals_fail(&self, keeps_all: bool) {
+        self.0.borrow_mut().fails_removals = keeps_all;
     }
 
     /// Returns the number of operations performed so far.
@@ -101,7 +101,7 @@ impl MemoryDisk {
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.0.borrow_mut();
         state.durable_names.insert(name.to_owned());
-        state.files.insert(name.to_owned(), File { durable: bytes.clone(), bytes });
+        state.files.insert(name.to_owned(), MemoryFile { durable: bytes.clone(), bytes });
     }
 
     pub fn delete(&self, name: &str) {
@@ -111,17 +111,21 @@ impl MemoryDisk {
     /// Returns an independent disk with the same contents.
     pub fn copy(&self) -> Self {
         let state = self.0.borrow();
-        Self(Rc::new(RefCell::new(State {
+        Self(Rc::new(RefCell::new(MemoryDiskState {
             files: state.files.clone(),
             durable_names: state.durable_names.clone(),
             removed: state.removed.clone(),
             fails_after: None,
-            keeps_all: false,
+            fails_removals: false,
             operations: state.operations,
         })))
     }
 
-    fn change<T>(&self, name: &str, change: impl FnOnce(&mut State) -> Option<T>) -> Result<T, DiskError> {
+    fn run_operation<T>(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut MemoryDiskState) -> Option<T>,
+    ) -> Result<T, DiskError> {
         let mut state = self.0.borrow_mut();
         state.operations += 1;
         if let Some(left) = &mut state.fails_after {
@@ -143,7 +147,7 @@ impl Disk for MemoryDisk {
     }
 
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
-        self.change(name, |state| {
+        self.run_operation(name, |state| {
             let new = !state.files.contains_key(name);
             state.files.entry(name.to_owned()).or_default();
             new.then_some(())
@@ -151,14 +155,14 @@ impl Disk for MemoryDisk {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-        self.change(name, |state| {
+        self.run_operation(name, |state| {
             state.files.get_mut(name)?.bytes.extend_from_slice(bytes);
             Some(())
         })
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        self.change(name, |state| {
+        self.run_operation(name, |state| {
             let file = state.files.get_mut(name)?;
             file.durable.clone_from(&file.bytes);
             Some(())
@@ -166,7 +170,7 @@ impl Disk for MemoryDisk {
     }
 
     fn sync_folder(&mut self) -> Result<(), DiskError> {
-        self.change("", |state| {
+        self.run_operation("", |state| {
             state.durable_names = state.files.keys().cloned().collect();
             state.removed.clear();
             Some(())
@@ -174,18 +178,18 @@ impl Disk for MemoryDisk {
     }
 
     fn len(&self, name: &str) -> Result<u64, DiskError> {
-        self.change(name, |state| Some(state.files.get(name)?.bytes.len() as u64))
+        self.run_operation(name, |state| Some(state.files.get(name)?.bytes.len() as u64))
     }
 
     fn read(&self, name: &str, offset: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
-        self.change(name, |state| {
+        self.run_operation(name, |state| {
             let from = usize::try_from(offset).ok()?;
             state.files.get(name)?.bytes.get(from..from.checked_add(bytes)?).map(<[u8]>::to_vec)
         })
     }
 
     fn truncate(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        self.change(name, |state| {
+        self.run_operation(name, |state| {
             let file = state.files.get_mut(name)?;
             let length = usize::try_from(bytes).ok().filter(|length| *length <= file.bytes.len())?;
             file.bytes.truncate(length);
@@ -195,8 +199,8 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        self.change(name, |state| {
-            let removed = if state.keeps_all { None } else { state.files.remove(name) }?;
+        self.run_operation(name, |state| {
+            let removed = if state.fails_removals { None } else { state.files.remove(name) }?;
             if state.durable_names.contains(name) {
                 state.removed.insert(name.to_owned(), removed);
             }

@@ -192,14 +192,14 @@ mod tests {
     use super::{CertificateError, Certified};
     use crate::{
         advice::{ADVICE_TYPE, Advice},
-        fixtures::{certified_head, certified_plan, committee, head, plan, replica_keys, seal},
+        fixtures::{certified_head, certified_plan, committee, head, plan, replica_keys, signed_envelope},
         head::{HEAD_TYPE, Head, Mode},
         plan::{DesiredState, PLAN_TYPE, Plan},
     };
     use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey};
 
     fn verify(body: Vec<u8>, signers: &[SecretKey]) -> Result<Certified<Plan>, CertificateError> {
-        Certified::verify(&seal(PLAN_TYPE, body, signers), &committee())
+        Certified::verify(&signed_envelope(PLAN_TYPE, body, signers), &committee())
     }
 
     #[test]
@@ -222,31 +222,32 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_no_plan() {
-        let envelope = seal(HEAD_TYPE, plan().to_bytes(), &replica_keys());
+    fn a_head_envelope_is_rejected_as_a_plan() {
+        let envelope = signed_envelope(HEAD_TYPE, plan().to_bytes(), &replica_keys());
         assert!(matches!(
             Certified::<Plan>::verify(&envelope, &committee()),
             Err(CertificateError::Envelope(EnvelopeError::WrongType { .. }))
         ));
-        let envelope = seal(HEAD_TYPE, plan().to_bytes(), &replica_keys());
+        let envelope = signed_envelope(HEAD_TYPE, plan().to_bytes(), &replica_keys());
         assert!(matches!(Certified::<Head>::verify(&envelope, &committee()), Err(CertificateError::Body(_))));
     }
 
     #[test]
-    fn an_advice_is_no_plan_and_a_plan_no_advice() {
+    fn advice_and_plans_are_not_interchangeable() {
         let (plan, keys) = (plan(), replica_keys());
         let advice = Advice::new(plan.clone());
         assert_eq!(advice.to_bytes(), plan.to_bytes(), "advice and plan differ only in their DSSE type");
-        let envelope = seal(ADVICE_TYPE, advice.to_bytes(), &keys);
+        let envelope = signed_envelope(ADVICE_TYPE, advice.to_bytes(), &keys);
         let certified = Certified::<Advice>::verify(&envelope, &committee()).expect("a quorum signed it");
         assert_eq!(certified.document().plan(), &plan);
         let is_of_another_type =
             |error| matches!(error, CertificateError::Envelope(EnvelopeError::WrongType { .. }));
         assert!(Certified::<Plan>::verify(&envelope, &committee()).is_err_and(is_of_another_type));
-        let envelope = seal(PLAN_TYPE, plan.to_bytes(), &keys);
+        let envelope = signed_envelope(PLAN_TYPE, plan.to_bytes(), &keys);
         assert!(Certified::<Advice>::verify(&envelope, &committee()).is_err_and(is_of_another_type));
         // Changing the envelope's type invalidates the signatures.
-        let envelope = String::from_utf8(seal(ADVICE_TYPE, advice.to_bytes(), &keys)).expect("JSON");
+        let envelope =
+            String::from_utf8(signed_envelope(ADVICE_TYPE, advice.to_bytes(), &keys)).expect("JSON");
         let renamed = envelope.replace(ADVICE_TYPE, PLAN_TYPE);
         assert_ne!(renamed, envelope);
         assert!(Certified::<Plan>::verify(renamed.as_bytes(), &committee()).is_err());
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn lax_forms_of_a_plan_are_refused_though_a_quorum_signed_them() {
+    fn a_non_strict_plan_is_rejected_even_if_a_quorum_signed_it() {
         let plan = Plan { rollback: DesiredState::Running {}, ..plan() };
         let body = String::from_utf8(plan.to_bytes()).expect("JSON is UTF-8");
         let cases = [
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn lax_forms_of_a_head_are_refused_though_a_quorum_signed_them() {
+    fn a_non_strict_head_is_rejected_even_if_a_quorum_signed_it() {
         let body = String::from_utf8(head(7, Mode::Act).to_bytes()).expect("JSON is UTF-8");
         let cases = [
             (r#""mode":"act""#, r#""mode":"act","mode":"act""#),
@@ -312,7 +313,7 @@ mod tests {
         for (from, to) in cases {
             let changed = body.replacen(from, to, 1);
             assert_ne!(changed, body, "{from} does not occur in {body}");
-            let envelope = seal(HEAD_TYPE, changed.into_bytes(), &replica_keys());
+            let envelope = signed_envelope(HEAD_TYPE, changed.into_bytes(), &replica_keys());
             let verdict = Certified::<Head>::verify(&envelope, &committee());
             assert!(matches!(verdict, Err(CertificateError::Body(_))), "{to}: {verdict:?}");
         }

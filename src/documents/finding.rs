@@ -102,7 +102,7 @@ impl fmt::Display for Interval {
     }
 }
 
-impl fmt::Display for Claim {
+impl fmt::Display for ContradictedClaim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { target, seq, receipt, series } = self;
         write!(f, "{target} (series {series}, receipt {receipt:?} for plan {seq})")
@@ -214,7 +214,7 @@ impl Symptom {
 
 /// An agent's receipt for a target, together with the series that contradict it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-pub struct Claim {
+pub struct ContradictedClaim {
     /// The target that the receipt is about.
     pub target: TargetId,
     /// The sequence number of the plan that the receipt is about.
@@ -232,7 +232,7 @@ pub struct Finding {
     /// agent's receipt.
     pub policy: Option<String>,
     /// The contradicted receipt, or `None` for any other kind of finding.
-    pub claim: Option<Box<Claim>>,
+    pub claim: Option<Box<ContradictedClaim>>,
     /// The kind of symptom.
     pub symptom: Symptom,
     /// The window in which the symptom was detected.

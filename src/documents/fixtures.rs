@@ -4,13 +4,13 @@
 use crate::{
     certified::Certified,
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
-    observation::{Attributes, Missed, ReportHeader},
+    observation::{Attributes, MissedSamples, ReportHeader},
     plan::{
-        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
-        VerifyOp,
+        DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
+        Preconditions, VerifyElse, VerifyOp,
     },
-    policy::{Combine, Condition, Indicator, Policy, Risk, Selector, Statistic},
-    receipt::{Outcome, Receipt, Refusal},
+    policy::{Condition, Indicator, Policy, Risk, Selector, SeriesAggregation, Statistic},
+    receipt::{Receipt, ReceiptOutcome, Refusal},
     root::{
         EpochParameters, Operator, Operators, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, Roots,
         VerifiedRoot,
@@ -51,7 +51,7 @@ pub fn finding_policy(name: &str) -> Policy {
     let selector = Selector { source: None, name: "queue".to_owned(), attributes: Attributes::new() };
     Policy {
         name: name.to_owned(),
-        indicator: Indicator { selector, statistic: Statistic::Last, combine: Combine::Sum },
+        indicator: Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum },
         condition: Condition::Absence { after_milli_intervals: 2_000 },
         action: None,
         for_each: None,
@@ -68,11 +68,11 @@ pub fn double_report(place: u16) -> Evidence {
         let bytes = header.statement(&committee().domain(0));
         SignedStatement { signature: replica_keys()[replica.as_usize()].sign(&bytes), bytes }
     };
-    Evidence::contradiction(replica, signed(Missed::Nothing), signed(Missed::Anything))
+    Evidence::contradiction(replica, signed(MissedSamples::Nothing), signed(MissedSamples::Anything))
 }
 
 /// Signs a body with each of `signers` and returns the envelope as JSON.
-pub fn seal(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
+pub fn signed_envelope(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
     let bytes = pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(document_type, body, signatures).to_json()
@@ -133,7 +133,8 @@ pub fn next_root() -> Root {
 }
 
 pub fn verified_root() -> VerifiedRoot {
-    VerifiedRoot::first(&seal(ROOT_TYPE, root().to_bytes(), &owner_keys())).expect("the fixture verifies")
+    VerifiedRoot::first(&signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()))
+        .expect("the fixture verifies")
 }
 
 pub fn roots() -> Roots {
@@ -169,10 +170,10 @@ pub fn plan() -> Plan {
         desired: DesiredState::Slots { slots: 6 },
         preconditions: Preconditions { state: DesiredState::Slots { slots: 3 } },
         limits: Limits::Slots { min: 1, max: 12, max_step: 4 },
-        verify: Verify {
+        verify: PlanVerification {
             series: "pool.queued_slots".to_owned(),
             op: VerifyOp::AtMost,
-            value: Measure { value: 5, scale: 0, unit: String::new() },
+            value: DecimalValue { value: 5, scale: 0, unit: String::new() },
             by: UnixMillis::new(1_300_000),
             otherwise: VerifyElse::Finding,
         },
@@ -181,12 +182,12 @@ pub fn plan() -> Plan {
         evidence: Digest::of(b"evidence"),
         policy: Digest::of(b"policy"),
         risk: Risk::Low,
-        reason: Reason::Threshold,
+        reason: PlanReason::Threshold,
     }
 }
 
 pub fn certified_plan(plan: &Plan) -> Certified<Plan> {
-    Certified::verify(&seal(PLAN_TYPE, plan.to_bytes(), &replica_keys()[..3]), &committee())
+    Certified::verify(&signed_envelope(PLAN_TYPE, plan.to_bytes(), &replica_keys()[..3]), &committee())
         .expect("the fixture verifies")
 }
 
@@ -218,7 +219,7 @@ pub fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
 }
 
 pub fn certified_head(head: &Head) -> Certified<Head> {
-    Certified::verify(&seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[..3]), &committee())
+    Certified::verify(&signed_envelope(HEAD_TYPE, head.to_bytes(), &replica_keys()[..3]), &committee())
         .expect("the fixture verifies")
 }
 
@@ -230,7 +231,7 @@ pub fn receipt() -> Receipt {
         target: target(),
         seq: plan().seq,
         plan: Digest::of(&plan().to_bytes()),
-        outcome: Outcome::Refused { why: Refusal::Precondition },
+        outcome: ReceiptOutcome::Refused { why: Refusal::Precondition },
         before: DesiredState::Slots { slots: 3 },
         after: DesiredState::Paused {},
         at: ISSUED_AT,

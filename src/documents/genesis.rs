@@ -6,19 +6,20 @@ use std::collections::BTreeSet;
 
 use crate::{
     head::SHARD_TARGETS,
-    policy::{BoundSource, Indicator, Labels, Mode, Policy, Target, TargetKind},
+    policy::{BoundSource, Indicator, Policy, PolicyMode, Target, TargetKind, TargetLabels},
     rules::Rules,
 };
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, SourceId, TargetId};
 
-mod changing;
+mod blast_radius;
 mod instances;
 mod policies;
 
-pub use changing::Changing;
+pub use blast_radius::ChangingTargets;
 pub use instances::{Instances, MAX_INSTANCES, Template, some_names};
 pub use policies::{
-    MAX_WITNESSES, asked_policy, check_capacity, check_detection, check_fallback, check_over, check_witness,
+    MAX_WITNESSES, check_capacity, check_detection, check_fallback, check_over, check_witness,
+    referenced_policy,
 };
 
 /// The maximum number of targets in a genesis. It fills every shard that a 16-bit shard number can address.
@@ -44,7 +45,7 @@ pub const MAX_CONSERVATION_WINDOWS: u64 = 512;
 pub const MAX_PLANS_PER_HOUR: u32 = 3600;
 /// The maximum number of tasks that one plan may retry. It is one page of an engine's API, which the agent
 /// reads before and after the retry. More simultaneous failures have a cause that a retry does not fix.
-pub const MOST_RETRIES: u32 = 100;
+pub const MAX_RETRIED_TASKS: u32 = 100;
 /// The maximum number of series in a target's `seen` list. An engine reports a pool's slots in about four
 /// series, one per state.
 pub const MAX_SEEN_SERIES: usize = 8;
@@ -53,23 +54,23 @@ const MAX_LABELS: usize = 8;
 /// The maximum length of a label's key or value. It fits the longest Airflow and Kubernetes names.
 const MAX_LABEL_BYTES: usize = 255;
 /// The size of one head entry without the target's name: field names, a digest, a sequence number and a mode.
-const HEAD_LINE_BYTES: usize = 140;
+const HEAD_ENTRY_BYTES: usize = 140;
 /// The size of a head without its entries: field names, two digests and some numbers.
-const HEAD_FRAME_BYTES: usize = 512;
+const HEAD_OVERHEAD_BYTES: usize = 512;
 /// The default number of blocks between checkpoints. A restarted or lagging replica then replays only seconds
 /// of a busy cluster's blocks, and a checkpoint costs little compared with the blocks that it covers.
 pub const CHECKPOINT_INTERVAL: u64 = 256;
 /// The maximum checkpoint interval: about one day of blocks in a cluster with 10 s windows.
 const MAX_CHECKPOINT_INTERVAL: u64 = 65_536;
 /// The maximum number of values of a choice target. Every plan for the target lists all of them.
-pub const MOST_CHOICES: usize = 32;
+pub const MAX_CHOICES: usize = 32;
 /// The maximum length of a number target's unit, in bytes. It fits a few words.
 pub const MAX_UNIT_BYTES: usize = 64;
 /// The maximum lifetime of a plan. After a day, the observations behind a plan are out of date.
 pub const LONGEST_EXPIRY: Millis = Millis::from_secs(24 * 60 * 60);
 /// How long the plan history is kept. A cooldown cannot be longer, because the plan that started it would
 /// already be dropped.
-pub const REMEMBERED: Millis = Millis::from_secs(3600);
+pub const PLAN_HISTORY_RETENTION: Millis = Millis::from_secs(3600);
 
 /// The initial configuration, which must be identical on all replicas before the first command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,7 +141,7 @@ impl Genesis {
     /// Returns the target with this name.
     #[must_use]
     pub fn target(&self, id: &TargetId) -> Option<&Target> {
-        self.targets.get(self.place(id)?)
+        self.targets.get(self.target_index(id)?)
     }
 
     /// Iterates over all indicators that are computed from reports: first each policy's main indicator, then
@@ -272,8 +273,8 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     }
     check_order(targets, rules)?;
     for shard in targets.chunks(SHARD_TARGETS) {
-        let bytes: usize = shard.iter().map(|target| target.id.as_str().len() + HEAD_LINE_BYTES).sum();
-        if bytes + HEAD_FRAME_BYTES > MAX_DOCUMENT_BYTES
+        let bytes: usize = shard.iter().map(|target| target.id.as_str().len() + HEAD_ENTRY_BYTES).sum();
+        if bytes + HEAD_OVERHEAD_BYTES > MAX_DOCUMENT_BYTES
             && let Some(first) = shard.first()
         {
             let why = "the target names in the shard that starts here are too long for one head of 64 KiB; \
@@ -286,7 +287,8 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         if target.kind == TargetKind::Removed && !rules.reconfigures_within_an_epoch() {
             return Err(refused("removing a target needs rules 2, but this cluster uses rules 1"));
         }
-        if !rules.targets_have_labels_and_mode() && (!target.labels.is_empty() || target.mode == Mode::Shadow)
+        if !rules.targets_have_labels_and_mode()
+            && (!target.labels.is_empty() || target.mode == PolicyMode::Shadow)
         {
             return Err(refused("target labels and `mode` need rules 2, but this cluster uses rules 1"));
         }
@@ -295,7 +297,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         if !(1..=MAX_PLANS_PER_HOUR).contains(&target.plans_per_hour) {
             return Err(refused("plans_per_hour must be 1 to 3600"));
         }
-        if target.cooldown > REMEMBERED {
+        if target.cooldown > PLAN_HISTORY_RETENTION {
             return Err(refused("cooldown must be at most 1 hour"));
         }
         if target.owner.is_empty() {
@@ -332,7 +334,7 @@ fn check_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
 ///
 /// # Errors
 /// Returns a message that states the requirements for labels.
-pub fn check_labels(labels: &Labels) -> Result<(), &'static str> {
+pub fn check_labels(labels: &TargetLabels) -> Result<(), &'static str> {
     let is_text =
         |text: &String| (1..=MAX_LABEL_BYTES).contains(&text.len()) && !text.contains(char::is_control);
     let is_key =
@@ -364,11 +366,11 @@ pub fn check_kind(kind: &TargetKind) -> Result<(), &'static str> {
             Err("unit must have 1 to 64 bytes and no control characters")
         }
         TargetKind::Tasks { most, within }
-            if !(1..=MOST_RETRIES).contains(most) || *within == Millis::ZERO =>
+            if !(1..=MAX_RETRIED_TASKS).contains(most) || *within == Millis::ZERO =>
         {
             Err("`most` must be from 1 to 100, and `within` must be more than 0")
         }
-        TargetKind::Choice { values, .. } if !(2..=MOST_CHOICES).contains(&values.len()) => {
+        TargetKind::Choice { values, .. } if !(2..=MAX_CHOICES).contains(&values.len()) => {
             Err("`values` must list 2 to 32 names")
         }
         TargetKind::Choice { values, .. }

@@ -62,33 +62,33 @@ impl fmt::Display for AttributeValue {
 /// A replica holds several copies of each of some 10,000 series keys, so clones share the data. They are
 /// stored as a list, which takes a fifth of the memory of a map and has the same encoding and order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
-pub struct Attributes(Arc<Sorted>);
+pub struct Attributes(Arc<SortedAttributes>);
 
-type Attribute = (String, AttributeValue);
+type AttributeEntry = (String, AttributeValue);
 
 #[derive(Debug, Default, BorshSerialize)]
-struct Sorted {
-    list: Box<[Attribute]>,
+struct SortedAttributes {
+    list: Box<[AttributeEntry]>,
     /// A map of the attributes, built lazily for callers that dereference them as a map.
     #[borsh(skip)]
     map: OnceLock<BTreeMap<String, AttributeValue>>,
 }
 
-impl PartialEq for Sorted {
+impl PartialEq for SortedAttributes {
     fn eq(&self, other: &Self) -> bool {
         self.list == other.list
     }
 }
 
-impl Eq for Sorted {}
+impl Eq for SortedAttributes {}
 
-impl PartialOrd for Sorted {
+impl PartialOrd for SortedAttributes {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Sorted {
+impl Ord for SortedAttributes {
     fn cmp(&self, other: &Self) -> Ordering {
         if std::ptr::eq(self, other) { Ordering::Equal } else { self.list.cmp(&other.list) }
     }
@@ -103,8 +103,8 @@ impl Deref for Attributes {
 }
 
 impl Attributes {
-    fn of_map(map: BTreeMap<String, AttributeValue>) -> Self {
-        Self(Arc::new(Sorted { list: map.into_iter().collect(), map: OnceLock::new() }))
+    fn from_map(map: BTreeMap<String, AttributeValue>) -> Self {
+        Self(Arc::new(SortedAttributes { list: map.into_iter().collect(), map: OnceLock::new() }))
     }
 
     /// Creates an empty set of attributes.
@@ -173,13 +173,13 @@ impl Index<&str> for Attributes {
 /// Decodes the attributes as a map, which rejects unsorted names.
 impl BorshDeserialize for Attributes {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        BTreeMap::deserialize_reader(reader).map(Self::of_map)
+        BTreeMap::deserialize_reader(reader).map(Self::from_map)
     }
 }
 
 impl FromIterator<(String, AttributeValue)> for Attributes {
     fn from_iter<I: IntoIterator<Item = (String, AttributeValue)>>(attributes: I) -> Self {
-        Self::of_map(BTreeMap::from_iter(attributes))
+        Self::from_map(BTreeMap::from_iter(attributes))
     }
 }
 
@@ -191,7 +191,8 @@ impl<const COUNT: usize> From<[(String, AttributeValue); COUNT]> for Attributes 
 
 impl<'a> IntoIterator for &'a Attributes {
     type Item = (&'a String, &'a AttributeValue);
-    type IntoIter = iter::Map<slice::Iter<'a, Attribute>, fn(&Attribute) -> (&String, &AttributeValue)>;
+    type IntoIter =
+        iter::Map<slice::Iter<'a, AttributeEntry>, fn(&AttributeEntry) -> (&String, &AttributeValue)>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.list.iter().map(|(name, value)| (name, value))
@@ -249,13 +250,13 @@ pub enum SeriesSummary {
         buckets: Buckets,
     },
     /// No sample in this window, although another series of the same metric has one (rules 3).
-    Awaited(Awaited),
+    Awaited(PendingSeries),
 }
 
 /// A series that is still being exported but has no sample in this window. A sum that omitted it would be too
 /// small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Awaited {
+pub enum PendingSeries {
     /// The last value of a gauge whose next sample is not due yet.
     Level(Quantity),
     /// The last value of a gauge whose next sample is due. It may be delayed, or the series may have ended.
@@ -266,7 +267,7 @@ pub enum Awaited {
     Unseen,
 }
 
-impl Awaited {
+impl PendingSeries {
     /// The resource attribute that marks a wildcard key. Such a key represents any series of its source and
     /// metric, whatever attributes a selector requires.
     pub const ANY_SERIES: &str = "quorate.unseen";
@@ -296,7 +297,7 @@ pub struct WindowSummary {
 impl WindowSummary {
     /// Returns whether a release that supports only these rules can decode the summary.
     #[must_use]
-    pub fn is_of(&self, rules: Rules) -> bool {
+    pub fn is_valid_under(&self, rules: Rules) -> bool {
         let is_exact = |summary: &SeriesSummary| matches!(summary, SeriesSummary::Distribution { buckets, .. } if buckets.is_exact());
         (rules.quantiles_are_intervals() || !self.series.values().any(is_exact))
             && (rules.reports_await_series() || !self.series.values().any(SeriesSummary::is_awaited))
@@ -307,7 +308,7 @@ impl WindowSummary {
 ///
 /// The first two variants encode like a `bool`, which is the type of this field under rules 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum Missed {
+pub enum MissedSamples {
     /// No samples were missed.
     #[default]
     Nothing,
@@ -327,13 +328,13 @@ pub struct MissedSources {
     pub unnamed: Option<Digest>,
     /// Sources whose samples may still be in flight. The report counts for the samples that arrived, but does
     /// not show that these sources are silent (MERGE-11).
-    pub unheard: Unheard,
+    pub unheard: UnconfirmedSources,
 }
 
 /// The sources whose delivery is unconfirmed. A report may lack some of their samples, but counts for the
 /// samples that it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum Unheard {
+pub enum UnconfirmedSources {
     /// No source is unconfirmed.
     #[default]
     Nobody,
@@ -350,14 +351,14 @@ pub enum Unheard {
     },
 }
 
-impl Unheard {
+impl UnconfirmedSources {
     /// Encodes a subset of the named sources in a form that fits into a report header.
     #[must_use]
     pub fn of(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
-        if fits(&sources) {
+        if fits_in_header(&sources) {
             return Self::Of(sources);
         }
-        if !rules.partial_values_are_bounds() || named.len() > 8 * MAX_MARKED_BYTES {
+        if !rules.partial_values_are_bounds() || named.len() > 8 * MAX_SOURCE_BITMAP_BYTES {
             return Self::Anybody;
         }
         let mut bits = vec![0; named.len().div_ceil(8)];
@@ -400,15 +401,15 @@ impl MissedSources {
     pub fn names(&self) -> Vec<String> {
         let unnamed = self.unnamed.map(|_| "sources that no policy names".to_owned());
         let unheard = match &self.unheard {
-            Unheard::Nobody => Vec::new(),
-            Unheard::Of(sources) if sources.is_empty() => {
+            UnconfirmedSources::Nobody => Vec::new(),
+            UnconfirmedSources::Of(sources) if sources.is_empty() => {
                 vec!["silence checks on sources that no policy names".to_owned()]
             }
-            Unheard::Of(sources) => {
+            UnconfirmedSources::Of(sources) => {
                 sources.iter().map(|source| format!("silence checks on {source}")).collect()
             }
-            Unheard::Anybody => vec!["silence checks on any source".to_owned()],
-            Unheard::Marked { bits, .. } => {
+            UnconfirmedSources::Anybody => vec!["silence checks on any source".to_owned()],
+            UnconfirmedSources::Marked { bits, .. } => {
                 let sources: u32 = bits.iter().map(|byte| byte.count_ones()).sum();
                 vec![format!("silence checks on {sources} sources")]
             }
@@ -422,47 +423,47 @@ impl MissedSources {
 const MAX_MISSED_NAMES_BYTES: usize = 256;
 
 /// The maximum size of the source bitmap. Together with its digest, it takes the space of both name lists.
-const MAX_MARKED_BYTES: usize = 2 * MAX_MISSED_NAMES_BYTES - 32;
+const MAX_SOURCE_BITMAP_BYTES: usize = 2 * MAX_MISSED_NAMES_BYTES - 32;
 
-fn fits(sources: &BTreeSet<SourceId>) -> bool {
+fn fits_in_header(sources: &BTreeSet<SourceId>) -> bool {
     let bytes: usize = sources.iter().map(|source| size_of::<u32>() + source.as_str().len()).sum();
     bytes <= MAX_MISSED_NAMES_BYTES
 }
 
-impl Missed {
+impl MissedSamples {
     /// Returns the most compact representation of `sources` that fits into a report header.
     #[must_use]
     pub fn of(mut sources: MissedSources) -> Self {
         if sources == MissedSources::default() {
             return Self::Nothing;
         }
-        if matches!(&sources.unheard, Unheard::Of(unheard) if !fits(unheard)) {
-            sources.unheard = Unheard::Anybody;
+        if matches!(&sources.unheard, UnconfirmedSources::Of(unheard) if !fits_in_header(unheard)) {
+            sources.unheard = UnconfirmedSources::Anybody;
         }
         let missed = Self::Of(sources);
-        if missed.is_of(Rules::NEWEST) { missed } else { Self::Anything }
+        if missed.is_valid_under(Rules::NEWEST) { missed } else { Self::Anything }
     }
 
     /// Returns whether a report may contain this value under these rules. Releases that support only rules 1
     /// cannot decode the newer variants.
     #[must_use]
-    pub fn is_of(&self, rules: Rules) -> bool {
+    pub fn is_valid_under(&self, rules: Rules) -> bool {
         match self {
             Self::Nothing | Self::Anything => true,
             Self::Of(sources) => {
                 let fits = match &sources.unheard {
-                    Unheard::Nobody | Unheard::Anybody => true,
-                    Unheard::Of(unheard) => fits(unheard),
-                    Unheard::Marked { bits, .. } => {
+                    UnconfirmedSources::Nobody | UnconfirmedSources::Anybody => true,
+                    UnconfirmedSources::Of(unheard) => fits_in_header(unheard),
+                    UnconfirmedSources::Marked { bits, .. } => {
                         rules.partial_values_are_bounds()
                             && sources.named.is_empty()
-                            && bits.len() <= MAX_MARKED_BYTES
+                            && bits.len() <= MAX_SOURCE_BITMAP_BYTES
                     }
                 };
                 rules.reports_name_missed_sources()
                     && *sources != MissedSources::default()
                     && fits
-                    && self::fits(&sources.named)
+                    && fits_in_header(&sources.named)
             }
         }
     }
@@ -480,14 +481,14 @@ pub struct ReportHeader {
     /// contains all series.
     pub selection: Option<Digest>,
     /// The samples that the replica may have missed in the window.
-    pub missed: Missed,
+    pub missed: MissedSamples,
     /// The time of signing, by the replica's clock.
     pub signed_at: UnixMillis,
     /// SHA-256 of the body's canonical bytes.
     pub body: Digest,
 }
 
-/// The tag byte before a selection digest. No encoded [`Missed`] starts with it, so a header without a
+/// The tag byte before a selection digest. No encoded [`MissedSamples`] starts with it, so a header without a
 /// selection keeps its rules 1 encoding.
 const SELECTION_MARK: u8 = 0xff;
 
@@ -527,8 +528,8 @@ pub struct SignedReport {
 impl ReportHeader {
     /// Returns whether the header is valid under these rules.
     #[must_use]
-    pub fn is_of(&self, rules: Rules) -> bool {
-        self.missed.is_of(rules) && (self.selection.is_none() || rules.reports_carry_a_selection())
+    pub fn is_valid_under(&self, rules: Rules) -> bool {
+        self.missed.is_valid_under(rules) && (self.selection.is_none() || rules.reports_carry_a_selection())
     }
 
     /// Returns the bytes that the replica signs.
@@ -584,5 +585,32 @@ impl Tick {
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedTick {
         let signature = key.sign(&self.statement(domain));
         SignedTick { tick: self, signature }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl WindowSummary {
+    #[must_use]
+    pub fn is_of(&self, rules: Rules) -> bool {
+        self.is_valid_under(rules)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl MissedSamples {
+    #[must_use]
+    pub fn is_of(&self, rules: Rules) -> bool {
+        self.is_valid_under(rules)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReportHeader {
+    #[must_use]
+    pub fn is_of(&self, rules: Rules) -> bool {
+        self.is_valid_under(rules)
     }
 }

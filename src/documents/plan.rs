@@ -169,7 +169,7 @@ impl Risk {
 /// A decimal number in a document, stored as an integer, a scale and a unit.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Measure {
+pub struct DecimalValue {
     /// The unscaled integer. The number is `value / 10^scale`.
     pub value: i64,
     /// The number of decimal places.
@@ -178,7 +178,7 @@ pub struct Measure {
     pub unit: String,
 }
 
-impl Measure {
+impl DecimalValue {
     /// Converts a quantity without loss, using the fewest decimal places. Returns `None` if the digits do not
     /// fit into an `i64`.
     #[must_use]
@@ -195,13 +195,13 @@ impl Measure {
 /// The check by which the quorum decides whether a plan helped.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Verify {
+pub struct PlanVerification {
     /// The metric's name.
     pub series: String,
     /// The comparison: `at_most`, `at_least`, `present` or `ended`.
     pub op: VerifyOp,
     /// The bound that the metric is compared with.
-    pub value: Measure,
+    pub value: DecimalValue,
     /// The deadline by which the check must pass.
     pub by: UnixMillis,
     /// The consequence if the check fails.
@@ -298,7 +298,7 @@ pub enum Limits {
     Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
-pub enum Reason {
+pub enum PlanReason {
     /// A value was past its threshold.
     Threshold,
     /// A series had no samples.
@@ -344,7 +344,7 @@ pub struct Plan {
     /// The target's limits, which the agent checks again.
     pub limits: Limits,
     /// The check that decides whether the plan helped.
-    pub verify: Verify,
+    pub verify: PlanVerification,
     /// The state that undoes the plan.
     pub rollback: DesiredState,
     /// What the agent does with the applied plan while heads are stale.
@@ -356,7 +356,7 @@ pub struct Plan {
     /// The policy's risk class.
     pub risk: Risk,
     /// The kind of event that triggered the plan.
-    pub reason: Reason,
+    pub reason: PlanReason,
 }
 
 impl Plan {
@@ -372,11 +372,11 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::Measure;
+    use super::DecimalValue;
     use quorate_types::Quantity;
 
     #[test]
-    fn a_measure_has_the_fewest_decimal_places_that_lose_nothing() {
+    fn a_decimal_value_uses_the_fewest_places_that_keep_it_exact() {
         let rows = [
             (Quantity::from_i64(20), Some((20, 0))),
             (Quantity::from_nanos(-1_500_000_000), Some((-15, 1))),
@@ -386,8 +386,8 @@ mod tests {
             (Quantity::from_nanos(i128::from(i64::MAX) + 1), None),
         ];
         for (value, expected) in rows {
-            let expected = expected.map(|(value, scale)| Measure { value, scale, unit: "1".to_owned() });
-            assert_eq!(Measure::exactly(value, "1"), expected, "{value}");
+            let expected = expected.map(|(value, scale)| DecimalValue { value, scale, unit: "1".to_owned() });
+            assert_eq!(DecimalValue::exactly(value, "1"), expected, "{value}");
         }
     }
 }

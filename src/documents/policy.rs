@@ -21,7 +21,7 @@ use quorate_types::{Millis, PublicKey, Quantity, Sensitivity, ShortName, SourceI
 mod encoding;
 mod template;
 
-pub use template::{ForEach, Labels, instance_name, matches, notice_name, split_instance_name};
+pub use template::{ForEach, TargetLabels, instance_name, matches, notice_name, split_instance_name};
 
 /// A filter for the series that an indicator reads. A series must match every field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -111,7 +111,7 @@ impl Statistic {
     Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
-pub enum Combine {
+pub enum SeriesAggregation {
     /// The sum over all matching series. A mean or quantile is instead computed over all of their values.
     #[default]
     Sum,
@@ -133,12 +133,12 @@ pub struct Indicator {
     /// The statistic to compute for each matching series.
     pub statistic: Statistic,
     /// The aggregation over all matching series.
-    pub combine: Combine,
+    pub combine: SeriesAggregation,
 }
 
 /// The side of a threshold on which a value is a symptom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum Side {
+pub enum ThresholdSide {
     /// The symptom is a value at or above the threshold.
     Above,
     /// The symptom is a value at or below the threshold.
@@ -152,7 +152,7 @@ pub enum Condition {
     /// `hold`, and ends when it passes `leave`.
     Threshold {
         /// The side of the threshold on which a value is a symptom.
-        side: Side,
+        side: ThresholdSide,
         /// The value at which the symptom starts.
         enter: Quantity,
         /// The value at which the symptom ends. It is equal to `enter` or on its healthy side.
@@ -179,11 +179,11 @@ pub enum Condition {
     },
     /// A capacity model. The indicator counts arriving jobs, and the finding is the number of slots that they
     /// need.
-    Capacity(Box<Capacity>),
+    Capacity(Box<CapacityModelSpec>),
     /// A detector that learns from the indicator's values has reported an anomaly for at least `hold`.
     Detection {
         /// The detector and its parameters.
-        detection: Box<Detection>,
+        detection: Box<DetectorSpec>,
         /// How long the anomaly must last. It is zero for detectors that fire on a single value.
         hold: Millis,
     },
@@ -214,7 +214,7 @@ impl Condition {
             | Self::Inactivity { .. }
             | Self::Conservation { .. } => Vec::new(),
             Self::Capacity(capacity) => vec![&capacity.work, &capacity.completions, &capacity.backlog],
-            Self::Detection { detection, .. } => detection.besides().into_iter().collect(),
+            Self::Detection { detection, .. } => detection.extra_indicator().into_iter().collect(),
             Self::Expression { others, .. } => others.iter().collect(),
         }
     }
@@ -224,7 +224,7 @@ impl Condition {
 /// by its name alone.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Detection {
+pub enum DetectorSpec {
     /// Detects a value that is unlike every earlier one, either by itself or in combination with the mean of
     /// the recent values.
     Novelty,
@@ -262,7 +262,7 @@ pub enum Detection {
     #[serde(skip)]
     Tuned {
         /// The detector to run.
-        unusual: Tunable,
+        unusual: TunableDetector,
         /// How readily the detector reports a finding.
         sensitivity: Sensitivity,
     },
@@ -272,17 +272,17 @@ pub enum Detection {
 
 /// A detector whose sensitivity is configurable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Tunable {
+pub enum TunableDetector {
     /// The [`Detection::Novelty`] detector.
     Novelty,
     /// The [`Detection::Outlier`] detector.
     Outlier,
 }
 
-impl Detection {
+impl DetectorSpec {
     /// Returns the indicator that the detector reads in addition to the policy's main indicator, if any.
     #[must_use]
-    pub const fn besides(&self) -> Option<&Indicator> {
+    pub const fn extra_indicator(&self) -> Option<&Indicator> {
         match self {
             Self::BurnRate { of: other, .. } | Self::Stall { backlog: other } => Some(other),
             Self::Novelty
@@ -298,7 +298,7 @@ impl Detection {
 
     /// Returns whether the detector fires on a single value rather than on a lasting state.
     #[must_use]
-    pub const fn is_of_one_value(&self) -> bool {
+    pub const fn fires_on_single_value(&self) -> bool {
         match self {
             Self::Novelty
             | Self::Holt
@@ -315,8 +315,8 @@ impl Detection {
     #[must_use]
     pub const fn tuned(&self, sensitivity: Sensitivity) -> Option<Self> {
         let unusual = match self {
-            Self::Novelty => Tunable::Novelty,
-            Self::Outlier | Self::Holt | Self::Range => Tunable::Outlier,
+            Self::Novelty => TunableDetector::Novelty,
+            Self::Outlier | Self::Holt | Self::Range => TunableDetector::Outlier,
             Self::Tuned { unusual, .. } => *unusual,
             Self::LevelShift
             | Self::BurnRate { .. }
@@ -330,7 +330,7 @@ impl Detection {
 
 /// The settings of a capacity model, which estimates how many slots a load needs (rules ANA-C1 to ANA-C9).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Capacity {
+pub struct CapacityModelSpec {
     /// The increase in the total processing time of finished jobs, in seconds.
     pub work: Indicator,
     /// The increase in the number of finished jobs.
@@ -351,7 +351,7 @@ pub struct Capacity {
 
 /// How a policy's action changes its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Change {
+pub enum ActionKind {
     /// Adds this amount to a pool's slots or a number's value, within the target's limits. A negative amount
     /// subtracts.
     AddSlots(i32),
@@ -414,7 +414,7 @@ pub struct BoundSource {
     Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
-pub enum Mode {
+pub enum PolicyMode {
     /// The policy reports what it would do as advice, and never issues a plan.
     #[default]
     Shadow,
@@ -424,7 +424,7 @@ pub enum Mode {
 
 /// Whether a policy may change its target's value in one direction (up or down).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Way {
+pub enum DirectionState {
     /// Changes in this direction are allowed.
     #[default]
     Open,
@@ -434,9 +434,9 @@ pub enum Way {
 
 /// The limits on a policy's changes to its target's value in one direction (up or down).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Direction {
+pub struct DirectionLimits {
     /// Whether changes in this direction are allowed.
-    pub way: Way,
+    pub way: DirectionState,
     /// The maximum total change in this direction by the policy's plans in the last 60 minutes.
     pub slots_per_hour: Option<u32>,
     /// How long the policy waits after any plan that moved the target in the opposite direction.
@@ -445,10 +445,10 @@ pub struct Direction {
     pub dead_band: u32,
 }
 
-impl Direction {
+impl DirectionLimits {
     /// No limits in this direction.
     pub const OPEN: Self =
-        Self { way: Way::Open, slots_per_hour: None, after_reversal: Millis::ZERO, dead_band: 0 };
+        Self { way: DirectionState::Open, slots_per_hour: None, after_reversal: Millis::ZERO, dead_band: 0 };
 }
 
 /// The response to a plan that made things worse.
@@ -468,7 +468,7 @@ pub enum IfWorse {
 
 /// The criterion that decides whether a policy's plan succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Judged {
+pub enum SuccessCriterion {
     /// A plan succeeded if the policy's symptom ends.
     #[default]
     BySymptom,
@@ -481,7 +481,7 @@ pub enum Judged {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Fallback {
     /// The change to apply. It must set an absolute state, independent of the current one.
-    pub change: Change,
+    pub change: ActionKind,
     /// How long the policy's input must have been disputed, unconfirmed or missing.
     pub after: Millis,
 }
@@ -489,9 +489,9 @@ pub struct Fallback {
 /// The safety limits of a policy, in addition to its target's limits. The default is shadow mode, as for a
 /// new policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Controls {
+pub struct PolicyControls {
     /// Whether the policy issues plans or runs in shadow mode.
-    pub mode: Mode,
+    pub mode: PolicyMode,
     /// The maximum number of slots that one plan may add or remove, if that is less than the target allows.
     pub max_step: Option<u32>,
     /// The maximum number of plans by this policy in any 60 minutes of agreed time.
@@ -500,11 +500,11 @@ pub struct Controls {
     /// thousandths. It refers to all targets, or to those of the policy's template.
     pub changing_milli: Option<u32>,
     /// The limits on adding slots.
-    pub up: Direction,
+    pub up: DirectionLimits,
     /// The limits on removing slots.
-    pub down: Direction,
+    pub down: DirectionLimits,
     /// The criterion that decides whether a plan succeeded.
-    pub judged: Judged,
+    pub judged: SuccessCriterion,
     /// The response to a plan that made things worse.
     pub if_worse: IfWorse,
     /// The state to apply when the policy has no reliable input. If it is `None`, the policy does nothing
@@ -514,16 +514,16 @@ pub struct Controls {
     pub approvals: Approvals,
 }
 
-impl Controls {
+impl PolicyControls {
     /// Controls for an active policy that has no limits other than its target's.
     pub const ACTING: Self = Self {
-        mode: Mode::Act,
+        mode: PolicyMode::Act,
         max_step: None,
         plans_per_hour: None,
         changing_milli: None,
-        up: Direction::OPEN,
-        down: Direction::OPEN,
-        judged: Judged::BySymptom,
+        up: DirectionLimits::OPEN,
+        down: DirectionLimits::OPEN,
+        judged: SuccessCriterion::BySymptom,
         if_worse: IfWorse::Rollback,
         fallback: None,
         approvals: Approvals::NONE,
@@ -532,11 +532,11 @@ impl Controls {
 
 /// The action that a policy takes when its condition is met.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Action {
+pub struct PolicyAction {
     /// The target to change.
     pub target: TargetId,
     /// The change to make to the target.
-    pub change: Change,
+    pub change: ActionKind,
     /// The minimum time between two plans of this policy.
     pub cooldown: Millis,
     /// How long a plan may be applied after it was issued.
@@ -549,7 +549,7 @@ pub struct Action {
     /// count as successful.
     pub verify_within: Millis,
     /// The safety limits on the action.
-    pub controls: Controls,
+    pub controls: PolicyControls,
     /// The names of other policies that must also have a finding before this one acts.
     pub witnesses: Vec<String>,
 }
@@ -564,7 +564,7 @@ pub struct Policy {
     /// The condition under which the policy raises a finding.
     pub condition: Condition,
     /// The action to take when the condition is met, if any.
-    pub action: Option<Action>,
+    pub action: Option<PolicyAction>,
     /// For a template, the targets for which it has instances (rules 2).
     pub for_each: Option<Box<ForEach>>,
     /// The period over which the indicator's increases are summed, or `None` for a single window (rules 2).
@@ -592,10 +592,10 @@ impl Policy {
     /// Returns an error message if the policy has a setting that needs newer rules than `rules`.
     #[must_use]
     pub fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
-        let acts = |is: fn(&Action) -> bool| self.action.as_ref().is_some_and(is);
+        let acts = |is: fn(&PolicyAction) -> bool| self.action.as_ref().is_some_and(is);
         if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition() {
             Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")
-        } else if acts(|action| action.change == Change::ResumeManualPause) && !rules.observes_targets() {
+        } else if acts(|action| action.change == ActionKind::ResumeManualPause) && !rules.observes_targets() {
             Some("`undo_manual_pause` needs rules 3: see docs/upgrade.md")
         } else if acts(|action| action.controls.if_worse == IfWorse::Resume) && !rules.protects_pauses() {
             Some("`if_worse = \"resume\"` needs rules 3: see docs/upgrade.md")
@@ -618,8 +618,9 @@ impl Policy {
         };
         self.action.as_ref().is_some_and(|action| match (action.change, action.controls.judged) {
             // A notification does not end a symptom.
-            (Change::Notify, Judged::BySymptom | Judged::ByNothing) | (_, Judged::ByNothing) => false,
-            (_, Judged::BySymptom) => by_symptom,
+            (ActionKind::Notify, SuccessCriterion::BySymptom | SuccessCriterion::ByNothing)
+            | (_, SuccessCriterion::ByNothing) => false,
+            (_, SuccessCriterion::BySymptom) => by_symptom,
         })
     }
 }
@@ -742,7 +743,21 @@ pub struct Target {
     /// if there are none.
     pub seen: Vec<Selector>,
     /// The values for the placeholders in templates (rules 2).
-    pub labels: Labels,
+    pub labels: TargetLabels,
     /// The target's mode. In shadow mode, all policies produce only advice for it (rules 2).
-    pub mode: Mode,
+    pub mode: PolicyMode,
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl DetectorSpec {
+    #[must_use]
+    pub const fn besides(&self) -> Option<&Indicator> {
+        self.extra_indicator()
+    }
+
+    #[must_use]
+    pub const fn is_of_one_value(&self) -> bool {
+        self.fires_on_single_value()
+    }
 }

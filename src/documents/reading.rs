@@ -7,7 +7,7 @@ use quorate_types::UnixMillis;
 
 /// The value of one indicator in one window, merged from the replicas' reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Reading {
+pub enum IndicatorReading {
     /// A value from samples in this window.
     Fresh(Interval),
     /// There are no new samples, but the last value is still valid because its age is within the learned
@@ -30,7 +30,7 @@ pub enum Reading {
     Unknown,
 }
 
-impl Reading {
+impl IndicatorReading {
     /// Returns the fresh or held value, if there is one.
     #[must_use]
     pub const fn value(&self) -> Option<Interval> {
@@ -63,7 +63,7 @@ impl Genesis {
     /// Extracts one policy's readings from the readings of all indicators: first its main indicator, then the
     /// additional ones of its condition.
     #[must_use]
-    pub fn readings_of(&self, policy: usize, readings: &[Reading]) -> Vec<Reading> {
+    pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let further = |policy: &Policy| policy.condition.further_indicators().len();
         let earlier = self.declarations().take_while(|(_, places)| places.start < policy);
         let earlier =
@@ -71,6 +71,6 @@ impl Genesis {
         let begin = self.policies.len() + earlier.sum::<usize>();
         let count = self.policies.get(policy).map_or(0, further);
         let places = std::iter::once(policy).chain(begin..begin + count);
-        places.map(|place| readings.get(place).copied().unwrap_or(Reading::Unknown)).collect()
+        places.map(|place| readings.get(place).copied().unwrap_or(IndicatorReading::Unknown)).collect()
     }
 }

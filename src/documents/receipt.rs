@@ -18,7 +18,7 @@ pub const RECEIPT_TYPE: &str = "application/vnd.quorate.receipt.v1+json";
 )]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 #[strum(serialize_all = "snake_case")]
-pub enum Outcome {
+pub enum ReceiptOutcome {
     /// The target was changed, and reading it back returned the desired state.
     Applied {},
     /// The target was already in the desired state.
@@ -34,7 +34,7 @@ pub enum Outcome {
     Partial {},
 }
 
-impl Outcome {
+impl ReceiptOutcome {
     /// Returns the outcome's name as used in JSON, the store and metric labels.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
@@ -96,7 +96,7 @@ pub struct Receipt {
     /// SHA-256 of the plan's body.
     pub plan: Digest,
     /// The result of applying the plan.
-    pub outcome: Outcome,
+    pub outcome: ReceiptOutcome,
     /// The target's state before the agent acted.
     pub before: DesiredState,
     /// The target's state after the agent acted.
@@ -237,12 +237,14 @@ fn parse(body: &[u8]) -> Result<Receipt, ReceiptError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Outcome, RECEIPT_TYPE, Receipt, ReceiptError, Refusal, VerifiedReceipt, claimed_target};
-    use crate::fixtures::{agent_key, receipt, seal};
+    use super::{
+        RECEIPT_TYPE, Receipt, ReceiptError, ReceiptOutcome, Refusal, VerifiedReceipt, claimed_target,
+    };
+    use crate::fixtures::{agent_key, receipt, signed_envelope};
     use quorate_types::{Digest, EnvelopeError, SecretKey};
 
-    fn sealed(document_type: &str, body: Vec<u8>) -> Vec<u8> {
-        seal(document_type, body, &[agent_key()])
+    fn signed_by_agent(document_type: &str, body: Vec<u8>) -> Vec<u8> {
+        signed_envelope(document_type, body, &[agent_key()])
     }
 
     fn verify(envelope: &[u8]) -> Result<VerifiedReceipt, ReceiptError> {
@@ -252,17 +254,17 @@ mod tests {
     #[test]
     fn an_agents_receipt_verifies_and_reads_back() {
         for outcome in [
-            Outcome::Applied {},
-            Outcome::Noop {},
-            Outcome::Refused { why: Refusal::Expired },
-            Outcome::Refused { why: Refusal::Limits },
-            Outcome::Refused { why: Refusal::TargetFailed },
-            Outcome::Refused { why: Refusal::Contradiction },
-            Outcome::Reverted {},
-            Outcome::Partial {},
+            ReceiptOutcome::Applied {},
+            ReceiptOutcome::Noop {},
+            ReceiptOutcome::Refused { why: Refusal::Expired },
+            ReceiptOutcome::Refused { why: Refusal::Limits },
+            ReceiptOutcome::Refused { why: Refusal::TargetFailed },
+            ReceiptOutcome::Refused { why: Refusal::Contradiction },
+            ReceiptOutcome::Reverted {},
+            ReceiptOutcome::Partial {},
         ] {
             let receipt = Receipt { outcome, ..receipt() };
-            let envelope = sealed(RECEIPT_TYPE, receipt.to_bytes());
+            let envelope = signed_by_agent(RECEIPT_TYPE, receipt.to_bytes());
             assert_eq!(verify(&envelope).map(|verified| verified.receipt().clone()), Ok(receipt));
             assert_eq!(
                 claimed_target(&envelope).map(|target| target.to_string()),
@@ -272,38 +274,42 @@ mod tests {
     }
 
     #[test]
-    fn lost_receipts_are_told_only_by_who_lost_some() {
+    fn lost_receipts_is_serialized_only_if_not_zero() {
         assert!(!String::from_utf8(receipt().to_bytes()).expect("JSON is UTF-8").contains("lost_receipts"));
-        let told = Receipt { lost_receipts: 3, ..receipt() };
-        let verified = verify(&sealed(RECEIPT_TYPE, told.to_bytes()));
-        assert_eq!(verified.map(|verified| verified.receipt().clone()), Ok(told));
+        let reported = Receipt { lost_receipts: 3, ..receipt() };
+        let verified = verify(&signed_by_agent(RECEIPT_TYPE, reported.to_bytes()));
+        assert_eq!(verified.map(|verified| verified.receipt().clone()), Ok(reported));
     }
 
     #[test]
     fn a_receipt_by_another_key_of_another_type_or_cluster_is_refused() {
-        let envelope = sealed(RECEIPT_TYPE, receipt().to_bytes());
+        let envelope = signed_by_agent(RECEIPT_TYPE, receipt().to_bytes());
         let stranger = SecretKey::from_seed(&[8; 32]).public();
         assert!(matches!(
             VerifiedReceipt::verify(&envelope, &stranger, receipt().cluster),
             Err(ReceiptError::Envelope(EnvelopeError::UnknownKey(_)))
         ));
-        let other_type = sealed("application/vnd.quorate.plan.v1+json", receipt().to_bytes());
+        let other_type = signed_by_agent("application/vnd.quorate.plan.v1+json", receipt().to_bytes());
         assert!(matches!(verify(&other_type), Err(ReceiptError::Envelope(EnvelopeError::WrongType { .. }))));
         assert!(matches!(
             VerifiedReceipt::verify(&envelope, &agent_key().public(), Digest::of(b"other")),
             Err(ReceiptError::WrongCluster { .. })
         ));
-        let two = seal(RECEIPT_TYPE, receipt().to_bytes(), &[agent_key(), SecretKey::from_seed(&[8; 32])]);
+        let two = signed_envelope(
+            RECEIPT_TYPE,
+            receipt().to_bytes(),
+            &[agent_key(), SecretKey::from_seed(&[8; 32])],
+        );
         let of_any =
             VerifiedReceipt::verify_of_any(&two, [&agent_key().public(), &stranger], receipt().cluster);
         assert_eq!(of_any, Err(ReceiptError::Signatures(2)));
-        let later = sealed(RECEIPT_TYPE, Receipt { v: 2, ..receipt() }.to_bytes());
+        let later = signed_by_agent(RECEIPT_TYPE, Receipt { v: 2, ..receipt() }.to_bytes());
         assert!(matches!(verify(&later), Err(ReceiptError::Body(_))));
     }
 
     #[test]
     fn a_receipt_without_a_signature_is_refused() {
-        let unsigned = seal(RECEIPT_TYPE, receipt().to_bytes(), &[]);
+        let unsigned = signed_envelope(RECEIPT_TYPE, receipt().to_bytes(), &[]);
         assert_eq!(
             verify(&unsigned),
             Err(ReceiptError::Envelope(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }))
@@ -311,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn lax_forms_of_states_and_outcomes_are_refused_though_signed() {
+    fn non_strict_states_and_outcomes_are_rejected_even_if_signed() {
         let body = String::from_utf8(receipt().to_bytes()).expect("JSON is UTF-8");
         let cases = [
             (r#"{"kind":"paused"}"#, r#"{"kind":"paused","slots":3}"#),
@@ -334,14 +340,14 @@ mod tests {
         for (from, to) in cases {
             let changed = body.replace(from, to);
             assert_ne!(changed, body, "{from} does not occur");
-            let verdict = verify(&sealed(RECEIPT_TYPE, changed.into_bytes()));
+            let verdict = verify(&signed_by_agent(RECEIPT_TYPE, changed.into_bytes()));
             assert!(matches!(verdict, Err(ReceiptError::Body(_))), "{to}: {verdict:?}");
         }
     }
 
     #[test]
-    fn no_single_changed_byte_of_an_envelope_passes() {
-        let envelope = sealed(RECEIPT_TYPE, receipt().to_bytes());
+    fn changing_any_byte_invalidates_a_receipt() {
+        let envelope = signed_by_agent(RECEIPT_TYPE, receipt().to_bytes());
         for place in 0..envelope.len() {
             for flip in [1, 0x20, 0x80] {
                 let mut changed = envelope.clone();

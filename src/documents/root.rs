@@ -4,7 +4,7 @@
 //! Operator requests are defined elsewhere. Invariant: each key has one role, and every replica and operator
 //! belongs to an owner.
 
-mod following;
+mod chain;
 mod parameters;
 mod recovery;
 
@@ -16,13 +16,13 @@ use crate::{
     policy::{Approvals, OwnersApproval, Policy, TargetKind},
 };
 use quorate_types::{
-    Committee, CommitteeError, Digest, Envelope, EnvelopeError, Epoch, KeyError, KeyId, Origin, Protocol,
-    PublicKey, ReplicaIndex, SecretKey, TargetId, UnixMillis, from_strict_json, on_off, pae,
+    Committee, CommitteeError, Digest, Envelope, EnvelopeError, Epoch, EpochOrigin, KeyError, KeyId,
+    Protocol, PublicKey, ReplicaIndex, SecretKey, TargetId, UnixMillis, from_strict_json, on_off, pae,
 };
 
-pub use following::{Before, Roots, is_address};
+pub use chain::{PredecessorRoot, Roots, is_address};
 pub use parameters::EpochParameters;
-pub use recovery::Recovery;
+pub use recovery::RecoveryPoint;
 
 /// The DSSE type of a root.
 pub const ROOT_TYPE: &str = "application/vnd.quorate.root.v1+json";
@@ -98,7 +98,7 @@ pub struct Root {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules: Option<u32>,
     /// The consensus protocol of the epoch's committee.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    #[serde(default, skip_serializing_if = "is_default_protocol")]
     pub protocol: Protocol,
     /// The parameters that this root changes.
     #[serde(default, skip_serializing_if = "EpochParameters::is_empty")]
@@ -106,14 +106,14 @@ pub struct Root {
     /// The state from which the epoch starts if the previous epoch lost its quorum. Otherwise it is absent,
     /// and the previous committee certifies that state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub recovery: Option<Recovery>,
+    pub recovery: Option<RecoveryPoint>,
     /// Whether this is a standby root, which starts its epoch only when the threat level recommends its
     /// protocol (rule COND-T3).
     #[serde(default, with = "on_off", skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
 
-fn is_usual(protocol: &Protocol) -> bool {
+fn is_default_protocol(protocol: &Protocol) -> bool {
     *protocol == Protocol::default()
 }
 
@@ -193,7 +193,7 @@ impl Root {
             return refused("the first root must have all-zero `cluster` and `prev` digests");
         }
         let is_first = self.rules.is_none()
-            && is_usual(&self.protocol)
+            && is_default_protocol(&self.protocol)
             && self.parameters.is_empty()
             && self.recovery.is_none()
             && !self.standby;
@@ -208,7 +208,7 @@ impl Root {
 
     /// Returns the owners' keys, after checking that `owner_threshold` is in range.
     fn owner_keys(&self) -> Result<Vec<PublicKey>, RootError> {
-        let owners = admit(self.owners.iter().map(|owner| (owner.name.as_str(), owner.ed25519)))?;
+        let owners = decode_keys(self.owners.iter().map(|owner| (owner.name.as_str(), owner.ed25519)))?;
         if !(1..=owners.len()).contains(&(self.owner_threshold as usize)) {
             return Err(RootError::Body(
                 "owner_threshold must be between 1 and the number of owners".to_owned(),
@@ -220,9 +220,10 @@ impl Root {
     /// Returns the replicas' keys and the operators, after checking that each key has one role and belongs to
     /// an owner.
     fn members(&self, owners: &[PublicKey]) -> Result<(Vec<PublicKey>, Operators), RootError> {
-        let keys = admit(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
+        let keys =
+            decode_keys(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
         let named = self.operators.iter().map(|operator| (operator.name.as_str(), operator.ed25519));
-        let operator_keys = admit(named)?;
+        let operator_keys = decode_keys(named)?;
         check_roles(self, owners, &keys, &operator_keys)?;
         check_operators(self)?;
         let operators = self.operators.iter().zip(operator_keys).map(|(operator, key)| Operator {
@@ -504,8 +505,8 @@ impl VerifiedRoot {
 
     /// Sets the state from which the root's epoch starts.
     #[must_use]
-    pub fn beginning_at(self, origin: Origin) -> Self {
-        Self { committee: self.committee.beginning_at(origin), ..self }
+    pub fn with_origin(self, origin: EpochOrigin) -> Self {
+        Self { committee: self.committee.with_origin(origin), ..self }
     }
 
     /// Checks a genesis against the root. The digest must match, every target and bound source must belong to
@@ -630,26 +631,35 @@ fn check_operators(root: &Root) -> Result<(), RootError> {
     Ok(())
 }
 
-fn admit<'a>(keys: impl Iterator<Item = (&'a str, Digest)>) -> Result<Vec<PublicKey>, RootError> {
+fn decode_keys<'a>(keys: impl Iterator<Item = (&'a str, Digest)>) -> Result<Vec<PublicKey>, RootError> {
     keys.map(|(who, key)| {
         PublicKey::from_bytes(key.as_bytes()).map_err(|error| RootError::Key { who: who.to_owned(), error })
     })
     .collect()
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl VerifiedRoot {
+    #[must_use]
+    pub fn beginning_at(self, origin: EpochOrigin) -> Self {
+        self.with_origin(origin)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{ROOT_TYPE, Root, RootError, RootOperator, VerifiedRoot};
-    use crate::fixtures::{operator_keys, owner_keys, replica_keys, root, seal};
+    use crate::fixtures::{operator_keys, owner_keys, replica_keys, root, signed_envelope};
     use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey};
 
-    fn first(root: &Root) -> Result<VerifiedRoot, RootError> {
-        VerifiedRoot::first(&seal(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]))
+    fn verify_as_first_root(root: &Root) -> Result<VerifiedRoot, RootError> {
+        VerifiedRoot::first(&signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]))
     }
 
     #[test]
-    fn the_first_root_makes_the_cluster_and_its_committee() {
-        let verified = first(&root()).expect("the root is valid");
+    fn the_first_root_defines_the_cluster_and_its_committee() {
+        let verified = verify_as_first_root(&root()).expect("the root is valid");
         assert_eq!(verified.committee().cluster(), Digest::of(&root().to_bytes()));
         assert_eq!(verified.committee().epoch(), Epoch::new(1));
         assert_eq!(verified.committee().size().replicas(), 4);
@@ -660,8 +670,8 @@ mod tests {
     }
 
     #[test]
-    fn fewer_owners_than_the_threshold_make_no_root() {
-        let envelope = seal(ROOT_TYPE, root().to_bytes(), &owner_keys()[..2]);
+    fn a_root_signed_by_too_few_owners_is_rejected() {
+        let envelope = signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()[..2]);
         assert_eq!(
             VerifiedRoot::first(&envelope),
             Err(RootError::Envelope(EnvelopeError::TooFewSignatures { got: 2, needed: 3 }))
@@ -670,7 +680,7 @@ mod tests {
 
     #[test]
     fn replicas_cannot_sign_a_root_for_the_owners() {
-        let envelope = seal(ROOT_TYPE, root().to_bytes(), &replica_keys());
+        let envelope = signed_envelope(ROOT_TYPE, root().to_bytes(), &replica_keys());
         assert!(matches!(
             VerifiedRoot::first(&envelope),
             Err(RootError::Envelope(EnvelopeError::UnknownKey(_)))
@@ -678,9 +688,9 @@ mod tests {
     }
 
     #[test]
-    fn a_root_that_contradicts_itself_is_refused_though_signed() {
-        type Change = fn(&mut Root);
-        let cases: [(&str, Change); 21] = [
+    fn an_inconsistent_root_is_rejected_even_if_signed() {
+        type RootMutation = fn(&mut Root);
+        let cases: [(&str, RootMutation); 21] = [
             ("another version", |root| root.v = 2),
             ("another epoch", |root| root.epoch = Epoch::new(2)),
             ("a cluster", |root| root.cluster = Digest::of(b"x")),
@@ -722,12 +732,12 @@ mod tests {
         for (what, change) in cases {
             let mut changed = root();
             change(&mut changed);
-            assert!(first(&changed).is_err(), "{what}");
+            assert!(verify_as_first_root(&changed).is_err(), "{what}");
         }
     }
 
     #[test]
-    fn owners_sign_one_after_the_other_and_nobody_signs_for_them_or_for_another_root() {
+    fn owners_sign_in_turn_and_other_keys_or_changed_roots_are_rejected() {
         let (root, owners) = (root(), owner_keys());
         let mut envelope = None;
         for owner in [&owners[2], &owners[0], &owners[2], &owners[1]] {
@@ -742,8 +752,8 @@ mod tests {
     }
 
     #[test]
-    fn no_single_changed_byte_of_a_root_passes() {
-        let envelope = seal(ROOT_TYPE, root().to_bytes(), &owner_keys()[..3]);
+    fn changing_any_byte_invalidates_a_root() {
+        let envelope = signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()[..3]);
         for place in 0..envelope.len() {
             let mut changed = envelope.clone();
             changed[place] ^= 1;

@@ -33,7 +33,7 @@ pub enum Rules {
 
 /// The prefix that marks a rules number in an encoding. An unnumbered genesis starts with its window length,
 /// which is never zero.
-const NEVER_UNNUMBERED: [u8; 8] = [0; 8];
+const RULES_NUMBER_PREFIX: [u8; 8] = [0; 8];
 
 impl Rules {
     /// The rules that new clusters are created with.
@@ -87,7 +87,7 @@ impl Rules {
         let first = <[u8; 8]>::deserialize_reader(reader)?;
         let mut begun = std::io::Cursor::new(first);
         let mut rules = Self::OLDEST;
-        if first == NEVER_UNNUMBERED {
+        if first == RULES_NUMBER_PREFIX {
             let number = u32::deserialize_reader(reader)?;
             let unknown = || {
                 let why =
@@ -259,7 +259,7 @@ capabilities! {
 /// Writes the rules number as the prefix of an encoding. Writes nothing under rules 1.
 impl BorshSerialize for Rules {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        if self.is_numbered() { (NEVER_UNNUMBERED, self.number()).serialize(writer) } else { Ok(()) }
+        if self.is_numbered() { (RULES_NUMBER_PREFIX, self.number()).serialize(writer) } else { Ok(()) }
     }
 }
 
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_begins_with_a_window_is_of_rules_1_and_read_from_its_first_byte() {
+    fn an_unnumbered_encoding_is_read_as_rules_1_from_its_first_byte() {
         let bytes = borsh::to_vec(&(Rules::One, 10_000_u64, 7_u8)).expect("in memory");
         assert_eq!(bytes.len(), 9, "rules 1 write no number");
         let mut reader = bytes.as_slice();
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn later_rules_stand_behind_eight_zero_bytes() {
+    fn later_rules_are_prefixed_with_eight_zero_bytes() {
         let bytes = borsh::to_vec(&(Rules::Two, 10_000_u64)).expect("in memory");
         assert_eq!(bytes[..12], [0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0]);
         let mut reader = bytes.as_slice();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_nobody_knows_are_refused_and_so_is_a_number_that_rules_1_never_write() {
+    fn unknown_rules_numbers_and_an_explicit_1_are_rejected() {
         for number in [0, 1, 4, u32::MAX] {
             let bytes = borsh::to_vec(&(0_u64, number)).expect("in memory");
             assert!(Rules::read(&mut bytes.as_slice()).is_err(), "{number}");

@@ -22,7 +22,7 @@ pub const STATE_REPORT_LIFETIME: Millis = Millis::from_secs(120);
 /// The result of an agent reading a target's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Found {
+pub enum TargetReadResult {
     /// The target was in this state.
     State(DesiredState),
     /// The agent serves the target but has no state to report. Task and notice targets have no state, or a
@@ -35,13 +35,13 @@ pub enum Found {
 /// One observation of a target's state by an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Observation {
+pub struct TargetObservation {
     /// The sequence number of the target's newest plan in the agent's head, or 0.
     pub seq: CycleNumber,
     /// The time at which the read started, by the agent's clock.
     pub at: UnixMillis,
     /// The result of reading the target.
-    pub found: Found,
+    pub found: TargetReadResult,
 }
 
 /// The body of a state report, which lists the observed states of an agent's targets.
@@ -55,7 +55,7 @@ pub struct StateReport {
     /// The time of signing, by the agent's clock.
     pub at: UnixMillis,
     /// At most [`MAX_REPORTED_TARGETS`] observations.
-    pub targets: BTreeMap<TargetId, Observation>,
+    pub targets: BTreeMap<TargetId, TargetObservation>,
 }
 
 impl StateReport {
@@ -130,7 +130,9 @@ impl VerifiedStateReport {
 
 #[cfg(test)]
 mod tests {
-    use super::{Found, MAX_REPORTED_TARGETS, Observation, StateReport, VerifiedStateReport};
+    use super::{
+        MAX_REPORTED_TARGETS, StateReport, TargetObservation, TargetReadResult, VerifiedStateReport,
+    };
     use crate::{
         fixtures::{agent_key, replica_keys},
         plan::DesiredState,
@@ -141,8 +143,8 @@ mod tests {
     fn the_largest_report_verifies_only_for_its_key_and_cluster() {
         let choice = ShortName::new(&"c".repeat(64)).expect("a valid name");
         let at = UnixMillis::new(9_999_999_999_999);
-        let found = Found::State(DesiredState::Chosen { choice });
-        let observation = Observation { seq: CycleNumber::new(1 << 40), at, found };
+        let found = TargetReadResult::State(DesiredState::Chosen { choice });
+        let observation = TargetObservation { seq: CycleNumber::new(1 << 40), at, found };
         let name = |nth| TargetId::new(format!("{nth:0128}")).expect("a valid name");
         let targets = (0..MAX_REPORTED_TARGETS).map(|nth| (name(nth), observation)).collect();
         let envelope = StateReport { v: 1, cluster: Digest::ZERO, at, targets }.sign(&agent_key()).to_json();

@@ -48,7 +48,7 @@ pub const RULES_HEADER: &str = "quorate-rules";
 pub const FEED_BYTES: usize = 16 * 1024 * 1024;
 
 /// The number of cycles whose evidence bundles are kept in memory. Older bundles are in the database.
-pub const BUNDLES_KEPT: usize = 64;
+pub const MAX_BUNDLES: usize = 64;
 
 /// The size limit for the evidence bundles in memory. The newest bundle is kept even if it exceeds the limit.
 /// A bundle for 100 targets and policies is about 100 KiB.
@@ -79,7 +79,7 @@ pub struct Feed {
 
 /// The documents that a replica served before its restart, oldest first.
 #[derive(Clone, Debug, Default)]
-pub struct Recalled {
+pub struct RestoredDocuments {
     /// Logged plans.
     pub plans: Vec<Certified<Plan>>,
     /// Evidence bundles.
@@ -109,7 +109,7 @@ impl Feed {
     }
 
     /// Adds these targets to the ones that the feed serves.
-    pub fn know(&mut self, targets: impl IntoIterator<Item = TargetId>) {
+    pub fn add_targets(&mut self, targets: impl IntoIterator<Item = TargetId>) {
         for target in targets {
             self.plans.entry(target).or_default();
         }
@@ -123,7 +123,7 @@ impl Feed {
             self.edit_plans(&target, |plans| plans.kept.clear());
             self.plans.remove(&target);
         }
-        self.know(targets);
+        self.add_targets(targets);
     }
 
     /// Adds a cycle's evidence bundle, under the digest by which its plans refer to it.
@@ -133,7 +133,7 @@ impl Feed {
         self.bundles.retain(|(kept, _)| *kept != digest);
         self.bundles.push_back((digest, bundle));
         while self.bundles.len() > 1
-            && (self.bundles.len() > BUNDLES_KEPT || self.bundle_bytes() > BUNDLE_BYTES_KEPT)
+            && (self.bundles.len() > MAX_BUNDLES || self.bundle_bytes() > BUNDLE_BYTES_KEPT)
         {
             self.bundles.pop_front();
         }
@@ -207,7 +207,7 @@ impl Feed {
 
     /// Adds the documents that were served before a restart, oldest first, alongside the newest plans from
     /// the restored state.
-    pub fn recall(&mut self, documents: Recalled) {
+    pub fn restore(&mut self, documents: RestoredDocuments) {
         documents.bundles.into_iter().for_each(|bundle| self.keep_bundle(bundle));
         documents.plans.into_iter().for_each(|plan| self.insert_plan(Arc::new(plan)));
     }
@@ -354,12 +354,24 @@ fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
     size_of::<Certified<T>>() + 2 * document.envelope().unverified_body().len() + signatures
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Feed {
+    pub fn know(&mut self, targets: impl IntoIterator<Item = TargetId>) {
+        self.add_targets(targets)
+    }
+
+    pub fn recall(&mut self, documents: RestoredDocuments) {
+        self.restore(documents)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::{
-        BUNDLE_BYTES_KEPT, BUNDLES_KEPT, Feed, PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, Recalled,
+        BUNDLE_BYTES_KEPT, Feed, MAX_BUNDLES, PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, RestoredDocuments,
         estimate_bytes,
     };
     use quorate_documents::{
@@ -390,13 +402,13 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_bundles_are_kept_within_their_number_and_bytes() {
+    fn the_newest_bundles_are_kept_within_the_count_and_size_limits() {
         let bundle = |number: usize, bytes: usize| {
             let mut bundle = number.to_le_bytes().to_vec();
             bundle.resize(bytes, 0);
             bundle
         };
-        let cases = [(3, 100, 3), (BUNDLES_KEPT + 9, 100, BUNDLES_KEPT), (9, BUNDLE_BYTES_KEPT / 2, 2)];
+        let cases = [(3, 100, 3), (MAX_BUNDLES + 9, 100, MAX_BUNDLES), (9, BUNDLE_BYTES_KEPT / 2, 2)];
         for (count, bytes, expected) in cases.into_iter().chain([(3, BUNDLE_BYTES_KEPT + 1, 1)]) {
             let mut feed = feed();
             for number in (0..count).chain([count - 1]) {
@@ -474,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_plan_never_goes_back() {
+    fn the_newest_plan_is_never_replaced_by_an_older_one() {
         let mut feed = feed();
         assert!(feed.log_plan(certified_plan(&plan())));
         assert!(!feed.log_plan(certified_plan(&plan())));
@@ -483,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn old_plans_leave_and_an_answer_has_a_bound() {
+    fn old_plans_are_evicted_and_responses_are_bounded() {
         let mut feed = feed();
         let last = PLANS_KEPT_PER_TARGET as u64 + 5;
         for seq in 1..=last {
@@ -496,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_was_read_back_leaves_no_other_plan_than_its_own() {
+    fn restoring_a_checkpoint_drops_all_other_plans() {
         let mut feed = feed();
         let logged = |seq| certified_plan(&Plan { seq: CycleNumber::new(seq), ..plan() });
         for seq in [3, 9] {
@@ -509,12 +521,15 @@ mod tests {
     }
 
     #[test]
-    fn what_was_served_before_a_restart_comes_back_beside_what_the_state_gave() {
+    fn documents_from_before_a_restart_are_merged_with_the_restored_plans() {
         let logged = |seq| certified_plan(&Plan { seq: CycleNumber::new(seq), ..plan() });
         let mut feed = feed();
         feed.restart_plans([Arc::new(logged(7))]);
         let bundle: Arc<[u8]> = [1, 2].as_slice().into();
-        feed.recall(Recalled { plans: [3, 7, 9].map(logged).into(), bundles: vec![Arc::clone(&bundle)] });
+        feed.restore(RestoredDocuments {
+            plans: [3, 7, 9].map(logged).into(),
+            bundles: vec![Arc::clone(&bundle)],
+        });
         assert_eq!(numbers(&feed, 0), [3, 7, 9]);
         assert_eq!(feed.bundle(Digest::of(&bundle)), Some(&bundle));
         assert!(
@@ -522,12 +537,12 @@ mod tests {
             "logging continues from the newest plan"
         );
         let many: Vec<_> = (20..20 + PLANS_KEPT_PER_TARGET as u64).map(logged).collect();
-        feed.recall(Recalled { plans: many, bundles: Vec::new() });
+        feed.restore(RestoredDocuments { plans: many, bundles: Vec::new() });
         assert_eq!(numbers(&feed, 0)[0], 20);
     }
 
     #[test]
-    fn what_is_unknown_is_told_apart_from_what_is_empty() {
+    fn an_unknown_target_is_distinguished_from_a_target_without_plans() {
         let mut feed = feed();
         let other = TargetId::new("other").expect("a valid name");
         assert!(feed.plans_after(&other, CycleNumber::ZERO).is_none());
@@ -538,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shards_head_never_goes_back() {
+    fn a_head_is_never_replaced_by_an_older_one() {
         let mut feed = feed();
         assert!(feed.publish_head(certified_head(&head(5, Mode::Act))));
         assert!(!feed.publish_head(certified_head(&head(5, Mode::Hold))));

@@ -4,7 +4,7 @@
 //! Invariant: documents pass here exactly if they would pass AGENT-1 and AGENT-7, apart from the checks
 //! against the current time.
 
-use crate::agent::{entry_of, keeps_limits, times_in_order};
+use crate::agent::{check_time_order, entry_of, is_within_limits};
 use quorate_documents::{
     certified::{CertificateError, Certified},
     head::Head,
@@ -75,8 +75,8 @@ pub fn verify_by(
     let plan = Certified::<Plan>::verify_of_any(plan, roots.committees()).map_err(DocumentsRefusal::Plan)?;
     let root = roots.of(plan.document().epoch).unwrap_or_else(|| roots.newest());
     let document = plan.document();
-    times_in_order(document).map_err(DocumentsRefusal::PlanFields)?;
-    if !keeps_limits(document) {
+    check_time_order(document).map_err(DocumentsRefusal::PlanFields)?;
+    if !is_within_limits(document) {
         return Err(DocumentsRefusal::Limits);
     }
     let head = head

@@ -25,8 +25,8 @@ use strum::IntoStaticStr;
 
 use quorate_documents::{observation::ReportHeader, rules::Rules};
 use quorate_types::{
-    Committee, Digest, Epoch, Evidence, Height, KeyId, MAX_CERTIFICATES_BYTES, Protocol, ReplicaIndex,
-    Signature, SignedStatement, Statement, StatementKind, StrictJsonError, View, WindowIndex,
+    Committee, Digest, Epoch, Evidence, Height, KeyId, MAX_CERTIFICATES_BYTES, ParsedStatement, Protocol,
+    ReplicaIndex, Signature, SignedStatement, StatementKind, StrictJsonError, View, WindowIndex,
     from_strict_json, statement_bytes,
 };
 
@@ -93,7 +93,7 @@ impl EvidenceKind {
 
 /// The subject of a statement. An honest replica signs at most one statement of each kind per subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum Slot {
+pub enum StatementSlot {
     /// A consensus view.
     View(View),
     /// A telemetry window.
@@ -130,7 +130,7 @@ pub enum Slot {
     },
 }
 
-impl fmt::Display for Slot {
+impl fmt::Display for StatementSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::View(view) => write!(f, "view {}", view.number()),
@@ -151,7 +151,7 @@ impl fmt::Display for Slot {
 pub struct VerifiedEvidence {
     evidence: Evidence,
     kind: EvidenceKind,
-    slot: Slot,
+    slot: StatementSlot,
     digest: Digest,
     cluster: Digest,
     epoch: Epoch,
@@ -277,7 +277,7 @@ impl VerifiedEvidence {
 
     /// Returns the subject of the offending statements.
     #[must_use]
-    pub const fn slot(&self) -> &Slot {
+    pub const fn slot(&self) -> &StatementSlot {
         &self.slot
     }
 
@@ -320,7 +320,7 @@ impl VerifiedEvidence {
     /// Returns an [`EvidenceError`] if the document is invalid, or if its claim differs from what its
     /// statements prove.
     pub fn from_json(bytes: &[u8], committee: &Committee) -> Result<Self, EvidenceError> {
-        limit("the document", bytes.len(), MAX_EVIDENCE_DOCUMENT_BYTES)?;
+        check_size("the document", bytes.len(), MAX_EVIDENCE_DOCUMENT_BYTES)?;
         let malformed = |error: StrictJsonError| EvidenceError::Malformed(error.to_string());
         let document: EvidenceDocument = from_strict_json(bytes).map_err(malformed)?;
         let verified = Self::verify(document.evidence()?, committee)?;
@@ -348,7 +348,7 @@ impl VerifiedEvidence {
             kind: self.kind,
             about: self.slot.to_string(),
             digest: self.digest,
-            statements: statements.iter().map(SignedText::of).collect(),
+            statements: statements.iter().map(Base64Statement::of).collect(),
             certificates: base64().encode(certificates),
         }
     }
@@ -369,7 +369,7 @@ pub struct EvidenceDocument {
     kind: EvidenceKind,
     about: String,
     digest: Digest,
-    statements: Vec<SignedText>,
+    statements: Vec<Base64Statement>,
     /// The proposal's certificates in base64. Empty unless the evidence is a single proposal.
     certificates: String,
 }
@@ -377,22 +377,22 @@ pub struct EvidenceDocument {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "SignedStatement"))]
 #[serde(deny_unknown_fields)]
-struct SignedText {
+struct Base64Statement {
     statement: String,
     signature: String,
 }
 
-impl SignedText {
+impl Base64Statement {
     fn of(statement: &SignedStatement) -> Self {
         let SignedStatement { bytes, signature } = statement;
         Self { statement: base64().encode(bytes), signature: base64().encode(signature.as_bytes()) }
     }
 
     fn read(&self) -> Result<SignedStatement, EvidenceError> {
-        let signature: [u8; 64] = decode("signature", &self.signature)?
+        let signature: [u8; 64] = decode_base64("signature", &self.signature)?
             .try_into()
             .map_err(|_| EvidenceError::Malformed("a signature must be 64 bytes long".to_owned()))?;
-        let bytes = decode("statement", &self.statement)?;
+        let bytes = decode_base64("statement", &self.statement)?;
         Ok(SignedStatement { bytes, signature: Signature::from_bytes(signature) })
     }
 }
@@ -401,7 +401,7 @@ impl EvidenceDocument {
     /// Decodes the evidence in the document without verifying it.
     fn evidence(&self) -> Result<Evidence, EvidenceError> {
         let offender = self.replica;
-        let certificates = decode("certificates", &self.certificates)?;
+        let certificates = decode_base64("certificates", &self.certificates)?;
         match self.statements.as_slice() {
             [first, second] if certificates.is_empty() => {
                 Ok(Evidence::Contradiction { offender, statements: [first.read()?, second.read()?] })
@@ -434,7 +434,7 @@ pub struct EvidenceClaim {
     /// The alleged kind of offence.
     pub kind: EvidenceKind,
     /// The subject of the statements.
-    pub slot: Slot,
+    pub slot: StatementSlot,
 }
 
 impl EvidenceClaim {
@@ -454,18 +454,18 @@ impl EvidenceClaim {
                         EvidenceError::OutOfOrder
                     });
                 }
-                let claimed = said(first, offender, committee)?;
+                let claimed = classify_statement(first, offender, committee)?;
                 // The bytes differ, so two statements of the same kind and subject contradict each other.
-                let are_of_a_kind = statement_in(first)?.kind == statement_in(second)?.kind;
-                if !are_of_a_kind || claimed != said(second, offender, committee)? {
+                let are_of_a_kind = decode_statement(first)?.kind == decode_statement(second)?.kind;
+                if !are_of_a_kind || claimed != classify_statement(second, offender, committee)? {
                     return Err(EvidenceError::NoContradiction);
                 }
                 claimed
             }
             Evidence::InvalidCertificate { proposal, certificates, .. } => {
-                limit("the certificates", certificates.len(), MAX_CERTIFICATES_BYTES)?;
-                let view = proposed_on(proposal, certificates, committee)?;
-                (EvidenceKind::InvalidCertificate, Slot::View(view))
+                check_size("the certificates", certificates.len(), MAX_CERTIFICATES_BYTES)?;
+                let view = proposal_view(proposal, certificates, committee)?;
+                (EvidenceKind::InvalidCertificate, StatementSlot::View(view))
             }
         };
         Ok(Self { offender, kind, slot })
@@ -477,12 +477,12 @@ impl EvidenceClaim {
 #[must_use]
 pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
     let Evidence::Contradiction { statements, .. } = evidence else { return true };
-    statements.iter().filter_map(|signed| Statement::read(&signed.bytes)).all(|statement| {
+    statements.iter().filter_map(|signed| ParsedStatement::read(&signed.bytes)).all(|statement| {
         if statement.kind == StatementKind::Conduct {
             return rules.tracks_conduct();
         }
         statement.kind != StatementKind::Report
-            || read::<ReportHeader>(statement.body).is_ok_and(|header| header.is_of(rules))
+            || decode_body::<ReportHeader>(statement.body).is_ok_and(|header| header.is_valid_under(rules))
     })
 }
 
@@ -492,13 +492,14 @@ pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
 #[must_use]
 pub fn is_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
-    let view = proposed_on(proposal, certificates, committee);
-    let (Ok(view), Ok((justify, entry))) = (view, read::<(Quorum, Option<TimeoutQuorum>)>(certificates))
+    let view = proposal_view(proposal, certificates, committee);
+    let (Ok(view), Ok((justify, entry))) =
+        (view, decode_body::<(DecodedQuorumCertificate, Option<DecodedTimeoutCertificate>)>(certificates))
     else {
         return true;
     };
     let precedes = |certified: View| certified.number().checked_add(1) == Some(view.number());
-    let enters_by = |entry: TimeoutQuorum| {
+    let enters_by = |entry: DecodedTimeoutCertificate| {
         let is_stale = committee.protocol() == Protocol::HotStuff2 && justify.view < entry.high_qc.view;
         precedes(entry.view) && justify.view < view && !is_stale
     };
@@ -506,12 +507,12 @@ pub fn is_entitled(evidence: &Evidence, committee: &Committee) -> bool {
 }
 
 /// Decodes a statement, and returns its subject and the offence that signing two such statements would be.
-fn said(
+fn classify_statement(
     signed: &SignedStatement,
     offender: ReplicaIndex,
     committee: &Committee,
-) -> Result<(EvidenceKind, Slot), EvidenceError> {
-    let (statement, consensus) = (statement_in(signed)?, committee.protocol().number());
+) -> Result<(EvidenceKind, StatementSlot), EvidenceError> {
+    let (statement, consensus) = (decode_statement(signed)?, committee.protocol().number());
     let (kind, protocol) = match statement.kind {
         StatementKind::Vote | StatementKind::Prepare | StatementKind::Commit => {
             (EvidenceKind::DoubleVote, consensus)
@@ -524,7 +525,7 @@ fn said(
         // A replica may sign any number of ticks.
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
     };
-    if is_of_pbft(statement.kind) && committee.protocol() != Protocol::Pbft {
+    if is_pbft_only(statement.kind) && committee.protocol() != Protocol::Pbft {
         // Older programs cannot decode PBFT statements, and may still be running in a committee that uses
         // another protocol.
         return Err(EvidenceError::NoStatement);
@@ -534,31 +535,35 @@ fn said(
     }
     let body = statement.body;
     let slot = match statement.kind {
-        StatementKind::Vote => Slot::View(read::<Vote>(body)?.view),
+        StatementKind::Vote => StatementSlot::View(decode_body::<VoteStatementBody>(body)?.view),
         StatementKind::Prepare | StatementKind::Commit => {
-            let Vote { view, height, .. } = read(body)?;
-            Slot::HeightInView { view, height }
+            let VoteStatementBody { view, height, .. } = decode_body(body)?;
+            StatementSlot::HeightInView { view, height }
         }
-        StatementKind::Proposal => Slot::View(read::<Proposal>(body)?.view),
-        StatementKind::Timeout => Slot::View(read::<Timeout>(body)?.view),
-        StatementKind::ViewChange | StatementKind::NewView => Slot::View(read::<Change>(body)?.view),
+        StatementKind::Proposal => StatementSlot::View(decode_body::<ProposalStatementBody>(body)?.view),
+        StatementKind::Timeout => StatementSlot::View(decode_body::<TimeoutStatementBody>(body)?.view),
+        StatementKind::ViewChange | StatementKind::NewView => {
+            StatementSlot::View(decode_body::<ViewChangeStatementBody>(body)?.view)
+        }
         StatementKind::Report => {
-            let header: ReportHeader = read(body)?;
+            let header: ReportHeader = decode_body(body)?;
             if header.replica != offender {
                 return Err(EvidenceError::NoContradiction);
             }
-            Slot::Window(header.window)
+            StatementSlot::Window(header.window)
         }
-        StatementKind::Conduct => Slot::Window(read::<Conduct>(body)?.window),
-        StatementKind::Endorsement => read::<Endorsement>(body)?.slot(),
-        StatementKind::Checkpoint => Slot::Height(read::<Checkpoint>(body)?.height),
+        StatementKind::Conduct => StatementSlot::Window(decode_body::<ConductStatementBody>(body)?.window),
+        StatementKind::Endorsement => decode_body::<EndorsementStatementBody>(body)?.slot(),
+        StatementKind::Checkpoint => {
+            StatementSlot::Height(decode_body::<CheckpointStatementBody>(body)?.height)
+        }
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
     };
     Ok((kind, slot))
 }
 
 /// Returns whether this kind of statement is used only by PBFT.
-const fn is_of_pbft(kind: StatementKind) -> bool {
+const fn is_pbft_only(kind: StatementKind) -> bool {
     matches!(
         kind,
         StatementKind::Prepare | StatementKind::Commit | StatementKind::ViewChange | StatementKind::NewView
@@ -566,22 +571,22 @@ const fn is_of_pbft(kind: StatementKind) -> bool {
 }
 
 /// Checks the size of a signed statement and decodes it.
-fn statement_in(signed: &SignedStatement) -> Result<Statement<'_>, EvidenceError> {
-    limit("a statement", signed.bytes.len(), MAX_STATEMENT_BYTES)?;
-    Statement::read(&signed.bytes).ok_or(EvidenceError::NoStatement)
+fn decode_statement(signed: &SignedStatement) -> Result<ParsedStatement<'_>, EvidenceError> {
+    check_size("a statement", signed.bytes.len(), MAX_STATEMENT_BYTES)?;
+    ParsedStatement::read(&signed.bytes).ok_or(EvidenceError::NoStatement)
 }
 
 /// Checks that a proposal's signed statement covers these certificates, and returns the proposal's view.
-fn proposed_on(
+fn proposal_view(
     signed: &SignedStatement,
     certificates: &[u8],
     committee: &Committee,
 ) -> Result<View, EvidenceError> {
-    let statement = statement_in(signed)?;
+    let statement = decode_statement(signed)?;
     if statement.kind != StatementKind::Proposal || statement.domain != committee.consensus_domain() {
         return Err(EvidenceError::Elsewhere);
     }
-    let proposal: Proposal = read(statement.body)?;
+    let proposal: ProposalStatementBody = decode_body(statement.body)?;
     if Digest::of(certificates) != proposal.certificates {
         return Err(EvidenceError::OtherCertificates);
     }
@@ -595,7 +600,7 @@ fn check_invalid(
     place: Option<u16>,
     committee: &Committee,
 ) -> Result<(), EvidenceError> {
-    let Some(signatures) = signatures_in(certificates, committee)? else { return Ok(()) };
+    let Some(signatures) = signatures_to_verify(certificates, committee)? else { return Ok(()) };
     let (first, most) = place.map_or((0, usize::MAX), |place| (usize::from(place), 1));
     let mut looked_at = signatures.iter().skip(first).take(most);
     if looked_at.all(|signed| signed.verifies(committee)) {
@@ -612,7 +617,7 @@ fn check_invalid(
 #[must_use]
 pub fn false_signature(evidence: &Evidence, committee: &Committee) -> Option<u16> {
     let Evidence::InvalidCertificate { certificates, .. } = evidence else { return None };
-    let Some(signatures) = signatures_in(certificates, committee).ok()? else { return Some(0) };
+    let Some(signatures) = signatures_to_verify(certificates, committee).ok()? else { return Some(0) };
     let place = signatures.iter().position(|signed| !signed.verifies(committee))?;
     u16::try_from(place).ok()
 }
@@ -622,11 +627,12 @@ pub fn false_signature(evidence: &Evidence, committee: &Committee) -> Option<u16
 ///
 /// Duplicates are common, because the highest certificate in a timeout certificate is usually the proposal's
 /// justification too.
-fn signatures_in(
+fn signatures_to_verify(
     certificates: &[u8],
     committee: &Committee,
-) -> Result<Option<BTreeSet<Signed>>, EvidenceError> {
-    let (justify, entry): (Quorum, Option<TimeoutQuorum>) = read(certificates)?;
+) -> Result<Option<BTreeSet<ClaimedSignature>>, EvidenceError> {
+    let (justify, entry): (DecodedQuorumCertificate, Option<DecodedTimeoutCertificate>) =
+        decode_body(certificates)?;
     let in_entry = entry.map_or_else(|| Some(BTreeSet::new()), |entry| entry.signatures(committee));
     Ok(justify.signatures(committee).zip(in_entry).map(|(mut all, in_entry)| {
         all.extend(in_entry);
@@ -636,12 +642,12 @@ fn signatures_in(
 
 /// An unverified signature from a certificate, with its signer and the bytes that it should cover.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Signed {
+struct ClaimedSignature {
     signer: ReplicaIndex,
     statement: SignedStatement,
 }
 
-impl Signed {
+impl ClaimedSignature {
     fn verifies(&self, committee: &Committee) -> bool {
         let SignedStatement { bytes, signature } = &self.statement;
         committee.key(self.signer).is_some_and(|key| key.verify(bytes, signature).is_ok())
@@ -650,7 +656,7 @@ impl Signed {
 
 #[derive(BorshDeserialize)]
 #[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
-struct Vote {
+struct VoteStatementBody {
     view: View,
     height: Height,
     block: Digest,
@@ -658,7 +664,7 @@ struct Vote {
 
 #[derive(BorshDeserialize)]
 #[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
-struct Proposal {
+struct ProposalStatementBody {
     view: View,
     block: Digest,
     certificates: Digest,
@@ -666,22 +672,22 @@ struct Proposal {
 
 #[derive(BorshDeserialize)]
 #[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
-struct Timeout {
+struct TimeoutStatementBody {
     view: View,
     high_qc_view: View,
 }
 
 #[derive(BorshDeserialize)]
 #[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
-struct Change {
+struct ViewChangeStatementBody {
     view: View,
     certificates: Digest,
 }
 
 #[derive(BorshDeserialize)]
 #[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
-struct Endorsement {
-    kind: DocumentKind,
+struct EndorsementStatementBody {
+    kind: EndorsedDocumentKind,
     number: u64,
     of: String,
     digest: Digest,
@@ -689,7 +695,7 @@ struct Endorsement {
 
 #[derive(BorshDeserialize)]
 #[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
-struct Checkpoint {
+struct CheckpointStatementBody {
     height: Height,
     view: View,
     block: Digest,
@@ -698,48 +704,48 @@ struct Checkpoint {
 
 #[derive(BorshDeserialize)]
 #[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
-struct Conduct {
+struct ConductStatementBody {
     observer: ReplicaIndex,
     window: WindowIndex,
     totals: Digest,
 }
 
 #[derive(BorshDeserialize)]
-enum DocumentKind {
+enum EndorsedDocumentKind {
     Plan,
     Head,
     Advice,
 }
 
-impl Endorsement {
-    fn slot(self) -> Slot {
+impl EndorsementStatementBody {
+    fn slot(self) -> StatementSlot {
         let Self { kind, number, of, .. } = self;
         match kind {
-            DocumentKind::Plan => Slot::Plan { cycle: number, target: of },
-            DocumentKind::Head => Slot::Head { number, shard: of },
-            DocumentKind::Advice => Slot::Advice { cycle: number, policy: of },
+            EndorsedDocumentKind::Plan => StatementSlot::Plan { cycle: number, target: of },
+            EndorsedDocumentKind::Head => StatementSlot::Head { number, shard: of },
+            EndorsedDocumentKind::Advice => StatementSlot::Advice { cycle: number, policy: of },
         }
     }
 }
 
 /// A quorum certificate, decoded independently of the consensus crate.
 #[derive(BorshDeserialize)]
-struct Quorum {
+struct DecodedQuorumCertificate {
     view: View,
     height: Height,
     block: Digest,
     signatures: Vec<(ReplicaIndex, Signature)>,
 }
 
-impl Quorum {
+impl DecodedQuorumCertificate {
     /// Returns the signatures to verify, or `None` if the certificate is invalid regardless of its
     /// signatures.
-    fn signatures(&self, committee: &Committee) -> Option<BTreeSet<Signed>> {
+    fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
         let Self { view, height, block, signatures } = self;
         if *view == View::ZERO {
             let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
             let genesis = match committee.origin() {
-                Some(origin) => (origin.begins_at(), Digest::of_value(&(epoch, origin))),
+                Some(origin) => (origin.start_height(), Digest::of_value(&(epoch, origin))),
                 // The genesis block of a later epoch cannot be derived from its root alone, so accept any
                 // block rather than accuse the proposer.
                 None if committee.epoch() > Epoch::new(1) => (*height, *block),
@@ -751,7 +757,7 @@ impl Quorum {
         let bytes = consensus_statement(committee, StatementKind::Vote, &(view, height, block));
         let signed = |(signer, signature): &(ReplicaIndex, Signature)| {
             let statement = SignedStatement { bytes: bytes.clone(), signature: *signature };
-            Signed { signer: *signer, statement }
+            ClaimedSignature { signer: *signer, statement }
         };
         is_quorum(committee, signatures.iter().map(|(signer, _)| *signer))
             .then(|| signatures.iter().map(signed).collect())
@@ -760,15 +766,15 @@ impl Quorum {
 
 /// A timeout certificate, decoded independently of the consensus crate.
 #[derive(BorshDeserialize)]
-struct TimeoutQuorum {
+struct DecodedTimeoutCertificate {
     view: View,
     timeouts: Vec<(ReplicaIndex, View, Signature)>,
-    high_qc: Quorum,
+    high_qc: DecodedQuorumCertificate,
 }
 
-impl TimeoutQuorum {
-    /// Returns the signatures to verify, like [`Quorum::signatures`].
-    fn signatures(&self, committee: &Committee) -> Option<BTreeSet<Signed>> {
+impl DecodedTimeoutCertificate {
+    /// Returns the signatures to verify, like [`DecodedQuorumCertificate::signatures`].
+    fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
         let Self { view, timeouts, high_qc } = self;
         let highest = timeouts.iter().map(|(_, high_qc_view, _)| *high_qc_view).max();
         let is_formed = is_quorum(committee, timeouts.iter().map(|(signer, ..)| *signer))
@@ -777,7 +783,7 @@ impl TimeoutQuorum {
         let mut all = high_qc.signatures(committee).filter(|_| is_formed)?;
         all.extend(timeouts.iter().map(|(signer, high_qc_view, signature)| {
             let bytes = consensus_statement(committee, StatementKind::Timeout, &(view, high_qc_view));
-            Signed { signer: *signer, statement: SignedStatement { bytes, signature: *signature } }
+            ClaimedSignature { signer: *signer, statement: SignedStatement { bytes, signature: *signature } }
         }));
         Some(all)
     }
@@ -798,11 +804,11 @@ fn consensus_statement(committee: &Committee, kind: StatementKind, body: &impl B
 }
 
 /// Decodes a statement body, and rejects missing or trailing bytes.
-fn read<T: BorshDeserialize>(body: &[u8]) -> Result<T, EvidenceError> {
+fn decode_body<T: BorshDeserialize>(body: &[u8]) -> Result<T, EvidenceError> {
     borsh::from_slice(body).map_err(|_| EvidenceError::NoStatement)
 }
 
-const fn limit(what: &'static str, got: usize, most: usize) -> Result<(), EvidenceError> {
+const fn check_size(what: &'static str, got: usize, most: usize) -> Result<(), EvidenceError> {
     if got > most { Err(EvidenceError::TooLarge { what, got, most }) } else { Ok(()) }
 }
 
@@ -810,7 +816,7 @@ const fn base64() -> &'static base64::engine::GeneralPurpose {
     &base64::engine::general_purpose::STANDARD
 }
 
-fn decode(field: &str, text: &str) -> Result<Vec<u8>, EvidenceError> {
+fn decode_base64(field: &str, text: &str) -> Result<Vec<u8>, EvidenceError> {
     base64().decode(text).map_err(|error| EvidenceError::Malformed(format!("{field}: {error}")))
 }
 

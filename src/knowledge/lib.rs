@@ -12,4 +12,4 @@ pub mod operator_request;
 mod store_failure;
 pub mod windows;
 
-pub use store_failure::StoreTrouble;
+pub use store_failure::StoreFailureKind;

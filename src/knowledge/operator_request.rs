@@ -19,7 +19,7 @@ use crate::{
     conduct::Motion,
     operator_request::{
         policy_list::PolicyList, source_owners::SourceChange, target_list::TargetChange,
-        times_change::TimesChange,
+        times_change::TimingChange,
     },
 };
 use quorate_documents::{
@@ -66,7 +66,7 @@ pub enum OperatorAction {
     /// Stop agents from applying new plans to these targets.
     Stop {
         /// The targets to stop.
-        targets: Selection,
+        targets: TargetSelection,
         /// Whether the newest plan is put on hold or withdrawn.
         mode: StopMode,
     },
@@ -74,7 +74,7 @@ pub enum OperatorAction {
     /// Stops that are not covered by `seen` remain.
     Resume {
         /// The targets to resume.
-        targets: Selection,
+        targets: TargetSelection,
         /// For each operator whose stops are lifted, the counter of that operator's latest stop that the
         /// signer has seen.
         seen: BTreeMap<KeyId, u64>,
@@ -121,7 +121,7 @@ pub enum OperatorAction {
         sources: Option<Box<SourceChange>>,
         /// An accompanying change to the timing parameters. Requires rules 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        times: Option<Box<TimesChange>>,
+        times: Option<Box<TimingChange>>,
     },
     /// Withdraw this operator's signature from a pending policy change.
     WithdrawPolicies {},
@@ -170,9 +170,10 @@ impl OperatorAction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(untagged)]
-pub enum Selection {
+#[cfg_attr(feature = "schema", schemars(rename = "Selection"))]
+pub enum TargetSelection {
     /// Every target that the request can apply to, written as `"all"`.
-    All(All),
+    All(AllTargets),
     /// A non-empty list of targets, sorted by name.
     These(BTreeSet<TargetId>),
 }
@@ -181,7 +182,8 @@ pub enum Selection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum All {
+#[cfg_attr(feature = "schema", schemars(rename = "All"))]
+pub enum AllTargets {
     /// Every target.
     All,
 }
@@ -363,8 +365,8 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         return Err(refused(format!("version {} is not supported", request.v)));
     }
     match &request.request {
-        OperatorAction::Stop { targets: Selection::These(names), .. }
-        | OperatorAction::Resume { targets: Selection::These(names), .. }
+        OperatorAction::Stop { targets: TargetSelection::These(names), .. }
+        | OperatorAction::Resume { targets: TargetSelection::These(names), .. }
         | OperatorAction::ChangeAgents { targets: names, .. }
             if names.is_empty() =>
         {
@@ -436,10 +438,10 @@ impl fmt::Display for OperatorAction {
     }
 }
 
-impl fmt::Display for Selection {
+impl fmt::Display for TargetSelection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::All(All::All) => f.write_str("all targets"),
+            Self::All(AllTargets::All) => f.write_str("all targets"),
             Self::These(names) => {
                 let names: Vec<&str> = names.iter().map(TargetId::as_str).collect();
                 f.write_str(&names.join(", "))
@@ -451,12 +453,12 @@ impl fmt::Display for Selection {
 #[cfg(test)]
 mod tests {
     use super::{
-        All, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, OperatorRequestError, Selection,
-        StopMode, VerifiedOperatorRequest,
+        AllTargets, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, OperatorRequestError, StopMode,
+        TargetSelection, VerifiedOperatorRequest,
     };
     use crate::operator_request::policy_list::PolicyList;
     use quorate_documents::fixtures::{
-        committee, finding_policy, operator_keys, owner_keys, seal, target, verified_root,
+        committee, finding_policy, operator_keys, owner_keys, signed_envelope, target, verified_root,
     };
     use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey, UnixMillis};
 
@@ -468,7 +470,7 @@ mod tests {
             counter: 7,
             expires_at: UnixMillis::new(4_000_000_000_000),
             request: OperatorAction::Stop {
-                targets: Selection::These([target()].into()),
+                targets: TargetSelection::These([target()].into()),
                 mode: StopMode::Hold,
             },
         }
@@ -478,7 +480,7 @@ mod tests {
     fn resume() -> OperatorAction {
         let seen =
             operator_keys().into_iter().zip([7, u64::MAX]).map(|(key, counter)| (key.public().id(), counter));
-        OperatorAction::Resume { targets: Selection::All(All::All), seen: seen.collect() }
+        OperatorAction::Resume { targets: TargetSelection::All(AllTargets::All), seen: seen.collect() }
     }
 
     fn verify(envelope: &[u8]) -> Result<VerifiedOperatorRequest, OperatorRequestError> {
@@ -486,18 +488,18 @@ mod tests {
         VerifiedOperatorRequest::verify(envelope, root.operators(), committee().cluster(), Epoch::new(1))
     }
 
-    fn sealed(request: &OperatorRequest, keys: &[SecretKey]) -> Vec<u8> {
-        seal(OPERATOR_REQUEST_TYPE, request.to_bytes(), keys)
+    fn signed_request(request: &OperatorRequest, keys: &[SecretKey]) -> Vec<u8> {
+        signed_envelope(OPERATOR_REQUEST_TYPE, request.to_bytes(), keys)
     }
 
     #[test]
-    fn an_operators_request_of_every_kind_verifies_and_reads_back() {
+    fn every_kind_of_request_verifies_and_round_trips() {
         let key = Digest::from_bytes(SecretKey::from_seed(&[90; 32]).public().to_bytes());
         let keyid = Digest::of(key.as_bytes());
         let bind = |replaces| OperatorAction::BindAgent { target: target(), ed25519: key, replaces };
         for request in [
             stop().request,
-            OperatorAction::Stop { targets: Selection::All(All::All), mode: StopMode::Revoked },
+            OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Revoked },
             resume(),
             bind(None),
             bind(Some(keyid)),
@@ -522,34 +524,34 @@ mod tests {
     }
 
     #[test]
-    fn only_one_operators_signature_over_this_type_cluster_and_epoch_passes() {
+    fn a_request_needs_one_operator_signature_and_the_right_type_cluster_and_epoch() {
         let operator = &operator_keys()[..1];
         let mut cluster = stop();
         cluster.cluster = Digest::of(b"other");
         let epoch = OperatorRequest { epoch: Epoch::new(2), ..stop() };
         type Expected = fn(&OperatorRequestError) -> bool;
         let cases: [(&str, Vec<u8>, Expected); 7] = [
-            ("signed by an owner", sealed(&stop(), &owner_keys()[..1]), |error| {
+            ("signed by an owner", signed_request(&stop(), &owner_keys()[..1]), |error| {
                 matches!(error, OperatorRequestError::Envelope(EnvelopeError::UnknownKey(_)))
             }),
-            ("unsigned", sealed(&stop(), &[]), |error| {
+            ("unsigned", signed_request(&stop(), &[]), |error| {
                 matches!(error, OperatorRequestError::Envelope(EnvelopeError::TooFewSignatures { .. }))
             }),
-            ("signed by two operators", sealed(&stop(), &operator_keys()[..2]), |error| {
+            ("signed by two operators", signed_request(&stop(), &operator_keys()[..2]), |error| {
                 *error == OperatorRequestError::Signatures(2)
             }),
             (
                 "a receipt",
-                seal("application/vnd.quorate.receipt.v1+json", stop().to_bytes(), operator),
+                signed_envelope("application/vnd.quorate.receipt.v1+json", stop().to_bytes(), operator),
                 |error| matches!(error, OperatorRequestError::Envelope(EnvelopeError::WrongType { .. })),
             ),
-            ("wrong cluster", sealed(&cluster, operator), |error| {
+            ("wrong cluster", signed_request(&cluster, operator), |error| {
                 matches!(error, OperatorRequestError::WrongCluster { .. })
             }),
-            ("wrong epoch", sealed(&epoch, operator), |error| {
+            ("wrong epoch", signed_request(&epoch, operator), |error| {
                 matches!(error, OperatorRequestError::WrongEpoch { .. })
             }),
-            ("another version", sealed(&OperatorRequest { v: 2, ..stop() }, operator), |error| {
+            ("another version", signed_request(&OperatorRequest { v: 2, ..stop() }, operator), |error| {
                 matches!(error, OperatorRequestError::Body(_))
             }),
         ];
@@ -560,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn lax_forms_of_a_request_are_refused_though_signed() {
+    fn malformed_requests_are_refused_even_if_signed() {
         let body = String::from_utf8(stop().to_bytes()).expect("JSON is UTF-8");
         let cases = [
             (r#""targets":["extract_pool"]"#, r#""targets":[]"#),
@@ -579,13 +581,14 @@ mod tests {
         for (from, to) in cases {
             let changed = body.replace(from, to);
             assert_ne!(changed, body, "{from} does not occur");
-            let verdict = verify(&seal(OPERATOR_REQUEST_TYPE, changed.into_bytes(), &operator_keys()[..1]));
+            let verdict =
+                verify(&signed_envelope(OPERATOR_REQUEST_TYPE, changed.into_bytes(), &operator_keys()[..1]));
             assert!(matches!(verdict, Err(OperatorRequestError::Body(_))), "{to}: {verdict:?}");
         }
     }
 
     #[test]
-    fn lax_forms_of_what_a_resume_has_seen_are_refused_though_signed() {
+    fn a_resume_with_a_malformed_seen_field_is_refused_even_if_signed() {
         let request = OperatorRequest { request: resume(), ..stop() };
         let body = String::from_utf8(request.to_bytes()).expect("JSON is UTF-8");
         let start = body.find(r#","seen":"#).expect("the body has a seen field");
@@ -608,15 +611,15 @@ mod tests {
             ("too many", with(&format!(r#","seen":{{{}}}"#, many.join(",")))),
         ];
         for (what, changed) in cases {
-            let verdict = verify(&seal(OPERATOR_REQUEST_TYPE, changed, &operator_keys()[..1]));
+            let verdict = verify(&signed_envelope(OPERATOR_REQUEST_TYPE, changed, &operator_keys()[..1]));
             assert!(matches!(verdict, Err(OperatorRequestError::Body(_))), "{what}: {verdict:?}");
         }
         let good = with(&format!(r#","seen":{{{one},{other}}}"#));
-        assert!(verify(&seal(OPERATOR_REQUEST_TYPE, good, &operator_keys()[..1])).is_ok());
+        assert!(verify(&signed_envelope(OPERATOR_REQUEST_TYPE, good, &operator_keys()[..1])).is_ok());
     }
 
     #[test]
-    fn no_single_changed_byte_of_a_request_passes() {
+    fn changing_any_byte_of_a_request_fails_verification() {
         let envelope = stop().sign(&operator_keys()[0]).to_json();
         for place in 0..envelope.len() {
             for flip in [1, 0x20, 0x80] {

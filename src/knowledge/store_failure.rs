@@ -7,7 +7,7 @@ use strum::{IntoStaticStr, VariantArray};
 /// The kind of database failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
-pub enum StoreTrouble {
+pub enum StoreFailureKind {
     /// The server is not accepting connections, or the connection broke.
     Unreachable,
     /// The server did not respond in time.
@@ -34,7 +34,7 @@ pub enum StoreTrouble {
     Faulty,
 }
 
-impl StoreTrouble {
+impl StoreFailureKind {
     /// All variants, in declaration order.
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the lengths are equal");
@@ -47,7 +47,7 @@ impl StoreTrouble {
 
     /// Returns whether the failure may resolve without operator action.
     #[must_use]
-    pub const fn passes(self) -> bool {
+    pub const fn is_transient(self) -> bool {
         match self {
             Self::Unreachable
             | Self::Timeout
@@ -60,5 +60,14 @@ impl StoreTrouble {
                 false
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StoreFailureKind {
+    #[must_use]
+    pub const fn passes(self) -> bool {
+        self.is_transient()
     }
 }

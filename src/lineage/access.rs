@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Dataset, Mention, Phase},
+    event::{Dataset, Mention, RunPhase},
     flaws::{Flaw, Flaws},
     names,
-    order::Order,
-    rows::{Key, Rows},
-    run::{Run, Runs},
-    sql::{Effect, Script, Write},
+    order::RunOrder,
+    rows::{NameHash, RowSet},
+    run::{LineageRun, Runs},
+    sql::{SqlEffects, TableEffect, Write},
     statements,
 };
 use quorate_types::UnixMillis;
@@ -24,19 +24,19 @@ const MAX_EARLIER: usize = 16;
 /// The end time used for an access that has not ended.
 pub(crate) const NEVER: UnixMillis = UnixMillis::new(u64::MAX);
 
-pub(crate) struct Access<'a> {
-    pub(crate) run: &'a Run,
+pub(crate) struct DatasetAccess<'a> {
+    pub(crate) run: &'a LineageRun,
     /// The hash of the run's spelling of the data set name. Unlike the canonical name, it does not depend on
     /// other runs.
-    pub(crate) spelling: Key,
+    pub(crate) spelling: NameHash,
     pub(crate) from: UnixMillis,
     pub(crate) to: UnixMillis,
-    pub(crate) effect: Effect,
+    pub(crate) effect: TableEffect,
     pub(crate) read_version: Option<&'a str>,
     pub(crate) written_version: Option<&'a str>,
     /// An upstream task that read or deleted the rows that this access writes. Other workflows see the two as
     /// one access.
-    pub(crate) opening: Option<Opening<'a>>,
+    pub(crate) opening: Option<UpstreamAccess<'a>>,
     /// Whether this access is a delete that a downstream task refills. The downstream access then represents
     /// both.
     pub(crate) is_refilled: bool,
@@ -44,26 +44,31 @@ pub(crate) struct Access<'a> {
     pub(crate) awaits_sql: bool,
 }
 
-pub(crate) struct Opening<'a> {
-    pub(crate) run: &'a Run,
+pub(crate) struct UpstreamAccess<'a> {
+    pub(crate) run: &'a LineageRun,
     pub(crate) from: UnixMillis,
-    pub(crate) own: Effect,
-    pub(crate) together: Effect,
+    pub(crate) own: TableEffect,
+    pub(crate) together: TableEffect,
 }
 
-impl<'a> Access<'a> {
-    fn of(runs: &Runs, run: &'a Run, script: Option<&Script>, mentions: &[&'a Mention]) -> Option<Self> {
+impl<'a> DatasetAccess<'a> {
+    fn of(
+        runs: &Runs,
+        run: &'a LineageRun,
+        script: Option<&SqlEffects>,
+        mentions: &[&'a Mention],
+    ) -> Option<Self> {
         let (outputs, inputs): (Vec<&Mention>, Vec<&Mention>) =
             mentions.iter().partition(|it| it.write.is_some());
         // Often only one of a run's events names partitions. Under rules 3, a different spelling may select
         // different rows.
         let rows = |side: &[&Mention]| {
-            let mut by_spelling: BTreeMap<Option<Key>, Vec<Rows>> = BTreeMap::new();
+            let mut by_spelling: BTreeMap<Option<NameHash>, Vec<RowSet>> = BTreeMap::new();
             for it in side {
                 let named = by_spelling.entry(runs.is_of_rules_3().then_some(it.spelling)).or_default();
                 named.extend((!it.rows.is_all()).then(|| it.rows.clone()));
             }
-            let any = |all: Vec<Rows>| all.into_iter().reduce(Rows::or).unwrap_or_default();
+            let any = |all: Vec<RowSet>| all.into_iter().reduce(RowSet::or).unwrap_or_default();
             any(by_spelling.into_values().map(any).collect())
         };
         let declared = outputs.iter().filter_map(|output| output.write).max();
@@ -71,23 +76,23 @@ impl<'a> Access<'a> {
         let by_sql = script.and_then(|script| names.find_map(|it| script.effect(&it.name)));
         let mut effect = match by_sql {
             Some(effect) if effect.write.is_some() || declared.is_none() => effect.clone(),
-            Some(_) | None => Effect {
-                read: (!inputs.is_empty()).then(Rows::default),
-                write: declared.map(|how| (how, Rows::default())),
-                ..Effect::default()
+            Some(_) | None => TableEffect {
+                read: (!inputs.is_empty()).then(RowSet::default),
+                write: declared.map(|how| (how, RowSet::default())),
+                ..TableEffect::default()
             },
         };
         effect.read = effect.read.map(|read| read.and(rows(&inputs)));
         effect.write = effect.write.map(|(how, written)| (how, written.and(rows(&outputs))));
         let read = inputs.iter().filter_map(|input| input.version.as_ref()).min();
         let written =
-            outputs.iter().filter_map(|it| it.version.as_ref()).find(|(at, _)| *at == Phase::Complete);
+            outputs.iter().filter_map(|it| it.version.as_ref()).find(|(at, _)| *at == RunPhase::Complete);
         let is_unknown = matches!(effect.write, Some((Write::Unknown, _)));
         Some(Self {
             awaits_sql: is_unknown && statements::awaits_sql(runs, run, script.is_some()),
             run,
             spelling: mentions.iter().map(|mention| mention.spelling).min()?,
-            from: run.seen()?.0,
+            from: run.observed_range()?.0,
             to: run.end().map_or(NEVER, |(at, _)| at),
             effect,
             read_version: read.map(|(_, version)| version.as_str()),
@@ -97,7 +102,7 @@ impl<'a> Access<'a> {
         })
     }
 
-    pub(crate) fn how(&self) -> Option<Write> {
+    pub(crate) fn write_kind(&self) -> Option<Write> {
         self.effect.write.as_ref().map(|(how, _)| *how)
     }
 
@@ -107,31 +112,31 @@ impl<'a> Access<'a> {
 
     /// Returns the combined effect of this access and a later one in its workflow, if they are two halves of
     /// one change.
-    fn opens(&self, later: &Self) -> Option<Opening<'a>> {
+    fn combine_with_later(&self, later: &Self) -> Option<UpstreamAccess<'a>> {
         let (how, rows) = later.effect.write.clone()?;
-        let mut together = Effect { is_locked: false, is_atomic: false, ..self.effect.clone() };
-        match (self.how(), how) {
+        let mut together = TableEffect { is_locked: false, is_atomic: false, ..self.effect.clone() };
+        match (self.write_kind(), how) {
             (None, Write::Change | Write::Replace) => {
-                together = Effect { read: together.read, is_locked: false, ..later.effect.clone() }
+                together = TableEffect { read: together.read, is_locked: false, ..later.effect.clone() }
             }
-            (Some(Write::Delete), Write::Append | Write::Unknown) => together.then(Write::Append, rows),
+            (Some(Write::Delete), Write::Append | Write::Unknown) => together.add_write(Write::Append, rows),
             _ => return None,
         }
-        Some(Opening { run: self.run, from: self.from, own: self.effect.clone(), together })
+        Some(UpstreamAccess { run: self.run, from: self.from, own: self.effect.clone(), together })
     }
 }
 
 /// Returns the accesses to each data set, earliest first.
 pub(crate) fn accesses<'a>(
     runs: &'a Runs,
-    order: &Order<'_>,
+    order: &RunOrder<'_>,
     flaws: &mut Flaws,
-) -> BTreeMap<&'a Dataset, Vec<Access<'a>>> {
+) -> BTreeMap<&'a Dataset, Vec<DatasetAccess<'a>>> {
     let links = if runs.is_of_rules_3() { runs.groups() } else { links(runs) };
     let scripts = statements::scripts(runs);
-    let mut all: BTreeMap<&Dataset, Vec<Access<'_>>> = BTreeMap::new();
-    let mut spellings: BTreeMap<&Dataset, BTreeSet<Key>> = BTreeMap::new();
-    for run in runs.sound() {
+    let mut all: BTreeMap<&Dataset, Vec<DatasetAccess<'_>>> = BTreeMap::new();
+    let mut spellings: BTreeMap<&Dataset, BTreeSet<NameHash>> = BTreeMap::new();
+    for run in runs.valid_runs() {
         let mut own: BTreeMap<&Dataset, Vec<&Mention>> = BTreeMap::new();
         for mention in &run.facts.mentions {
             let dataset = links.get(&mention.dataset).copied().unwrap_or(&mention.dataset);
@@ -140,22 +145,22 @@ pub(crate) fn accesses<'a>(
         }
         let script = run.facts.script.as_ref().or_else(|| scripts.get(&run.name.key));
         for (dataset, mentions) in own {
-            all.entry(dataset).or_default().extend(Access::of(runs, run, script, &mentions));
+            all.entry(dataset).or_default().extend(DatasetAccess::of(runs, run, script, &mentions));
         }
     }
-    note_names(&spellings, runs.is_of_rules_3(), flaws);
+    record_name_flaws(&spellings, runs.is_of_rules_3(), flaws);
     for accesses in all.values_mut() {
         // A task and its Spark job name the same output. The job's information is more precise, so the task's
         // access is dropped.
-        let writers = accesses.iter().filter(|access| access.how().is_some());
-        let wrappers: BTreeSet<Key> = writers.flat_map(|access| order.ancestors(access.run)).collect();
-        accesses.retain(|it| it.how() != Some(Write::Unknown) || !wrappers.contains(&it.run.name.key));
+        let writers = accesses.iter().filter(|access| access.write_kind().is_some());
+        let wrappers: BTreeSet<NameHash> = writers.flat_map(|access| order.ancestors(access.run)).collect();
+        accesses.retain(|it| it.write_kind() != Some(Write::Unknown) || !wrappers.contains(&it.run.name.key));
         accesses.sort_by_key(|access| access.from);
         if runs.is_of_rules_3() {
             statements::remove_inner(accesses);
         }
-        find_openings(accesses, order);
-        accesses.sort_by_key(Access::earliest);
+        link_upstream_accesses(accesses, order);
+        accesses.sort_by_key(DatasetAccess::earliest);
     }
     all
 }
@@ -163,7 +168,7 @@ pub(crate) fn accesses<'a>(
 /// Maps each symlink to its data set, under rules 2. If two names link to each other, the one that sorts
 /// first is kept.
 fn links(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
-    let mentions = runs.sound().flat_map(|run| &run.facts.mentions);
+    let mentions = runs.valid_runs().flat_map(|run| &run.facts.mentions);
     let pairs: BTreeSet<_> =
         mentions.flat_map(|it| it.symlinks.iter().map(|link| (link, &it.dataset))).collect();
     pairs
@@ -173,7 +178,11 @@ fn links(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
         .collect()
 }
 
-fn note_names(spellings: &BTreeMap<&Dataset, BTreeSet<Key>>, is_of_rules_3: bool, flaws: &mut Flaws) {
+fn record_name_flaws(
+    spellings: &BTreeMap<&Dataset, BTreeSet<NameHash>>,
+    is_of_rules_3: bool,
+    flaws: &mut Flaws,
+) {
     let key = |dataset: &Dataset, name: &str| {
         let place = if is_of_rules_3 { names::server(&dataset.namespace) } else { &dataset.namespace };
         (place.to_owned(), name.to_lowercase())
@@ -194,15 +203,15 @@ fn note_names(spellings: &BTreeMap<&Dataset, BTreeSet<Key>>, is_of_rules_3: bool
     }
 }
 
-fn find_openings(accesses: &mut [Access<'_>], order: &Order<'_>) {
-    let mut by_workflow: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
+fn link_upstream_accesses(accesses: &mut [DatasetAccess<'_>], order: &RunOrder<'_>) {
+    let mut by_workflow: BTreeMap<NameHash, Vec<usize>> = BTreeMap::new();
     for place in 0..accesses.len() {
         let later = &accesses[place];
         let Some(workflow) = later.run.facts.parent else { continue };
         let earlier = by_workflow.entry(workflow).or_default();
         let mut nearest = earlier.iter().rev().take(MAX_EARLIER).map(|first| (*first, &accesses[*first]));
         let opening = nearest.find_map(|(first, it)| {
-            Some((first, it.opens(later).filter(|_| order.is_before(it.run, later.run))?))
+            Some((first, it.combine_with_later(later).filter(|_| order.is_before(it.run, later.run))?))
         });
         earlier.push(place);
         if let Some((first, opening)) = opening {

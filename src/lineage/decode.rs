@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use crate::{
     Version,
     event::{
-        Claim, Content, Dataset, Event, Exclusion, Facts, MAX_LISTED, Mention, NANOS_PER_MILLI, Operation,
-        Phase, Pool, RunName, Task, weight,
+        AirflowTask, Content, Dataset, Exclusion, LineageEvent, MAX_LISTED, Mention, NANOS_PER_MILLI,
+        PoolSnapshot, RunFacts, RunName, RunPhase, SlotClaim, StepOperation, encoded_size,
     },
     json::Json,
     lost::lost_facts,
     names::{self, Name},
-    rows::Key,
+    rows::NameHash,
     run::MAX_DELAY,
-    sql::{Script, Write},
+    sql::{SqlEffects, Write},
     subset,
 };
 
@@ -84,7 +84,7 @@ pub struct Rejection {
     pub cause: RejectionCause,
     /// Under rules 3, the placeholder that marks the event's data sets as unknown. `None` if the event names
     /// neither a run nor a data set.
-    pub placeholder: Option<Box<Event>>,
+    pub placeholder: Option<Box<LineageEvent>>,
 }
 
 /// Decodes a body that holds one event or a list of events. An event that describes only a job or a data set,
@@ -92,9 +92,9 @@ pub struct Rejection {
 ///
 /// # Errors
 /// Returns [`BadBody`] if the body as a whole cannot be decoded.
-pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBody> {
+pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<LineageEvent>, BadEvent>>, BadBody> {
     let mut decoder = Decoder { version: Version::default(), sql_left: usize::MAX };
-    each_event(body, |fields| decoder.event(fields), |event| event.as_ref().map_or(0, weight))
+    each_event(body, |fields| decoder.event(fields), |event| event.as_ref().map_or(0, encoded_size))
 }
 
 /// Decodes a request body like [`decode`], under the given rules version. Rules 3 limit the amount of SQL per
@@ -102,14 +102,17 @@ pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBo
 ///
 /// # Errors
 /// Returns the same errors as [`decode`].
-pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Event>, Rejection>>, BadBody> {
+pub fn decode_by(
+    body: &[u8],
+    version: Version,
+) -> Result<Vec<Result<Option<LineageEvent>, Rejection>>, BadBody> {
     let sql_left = if version >= Version::Three { MAX_REQUEST_SQL_BYTES } else { usize::MAX };
     let mut decoder = Decoder { version, sql_left };
-    let decode = |fields: Fields<'_>| {
+    let decode = |fields: EventFields<'_>| {
         let rejection = |cause| Rejection { cause, placeholder: placeholder(fields, version).map(Box::new) };
         let (was_exhausted, event) = (decoder.sql_left == 0, decoder.event(fields));
         let has_sql =
-            |event: &Event| matches!(&event.content, Content::Run(_, facts) if facts.script.is_some());
+            |event: &LineageEvent| matches!(&event.content, Content::Run(_, facts) if facts.script.is_some());
         match event {
             // Unparsed SQL counts as a harmful write, which would cause false races.
             Ok(Some(event)) if was_exhausted && has_sql(&event) => Err(rejection(RejectionCause::TooMuchSql)),
@@ -117,14 +120,14 @@ pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Even
         }
     };
     each_event(body, decode, |event| match event {
-        Ok(event) => weight(event),
-        Err(rejection) => rejection.placeholder.as_ref().map_or(0, weight),
+        Ok(event) => encoded_size(event),
+        Err(rejection) => rejection.placeholder.as_ref().map_or(0, encoded_size),
     })
 }
 
 fn each_event<T>(
     body: &[u8],
-    mut decode: impl FnMut(Fields<'_>) -> T,
+    mut decode: impl FnMut(EventFields<'_>) -> T,
     bytes: impl Fn(&T) -> usize,
 ) -> Result<Vec<T>, BadBody> {
     let text = std::str::from_utf8(body).map_err(|_| BadBody::NotText)?.trim_start_matches('\u{feff}');
@@ -135,12 +138,12 @@ fn each_event<T>(
         bytes_left = bytes_left.checked_sub(bytes(&event)).ok_or(BadBody::TooMany)?;
         Ok(event)
     };
-    events.into_iter().map(|json| decode(Fields::of(json))).map(within_limit).collect()
+    events.into_iter().map(|json| decode(EventFields::of(json))).map(within_limit).collect()
 }
 
 /// The top-level members of an event.
 #[derive(Clone, Copy)]
-struct Fields<'a> {
+struct EventFields<'a> {
     received: Json<'a>,
     time: Json<'a>,
     kind: Json<'a>,
@@ -152,7 +155,7 @@ struct Fields<'a> {
     sequence: Json<'a>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> EventFields<'a> {
     fn of(json: Json<'a>) -> Self {
         const NAMES: [&str; 10] = [
             "event",
@@ -174,8 +177,8 @@ impl<'a> Fields<'a> {
 }
 
 /// Reads the run and the data sets of a rejected event, as far as they are valid.
-fn placeholder(fields: Fields<'_>, version: Version) -> Option<Event> {
-    let kind = fields.kind.word();
+fn placeholder(fields: EventFields<'_>, version: Version) -> Option<LineageEvent> {
+    let kind = fields.kind.uppercase_text();
     if version < Version::Three || !fields.run.is_object() && kind.is_empty() {
         return None;
     }
@@ -183,12 +186,13 @@ fn placeholder(fields: Fields<'_>, version: Version) -> Option<Event> {
     let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| name(json, "").ok());
     let mut named = BTreeMap::new();
     for (side, write) in [(fields.inputs, None), (fields.outputs, Some(Write::Unknown))] {
-        let Some(items) = side.items(MAX_EVENTS) else { return Some(Event::gap()) };
-        let valid = items.into_iter().filter_map(|json| mentions(json, write, Phase::Running, version).ok());
+        let Some(items) = side.items(MAX_EVENTS) else { return Some(LineageEvent::gap()) };
+        let valid =
+            items.into_iter().filter_map(|json| mentions(json, write, RunPhase::Running, version).ok());
         named.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
     }
     if named.len() > 2 * MAX_LISTED {
-        return Some(Event::gap());
+        return Some(LineageEvent::gap());
     }
     let mut mentions = Vec::from_iter(named.into_values());
     let subject = |json| Some(Mention::of_subject(namespace.as_ref()?, &name(json, "").ok()?));
@@ -197,19 +201,19 @@ fn placeholder(fields: Fields<'_>, version: Version) -> Option<Event> {
         mentions.extend(
             pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(subject),
         );
-        return (!mentions.is_empty()).then(|| Event::naming(mentions));
+        return (!mentions.is_empty()).then(|| LineageEvent::placeholder_for_datasets(mentions));
     };
     let unknown = RunName::unknown();
     let (namespace, job) = (namespace.unwrap_or(unknown.namespace), job.unwrap_or(unknown.job));
     let phase =
-        if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { Phase::Fail } else { Phase::Other };
-    let script = fields.job.field("facets").field("sql").is_object().then(Script::empty);
-    let facts = Facts { mentions, script, ..place_in_graph(facets).unwrap_or_default() };
+        if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { RunPhase::Fail } else { RunPhase::Other };
+    let script = fields.job.field("facets").field("sql").is_object().then(SqlEffects::empty);
+    let facts = RunFacts { mentions, script, ..decode_graph_facts(facets).unwrap_or_default() };
     let content = match name(fields.resource, "") {
-        Ok(resource) => Content::Step(Operation::Read, resource),
+        Ok(resource) => Content::Step(StepOperation::Read, resource),
         Err(_) => lost_facts(phase, facts),
     };
-    Some(Event::placeholder(RunName { key: Key::exact(&id), id, namespace, job }, content))
+    Some(LineageEvent::placeholder(RunName { key: NameHash::exact(&id), id, namespace, job }, content))
 }
 
 struct Decoder {
@@ -220,10 +224,10 @@ struct Decoder {
 }
 
 impl Decoder {
-    fn event(&mut self, fields: Fields<'_>) -> Result<Option<Event>, BadEvent> {
-        let Fields { received, time, kind, run, job, inputs, outputs, resource, sequence } = fields;
+    fn event(&mut self, fields: EventFields<'_>) -> Result<Option<LineageEvent>, BadEvent> {
+        let EventFields { received, time, kind, run, job, inputs, outputs, resource, sequence } = fields;
         let nanos = time.text().and_then(|time| nanos(&time)).ok_or(BadEvent::Time)?;
-        let kind = kind.word();
+        let kind = kind.uppercase_text();
         if !run.is_object() && kind.is_empty() {
             return Ok(None);
         }
@@ -234,55 +238,55 @@ impl Decoder {
         let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
         let step = |operation| Ok(Content::Step(operation, name(resource, "a resource")?));
         let mut phase = |phase| {
-            let mut facts = place_in_graph(run_facets)?;
+            let mut facts = decode_graph_facts(run_facets)?;
             (facts.mentions, facts.script) =
                 self.accesses(phase, [run_facets, sql, job_type, inputs, outputs])?;
             Ok(Content::Run(phase, Box::new(facts)))
         };
         let content = match kind.as_str() {
-            "START" => phase(Phase::Start),
-            "RUNNING" => phase(Phase::Running),
-            "COMPLETE" => phase(Phase::Complete),
-            "FAIL" | "ABORT" => phase(Phase::Fail),
+            "START" => phase(RunPhase::Start),
+            "RUNNING" => phase(RunPhase::Running),
+            "COMPLETE" => phase(RunPhase::Complete),
+            "FAIL" | "ABORT" => phase(RunPhase::Fail),
             "OTHER" | "" => match run_facets.field("quorate_pools") {
                 facet if facet.is_object() => pools(facet.field("pools")).map(Content::Pools),
-                _ => phase(Phase::Other),
+                _ => phase(RunPhase::Other),
             },
-            "ACQUIRE" => step(Operation::Acquire),
-            "RELEASE" => step(Operation::Release),
-            "READ" => step(Operation::Read),
-            "WRITE" => step(Operation::Write),
+            "ACQUIRE" => step(StepOperation::Acquire),
+            "RELEASE" => step(StepOperation::Release),
+            "READ" => step(StepOperation::Read),
+            "WRITE" => step(StepOperation::Write),
             _ => Err(BadEvent::Type),
         }?;
         let at = nanos / NANOS_PER_MILLI;
-        let exclusion = match received.whole().map_or(at, |seconds| seconds.saturating_mul(1_000)) {
+        let exclusion = match received.integer_part().map_or(at, |seconds| seconds.saturating_mul(1_000)) {
             received if received.abs_diff(at) <= MAX_DELAY.as_millis() => Exclusion::None,
             received if received > at && self.version >= Version::Three => Exclusion::Late,
             _ => Exclusion::ClockOff,
         };
-        Ok(Some(Event {
+        Ok(Some(LineageEvent {
             nanos,
-            sequence: sequence.whole().unwrap_or(0),
-            run: RunName { key: Key::exact(&id), id, namespace, job },
+            sequence: sequence.integer_part().unwrap_or(0),
+            run: RunName { key: NameHash::exact(&id), id, namespace, job },
             content,
             exclusion,
-            is_from_dbt: job_type.field("integration").word() == "DBT",
+            is_from_dbt: job_type.field("integration").uppercase_text() == "DBT",
         }))
     }
 
     fn accesses(
         &mut self,
-        phase: Phase,
+        phase: RunPhase,
         [run_facets, sql, job_type, inputs, outputs]: [Json<'_>; 5],
-    ) -> Result<(Vec<Mention>, Option<Script>), BadEvent> {
+    ) -> Result<(Vec<Mention>, Option<SqlEffects>), BadEvent> {
         let version = self.version;
-        let write = if job_type.field("processingType").word() == "STREAMING" {
+        let write = if job_type.field("processingType").uppercase_text() == "STREAMING" {
             Write::Append
         } else {
             Write::Unknown
         };
         // dbt names an audit table as the output of every test. Only the test's SQL can show that it is written.
-        let is_test = version >= Version::Three && job_type.field("jobType").word() == "TEST";
+        let is_test = version >= Version::Three && job_type.field("jobType").uppercase_text() == "TEST";
         let outputs = list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
         let all = outputs.chain(list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
         let mentions = all
@@ -299,7 +303,7 @@ impl Decoder {
                 query.insert_str(0, "BEGIN;");
             }
             let names: Vec<&str> = mentions.iter().map(|mention| mention.dataset.name.as_str()).collect();
-            Script::read(
+            SqlEffects::read(
                 &query,
                 dialect.text().as_deref().or(scheme).unwrap_or_default(),
                 &names,
@@ -327,22 +331,22 @@ fn list<'a>(json: Json<'a>, what: &'static str) -> Result<Vec<Json<'a>>, BadEven
     json.items(MAX_LISTED).ok_or(BadEvent::List(what))
 }
 
-fn place_in_graph(facets: Json<'_>) -> Result<Facts, BadEvent> {
+fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
     let [parent, old_parent, dependencies, airflow] =
         facets.fields(["parent", "parentRun", "jobDependencies", "airflow"]);
-    let run_of = |json: Json<'_>| json.field("run").field("runId").text().map(|id| Key::exact(&id));
-    let ordered = |json| -> Result<Vec<Key>, BadEvent> {
+    let run_of = |json: Json<'_>| json.field("run").field("runId").text().map(|id| NameHash::exact(&id));
+    let ordered = |json| -> Result<Vec<NameHash>, BadEvent> {
         let waits = |it: &Json<'_>| {
-            ["", "FINISH_TO_START"].contains(&it.field("sequence_trigger_rule").word().as_str())
+            ["", "FINISH_TO_START"].contains(&it.field("sequence_trigger_rule").uppercase_text().as_str())
         };
         Ok(list(json, "job dependencies")?.into_iter().filter(waits).filter_map(run_of).collect())
     };
     let [upstream, downstream, rule] = dependencies.fields(["upstream", "downstream", "trigger_rule"]);
-    let mut facts = Facts {
+    let mut facts = RunFacts {
         parent: run_of(parent).or_else(|| run_of(old_parent)),
         after: if waits_for_all(rule) { ordered(upstream)? } else { Vec::new() },
         before: ordered(downstream)?,
-        ..Facts::default()
+        ..RunFacts::default()
     };
 
     let [task, instance] = airflow.fields(["task", "taskInstance"]);
@@ -366,11 +370,11 @@ fn place_in_graph(facets: Json<'_>) -> Result<Facts, BadEvent> {
         )
     });
     let upstream = if waits_for_all(rule) { task_ids(upstream) } else { Vec::new() };
-    facts.task = id.text().map(|id| Task {
-        id: Key::exact(&id),
-        upstream: upstream.iter().map(|id| Key::exact(id)).collect(),
-        map_index: map_index.whole(),
-        attempt: attempt.whole(),
+    facts.task = id.text().map(|id| AirflowTask {
+        id: NameHash::exact(&id),
+        upstream: upstream.iter().map(|id| NameHash::exact(id)).collect(),
+        map_index: map_index.integer_part(),
+        attempt: attempt.integer_part(),
         awaits: awaits.unwrap_or_default(),
     });
     Ok(facts)
@@ -379,7 +383,7 @@ fn place_in_graph(facets: Json<'_>) -> Result<Facts, BadEvent> {
 /// Returns whether a trigger rule waits for all upstream tasks. Under other rules, a task may run
 /// concurrently with them.
 fn waits_for_all(rule: Json<'_>) -> bool {
-    let rule = rule.word();
+    let rule = rule.uppercase_text();
     !rule.starts_with("ONE_") && rule != "ALWAYS"
 }
 
@@ -396,7 +400,7 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
 fn mentions(
     json: Json<'_>,
     write: Option<Write>,
-    phase: Phase,
+    phase: RunPhase,
     rules: Version,
 ) -> Result<Vec<Mention>, BadEvent> {
     let (own, condition) =
@@ -413,12 +417,13 @@ fn mentions(
         Version::Three => rows.and(subset::rows(subset, &dataset)),
     };
     // A stream would add a version with every event.
-    let version = name(version.field("datasetVersion"), "a version").ok().filter(|_| phase != Phase::Running);
+    let version =
+        name(version.field("datasetVersion"), "a version").ok().filter(|_| phase != RunPhase::Running);
     let mention = Mention {
         dataset,
         spelling,
         symlinks,
-        write: write.map(|write| match lifecycle.field("lifecycleStateChange").word().as_str() {
+        write: write.map(|write| match lifecycle.field("lifecycleStateChange").uppercase_text().as_str() {
             "OVERWRITE" | "CREATE" => Write::Replace,
             "TRUNCATE" | "DROP" => Write::Delete,
             _ => write,
@@ -446,18 +451,18 @@ fn symlink(json: Json<'_>, version: Version) -> Option<Vec<Dataset>> {
 }
 
 /// Returns the canonical name of a data set and the hash of its original spelling.
-fn canonical([namespace, table]: [Json<'_>; 2], version: Version) -> Result<(Name, Key), BadEvent> {
+fn canonical([namespace, table]: [Json<'_>; 2], version: Version) -> Result<(Name, NameHash), BadEvent> {
     let (namespace, table) = (name(namespace, "a data set's namespace")?, name(table, "a data set's name")?);
-    Ok((names::canonical(&namespace, &table, version), Key::exact(&format!("{namespace} {table}"))))
+    Ok((names::canonical(&namespace, &table, version), NameHash::exact(&format!("{namespace} {table}"))))
 }
 
-fn pools(json: Json<'_>) -> Result<Vec<Pool>, BadEvent> {
+fn pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
     const CLAIMS: &str = "jobs in pools";
-    let count = |json: Json<'_>| json.whole().and_then(|slots| u32::try_from(slots).ok());
+    let count = |json: Json<'_>| json.integer_part().and_then(|slots| u32::try_from(slots).ok());
     let claim = |json: Json<'_>| {
         let [job, slots, downstream] = json.fields(["job", "slots", "downstream"]);
         let downstream = list(downstream, "downstream jobs")?.into_iter().filter_map(Json::text).collect();
-        Ok(Claim {
+        Ok(SlotClaim {
             job: name(job, "the name of each job in a pool")?,
             slots: count(slots).unwrap_or(1),
             downstream,
@@ -473,7 +478,7 @@ fn pools(json: Json<'_>) -> Result<Vec<Pool>, BadEvent> {
             return Err(BadEvent::List(CLAIMS));
         }
         // Airflow writes -1 for a pool without a limit.
-        pools.push(Pool {
+        pools.push(PoolSnapshot {
             name: name(pool, "a pool's name")?,
             slots: count(slots).unwrap_or(u32::MAX),
             running,

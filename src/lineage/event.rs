@@ -6,8 +6,8 @@ use serde::Serialize;
 use std::fmt;
 
 use crate::{
-    rows::{Key, Rows},
-    sql::{Script, Write},
+    rows::{NameHash, RowSet},
+    sql::{SqlEffects, Write},
 };
 use quorate_types::UnixMillis;
 
@@ -18,7 +18,7 @@ pub(crate) const MAX_LISTED: usize = 1_024;
 
 /// An OpenLineage event, reduced to the fields that the detection rules use.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub struct Event {
+pub struct LineageEvent {
     /// The event time in nanoseconds since the Unix epoch. Several steps of a program may fall within one
     /// millisecond.
     pub(crate) nanos: u64,
@@ -47,7 +47,7 @@ pub(crate) enum Exclusion {
     Rejected,
 }
 
-impl Event {
+impl LineageEvent {
     /// Returns the event time.
     #[must_use]
     pub const fn at(&self) -> UnixMillis {
@@ -57,13 +57,13 @@ impl Event {
 
 /// Returns the size of a value for memory limits. It is the encoded length, which is the same on every
 /// machine.
-pub(crate) fn weight(value: &impl BorshSerialize) -> usize {
+pub(crate) fn encoded_size(value: &impl BorshSerialize) -> usize {
     borsh::object_length(value).expect("an in-memory value has an encoded length")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct RunName {
-    pub(crate) key: Key,
+    pub(crate) key: NameHash,
     pub(crate) id: String,
     pub(crate) namespace: String,
     pub(crate) job: String,
@@ -77,17 +77,17 @@ impl fmt::Display for RunName {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Content {
-    Run(Phase, Box<Facts>),
+    Run(RunPhase, Box<RunFacts>),
     /// An operation that a program performed on a named resource.
-    Step(Operation, String),
+    Step(StepOperation, String),
     /// A snapshot of an engine's pools, from its API.
-    Pools(Vec<Pool>),
+    Pools(Vec<PoolSnapshot>),
     /// The placeholder of lost events whose data sets cannot be read.
     Gap,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) enum Phase {
+pub(crate) enum RunPhase {
     Start,
     Running,
     Complete,
@@ -97,7 +97,7 @@ pub(crate) enum Phase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) enum Operation {
+pub(crate) enum StepOperation {
     Acquire,
     Read,
     Write,
@@ -106,31 +106,31 @@ pub(crate) enum Operation {
 
 /// The metadata of a run, collected from its events. Each event may supply only a part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Facts {
-    pub(crate) parent: Option<Key>,
+pub(crate) struct RunFacts {
+    pub(crate) parent: Option<NameHash>,
     /// The runs that end before this run starts. `before` holds the runs that start after this run ends.
-    pub(crate) after: Vec<Key>,
-    pub(crate) before: Vec<Key>,
-    pub(crate) task: Option<Task>,
+    pub(crate) after: Vec<NameHash>,
+    pub(crate) before: Vec<NameHash>,
+    pub(crate) task: Option<AirflowTask>,
     pub(crate) pool: Option<String>,
     pub(crate) mentions: Vec<Mention>,
-    pub(crate) script: Option<Script>,
+    pub(crate) script: Option<SqlEffects>,
 }
 
-impl Facts {
+impl RunFacts {
     /// Merges the metadata of another event. The result does not depend on the order or repetition of events.
     pub(crate) fn merge(&mut self, other: Self) {
         self.parent = self.parent.max(other.parent);
         self.task = self.task.take().max(other.task);
         self.pool = self.pool.take().max(other.pool);
         self.script = self.script.take().max(other.script);
-        unite(&mut self.after, other.after);
-        unite(&mut self.before, other.before);
-        unite(&mut self.mentions, other.mentions);
+        merge_sorted(&mut self.after, other.after);
+        merge_sorted(&mut self.before, other.before);
+        merge_sorted(&mut self.mentions, other.mentions);
     }
 }
 
-fn unite<T: Ord>(list: &mut Vec<T>, more: Vec<T>) {
+fn merge_sorted<T: Ord>(list: &mut Vec<T>, more: Vec<T>) {
     list.extend(more);
     list.sort();
     list.dedup();
@@ -141,10 +141,10 @@ fn unite<T: Ord>(list: &mut Vec<T>, more: Vec<T>) {
 
 /// A run's position in an Airflow DAG.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Task {
-    pub(crate) id: Key,
+pub(crate) struct AirflowTask {
+    pub(crate) id: NameHash,
     /// The tasks that end before this task starts.
-    pub(crate) upstream: Vec<Key>,
+    pub(crate) upstream: Vec<NameHash>,
     pub(crate) map_index: Option<u64>,
     pub(crate) attempt: Option<u64>,
     /// The jobs that a sensor waits for: tasks, groups of tasks, or whole workflows.
@@ -183,25 +183,25 @@ impl fmt::Display for Dataset {
 pub(crate) struct Mention {
     pub(crate) dataset: Dataset,
     /// The hash of the name as the event spelled it.
-    pub(crate) spelling: Key,
+    pub(crate) spelling: NameHash,
     pub(crate) symlinks: Vec<Dataset>,
     /// The kind of write, or `None` for an input.
     pub(crate) write: Option<Write>,
-    pub(crate) version: Option<(Phase, String)>,
-    pub(crate) rows: Rows,
+    pub(crate) version: Option<(RunPhase, String)>,
+    pub(crate) rows: RowSet,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Pool {
+pub(crate) struct PoolSnapshot {
     pub(crate) name: String,
     pub(crate) slots: u32,
-    pub(crate) running: Vec<Claim>,
-    pub(crate) waiting: Vec<Claim>,
+    pub(crate) running: Vec<SlotClaim>,
+    pub(crate) waiting: Vec<SlotClaim>,
 }
 
 /// The pool slots held by all running tasks of a job, or needed by one of its waiting tasks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Claim {
+pub(crate) struct SlotClaim {
     pub(crate) job: String,
     pub(crate) slots: u32,
     /// The jobs that cannot start until this job has ended.

@@ -42,7 +42,7 @@ pub enum Flaw {
 
 /// The number of occurrences of one flaw, with an example.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Flawed {
+pub struct FlawCount {
     /// The kind of flaw.
     pub flaw: Flaw,
     /// The number of occurrences.
@@ -51,7 +51,7 @@ pub struct Flawed {
     pub example: String,
 }
 
-impl fmt::Display for Flawed {
+impl fmt::Display for FlawCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { flaw, count, example } = self;
         write!(
@@ -65,14 +65,14 @@ impl fmt::Display for Flawed {
 
 /// The flaws found in a set of events, counted by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Flaws(BTreeMap<Flaw, Flawed>);
+pub struct Flaws(BTreeMap<Flaw, FlawCount>);
 
 impl Flaws {
     /// Records one occurrence of a flaw.
     pub fn note(&mut self, flaw: Flaw, example: impl fmt::Display) {
         self.0
             .entry(flaw)
-            .or_insert_with(|| Flawed { flaw, count: 0, example: example.to_string() })
+            .or_insert_with(|| FlawCount { flaw, count: 0, example: example.to_string() })
             .count += 1;
     }
 
@@ -83,7 +83,7 @@ impl Flaws {
     }
 
     /// Returns the flaws that occurred at least once.
-    pub fn iter(&self) -> impl Iterator<Item = &Flawed> {
+    pub fn iter(&self) -> impl Iterator<Item = &FlawCount> {
         self.0.values()
     }
 }

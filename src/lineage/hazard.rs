@@ -44,14 +44,14 @@ pub enum Confidence {
 
 /// A run involved in a hazard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Party {
+pub struct HazardRun {
     /// The name of the run's job.
     pub job: String,
     /// The run ID, or `None` for a task that has not started.
     pub run_id: Option<String>,
 }
 
-impl From<&RunName> for Party {
+impl From<&RunName> for HazardRun {
     fn from(run: &RunName) -> Self {
         Self { job: run.job.clone(), run_id: Some(run.id.clone()) }
     }
@@ -59,7 +59,7 @@ impl From<&RunName> for Party {
 
 /// An entry in a hazard's timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Moment {
+pub struct TimelineEntry {
     /// The time of the action.
     pub at_ms: UnixMillis,
     /// The run that acted, as an index into the hazard's `runs`.
@@ -78,9 +78,9 @@ pub struct Hazard {
     /// The affected table, pool or resource.
     pub dataset: Dataset,
     /// The runs involved.
-    pub runs: Vec<Party>,
+    pub runs: Vec<HazardRun>,
     /// The interleaved actions of the runs, oldest first.
-    pub timeline: Vec<Moment>,
+    pub timeline: Vec<TimelineEntry>,
     /// Caveats about what the events do not show.
     pub notes: Vec<String>,
     /// Advice on how to prevent the hazard.
@@ -99,7 +99,7 @@ impl Hazard {
     }
 
     /// Returns the index of a run in `runs`, adding the run if it is new.
-    pub(crate) fn place(&mut self, party: impl Into<Party>) -> usize {
+    pub(crate) fn run_index(&mut self, party: impl Into<HazardRun>) -> usize {
         let party = party.into();
         self.runs.iter().position(|known| *known == party).unwrap_or_else(|| {
             self.runs.push(party);
@@ -108,14 +108,14 @@ impl Hazard {
     }
 
     /// Adds an entry to the timeline, after any entries with the same time.
-    pub(crate) fn add(&mut self, at_ms: UnixMillis, party: impl Into<Party>, what: impl Into<String>) {
-        let moment = Moment { at_ms, run: self.place(party), what: what.into() };
+    pub(crate) fn add(&mut self, at_ms: UnixMillis, party: impl Into<HazardRun>, what: impl Into<String>) {
+        let moment = TimelineEntry { at_ms, run: self.run_index(party), what: what.into() };
         self.timeline.insert(self.timeline.partition_point(|earlier| earlier.at_ms <= at_ms), moment);
     }
 
     /// Adds a note that begins with a run's letter.
-    pub(crate) fn note(&mut self, party: impl Into<Party>, what: &str) {
-        let letter = letter(self.place(party));
+    pub(crate) fn note(&mut self, party: impl Into<HazardRun>, what: &str) {
+        let letter = letter(self.run_index(party));
         self.notes.push(format!("{letter} {what}"));
     }
 }
@@ -128,13 +128,13 @@ impl fmt::Display for Hazard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kind, confidence) = (<&str>::from(self.kind).replace('_', " "), <&str>::from(self.confidence));
         writeln!(f, "{kind}, {confidence}: {}", self.dataset)?;
-        for (place, Party { job, run_id }) in self.runs.iter().enumerate() {
+        for (place, HazardRun { job, run_id }) in self.runs.iter().enumerate() {
             match run_id {
                 Some(id) => writeln!(f, "  {}  {job}, run {id}", letter(place))?,
                 None => writeln!(f, "  {}  {job}, not started", letter(place))?,
             }
         }
-        for Moment { at_ms, run, what } in &self.timeline {
+        for TimelineEntry { at_ms, run, what } in &self.timeline {
             writeln!(f, "  {}  {} {what}", Utc(*at_ms), letter(*run))?;
         }
         for note in &self.notes {

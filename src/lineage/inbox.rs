@@ -4,9 +4,9 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Content, Event, Exclusion, NANOS_PER_MILLI, Phase, weight},
+    event::{Content, Exclusion, LineageEvent, NANOS_PER_MILLI, RunPhase, encoded_size},
     live::{LAG, MAX_SILENCE, Tracker},
-    rows::Key,
+    rows::NameHash,
     run::{GRACE, MAX_DELAY},
 };
 use quorate_types::{Millis, UnixMillis};
@@ -25,7 +25,7 @@ const MAX_HOLD: Millis = Millis::from_secs(300);
 
 /// The reason why an event's timestamp is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Untimely {
+pub enum EventTimeError {
     /// The event is too old. The value is its age in seconds.
     #[error("by this replica's clock the event is {0} s old")]
     Late(u64),
@@ -36,27 +36,27 @@ pub enum Untimely {
 
 /// The times and digests of the newest events that were accepted under rules 3.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub struct SeenEvents(BTreeSet<(UnixMillis, Key)>);
+pub struct SeenEvents(BTreeSet<(UnixMillis, NameHash)>);
 
 /// The start of each run, or zero for a run that has only reported its end.
-type Starts = BTreeMap<Key, UnixMillis>;
+type Starts = BTreeMap<NameHash, UnixMillis>;
 
 /// A buffer of events that are not yet due for processing.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub struct Inbox {
-    events: BTreeSet<Event>,
+pub struct EventInbox {
+    events: BTreeSet<LineageEvent>,
     bytes: usize,
     /// The runs that may have late events, or `None` under rules 2.
     #[borsh(skip)]
     current: Option<Starts>,
     /// When the first and the last late event of each run or its children arrived.
     #[borsh(skip)]
-    bursts: BTreeMap<Key, (UnixMillis, UnixMillis)>,
+    bursts: BTreeMap<NameHash, (UnixMillis, UnixMillis)>,
     #[borsh(skip)]
     seen: SeenEvents,
 }
 
-impl Inbox {
+impl EventInbox {
     /// Copies the tracker's rules, and the runs that may have late events (LIVE-6).
     pub fn follow(&mut self, tracker: &Tracker) {
         self.current = tracker.is_of_rules_3().then(|| {
@@ -82,45 +82,46 @@ impl Inbox {
 
     /// Returns whether the inbox has capacity for these events.
     #[must_use]
-    pub fn has_room(&self, events: &[Event]) -> bool {
-        self.events.len() + events.len() <= MAX_WAITING && self.bytes + weight(&events) <= MAX_WAITING_BYTES
+    pub fn has_room(&self, events: &[LineageEvent]) -> bool {
+        self.events.len() + events.len() <= MAX_WAITING
+            && self.bytes + encoded_size(&events) <= MAX_WAITING_BYTES
     }
 
     /// Returns why [`Self::add`] would reject an event that arrives now.
     #[must_use]
-    pub fn check_time(&self, event: &Event, now: UnixMillis) -> Option<Untimely> {
+    pub fn check_time(&self, event: &LineageEvent, now: UnixMillis) -> Option<EventTimeError> {
         let (age, lead) = (now.since(event.at()), event.at().since(now));
         if lead > GRACE {
-            return Some(Untimely::Future(lead.as_millis() / 1_000));
+            return Some(EventTimeError::Future(lead.as_millis() / 1_000));
         }
         let is_explained = |current| {
             event.is_placeholder()
                 || event.is_from_dbt && matches!(event.content, Content::Run(..))
                 || is_only_late(current, event)
-                || self.seen.0.contains(&(event.at(), Key::of(event)))
+                || self.seen.0.contains(&(event.at(), NameHash::of(event)))
         };
         (age > MAX_DELAY && !self.current.as_ref().is_some_and(is_explained))
-            .then_some(Untimely::Late(age.as_millis() / 1_000))
+            .then_some(EventTimeError::Late(age.as_millis() / 1_000))
     }
 
     /// Adds an event that arrives at `now`.
     ///
     /// # Errors
-    /// Returns [`Untimely`] if the event's timestamp is too far from `now`.
-    pub fn add(&mut self, mut event: Event, now: UnixMillis) -> Result<(), Untimely> {
+    /// Returns [`EventTimeError`] if the event's timestamp is too far from `now`.
+    pub fn add(&mut self, mut event: LineageEvent, now: UnixMillis) -> Result<(), EventTimeError> {
         let untimely = self.check_time(&event, now);
         match (untimely, &mut self.current) {
             // LIVE-5
             (Some(untimely), None) => {
                 let Content::Run(..) = event.content else { return Err(untimely) };
                 let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
-                let content = Content::Run(Phase::Other, Box::default());
-                event = Event { nanos, content, exclusion: Exclusion::ClockOff, ..event };
+                let content = Content::Run(RunPhase::Other, Box::default());
+                event = LineageEvent { nanos, content, exclusion: Exclusion::ClockOff, ..event };
             }
-            (Some(_), Some(_)) => event = event.without_time().dated(now),
-            (None, Some(_)) if event.is_placeholder() => event = event.dated(now),
+            (Some(_), Some(_)) => event = event.without_time().with_time(now),
+            (None, Some(_)) if event.is_placeholder() => event = event.with_time(now),
             (None, Some(current)) => {
-                if !self.seen.0.insert((event.at(), Key::of(&event))) {
+                if !self.seen.0.insert((event.at(), NameHash::of(&event))) {
                     return Ok(());
                 }
                 let age = now.since(event.at());
@@ -139,7 +140,7 @@ impl Inbox {
             }
             (None, None) => {}
         }
-        let bytes = weight(&event);
+        let bytes = encoded_size(&event);
         if self.events.insert(event) {
             self.bytes += bytes;
         }
@@ -147,20 +148,20 @@ impl Inbox {
     }
 
     /// Removes and returns the events from before `time`, oldest first (LIVE-1).
-    pub fn take_before(&mut self, time: UnixMillis) -> Vec<Event> {
+    pub fn take_before(&mut self, time: UnixMillis) -> Vec<LineageEvent> {
         self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_HOLD);
         self.accept_explained();
         let ends = self.events.iter().filter(|event| is_end(event) && event.exclusion != Exclusion::Late);
-        let ended: BTreeSet<Key> = ends.map(|event| event.run.key).collect();
+        let ended: BTreeSet<NameHash> = ends.map(|event| event.run.key).collect();
         // LIVE-8
-        let awaits_end = |event: &Event| {
+        let awaits_end = |event: &LineageEvent| {
             let own = (event.exclusion == Exclusion::Late).then_some(event.run.key);
             parent_of_job(event).into_iter().chain(own).any(|run| self.bursts.contains_key(&run))
                 && !ended.contains(&event.run.key)
         };
-        let due: Vec<Event> =
+        let due: Vec<LineageEvent> =
             self.events.extract_if(.., |event| event.at() < time && !awaits_end(event)).collect();
-        self.bytes = self.bytes.saturating_sub(due.iter().map(weight).sum());
+        self.bytes = self.bytes.saturating_sub(due.iter().map(encoded_size).sum());
         let seen = &mut self.seen.0;
         while seen.len() > MAX_SEEN || seen.first().is_some_and(|(at, _)| time.since(*at) > MAX_SILENCE) {
             seen.pop_first();
@@ -171,10 +172,11 @@ impl Inbox {
     /// Clears the exclusion of the late events that a newer event has explained.
     fn accept_explained(&mut self) {
         let Some(current) = &self.current else { return };
-        let is_explained = |event: &Event| event.exclusion == Exclusion::Late && is_only_late(current, event);
+        let is_explained =
+            |event: &LineageEvent| event.exclusion == Exclusion::Late && is_only_late(current, event);
         for event in Vec::from_iter(self.events.extract_if(.., is_explained)) {
-            let bytes = weight(&event);
-            if !self.events.insert(Event { exclusion: Exclusion::None, ..event }) {
+            let bytes = encoded_size(&event);
+            if !self.events.insert(LineageEvent { exclusion: Exclusion::None, ..event }) {
                 self.bytes = self.bytes.saturating_sub(bytes);
             }
         }
@@ -188,36 +190,36 @@ impl Inbox {
 }
 
 /// Returns the parent of an event's run, unless that run is an Airflow task. Tasks report their events as they happen.
-fn parent_of_job(event: &Event) -> Option<Key> {
+fn parent_of_job(event: &LineageEvent) -> Option<NameHash> {
     let Content::Run(_, facts) = &event.content else { return None };
     facts.parent.filter(|_| facts.task.is_none())
 }
 
 /// Returns the start of each run, by its events that are not excluded. The events must be sorted.
-fn starts<'a>(events: impl DoubleEndedIterator<Item = &'a Event>) -> Starts {
+fn starts<'a>(events: impl DoubleEndedIterator<Item = &'a LineageEvent>) -> Starts {
     let timely = events.filter(|event| event.exclusion == Exclusion::None);
     // For duplicate keys, the last entry wins.
     timely.rev().map(|event| (event.run.key, earliest_start(event))).collect()
 }
 
-const fn is_end(event: &Event) -> bool {
-    matches!(event.content, Content::Run(Phase::Complete | Phase::Fail, _))
+const fn is_end(event: &LineageEvent) -> bool {
+    matches!(event.content, Content::Run(RunPhase::Complete | RunPhase::Fail, _))
 }
 
 /// Returns the earliest possible start of a run whose first event this is. An end event gives no lower bound.
-const fn earliest_start(event: &Event) -> UnixMillis {
+const fn earliest_start(event: &LineageEvent) -> UnixMillis {
     if is_end(event) { UnixMillis::ZERO } else { event.at() }
 }
 
 /// Returns whether an old event is explained by late delivery rather than a wrong clock (LIVE-6).
-fn is_only_late(current: &Starts, event: &Event) -> bool {
+fn is_only_late(current: &Starts, event: &LineageEvent) -> bool {
     let Content::Run(_, facts) = &event.content else { return false };
     let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
     starts.any(|start| *start <= event.at().plus(GRACE))
 }
 
 /// Applies LIVE-6 to the sorted events of a recording that includes arrival times.
-pub(crate) fn excuse_late(events: &mut [Event]) {
+pub(crate) fn accept_late_events(events: &mut [LineageEvent]) {
     let timely = starts(events.iter());
     for event in events {
         if event.exclusion == Exclusion::Late && is_only_late(&timely, event) {

@@ -63,7 +63,7 @@ impl<'a> Json<'a> {
     pub(crate) fn each(self, visit: &mut dyn FnMut(&str, Self)) {
         if self.is_object() || self.is_list() {
             // Only a member name that is not valid Unicode fails here. The members after it read as absent.
-            let _ = Deserializer::from_str(self.0).deserialize_any(Each(visit));
+            let _ = Deserializer::from_str(self.0).deserialize_any(MemberVisitor(visit));
         }
     }
 
@@ -77,19 +77,19 @@ impl<'a> Json<'a> {
     }
 
     /// Returns an enum-like string in upper case, or an empty string if there is none.
-    pub(crate) fn word(self) -> String {
+    pub(crate) fn uppercase_text(self) -> String {
         self.text().unwrap_or_default().to_ascii_uppercase()
     }
 
     /// Returns the integer part of a non-negative number.
-    pub(crate) fn whole(self) -> Option<u64> {
+    pub(crate) fn integer_part(self) -> Option<u64> {
         self.0.split('.').next().filter(|_| !self.0.contains(['e', 'E']))?.parse().ok()
     }
 }
 
-struct Each<'v, 'a>(&'v mut dyn FnMut(&str, Json<'a>));
+struct MemberVisitor<'v, 'a>(&'v mut dyn FnMut(&str, Json<'a>));
 
-impl<'a> Visitor<'a> for Each<'_, 'a> {
+impl<'a> Visitor<'a> for MemberVisitor<'_, 'a> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

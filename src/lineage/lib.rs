@@ -18,7 +18,7 @@
 //! | `offline`; `inbox`, `live` | analyze a whole recording; analyze a stream window by window, in bounded memory |
 
 mod access;
-mod circles;
+mod deadlocks;
 mod decode;
 mod event;
 mod flaws;
@@ -46,14 +46,14 @@ mod tests;
 mod unknown;
 
 pub use decode::{BadBody, BadEvent, Rejection, RejectionCause, decode, decode_by};
-pub use event::{Dataset, Event};
-pub use flaws::{Flaw, Flawed, Flaws};
-pub use hazard::{Confidence, Hazard, HazardKind, Moment, Party};
-pub use inbox::{Inbox, SeenEvents, Untimely};
-pub use live::{Gauge, History, LAG, Measured, Tracker, UNKNOWN_METRIC};
+pub use event::{Dataset, LineageEvent};
+pub use flaws::{Flaw, FlawCount, Flaws};
+pub use hazard::{Confidence, Hazard, HazardKind, HazardRun, TimelineEntry};
+pub use inbox::{EventInbox, EventTimeError, SeenEvents};
+pub use live::{Gauge, LAG, LineageMeasurement, Tracker, TrackerHistory, UNKNOWN_METRIC};
 pub use lost::LossSummary;
 pub use names::respell;
-pub use offline::{Examined, examine};
+pub use offline::{RecordingAnalysis, examine};
 
 /// The version of the cluster's rules, which determines the names and values of series. All replicas must use
 /// the same version.

@@ -15,14 +15,14 @@ use quorate_types::UnixMillis;
 
 /// The known pairs of data set and symlink, each with the last time an event reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Links(BTreeMap<(Dataset, Dataset), UnixMillis>);
+pub(crate) struct DatasetLinks(BTreeMap<(Dataset, Dataset), UnixMillis>);
 
 fn pairs(mentions: &[Mention]) -> impl Iterator<Item = (&Dataset, &Dataset)> {
     let all = mentions.iter().flat_map(|it| it.symlinks.iter().map(move |link| (&it.dataset, link)));
     all.filter(|(_, link)| !link.is_sql_name())
 }
 
-impl Links {
+impl DatasetLinks {
     pub(crate) fn add(&mut self, mentions: &[Mention], at: UnixMillis) {
         for (dataset, link) in pairs(mentions) {
             let pair = (dataset.clone(), link.clone());

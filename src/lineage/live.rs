@@ -6,7 +6,7 @@
 //!   detected.
 //! - **LIVE-3** Runs are closed and evicted by event time alone, oldest first.
 //! - **LIVE-4** After events were missed, gauges are partial until the runs that were open at the time have
-//!   ended or reported again. A missed event may have been such an end, so after [`MAX_DOUBT`] these runs are
+//!   ended or reported again. A missed event may have been such an end, so after [`MAX_PARTIAL_DURATION`] these runs are
 //!   dropped, or under rules 3 excluded.
 //! - **LIVE-5** An event with a skewed clock is rejected and its run is excluded, because the rejected event
 //!   may have been the run's end.
@@ -31,18 +31,18 @@ use std::{
 use strum::VariantArray as _;
 
 use crate::{
-    Version, circles,
-    event::{Content, Dataset, Event, Exclusion, Operation, Phase, weight},
+    Version, deadlocks,
+    event::{Content, Dataset, Exclusion, LineageEvent, RunPhase, StepOperation, encoded_size},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
-    links::Links,
+    links::DatasetLinks,
     locks,
-    races::{self, Race, Search, Side},
-    rows::Key,
-    run::{MAX_DELAY, Run, Runs},
+    races::{self, Race, RaceSearch, RaceSide},
+    rows::NameHash,
+    run::{LineageRun, MAX_DELAY, Runs},
     sql::Write,
     statements,
-    unknown::{self, Doubts},
+    unknown::{self, UncertaintyCheck},
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -67,10 +67,10 @@ pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
 const RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
 /// The maximum time for which gauges stay partial after events were missed.
-pub(crate) const MAX_DOUBT: Millis = Millis::from_secs(3_600);
+pub(crate) const MAX_PARTIAL_DURATION: Millis = Millis::from_secs(3_600);
 
 /// How long a snapshot of an engine's pools stays valid.
-const POOLS_STAND: Millis = Millis::from_secs(60);
+const POOL_SNAPSHOT_TTL: Millis = Millis::from_secs(60);
 
 /// The maximum number of races remembered as already counted.
 const MAX_COUNTED: usize = 100_000;
@@ -79,7 +79,7 @@ const MAX_COUNTED: usize = 100_000;
 pub const UNKNOWN_METRIC: &str = "lineage.unknown";
 
 /// The maximum number of example hazards per window.
-const MAX_WITNESSES: usize = 8;
+const MAX_EXAMPLE_HAZARDS: usize = 8;
 
 /// The value of one series in a window.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ pub struct Gauge {
 
 /// The gauges, hazards and flaws of one window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Measured {
+pub struct LineageMeasurement {
     /// The gauges of the window. Empty until the first event is processed.
     pub gauges: Vec<Gauge>,
     /// Whether events that the gauges depend on may have been missed.
@@ -107,13 +107,13 @@ pub struct Measured {
 
 /// The kind of object that a series describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-enum Subject {
+enum SeriesSubject {
     Table,
     Resource,
     Pool,
 }
 
-impl Subject {
+impl SeriesSubject {
     /// Returns the attribute that names an object of this kind, and its metric names.
     const fn series(self) -> (&'static str, &'static [&'static str]) {
         match self {
@@ -133,32 +133,32 @@ impl Subject {
 }
 
 /// The gauge values of each table, resource or pool, in the order of its metrics.
-type Values = BTreeMap<(Subject, Dataset), [usize; 4]>;
+type GaugeValues = BTreeMap<(SeriesSubject, Dataset), [usize; 4]>;
 
 /// The working state of one call to [`Tracker::advance`].
 #[derive(Default)]
-struct Window {
+struct WindowAccumulator {
     since: UnixMillis,
     /// The runs whose new events may reveal overlaps in the past.
-    news: BTreeSet<Key>,
+    updated_runs: BTreeSet<NameHash>,
     first_step: Option<UnixMillis>,
-    values: Values,
+    values: GaugeValues,
     unknown: BTreeSet<Dataset>,
 }
 
 /// The state that a tracker keeps under rules 3, in addition to its runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct History {
-    pub(crate) links: Links,
+pub struct TrackerHistory {
+    pub(crate) links: DatasetLinks,
     /// The races among the runs in memory, as of the last window.
-    counted: BTreeSet<Key>,
+    counted: BTreeSet<NameHash>,
     /// The latest time up to which events may have been missed. It is kept after the gauges stop being
     /// partial.
     last_loss: UnixMillis,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-struct Known {
+struct SeriesUsage {
     first_used: UnixMillis,
     last_used: UnixMillis,
     last_hazard: UnixMillis,
@@ -173,25 +173,25 @@ pub struct Tracker {
     runs: Runs,
     /// The time up to which ended runs have been evicted. A repeated START must not reopen such a run.
     forgotten_until: UnixMillis,
-    steps: BTreeSet<Event>,
+    steps: BTreeSet<LineageEvent>,
     /// The latest pool snapshot of each engine.
-    pools: BTreeMap<String, Event>,
-    known: BTreeMap<(Subject, Dataset), Known>,
+    pools: BTreeMap<String, LineageEvent>,
+    known: BTreeMap<(SeriesSubject, Dataset), SeriesUsage>,
     /// The last time events were missed, for as long as it makes gauges partial.
     missed_at: Option<UnixMillis>,
 }
 
 /// A budget of items and bytes that admits values until one does not fit.
 #[derive(Default)]
-struct Room {
+struct RetentionBudget {
     count: usize,
     bytes: usize,
 }
 
-impl Room {
-    fn takes(&mut self, value: &impl BorshSerialize) -> bool {
+impl RetentionBudget {
+    fn admit(&mut self, value: &impl BorshSerialize) -> bool {
         self.count += 1;
-        self.bytes += weight(value);
+        self.bytes += encoded_size(value);
         self.count <= MAX_KEPT && self.bytes <= MAX_KEPT_BYTES
     }
 }
@@ -215,12 +215,12 @@ impl Tracker {
     /// Returns the tracker's history, or `None` under rules 2. It is saved separately, because rules 2 fix
     /// the tracker's encoding.
     #[must_use]
-    pub fn history(&self) -> Option<&History> {
+    pub fn history(&self) -> Option<&TrackerHistory> {
         self.runs.is_of_rules_3().then_some(&self.runs.1.history)
     }
 
     /// Restores the saved [`Self::history`] and the rules version that it implies.
-    pub fn restore_history(&mut self, history: Option<History>) {
+    pub fn restore_history(&mut self, history: Option<TrackerHistory>) {
         self.runs.1.version = if history.is_some() { Version::Three } else { Version::Two };
         self.runs.1.history = history.unwrap_or_default();
     }
@@ -230,12 +230,13 @@ impl Tracker {
     }
 
     /// Returns the runs that are open or, under rules 3, have just ended.
-    pub(crate) fn current_runs(&self) -> impl Iterator<Item = &Run> {
-        let has_just_ended = |run: &Run| {
+    pub(crate) fn current_runs(&self) -> impl Iterator<Item = &LineageRun> {
+        let has_just_ended = |run: &LineageRun| {
             run.defect().is_none() && run.end().is_some_and(|(at, _)| self.now.since(at) < MAX_DELAY)
         };
-        let is_current =
-            move |run: &&Run| run.is_open(self.now) || self.runs.is_of_rules_3() && has_just_ended(run);
+        let is_current = move |run: &&LineageRun| {
+            run.is_open(self.now) || self.runs.is_of_rules_3() && has_just_ended(run)
+        };
         self.runs.0.values().filter(is_current)
     }
 
@@ -247,45 +248,48 @@ impl Tracker {
 
     /// Processes the events from before `now`, and returns the measurements for the period since the last
     /// call.
-    pub fn advance(&mut self, events: Vec<Event>, now: UnixMillis) -> Measured {
+    pub fn advance(&mut self, events: Vec<LineageEvent>, now: UnixMillis) -> LineageMeasurement {
         let since = self.now;
         self.now = now.max(since);
         self.has_events |= !events.is_empty();
-        let mut window = Window { since, ..Window::default() };
+        let mut window = WindowAccumulator { since, ..WindowAccumulator::default() };
         for event in events {
             self.add(event, &mut window);
         }
-        self.runs.settle();
+        self.runs.infer_from_related_runs();
         if self.is_of_rules_3() {
-            let owners =
-                window.news.iter().filter_map(|key| statements::owner(&self.runs, self.runs.0.get(key)?));
-            window.news.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
+            let owners = window
+                .updated_runs
+                .iter()
+                .filter_map(|key| statements::owner(&self.runs, self.runs.0.get(key)?));
+            window.updated_runs.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
             window.unknown.extend(unknown::resources(&self.steps));
-            if self.doubts(&window.news).has_unattributed_loss() {
+            if self.uncertainty(&window.updated_runs).has_unattributed_loss() {
                 self.miss(since);
             }
         }
-        let mut measured = Measured { is_partial: self.is_partial(since), ..Measured::default() };
+        let mut measured =
+            LineageMeasurement { is_partial: self.is_partial(since), ..LineageMeasurement::default() };
         if !self.has_events {
             return measured;
         }
         if self.is_of_rules_3() {
             // This must follow `is_partial`, which may exclude runs.
-            window.unknown.extend(self.doubts(&window.news).datasets());
+            window.unknown.extend(self.uncertainty(&window.updated_runs).datasets());
         }
         self.runs.note_flaws(Some(self.now), &mut measured.flaws);
         self.count_races(&mut window, &mut measured);
-        self.count_circles(since, &mut window.values, &mut measured);
+        self.count_deadlocks(since, &mut window.values, &mut measured);
         let of_steps =
             window.first_step.map(|since| locks::find(&self.steps, &self.runs, since, &mut measured.flaws));
         for hazard in of_steps.into_iter().flatten().filter(|hazard| hazard.confidence > Confidence::Possible)
         {
-            window.values.entry((Subject::Resource, hazard.dataset.clone())).or_default()[0] += 1;
+            window.values.entry((SeriesSubject::Resource, hazard.dataset.clone())).or_default()[0] += 1;
             measured.witnesses.push(hazard);
         }
-        measured.witnesses.truncate(MAX_WITNESSES);
-        let (open, dropped) = self.forget(&mut window);
-        self.share_among_names(&mut window);
+        measured.witnesses.truncate(MAX_EXAMPLE_HAZARDS);
+        let (open, dropped) = self.evict(&mut window);
+        self.copy_to_aliases(&mut window);
         let left_out = self.report(&window, &mut measured.gauges);
         let totals = [
             ("lineage.datasets_left_out", left_out),
@@ -305,22 +309,28 @@ impl Tracker {
         measured
     }
 
-    const fn doubts<'a>(&'a self, news: &'a BTreeSet<Key>) -> Doubts<'a> {
-        Doubts { runs: &self.runs, news, now: self.now, forgotten_until: self.forgotten_until }
+    const fn uncertainty<'a>(&'a self, updated_runs: &'a BTreeSet<NameHash>) -> UncertaintyCheck<'a> {
+        UncertaintyCheck {
+            runs: &self.runs,
+            updated_runs,
+            now: self.now,
+            forgotten_until: self.forgotten_until,
+        }
     }
 
     /// Returns whether missed events may have ended a run, or held the SQL of a dbt model (LIVE-4). Its races are then not certain.
-    fn is_uncertain(&self, side: &Side<'_>) -> bool {
+    fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
         let (run, last_loss) = (side.access.run, self.runs.1.history.last_loss);
-        let may_have_ended = !run.has_reported_end() && self.missed_at.is_some_and(|at| run.heard_at <= at);
+        let may_have_ended =
+            !run.has_reported_end() && self.missed_at.is_some_and(|at| run.last_event_at <= at);
         let may_lack_sql = side.access.from <= last_loss
-            && side.access.how() == Some(Write::Unknown)
+            && side.access.write_kind() == Some(Write::Unknown)
             && run.facts.script.is_none()
             && statements::is_dbt_writer(run);
         self.is_of_rules_3() && (may_have_ended || may_lack_sql)
     }
 
-    fn add(&mut self, mut event: Event, window: &mut Window) {
+    fn add(&mut self, mut event: LineageEvent, window: &mut WindowAccumulator) {
         let (key, at) = (event.run.key, event.at());
         match &event.content {
             Content::Run(phase, facts) => {
@@ -336,15 +346,16 @@ impl Tracker {
                     // The inbox has removed duplicates, so this run may have overlapped the forgotten ones.
                     event.exclusion = event.exclusion.max(Exclusion::Late);
                 }
-                let is_heartbeat = *phase == Phase::Running && known.is_some_and(|run| run.end().is_none());
+                let is_heartbeat =
+                    *phase == RunPhase::Running && known.is_some_and(|run| run.end().is_none());
                 if self.runs.add(event) || self.is_of_rules_3() && !is_heartbeat {
-                    window.news.insert(key);
+                    window.updated_runs.insert(key);
                 }
             }
             Content::Step(operation, name) => {
-                if *operation != Operation::Release {
+                if *operation != StepOperation::Release {
                     let resource = Dataset { namespace: event.run.namespace.clone(), name: name.clone() };
-                    window.values.entry((Subject::Resource, resource)).or_default();
+                    window.values.entry((SeriesSubject::Resource, resource)).or_default();
                 }
                 window.first_step = window.first_step.or(self.steps.insert(event).then_some(at));
             }
@@ -365,28 +376,29 @@ impl Tracker {
             self.steps.retain(|step| step.at() > missed_at);
             return true;
         }
-        if now.since(missed_at) > MAX_DOUBT && self.is_of_rules_3() {
-            let silent = self.runs.0.values_mut().filter(|run| run.is_open(now) && run.heard_at <= missed_at);
+        if now.since(missed_at) > MAX_PARTIAL_DURATION && self.is_of_rules_3() {
+            let silent =
+                self.runs.0.values_mut().filter(|run| run.is_open(now) && run.last_event_at <= missed_at);
             silent.for_each(|run| run.exclude(Exclusion::Unconfirmed));
-        } else if now.since(missed_at) > MAX_DOUBT {
-            self.runs.0.retain(|_, run| !run.is_open(now) || run.heard_at > missed_at);
+        } else if now.since(missed_at) > MAX_PARTIAL_DURATION {
+            self.runs.0.retain(|_, run| !run.is_open(now) || run.last_event_at > missed_at);
         }
-        let is_partial = self.runs.0.values().any(|run| run.is_open(now) && run.heard_at <= missed_at);
+        let is_partial = self.runs.0.values().any(|run| run.is_open(now) && run.last_event_at <= missed_at);
         self.missed_at = is_partial.then_some(missed_at);
         is_partial
     }
 
     /// Counts the races on each data set in this window (LIVE-2).
-    fn count_races(&mut self, window: &mut Window, measured: &mut Measured) {
-        let Measured { flaws, witnesses, .. } = measured;
+    fn count_races(&mut self, window: &mut WindowAccumulator, measured: &mut LineageMeasurement) {
+        let LineageMeasurement { flaws, witnesses, .. } = measured;
         let (before, mut counted) = (&self.runs.1.history.counted, BTreeSet::new());
         let mut is_new = |race: &Race<'_>, is_uncertain: bool| {
             let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
-            let has_news = window.news.contains(&one.0) || window.news.contains(&other.0);
+            let has_news = window.updated_runs.contains(&one.0) || window.updated_runs.contains(&other.0);
             if !self.runs.is_of_rules_3() {
                 return has_news;
             }
-            let id = Key::of(&(one.min(other), one.max(other), race.kind as u8));
+            let id = NameHash::of(&(one.min(other), one.max(other), race.kind as u8));
             if counted.len() < MAX_COUNTED && (!is_uncertain || before.contains(&id)) {
                 counted.insert(id);
             }
@@ -395,24 +407,24 @@ impl Tracker {
             let is_recent = race.sides.iter().any(|side| side.from() > self.forgotten_until);
             !before.contains(&id) && (has_news || is_recent && before.len() < MAX_COUNTED)
         };
-        let search = Search { least: Confidence::Observed, is_live: true };
+        let search = RaceSearch { least: Confidence::Observed, is_live: true };
         races::find(&self.runs, search, flaws, |dataset, races, is_cut| {
             let (mut writers, mut stale, mut readers, mut unpooled) =
-                <(Sides, Sides, Sides, Sides)>::default();
+                <(RacingRuns, RacingRuns, RacingRuns, RacingRuns)>::default();
             for race in races {
                 let is_uncertain = race.sides.iter().any(|side| self.is_uncertain(side));
                 let is_new = is_new(race, is_uncertain);
                 let is_past = race.sides.iter().any(|side| side.access.to <= window.since);
                 if is_uncertain {
                     let has_news =
-                        race.sides.iter().any(|side| window.news.contains(&side.access.run.name.key));
+                        race.sides.iter().any(|side| window.updated_runs.contains(&side.access.run.name.key));
                     window.unknown.extend((has_news || !is_past).then(|| dataset.clone()));
                 }
                 if is_uncertain || is_past && !is_new {
                     continue;
                 }
-                if is_new && witnesses.len() < MAX_WITNESSES {
-                    witnesses.push(race.witness(dataset));
+                if is_new && witnesses.len() < MAX_EXAMPLE_HAZARDS {
+                    witnesses.push(race.to_hazard(dataset));
                 }
                 let is_write = race.kind != HazardKind::ReadWhileWritten;
                 writers.add(race, |_| is_write);
@@ -421,9 +433,13 @@ impl Tracker {
                 readers.add(race, |side| side.effect().write.is_none());
             }
             // Of the updates that overwrite each other, one survives.
-            let counts =
-                [writers.most_at_once(), stale.0.len().saturating_sub(1), readers.0.len(), unpooled.0.len()];
-            window.values.insert((Subject::Table, dataset.clone()), counts);
+            let counts = [
+                writers.peak_concurrency(),
+                stale.0.len().saturating_sub(1),
+                readers.0.len(),
+                unpooled.0.len(),
+            ];
+            window.values.insert((SeriesSubject::Table, dataset.clone()), counts);
             if is_cut {
                 window.unknown.insert(dataset.clone());
             }
@@ -432,7 +448,7 @@ impl Tracker {
     }
 
     /// Creates series for each unknown data set, and copies a data set's values to all of its names.
-    fn share_among_names(&self, window: &mut Window) {
+    fn copy_to_aliases(&self, window: &mut WindowAccumulator) {
         let groups = self.runs.groups();
         let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
         window.unknown.extend(Vec::from_iter(firsts.map(|first| (*first).clone())));
@@ -441,33 +457,41 @@ impl Tracker {
                 let key = (subject, name.clone());
                 self.known.contains_key(&key) || window.values.contains_key(&key)
             };
-            if ![Subject::Resource, Subject::Pool].into_iter().any(has_series) {
-                window.values.entry((Subject::Table, name.clone())).or_default();
+            if ![SeriesSubject::Resource, SeriesSubject::Pool].into_iter().any(has_series) {
+                window.values.entry((SeriesSubject::Table, name.clone())).or_default();
             }
         }
         for (name, first) in groups {
             if window.unknown.contains(first) {
                 window.unknown.insert(name.clone());
             }
-            if let Some(counts) = window.values.get(&(Subject::Table, first.clone())).copied() {
-                window.values.insert((Subject::Table, name.clone()), counts);
+            if let Some(counts) = window.values.get(&(SeriesSubject::Table, first.clone())).copied() {
+                window.values.insert((SeriesSubject::Table, name.clone()), counts);
             }
         }
     }
 
-    fn count_circles(&mut self, since: UnixMillis, values: &mut Values, measured: &mut Measured) {
-        let mut room = Room::default();
-        self.pools.retain(|_, asked| since < asked.at().plus(POOLS_STAND) && room.takes(asked));
-        let sensors = circles::sensors(&self.runs);
+    fn count_deadlocks(
+        &mut self,
+        since: UnixMillis,
+        values: &mut GaugeValues,
+        measured: &mut LineageMeasurement,
+    ) {
+        let mut capacity = RetentionBudget::default();
+        self.pools.retain(|_, asked| since < asked.at().plus(POOL_SNAPSHOT_TTL) && capacity.admit(asked));
+        let sensors = deadlocks::sensors(&self.runs);
         for (namespace, asked) in &self.pools {
             let Content::Pools(pools) = &asked.content else { continue };
             for pool in pools {
                 values
-                    .entry((Subject::Pool, Dataset { namespace: namespace.clone(), name: pool.name.clone() }))
+                    .entry((
+                        SeriesSubject::Pool,
+                        Dataset { namespace: namespace.clone(), name: pool.name.clone() },
+                    ))
                     .or_default();
             }
-            for hazard in circles::in_pools(asked, &sensors) {
-                let pool = (Subject::Pool, hazard.dataset.clone());
+            for hazard in deadlocks::find_in_pools(asked, &sensors) {
+                let pool = (SeriesSubject::Pool, hazard.dataset.clone());
                 if self.known.get(&pool).is_none_or(|known| known.last_hazard < since) {
                     measured.witnesses.push(hazard);
                 }
@@ -479,10 +503,10 @@ impl Tracker {
     /// Adds the gauges of all known tables, resources and pools, and returns the number of names that exceed
     /// the series limit. Names with the latest hazards take priority, then the oldest names, to minimize
     /// series churn.
-    fn report(&mut self, window: &Window, gauges: &mut Vec<Gauge>) -> usize {
+    fn report(&mut self, window: &WindowAccumulator, gauges: &mut Vec<Gauge>) -> usize {
         let (now, values) = (self.now, &window.values);
         for (name, counts) in values {
-            let new = Known { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
+            let new = SeriesUsage { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
             let known = self.known.entry(name.clone()).or_insert(new);
             known.last_used = now;
             if *counts != [0; 4] || window.unknown.contains(&name.1) {
@@ -492,7 +516,7 @@ impl Tracker {
         let mut ranked: Vec<_> = std::mem::take(&mut self.known).into_iter().collect();
         ranked.retain(|(_, known)| now.since(known.last_used) < MAX_SILENCE);
         ranked.sort_by_key(|(_, known)| (Reverse(known.last_hazard), known.first_used));
-        let mut counted: BTreeMap<Subject, usize> = BTreeMap::new();
+        let mut counted: BTreeMap<SeriesSubject, usize> = BTreeMap::new();
         for (key @ (subject, dataset), _) in &ranked {
             let count = counted.entry(*subject).or_default();
             *count += 1;
@@ -507,39 +531,45 @@ impl Tracker {
                 }
             }
         }
-        let mut room = Room::default();
-        self.known = ranked.into_iter().take_while(|entry| room.takes(entry)).collect();
+        let mut capacity = RetentionBudget::default();
+        self.known = ranked.into_iter().take_while(|entry| capacity.admit(entry)).collect();
         counted.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
     }
 
     /// Evicts old state (LIVE-3). Returns the number of runs that stay open and the number of open runs
     /// dropped.
-    fn forget(&mut self, window: &mut Window) -> (usize, usize) {
+    fn evict(&mut self, window: &mut WindowAccumulator) -> (usize, usize) {
         let now = self.now;
-        let mut room = Room::default();
+        let mut capacity = RetentionBudget::default();
         let steps = std::mem::take(&mut self.steps).into_iter().rev();
-        self.steps = steps.take_while(|step| now.since(step.at()) < MAX_DELAY && room.takes(step)).collect();
+        self.steps =
+            steps.take_while(|step| now.since(step.at()) < MAX_DELAY && capacity.admit(step)).collect();
 
         // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
         let retention = if self.is_of_rules_3() { RETENTION } else { MAX_DELAY };
-        let starts = self.current_runs().filter_map(|run| Some(run.seen()?.0));
+        let starts = self.current_runs().filter_map(|run| Some(run.observed_range()?.0));
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
-        let mut room = Room::default();
-        self.runs.1.history.links.keep(|pair, at| now.since(at) < MAX_SILENCE && room.takes(pair));
+        let mut capacity = RetentionBudget::default();
+        self.runs.1.history.links.keep(|pair, at| now.since(at) < MAX_SILENCE && capacity.admit(pair));
         // A statement is needed for as long as the run that it belongs to.
         let ages = self.runs.0.iter().map(|(key, run)| {
-            (statements::owner(&self.runs, run).map_or(last(run), |owner| last(owner).max(last(run))), *key)
+            (
+                statements::owner(&self.runs, run)
+                    .map_or(last_activity(run), |owner| last_activity(owner).max(last_activity(run))),
+                *key,
+            )
         });
         let is_needed = self.still_needed(needed_from);
-        let (mut open, mut ended, mut kept, mut dropped) = (Room::default(), Room::default(), 0, 0);
+        let (mut open, mut ended, mut kept, mut dropped) =
+            (RetentionBudget::default(), RetentionBudget::default(), 0, 0);
         for (at, key) in ages.collect::<BTreeSet<_>>().into_iter().rev() {
             let (run, is_recent) = (&self.runs.0[&key], now.since(at) < MAX_SILENCE);
             if !run.is_open(now) {
-                if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended.takes(run) {
+                if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended.admit(run) {
                     continue;
                 }
                 self.forgotten_until = self.forgotten_until.max(at);
-            } else if is_recent && open.takes(run) {
+            } else if is_recent && open.admit(run) {
                 kept += 1;
                 continue;
             } else {
@@ -554,13 +584,14 @@ impl Tracker {
     }
 
     /// Returns the runs that may still decide a race under rules 3, even if they ended before this time.
-    fn still_needed(&self, needed_from: UnixMillis) -> BTreeSet<Key> {
+    fn still_needed(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
         let runs = || self.runs.0.values().filter(|_| self.is_of_rules_3());
         // A run's children and upstream tasks determine how it writes, so a workflow is evicted as a whole.
-        let recent = runs().filter(|run| last(run) >= needed_from);
-        let workflows: BTreeSet<Key> = recent.map(|run| self.runs.root(run)).collect();
-        let is_needed = |run: &&Run| {
-            let may_report_end = !run.has_reported_end() && (run.seen().is_some() || run.defect().is_some());
+        let recent = runs().filter(|run| last_activity(run) >= needed_from);
+        let workflows: BTreeSet<NameHash> = recent.map(|run| self.runs.root(run)).collect();
+        let is_needed = |run: &&LineageRun| {
+            let may_report_end =
+                !run.has_reported_end() && (run.observed_range().is_some() || run.defect().is_some());
             // RACE-6 needs no overlap in time.
             let has_version = run.facts.mentions.iter().any(|it| it.write.is_some() && it.version.is_some());
             may_report_end || has_version || workflows.contains(&self.runs.root(run))
@@ -570,23 +601,23 @@ impl Tracker {
 }
 
 /// Returns the time of a run's last event or of its presumed end, whichever is later.
-fn last(run: &Run) -> UnixMillis {
-    run.end().map_or(run.heard_at, |(end, _)| end.max(run.heard_at))
+fn last_activity(run: &LineageRun) -> UnixMillis {
+    run.end().map_or(run.last_event_at, |(end, _)| end.max(run.last_event_at))
 }
 
 /// The runs involved in races, each with the start and end of its access.
 #[derive(Default)]
-struct Sides(BTreeMap<Key, (UnixMillis, UnixMillis)>);
+struct RacingRuns(BTreeMap<NameHash, (UnixMillis, UnixMillis)>);
 
-impl Sides {
-    fn add(&mut self, race: &Race<'_>, counts: impl Fn(&Side<'_>) -> bool) {
+impl RacingRuns {
+    fn add(&mut self, race: &Race<'_>, counts: impl Fn(&RaceSide<'_>) -> bool) {
         let sides = race.sides.iter().filter(|side| counts(side));
         self.0.extend(sides.map(|side| (side.access.run.name.key, (side.from(), side.access.to))));
     }
 
     /// Returns the peak number of concurrent runs. A non-empty set gives at least two, because versions can
     /// prove a race without any overlap.
-    fn most_at_once(&self) -> usize {
+    fn peak_concurrency(&self) -> usize {
         let (mut starts, mut ends): (Vec<_>, Vec<_>) = self.0.values().copied().unzip();
         starts.sort_unstable();
         ends.sort_unstable();

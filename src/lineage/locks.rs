@@ -17,10 +17,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Content, Dataset, Event, Exclusion, Operation},
+    event::{Content, Dataset, Exclusion, LineageEvent, StepOperation},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
-    rows::Key,
+    rows::NameHash,
     run::Runs,
 };
 use quorate_types::UnixMillis;
@@ -34,41 +34,41 @@ const MAX_HELD: usize = 16;
 /// The number of runs remembered per pair of locks. The next two constants limit the runs in a cycle and the
 /// pairs visited per search.
 const MAX_TAKERS: usize = 4;
-const MAX_CIRCLE: usize = 8;
+const MAX_CYCLE_LENGTH: usize = 8;
 const MAX_SEARCHED: usize = 128;
 
 /// The maximum number of hazards reported per kind and resource.
 const MAX_REPORTED: usize = 16;
 
 /// The namespace and name of a lock or shared resource.
-type Resource<'a> = (&'a str, &'a str);
+type ResourceName<'a> = (&'a str, &'a str);
 
 #[derive(Clone, Copy)]
-struct Step<'a> {
-    event: &'a Event,
-    run: Key,
-    operation: Operation,
-    resource: Resource<'a>,
+struct ProgramStep<'a> {
+    event: &'a LineageEvent,
+    run: NameHash,
+    operation: StepOperation,
+    resource: ResourceName<'a>,
 }
 
 /// A processed step, with the acquire steps of the locks that its run held and the run's own clock value.
 #[derive(Clone)]
-struct Done<'a> {
-    step: Step<'a>,
-    held: Vec<Step<'a>>,
+struct ClockedStep<'a> {
+    step: ProgramStep<'a>,
+    held: Vec<ProgramStep<'a>>,
     tick: u32,
 }
 
-impl Done<'_> {
+impl ClockedStep<'_> {
     fn shares_a_lock(&self, other: &Self) -> bool {
         self.held.iter().any(|own| other.held.iter().any(|lock| lock.resource == own.resource))
     }
 }
 
 #[derive(Clone, Default)]
-struct Clock(Vec<u32>);
+struct VectorClock(Vec<u32>);
 
-impl Clock {
+impl VectorClock {
     fn join(&mut self, other: &Self) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
         self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own = (*own).max(*other));
@@ -76,39 +76,39 @@ impl Clock {
 }
 
 #[derive(Default)]
-struct History<'a> {
-    write: Option<Done<'a>>,
+struct AccessHistory<'a> {
+    write: Option<ClockedStep<'a>>,
     /// Each run's latest read since its own latest write.
-    reads: BTreeMap<Key, Done<'a>>,
+    reads: BTreeMap<NameHash, ClockedStep<'a>>,
 }
 
 /// The vector clocks and access histories. They are reset when the number of runs exceeds [`MAX_RUNS`].
 #[derive(Default)]
 struct Clocks<'a> {
     /// Each run's index within the vector clocks, and its own clock.
-    runs: BTreeMap<Key, (usize, Clock)>,
-    locks: BTreeMap<Resource<'a>, Clock>,
-    histories: BTreeMap<Resource<'a>, History<'a>>,
+    runs: BTreeMap<NameHash, (usize, VectorClock)>,
+    locks: BTreeMap<ResourceName<'a>, VectorClock>,
+    histories: BTreeMap<ResourceName<'a>, AccessHistory<'a>>,
 }
 
 impl Clocks<'_> {
-    fn of(&mut self, run: Key) -> &mut (usize, Clock) {
+    fn of(&mut self, run: NameHash) -> &mut (usize, VectorClock) {
         let place = self.runs.len();
         self.runs
             .entry(run)
-            .or_insert_with(|| (place, Clock((0..=place).map(|it| u32::from(it == place)).collect())))
+            .or_insert_with(|| (place, VectorClock((0..=place).map(|it| u32::from(it == place)).collect())))
     }
 
     /// Returns a run's clock for another clock to join, then advances it so that the run's later steps are
     /// not covered.
-    fn publish(&mut self, run: Key) -> Clock {
+    fn publish(&mut self, run: NameHash) -> VectorClock {
         let (place, clock) = self.of(run);
         let published = clock.clone();
         clock.0[*place] += 1;
         published
     }
 
-    fn happens_before(&self, done: &Done<'_>, run: Key) -> bool {
+    fn happens_before(&self, done: &ClockedStep<'_>, run: NameHash) -> bool {
         self.runs[&run].1.0.get(self.runs[&done.step.run].0).is_some_and(|tick| *tick >= done.tick)
     }
 }
@@ -118,58 +118,62 @@ struct Checker<'a> {
     since: UnixMillis,
     /// The runs with missing or ambiguous steps, each with its last affected step. `None` means that all
     /// steps are affected.
-    unclear: BTreeMap<Key, Option<&'a Event>>,
+    unclear: BTreeMap<NameHash, Option<&'a LineageEvent>>,
     clocks: Clocks<'a>,
-    held: BTreeMap<Key, Vec<Step<'a>>>,
+    held: BTreeMap<NameHash, Vec<ProgramStep<'a>>>,
     /// The nested acquires, indexed by the lock that was held and then by the lock that was acquired.
-    nested: BTreeMap<Resource<'a>, BTreeMap<Resource<'a>, Vec<Done<'a>>>>,
-    found: BTreeMap<(HazardKind, Confidence, Resource<'a>), BTreeMap<BTreeSet<Key>, Hazard>>,
+    nested: BTreeMap<ResourceName<'a>, BTreeMap<ResourceName<'a>, Vec<ClockedStep<'a>>>>,
+    found: BTreeMap<(HazardKind, Confidence, ResourceName<'a>), BTreeMap<BTreeSet<NameHash>, Hazard>>,
 }
 
 /// Returns the hazards whose last step is at or after `since`.
 pub(crate) fn find(
-    events: &BTreeSet<Event>,
+    events: &BTreeSet<LineageEvent>,
     runs: &Runs,
     since: UnixMillis,
     flaws: &mut Flaws,
 ) -> Vec<Hazard> {
     let steps = events.iter().filter_map(|event| {
         let Content::Step(operation, name) = &event.content else { return None };
-        Some(Step {
+        Some(ProgramStep {
             event,
             run: event.run.key,
             operation: *operation,
             resource: (&event.run.namespace, name),
         })
     });
-    let steps: Vec<Step<'_>> = steps.collect();
+    let steps: Vec<ProgramStep<'_>> = steps.collect();
     let (clocks, held, nested, found) = Default::default();
-    let mut checker = Checker { runs, since, unclear: unclear(&steps, flaws), clocks, held, nested, found };
+    let mut checker =
+        Checker { runs, since, unclear: find_ambiguous_runs(&steps, flaws), clocks, held, nested, found };
     let mut edges = forks_and_joins(&steps, runs).into_iter().peekable();
     for (place, step) in steps.iter().enumerate() {
-        let mut make_room = |clocks: &mut Clocks<'_>, run| {
+        let mut make_capacity = |clocks: &mut Clocks<'_>, run| {
             if clocks.runs.len() >= MAX_RUNS && !clocks.runs.contains_key(&run) {
                 flaws.note(Flaw::TooManyAtOnce, &step.event.run);
                 *clocks = Clocks::default();
             }
         };
         while let Some((_, _, from, to)) = edges.next_if(|edge| edge.0 <= place) {
-            make_room(&mut checker.clocks, to);
+            make_capacity(&mut checker.clocks, to);
             if checker.clocks.runs.contains_key(&from) {
                 let clock = checker.clocks.publish(from);
                 checker.clocks.of(to).1.join(&clock);
             }
         }
-        make_room(&mut checker.clocks, step.run);
-        checker.take(*step);
+        make_capacity(&mut checker.clocks, step.run);
+        checker.process_step(*step);
     }
     checker.found.into_values().flat_map(BTreeMap::into_values).collect()
 }
 
 /// Returns the fork and join edges (LOCK-1) as step index, time, source run and target run. Run times are
 /// coarser than step times, so within a millisecond a start is ordered late and an end early.
-fn forks_and_joins(steps: &[Step<'_>], runs: &Runs) -> BTreeSet<(usize, UnixMillis, Key, Key)> {
-    let mut spans: BTreeMap<Key, (usize, usize)> = BTreeMap::new();
+fn forks_and_joins(
+    steps: &[ProgramStep<'_>],
+    runs: &Runs,
+) -> BTreeSet<(usize, UnixMillis, NameHash, NameHash)> {
+    let mut spans: BTreeMap<NameHash, (usize, usize)> = BTreeMap::new();
     for (place, step) in steps.iter().enumerate() {
         spans.entry(step.run).or_insert((place, place)).1 = place;
     }
@@ -188,15 +192,18 @@ fn forks_and_joins(steps: &[Step<'_>], runs: &Runs) -> BTreeSet<(usize, UnixMill
 }
 
 /// Finds the runs whose steps are missing or ambiguously ordered (LOCK-5).
-fn unclear<'a>(steps: &[Step<'a>], flaws: &mut Flaws) -> BTreeMap<Key, Option<&'a Event>> {
+fn find_ambiguous_runs<'a>(
+    steps: &[ProgramStep<'a>],
+    flaws: &mut Flaws,
+) -> BTreeMap<NameHash, Option<&'a LineageEvent>> {
     let mut unclear = BTreeMap::new();
-    let mut holders: BTreeMap<Resource<'_>, (&Event, usize)> = BTreeMap::new();
-    let mut mark = |event: &Event, until: Option<&'a Event>| {
+    let mut holders: BTreeMap<ResourceName<'_>, (&LineageEvent, usize)> = BTreeMap::new();
+    let mut mark = |event: &LineageEvent, until: Option<&'a LineageEvent>| {
         flaws.note(Flaw::UnclearSteps, &event.run);
         let known = unclear.entry(event.run.key).or_insert(until);
         *known = known.and(until);
     };
-    let instant = |step: &Step<'_>| (step.event.nanos, step.event.sequence, step.run);
+    let instant = |step: &ProgramStep<'_>| (step.event.nanos, step.event.sequence, step.run);
     for (place, step) in steps.iter().enumerate() {
         if step.event.exclusion != Exclusion::None
             || (place > 0 && instant(&steps[place - 1]) == instant(step))
@@ -205,57 +212,57 @@ fn unclear<'a>(steps: &[Step<'a>], flaws: &mut Flaws) -> BTreeMap<Key, Option<&'
         }
         let holder = holders.get_mut(&step.resource).filter(|(_, depth)| *depth > 0);
         match (step.operation, holder) {
-            (Operation::Acquire, Some((by, depth))) if by.run.key == step.run => *depth += 1,
-            (Operation::Release, Some((by, depth))) if by.run.key == step.run => *depth -= 1,
-            (Operation::Acquire, holder) => {
+            (StepOperation::Acquire, Some((by, depth))) if by.run.key == step.run => *depth += 1,
+            (StepOperation::Release, Some((by, depth))) if by.run.key == step.run => *depth -= 1,
+            (StepOperation::Acquire, holder) => {
                 if let Some((by, _)) = holder {
                     mark(by, None);
                 }
                 holders.insert(step.resource, (step.event, 1));
             }
-            (Operation::Release, _) => mark(step.event, Some(step.event)),
-            (Operation::Read | Operation::Write, _) => {}
+            (StepOperation::Release, _) => mark(step.event, Some(step.event)),
+            (StepOperation::Read | StepOperation::Write, _) => {}
         }
     }
     unclear
 }
 
 impl<'a> Checker<'a> {
-    fn take(&mut self, step: Step<'a>) {
+    fn process_step(&mut self, step: ProgramStep<'a>) {
         let (place, clock) = self.clocks.of(step.run);
         let held = self.held.entry(step.run).or_default();
-        let done = Done { step, held: held.clone(), tick: clock.0[*place] };
+        let done = ClockedStep { step, held: held.clone(), tick: clock.0[*place] };
         let own = held.iter().rposition(|lock| lock.resource == step.resource);
         match step.operation {
-            Operation::Acquire => {
+            StepOperation::Acquire => {
                 if held.len() < MAX_HELD {
                     held.push(step);
                 }
                 let released = self.clocks.locks.get(&step.resource).cloned().unwrap_or_default();
                 self.clocks.of(step.run).1.join(&released);
                 if own.is_none() && !done.held.is_empty() {
-                    self.nest(&done);
+                    self.record_nested_acquire(&done);
                 }
             }
-            Operation::Release => {
+            StepOperation::Release => {
                 if let Some(own) = own {
                     held.remove(own);
                 }
                 let clock = self.clocks.publish(step.run);
                 self.clocks.locks.entry(step.resource).or_default().join(&clock);
             }
-            Operation::Read | Operation::Write => self.access(done),
+            StepOperation::Read | StepOperation::Write => self.access(done),
         }
     }
 
     /// Checks a read or write for unprotected and non-atomic access (LOCK-2, LOCK-3).
-    fn access(&mut self, done: Done<'a>) {
-        let Step { run, resource, operation, .. } = done.step;
+    fn access(&mut self, done: ClockedStep<'a>) {
+        let ProgramStep { run, resource, operation, .. } = done.step;
         let mut history = self.clocks.histories.remove(&resource).unwrap_or_default();
-        let writes = operation == Operation::Write;
+        let writes = operation == StepOperation::Write;
         let own_read = history.reads.remove(&run).filter(|_| writes);
         let between = own_read.as_ref().zip(history.write.as_ref()).filter(|(read, write)| {
-            read.step.event < write.step.event && !self.is_apart(&write.step, &done.step)
+            read.step.event < write.step.event && !self.is_ordered_by_lifetime(&write.step, &done.step)
         });
         if let Some((read, write)) = between {
             self.report(HazardKind::NonAtomicAccess, &[read, write, &done]);
@@ -264,7 +271,7 @@ impl<'a> Checker<'a> {
         let unprotected = history.write.iter().chain(reads).find(|earlier| {
             !self.clocks.happens_before(earlier, run)
                 && !earlier.shares_a_lock(&done)
-                && !self.is_apart(&earlier.step, &done.step)
+                && !self.is_ordered_by_lifetime(&earlier.step, &done.step)
         });
         if let Some(earlier) = unprotected {
             self.report(HazardKind::UnprotectedAccess, &[earlier, &done]);
@@ -278,10 +285,10 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns whether run starts and ends alone order one step before another (LOCK-1).
-    fn is_apart(&self, earlier: &Step<'_>, later: &Step<'_>) -> bool {
+    fn is_ordered_by_lifetime(&self, earlier: &ProgramStep<'_>, later: &ProgramStep<'_>) -> bool {
         let (first, second) = (self.runs.0.get(&earlier.run), self.runs.0.get(&later.run));
         let (end, start) =
-            (first.and_then(|run| Some(run.end()?.0)), second.and_then(|run| Some(run.seen()?.0)));
+            (first.and_then(|run| Some(run.end()?.0)), second.and_then(|run| Some(run.observed_range()?.0)));
         let is_forked = second.is_some_and(|run| run.facts.parent == Some(earlier.run))
             && start >= Some(earlier.event.at());
         let is_child = first.is_some_and(|run| run.facts.parent == Some(later.run));
@@ -290,10 +297,10 @@ impl<'a> Checker<'a> {
     }
 
     /// Records a nested acquire and checks it for a lock order cycle (LOCK-4).
-    fn nest(&mut self, done: &Done<'a>) {
+    fn record_nested_acquire(&mut self, done: &ClockedStep<'a>) {
         let (mut path, mut budget) = (vec![done], MAX_SEARCHED);
-        if done.step.event.at() >= self.since && self.closes(&mut path, &mut budget) {
-            let circle: Vec<Done<'a>> = path.into_iter().rev().cloned().collect();
+        if done.step.event.at() >= self.since && self.find_cycle(&mut path, &mut budget) {
+            let circle: Vec<ClockedStep<'a>> = path.into_iter().rev().cloned().collect();
             self.report(HazardKind::LockOrder, &circle.iter().collect::<Vec<_>>());
         }
         for lock in &done.held {
@@ -306,25 +313,25 @@ impl<'a> Checker<'a> {
 
     /// Extends `path` until its last run acquires a lock that its first run holds. Returns whether it found
     /// such a cycle.
-    fn closes<'s>(&'s self, path: &mut Vec<&'s Done<'a>>, budget: &mut usize) -> bool {
+    fn find_cycle<'s>(&'s self, path: &mut Vec<&'s ClockedStep<'a>>, budget: &mut usize) -> bool {
         let wanted = path[path.len() - 1].step.resource;
         if path[0].held.iter().any(|lock| lock.resource == wanted) {
             return true;
         }
         for next in self.nested.get(&wanted).into_iter().flat_map(BTreeMap::values).flatten() {
-            if *budget == 0 || path.len() == MAX_CIRCLE {
+            if *budget == 0 || path.len() == MAX_CYCLE_LENGTH {
                 break;
             }
             *budget -= 1;
-            let excludes = |it: &&Done<'a>| {
+            let excludes = |it: &&ClockedStep<'a>| {
                 it.step.run == next.step.run
                     || it.shares_a_lock(next)
-                    || self.is_apart(&next.step, &it.step)
-                    || self.is_apart(&it.step, &next.step)
+                    || self.is_ordered_by_lifetime(&next.step, &it.step)
+                    || self.is_ordered_by_lifetime(&it.step, &next.step)
             };
             if !path.iter().any(excludes) {
                 path.push(next);
-                if self.closes(path, budget) {
+                if self.find_cycle(path, budget) {
                     return true;
                 }
                 path.pop();
@@ -334,19 +341,19 @@ impl<'a> Checker<'a> {
     }
 
     /// Records a hazard. The last step in `witness` is the one being processed.
-    fn report(&mut self, kind: HazardKind, witness: &[&Done<'a>]) {
+    fn report(&mut self, kind: HazardKind, witness: &[&ClockedStep<'a>]) {
         if witness.last().is_none_or(|last| last.step.event.at() < self.since) {
             return;
         }
         let Some(resource) = witness.iter().map(|done| done.step.resource).min() else { return };
-        let is_unclear = |done: &&&Done<'_>| {
+        let is_unclear = |done: &&&ClockedStep<'_>| {
             self.unclear
                 .get(&done.step.run)
                 .is_some_and(|until| until.is_none_or(|until| done.step.event <= until))
         };
         let unclear = witness.iter().find(is_unclear);
         let confidence = if unclear.is_some() { Confidence::Possible } else { Confidence::Observed };
-        let runs: BTreeSet<Key> = witness.iter().map(|done| done.step.run).collect();
+        let runs: BTreeSet<NameHash> = witness.iter().map(|done| done.step.run).collect();
         let found = self.found.entry((kind, confidence, resource)).or_default();
         if found.len() == MAX_REPORTED || found.contains_key(&runs) {
             return;
@@ -361,10 +368,10 @@ impl<'a> Checker<'a> {
         let steps = witness.iter().flat_map(|done| done.held.iter().chain([&done.step]));
         for (event, step) in steps.map(|step| (step.event, step)).collect::<BTreeMap<_, _>>() {
             let verb = match step.operation {
-                Operation::Acquire => "acquires",
-                Operation::Read => "reads",
-                Operation::Write => "writes",
-                Operation::Release => "releases",
+                StepOperation::Acquire => "acquires",
+                StepOperation::Read => "reads",
+                StepOperation::Write => "writes",
+                StepOperation::Release => "releases",
             };
             hazard.add(event.at(), &event.run, format!("{verb} {}", step.resource.1));
         }

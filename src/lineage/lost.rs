@@ -1,20 +1,23 @@
 //! Placeholders for rejected events, and the data sets that they leave unknown (rule LIVE-7).
 //!
-//! A placeholder is an [`Event`], so it waits in the inbox and survives a restart like any other event.
+//! A placeholder is an [`LineageEvent`], so it waits in the inbox and survives a restart like any other event.
 
 use std::{collections::BTreeSet, fmt};
 
 use crate::{
-    event::{Content, Dataset, Event, Exclusion, Facts, Mention, NANOS_PER_MILLI, Operation, Phase, RunName},
-    rows::{Key, Rows},
-    sql::Script,
+    event::{
+        Content, Dataset, Exclusion, LineageEvent, Mention, NANOS_PER_MILLI, RunFacts, RunName, RunPhase,
+        StepOperation,
+    },
+    rows::{NameHash, RowSet},
+    sql::SqlEffects,
 };
 use quorate_types::UnixMillis;
 
 /// The maximum number of data sets named in a response or log line.
 const MAX_NAMED: usize = 8;
 
-impl Event {
+impl LineageEvent {
     /// Returns the placeholder for a request that could not be read. It makes all of lineage partial.
     #[must_use]
     pub fn gap() -> Self {
@@ -32,9 +35,12 @@ impl Event {
     }
 
     /// Returns a placeholder that only names data sets. It uses a synthetic run that ends immediately.
-    pub(crate) fn naming(mentions: Vec<Mention>) -> Self {
-        let run = RunName { key: Key::of(&mentions), ..RunName::unknown() };
-        Self::placeholder(run, Content::Run(Phase::Fail, Box::new(Facts { mentions, ..Facts::default() })))
+    pub(crate) fn placeholder_for_datasets(mentions: Vec<Mention>) -> Self {
+        let run = RunName { key: NameHash::of(&mentions), ..RunName::unknown() };
+        Self::placeholder(
+            run,
+            Content::Run(RunPhase::Fail, Box::new(RunFacts { mentions, ..RunFacts::default() })),
+        )
     }
 
     /// Returns the placeholder of an event whose time is wrong.
@@ -42,16 +48,16 @@ impl Event {
         let placeholder = match self.content {
             Content::Run(phase, facts) => Self::placeholder(self.run, lost_facts(phase, *facts)),
             Content::Step(_, resource) => {
-                Self::placeholder(self.run, Content::Step(Operation::Read, resource))
+                Self::placeholder(self.run, Content::Step(StepOperation::Read, resource))
             }
-            Content::Pools(_) | Content::Gap => Self::naming(self.mentions()),
+            Content::Pools(_) | Content::Gap => Self::placeholder_for_datasets(self.mentions()),
         };
         Self { exclusion: Exclusion::ClockOff, ..placeholder }
     }
 
     /// Sets the event time, rounded up to whole seconds so that the placeholders of retried requests are
     /// equal.
-    pub(crate) const fn dated(mut self, now: UnixMillis) -> Self {
+    pub(crate) const fn with_time(mut self, now: UnixMillis) -> Self {
         self.nanos = (now.as_millis().div_ceil(1_000) * 1_000).saturating_mul(NANOS_PER_MILLI);
         self
     }
@@ -70,17 +76,17 @@ impl Event {
 
 /// Returns the parts of a run event that its placeholder keeps: whether the run ended, its data sets, and the
 /// parent that its SQL may belong to.
-pub(crate) fn lost_facts(phase: Phase, facts: Facts) -> Content {
-    let phase = if matches!(phase, Phase::Complete | Phase::Fail) { phase } else { Phase::Other };
-    let script = facts.script.filter(|_| facts.task.is_none()).map(|_| Script::empty());
-    let Facts { parent, mentions, .. } = facts;
-    Content::Run(phase, Box::new(Facts { parent, mentions, script, ..Facts::default() }))
+pub(crate) fn lost_facts(phase: RunPhase, facts: RunFacts) -> Content {
+    let phase = if matches!(phase, RunPhase::Complete | RunPhase::Fail) { phase } else { RunPhase::Other };
+    let script = facts.script.filter(|_| facts.task.is_none()).map(|_| SqlEffects::empty());
+    let RunFacts { parent, mentions, .. } = facts;
+    Content::Run(phase, Box::new(RunFacts { parent, mentions, script, ..RunFacts::default() }))
 }
 
 impl RunName {
     pub(crate) fn unknown() -> Self {
         let unknown = || "?".to_owned();
-        Self { key: Key::exact(""), id: unknown(), namespace: unknown(), job: unknown() }
+        Self { key: NameHash::exact(""), id: unknown(), namespace: unknown(), job: unknown() }
     }
 }
 
@@ -88,8 +94,8 @@ impl Mention {
     /// Returns a mention of a program's resource or of a pool.
     pub(crate) fn of_subject(namespace: &str, name: &str) -> Self {
         let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
-        let spelling = Key::of(&dataset);
-        Self { dataset, spelling, symlinks: Vec::new(), write: None, version: None, rows: Rows::default() }
+        let spelling = NameHash::of(&dataset);
+        Self { dataset, spelling, symlinks: Vec::new(), write: None, version: None, rows: RowSet::default() }
     }
 }
 
@@ -103,7 +109,7 @@ pub struct LossSummary {
 
 impl LossSummary {
     /// Adds a lost event, or its placeholder.
-    pub fn add(&mut self, event: &Event) {
+    pub fn add(&mut self, event: &LineageEvent) {
         self.has_gap |= event.content == Content::Gap;
         let mentions = event.mentions();
         if mentions.is_empty() && matches!(event.content, Content::Run(..)) {

@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Gauge, Version, event::Dataset, rows::Rows, subset};
+use crate::{Gauge, Version, event::Dataset, rows::RowSet, subset};
 
 /// A canonical data set name, and the rows that the original spelling selects.
 pub(crate) struct Name {
     pub(crate) dataset: Dataset,
-    pub(crate) rows: Rows,
+    pub(crate) rows: RowSet,
     /// The path suffix that selected these rows.
     partition: String,
 }
@@ -113,13 +113,15 @@ pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
     });
     let whole = |namespace, name| Name {
         dataset: Dataset { namespace, name },
-        rows: Rows::default(),
+        rows: RowSet::default(),
         partition: String::new(),
     };
     let Some((written, host, mut path)) = address else {
         return match version {
             Version::Two => whole(namespace.to_owned(), name.replace(QUOTES, "")),
-            Version::Three => styled(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name),
+            Version::Three => {
+                normalize_name(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name)
+            }
         };
     };
     let with_port = |host: &str, port| format!("{host}{}", if host.contains(':') { "" } else { port });
@@ -139,9 +141,9 @@ pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
         path = "";
     }
     if scheme == "file" && ["", "localhost"].contains(&host.as_str()) {
-        return styled(scheme.to_owned(), &name);
+        return normalize_name(scheme.to_owned(), &name);
     }
-    styled(format!("{scheme}://{}{path}", with_port(&usual_host(scheme, &host, port), port)), &name)
+    normalize_name(format!("{scheme}://{}{path}", with_port(&usual_host(scheme, &host, port), port)), &name)
 }
 
 const QUOTES: [char; 2] = ['"', '`'];
@@ -172,10 +174,10 @@ fn table_length(parts: &[&str]) -> usize {
     last.map(|last| last + 1).filter(|end| *end < directories.len()).unwrap_or(parts.len())
 }
 
-fn styled(namespace: String, name: &str) -> Name {
+fn normalize_name(namespace: String, name: &str) -> Name {
     let unquoted = |name: &str| name.replace(['"', '`', '[', ']'], "");
     let (scheme, _, style) = store(scheme_of(&namespace));
-    let (mut rows, mut partition) = (Rows::default(), String::new());
+    let (mut rows, mut partition) = (RowSet::default(), String::new());
     let name = match style {
         Style::Table if scheme == "bigquery" => {
             let name = unquoted(name).replace(':', ".");

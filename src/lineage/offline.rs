@@ -4,19 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    circles,
-    event::{Content, Dataset, Event, Exclusion},
+    deadlocks,
+    event::{Content, Dataset, Exclusion, LineageEvent},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard},
     inbox, locks,
-    races::{self, Search},
+    races::{self, RaceSearch},
     run::Runs,
 };
 use quorate_types::UnixMillis;
 
 /// The result of analyzing a recording.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Examined {
+pub struct RecordingAnalysis {
     /// The number of runs in the recording.
     pub runs: usize,
     /// The number of data sets that the runs write.
@@ -29,18 +29,18 @@ pub struct Examined {
 
 /// Analyzes a recording and returns the hazards with a confidence of at least `least`.
 #[must_use]
-pub fn examine(events: Vec<Event>, least: Confidence) -> Examined {
-    examine_by(events, Search { least, is_live: false })
+pub fn examine(events: Vec<LineageEvent>, least: Confidence) -> RecordingAnalysis {
+    examine_by(events, RaceSearch { least, is_live: false })
 }
 
-pub(crate) fn examine_by(mut events: Vec<Event>, search: Search) -> Examined {
+pub(crate) fn examine_by(mut events: Vec<LineageEvent>, search: RaceSearch) -> RecordingAnalysis {
     let mut flaws = Flaws::default();
     events.sort_unstable();
     for pair in events.windows(2).filter(|pair| pair[0] == pair[1]) {
         flaws.note(Flaw::Repeated, &pair[0].run);
     }
     events.dedup();
-    inbox::excuse_late(&mut events);
+    inbox::accept_late_events(&mut events);
     let (mut runs, mut steps, mut pools) = (Runs::default(), BTreeSet::new(), Vec::new());
     for event in events {
         match event.content {
@@ -50,32 +50,32 @@ pub(crate) fn examine_by(mut events: Vec<Event>, search: Search) -> Examined {
             Content::Gap => {}
         }
     }
-    runs.settle();
+    runs.infer_from_related_runs();
     runs.note_flaws(None, &mut flaws);
-    let (mut hazards, mut datasets) = (waiting_circles(&runs, &pools), 0);
+    let (mut hazards, mut datasets) = (find_deadlocks(&runs, &pools), 0);
     races::find(&runs, search, &mut flaws, |dataset, races, _| {
         datasets += 1;
-        hazards.extend(races.iter().map(|race| race.witness(dataset)));
+        hazards.extend(races.iter().map(|race| race.to_hazard(dataset)));
     });
     hazards.extend(locks::find(&steps, &runs, UnixMillis::ZERO, &mut flaws));
     hazards.retain(|hazard| hazard.confidence >= search.least);
     hazards.sort_by_key(|hazard| hazard.timeline.first().map(|moment| moment.at_ms));
     let all: BTreeSet<_> = runs.0.keys().chain(steps.iter().map(|step| &step.run.key)).collect();
-    Examined { runs: all.len(), datasets, hazards, flaws }
+    RecordingAnalysis { runs: all.len(), datasets, hazards, flaws }
 }
 
 /// Returns each deadlock once, even if it appears in several consecutive pool snapshots.
-fn waiting_circles(runs: &Runs, pools: &[Event]) -> Vec<Hazard> {
-    let mut sensors = circles::sensors(runs);
+fn find_deadlocks(runs: &Runs, pools: &[LineageEvent]) -> Vec<Hazard> {
+    let mut sensors = deadlocks::sensors(runs);
     let mut hazards = Vec::new();
     let mut lasting: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
     for asked in pools.iter().filter(|asked| asked.exclusion == Exclusion::None) {
-        let found = circles::in_pools(asked, &sensors);
+        let found = deadlocks::find_in_pools(asked, &sensors);
         let stuck = found.iter().map(|hazard| hazard.dataset.clone()).collect();
         let before = lasting.insert(&asked.run.namespace, stuck).unwrap_or_default();
         hazards.extend(found.into_iter().filter(|hazard| !before.contains(&hazard.dataset)));
     }
     sensors.retain(|sensor| !lasting.contains_key(sensor.name.namespace.as_str()));
-    hazards.extend(circles::in_hindsight(runs, &sensors));
+    hazards.extend(deadlocks::infer_from_timing(runs, &sensors));
     hazards
 }

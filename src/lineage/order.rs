@@ -9,8 +9,8 @@ use std::{
 };
 
 use crate::{
-    rows::Key,
-    run::{Run, Runs},
+    rows::NameHash,
+    run::{LineageRun, Runs},
 };
 
 /// The maximum number of ancestors followed: twice the usual depth of workflow, task, application and job.
@@ -19,47 +19,47 @@ pub(crate) const MAX_ANCESTORS: usize = 8;
 /// The base budget of graph edges that all searches together may follow. The next constant is added for each
 /// run.
 const EDGES: usize = 1_000_000;
-const EDGES_A_RUN: usize = 64;
+const EDGES_PER_RUN: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Node {
-    Run(Key),
+enum OrderNode {
+    Run(NameHash),
     /// All runs of a task in one run of its workflow.
-    Task(Key, Key),
+    Task(NameHash, NameHash),
 }
 
-pub(crate) struct Order<'a> {
+pub(crate) struct RunOrder<'a> {
     runs: &'a Runs,
     /// For each node, the nodes that end before it starts.
-    before: BTreeMap<Node, Vec<Node>>,
+    before: BTreeMap<OrderNode, Vec<OrderNode>>,
     edges_left: Cell<usize>,
 }
 
-impl<'a> Order<'a> {
+impl<'a> RunOrder<'a> {
     pub(crate) fn new(runs: &'a Runs) -> Self {
-        let mut before: BTreeMap<Node, Vec<Node>> = BTreeMap::new();
-        for (key, Run { facts, .. }) in &runs.0 {
+        let mut before: BTreeMap<OrderNode, Vec<OrderNode>> = BTreeMap::new();
+        for (key, LineageRun { facts, .. }) in &runs.0 {
             let after = facts.after.iter().map(|earlier| (earlier, key));
             for (earlier, later) in after.chain(facts.before.iter().map(|later| (key, later))) {
-                before.entry(Node::Run(*later)).or_default().push(Node::Run(*earlier));
+                before.entry(OrderNode::Run(*later)).or_default().push(OrderNode::Run(*earlier));
             }
             if let Some((workflow, task)) = facts.parent.zip(facts.task.as_ref()) {
-                let upstream = || task.upstream.iter().map(|id| Node::Task(workflow, *id)).collect();
-                before.entry(Node::Task(workflow, task.id)).or_insert_with(upstream);
+                let upstream = || task.upstream.iter().map(|id| OrderNode::Task(workflow, *id)).collect();
+                before.entry(OrderNode::Task(workflow, task.id)).or_insert_with(upstream);
             }
         }
         before.retain(|_, earlier| !earlier.is_empty());
-        Self { runs, before, edges_left: Cell::new(EDGES + EDGES_A_RUN * runs.0.len()) }
+        Self { runs, before, edges_left: Cell::new(EDGES + EDGES_PER_RUN * runs.0.len()) }
     }
 
     /// Returns the ancestors of a run, nearest first.
-    pub(crate) fn ancestors(&self, run: &Run) -> impl Iterator<Item = Key> {
+    pub(crate) fn ancestors(&self, run: &LineageRun) -> impl Iterator<Item = NameHash> {
         std::iter::successors(run.facts.parent, |key| self.runs.0.get(key)?.facts.parent).take(MAX_ANCESTORS)
     }
 
     /// Returns whether the task graph rules out a race between two runs. Once the search budget is exhausted,
     /// it returns true for any run with dependencies.
-    pub(crate) fn separates(&self, one: &Run, other: &Run) -> bool {
+    pub(crate) fn separates(&self, one: &LineageRun, other: &LineageRun) -> bool {
         let (one, other) = (self.nodes(one.name.key), self.nodes(other.name.key));
         one.contains(&other[0])
             || other.contains(&one[0])
@@ -67,7 +67,7 @@ impl<'a> Order<'a> {
             || self.reaches(&other, &one) != Some(false)
     }
 
-    pub(crate) fn is_before(&self, earlier: &Run, later: &Run) -> bool {
+    pub(crate) fn is_before(&self, earlier: &LineageRun, later: &LineageRun) -> bool {
         self.reaches(&self.nodes(later.name.key), &self.nodes(earlier.name.key)) == Some(true)
     }
 
@@ -76,19 +76,19 @@ impl<'a> Order<'a> {
     }
 
     /// Returns the graph nodes of a run and of all tasks and runs that contain it.
-    fn nodes(&self, mut key: Key) -> Vec<Node> {
-        let mut nodes = vec![Node::Run(key)];
+    fn nodes(&self, mut key: NameHash) -> Vec<OrderNode> {
+        let mut nodes = vec![OrderNode::Run(key)];
         for _ in 0..MAX_ANCESTORS {
-            let Some(Run { facts, .. }) = self.runs.0.get(&key) else { break };
+            let Some(LineageRun { facts, .. }) = self.runs.0.get(&key) else { break };
             let Some(parent) = facts.parent else { break };
-            nodes.extend(facts.task.as_ref().map(|task| Node::Task(parent, task.id)));
-            nodes.push(Node::Run(parent));
+            nodes.extend(facts.task.as_ref().map(|task| OrderNode::Task(parent, task.id)));
+            nodes.push(OrderNode::Run(parent));
             key = parent;
         }
         nodes
     }
 
-    fn reaches(&self, later: &[Node], earlier: &[Node]) -> Option<bool> {
+    fn reaches(&self, later: &[OrderNode], earlier: &[OrderNode]) -> Option<bool> {
         let (mut next, mut seen) = (later.to_vec(), BTreeSet::new());
         while let Some(node) = next.pop() {
             for before in self.before.get(&node).into_iter().flatten() {
@@ -98,8 +98,8 @@ impl<'a> Order<'a> {
                 }
                 if seen.insert(*before) {
                     match before {
-                        Node::Run(key) => next.extend(self.nodes(*key)),
-                        Node::Task(..) => next.push(*before),
+                        OrderNode::Run(key) => next.extend(self.nodes(*key)),
+                        OrderNode::Task(..) => next.push(*before),
                     }
                 }
             }

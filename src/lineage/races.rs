@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    access::{Access, NEVER, Opening, accesses},
+    access::{DatasetAccess, NEVER, UpstreamAccess, accesses},
     event::Dataset,
     flaws::{Flaw, Flaws},
     hazard::{
@@ -28,9 +28,9 @@ use crate::{
         Hazard, HazardKind,
     },
     names,
-    order::Order,
-    run::{Ending, Runs},
-    sql::{Effect, Write},
+    order::RunOrder,
+    run::{RunEnding, Runs},
+    sql::{TableEffect, Write},
 };
 use quorate_types::UnixMillis;
 
@@ -47,17 +47,17 @@ const DEFAULT_POOL: &str = "default_pool";
 
 /// One of the two accesses in a race, including its upstream half if that is visible to the other access.
 #[derive(Clone, Copy)]
-pub(crate) struct Side<'a> {
-    pub(crate) access: &'a Access<'a>,
-    opening: Option<&'a Opening<'a>>,
+pub(crate) struct RaceSide<'a> {
+    pub(crate) access: &'a DatasetAccess<'a>,
+    opening: Option<&'a UpstreamAccess<'a>>,
 }
 
-impl<'a> Side<'a> {
+impl<'a> RaceSide<'a> {
     pub(crate) fn from(self) -> UnixMillis {
         self.opening.map_or(self.access.from, |opening| opening.from)
     }
 
-    pub(crate) fn effect(self) -> &'a Effect {
+    pub(crate) fn effect(self) -> &'a TableEffect {
         self.opening.map_or(&self.access.effect, |opening| &opening.together)
     }
 }
@@ -65,12 +65,12 @@ impl<'a> Side<'a> {
 pub(crate) struct Race<'a> {
     pub(crate) kind: HazardKind,
     confidence: Confidence,
-    pub(crate) sides: [Side<'a>; 2],
+    pub(crate) sides: [RaceSide<'a>; 2],
 }
 
 /// The options for a race search.
 #[derive(Clone, Copy)]
-pub(crate) struct Search {
+pub(crate) struct RaceSearch {
     pub(crate) least: Confidence,
     /// Whether runs without an end event are assumed to be still running. In a recording this is unknown.
     pub(crate) is_live: bool,
@@ -79,20 +79,20 @@ pub(crate) struct Search {
 /// Visits every data set that is written, with its races and whether some pairs were not compared.
 pub(crate) fn find(
     runs: &Runs,
-    search: Search,
+    search: RaceSearch,
     flaws: &mut Flaws,
     mut visit: impl FnMut(&Dataset, &[Race<'_>], bool),
 ) {
-    let order = Order::new(runs);
+    let order = RunOrder::new(runs);
     for (dataset, accesses) in &mut accesses(runs, &order, flaws) {
         // RACE-7: later overlaps of an abandoned run are only possible races, so only a search for those
         // needs them.
         let is_abandoned =
-            |access: &&mut Access<'_>| matches!(access.run.end(), Some((_, Ending::Abandoned)));
+            |access: &&mut DatasetAccess<'_>| matches!(access.run.end(), Some((_, RunEnding::Abandoned)));
         if search.least == Possible {
             accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = NEVER);
         }
-        if accesses.iter().any(|access| access.how().is_some()) {
+        if accesses.iter().any(|access| access.write_kind().is_some()) {
             if runs.is_of_rules_3() && names::is_stream(dataset) {
                 visit(dataset, &[], false); // RACE-2
                 continue;
@@ -108,14 +108,18 @@ pub(crate) fn find(
 }
 
 /// Returns the races among the accesses, and whether any comparisons were skipped.
-fn sweep<'a>(accesses: &'a [Access<'a>], order: &Order<'_>, search: Search) -> (Vec<Race<'a>>, bool) {
+fn sweep<'a>(
+    accesses: &'a [DatasetAccess<'a>],
+    order: &RunOrder<'_>,
+    search: RaceSearch,
+) -> (Vec<Race<'a>>, bool) {
     // Keep separate lists for readers, plain appends and all other writers, so that the first two cannot
     // displace the third.
-    let mut running: [Vec<&Access<'_>>; 3] = Default::default();
-    let mut by_version: BTreeMap<&str, &Access<'_>> = BTreeMap::new();
+    let mut running: [Vec<&DatasetAccess<'_>>; 3] = Default::default();
+    let mut by_version: BTreeMap<&str, &DatasetAccess<'_>> = BTreeMap::new();
     let (mut races, mut is_cut, mut is_full) = (Vec::new(), false, [false; 3]);
     for access in accesses {
-        let own = match access.how() {
+        let own = match access.write_kind() {
             None => 0,
             Some(Write::Append) if access.effect.read.is_none() && access.opening.is_none() => 1,
             Some(_) => 2,
@@ -144,19 +148,19 @@ fn sweep<'a>(accesses: &'a [Access<'a>], order: &Order<'_>, search: Search) -> (
     (races, is_cut)
 }
 
-fn makes_a_version(access: &Access<'_>) -> bool {
-    let has_completed = matches!(access.run.end(), Some((_, Ending::Completed)));
-    has_completed && access.how().is_some() && access.written_version != access.read_version
+fn makes_a_version(access: &DatasetAccess<'_>) -> bool {
+    let has_completed = matches!(access.run.end(), Some((_, RunEnding::Completed)));
+    has_completed && access.write_kind().is_some() && access.written_version != access.read_version
 }
 
 /// Classifies the conflict between two accesses, if any (RACE-2 to RACE-5).
-fn harm([one, other]: [Side<'_>; 2]) -> Option<(HazardKind, Confidence)> {
+fn classify_conflict([one, other]: [RaceSide<'_>; 2]) -> Option<(HazardKind, Confidence)> {
     use Write::{Append, Replace, Unknown};
     let (a, b) = (one.effect(), other.effect());
     let observed_if = |is_harmful| if is_harmful { Observed } else { Possible };
     match (&a.write, &b.write) {
         (None, None) => None,
-        (None, Some(_)) => harm([other, one]),
+        (None, Some(_)) => classify_conflict([other, one]),
         (Some((how, rows)), None) => {
             let has_steps = (a.is_stepwise || matches!(how, Replace | Unknown)) && !a.is_atomic;
             let confidence = observed_if(has_steps && other.access.read_version.is_none());
@@ -166,7 +170,7 @@ fn harm([one, other]: [Side<'_>; 2]) -> Option<(HazardKind, Confidence)> {
             if rows_a.is_disjoint(rows_b) || (a.is_locked && b.is_locked) {
                 return None;
             }
-            let is_stale = |effect: &Effect| effect.read.is_some() && !effect.is_locked;
+            let is_stale = |effect: &TableEffect| effect.read.is_some() && !effect.is_locked;
             let (hows, stale) = ([*how_a, *how_b], [is_stale(a), is_stale(b)]);
             if hows == [Append; 2] {
                 return stale
@@ -178,21 +182,21 @@ fn harm([one, other]: [Side<'_>; 2]) -> Option<(HazardKind, Confidence)> {
                 return Some((HazardKind::LostUpdate, Observed));
             }
             // RACE-4
-            let replaces = |how, effect: &Effect| matches!(how, Replace | Unknown) && !effect.is_locked;
+            let replaces = |how, effect: &TableEffect| matches!(how, Replace | Unknown) && !effect.is_locked;
             Some((HazardKind::TwoWriters, observed_if(replaces(*how_a, a) || replaces(*how_b, b))))
         }
     }
 }
 
 impl<'a> Race<'a> {
-    fn between(one: &'a Access<'a>, other: &'a Access<'a>, search: Search) -> Option<Self> {
+    fn between(one: &'a DatasetAccess<'a>, other: &'a DatasetAccess<'a>, search: RaceSearch) -> Option<Self> {
         let is_foreign = one.run.facts.parent != other.run.facts.parent;
         if is_foreign && (one.is_refilled || other.is_refilled) {
             return None;
         }
         let sides = [one, other]
-            .map(|access| Side { access, opening: access.opening.as_ref().filter(|_| is_foreign) });
-        let (kind, confidence) = harm(sides)?;
+            .map(|access| RaceSide { access, opening: access.opening.as_ref().filter(|_| is_foreign) });
+        let (kind, confidence) = classify_conflict(sides)?;
         // RACE-6
         let is_one_version = one.read_version.is_some() && one.read_version == other.read_version;
         if is_one_version && makes_a_version(one) && makes_a_version(other) {
@@ -204,15 +208,15 @@ impl<'a> Race<'a> {
         }
         // RACE-7
         let began = sides[0].from().max(sides[1].from());
-        let is_doubtful = |side: &Side<'_>| match side.access.run.end() {
+        let is_doubtful = |side: &RaceSide<'_>| match side.access.run.end() {
             None if side.access.awaits_sql => true,
-            None => !search.is_live && side.access.run.seen().is_some_and(|(_, last)| last < began),
-            Some((at, Ending::Abandoned)) if at <= began => true,
-            Some((_, Ending::Failed)) if !side.effect().is_stepwise || side.effect().is_atomic => true,
+            None => !search.is_live && side.access.run.observed_range().is_some_and(|(_, last)| last < began),
+            Some((at, RunEnding::Abandoned)) if at <= began => true,
+            Some((_, RunEnding::Failed)) if !side.effect().is_stepwise || side.effect().is_atomic => true,
             Some((at, _)) => side.access.run.start().is_none() && at == side.access.from,
         };
         // The second writer started from the version that the first one wrote.
-        let follows = |a: &Access<'_>, b: &Access<'_>| {
+        let follows = |a: &DatasetAccess<'_>, b: &DatasetAccess<'_>| {
             a.written_version.is_some() && a.written_version == b.read_version
         };
         let is_doubtful = sides.iter().any(is_doubtful) || (follows(one, other) != follows(other, one));
@@ -227,7 +231,7 @@ impl<'a> Race<'a> {
         one.filter(|pool| one == other && *pool != DEFAULT_POOL)
     }
 
-    pub(crate) fn witness(&self, dataset: &Dataset) -> Hazard {
+    pub(crate) fn to_hazard(&self, dataset: &Dataset) -> Hazard {
         let remedy = match self.shared_pool() {
             Some(pool) => format!("give pool {pool} one slot"),
             None if self.sides.iter().any(|side| side.opening.is_some()) => {
@@ -237,23 +241,23 @@ impl<'a> Race<'a> {
             None => "put both tasks into one pool with one slot, or make one wait for the other".to_owned(),
         };
         let mut hazard = Hazard::new(self.kind, self.confidence, dataset.clone(), remedy);
-        for Side { access, .. } in self.sides {
-            tell(access, &mut hazard);
+        for RaceSide { access, .. } in self.sides {
+            add_to_timeline(access, &mut hazard);
         }
         for opening in self.sides.iter().filter_map(|side| side.opening.map(|opening| (side.access, opening)))
         {
-            let (access, Opening { run, from, own, .. }) = opening;
+            let (access, UpstreamAccess { run, from, own, .. }) = opening;
             hazard.add(
                 *from,
                 &run.name,
-                format!("starts: {}, ahead of {}", in_words(own), access.run.name.job),
+                format!("starts: {}, ahead of {}", describe_effect(own), access.run.name.job),
             );
         }
         hazard
     }
 }
 
-fn tell(access: &Access<'_>, hazard: &mut Hazard) {
+fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
     let run = access.run;
     let version =
         |word, version: Option<&str>| version.map(|it| format!(" {word} version {it}")).unwrap_or_default();
@@ -261,23 +265,23 @@ fn tell(access: &Access<'_>, hazard: &mut Hazard) {
     hazard.add(
         access.from,
         &run.name,
-        format!("{starts}{}: {}", version("from", access.read_version), in_words(&access.effect)),
+        format!("{starts}{}: {}", version("from", access.read_version), describe_effect(&access.effect)),
     );
     if let Some((at, ending)) = run.end() {
         let what = match ending {
-            Ending::Completed => "completes",
-            Ending::Failed => "fails",
-            Ending::Retried => "has reported no end, and its retry starts",
-            Ending::Orphaned => "has reported no end, and its workflow ends",
-            Ending::Abandoned => "has reported no end, and an enclosing run has ended",
+            RunEnding::Completed => "completes",
+            RunEnding::Failed => "fails",
+            RunEnding::Retried => "has reported no end, and its retry starts",
+            RunEnding::Orphaned => "has reported no end, and its workflow ends",
+            RunEnding::Abandoned => "has reported no end, and an enclosing run has ended",
         };
         hazard.add(at, &run.name, format!("{what}{}", version("with", access.written_version)));
     }
     if run.end().is_none() {
         hazard.note(&run.name, "has reported no end");
     }
-    match (&run.facts.script, access.how()) {
-        (Some(script), _) if !script.is_whole => {
+    match (&run.facts.script, access.write_kind()) {
+        (Some(script), _) if !script.is_fully_parsed => {
             hazard.note(&run.name, "has SQL that cannot be read, so this may be harmless");
         }
         (Some(_), Some(Write::Unknown)) => {
@@ -288,7 +292,7 @@ fn tell(access: &Access<'_>, hazard: &mut Hazard) {
     }
 }
 
-fn in_words(effect: &Effect) -> String {
+fn describe_effect(effect: &TableEffect) -> String {
     let Some((how, rows)) = &effect.write else { return "reads it".to_owned() };
     let rows = if rows.is_all() { "rows" } else { "some rows" };
     let write = match how {

@@ -17,9 +17,9 @@ const MAX_COLUMNS: usize = 16;
 
 /// A 128-bit hash of a name or value that is only used for comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Key(i128);
+pub(crate) struct NameHash(i128);
 
-impl Key {
+impl NameHash {
     pub(crate) fn exact(name: &str) -> Self {
         Self::of_bytes(name.as_bytes())
     }
@@ -64,17 +64,17 @@ fn point(constant: &str) -> Option<(Scale, i128)> {
             Offset::UTC.to_timestamp(time).map_or(Timestamp::MAX.as_nanosecond(), Timestamp::as_nanosecond);
         Some((Scale::LocalTime, 2 * nanos))
     } else {
-        Some((Scale::Text, Key::caseless(constant).0))
+        Some((Scale::Text, NameHash::caseless(constant).0))
     }
 }
 
 /// The set of rows whose columns all fall within the given ranges. The default is all rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Rows(Vec<Column>);
+pub(crate) struct RowSet(Vec<Column>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 struct Column {
-    name: Key,
+    name: NameHash,
     scale: Scale,
     /// The inclusive ranges of values.
     ranges: Vec<(i128, i128)>,
@@ -100,21 +100,21 @@ impl Column {
     }
 }
 
-impl Rows {
-    pub(crate) fn equal(name: Key, constant: &str) -> Self {
+impl RowSet {
+    pub(crate) fn equal(name: NameHash, constant: &str) -> Self {
         let column = point(constant).map(|(scale, at)| Column { name, scale, ranges: vec![(at, at)] });
         Self(column.into_iter().collect())
     }
 
-    pub(crate) fn above(name: Key, low: Bound<&str>) -> Self {
-        Self::beyond(name, low, |at, gap| (at + gap, i128::MAX))
+    pub(crate) fn above(name: NameHash, low: Bound<&str>) -> Self {
+        Self::from_bound(name, low, |at, gap| (at + gap, i128::MAX))
     }
 
-    pub(crate) fn below(name: Key, high: Bound<&str>) -> Self {
-        Self::beyond(name, high, |at, gap| (i128::MIN, at - gap))
+    pub(crate) fn below(name: NameHash, high: Bound<&str>) -> Self {
+        Self::from_bound(name, high, |at, gap| (i128::MIN, at - gap))
     }
 
-    fn beyond(name: Key, bound: Bound<&str>, range: fn(i128, i128) -> (i128, i128)) -> Self {
+    fn from_bound(name: NameHash, bound: Bound<&str>, range: fn(i128, i128) -> (i128, i128)) -> Self {
         let (at, gap) = match bound {
             Bound::Included(constant) => (point(constant), 0),
             Bound::Excluded(constant) => (point(constant), 1),
@@ -146,12 +146,12 @@ impl Rows {
 
     pub(crate) fn or(mut self, other: Self) -> Self {
         self.0.retain(|own| other.0.iter().any(|column| own.is_like(column)));
-        self.refilled(other)
+        self.after_reinsert(other)
     }
 
     /// Returns the rows affected when these rows are deleted and `inserted` are added. For a column that the
     /// insert does not constrain, it is assumed to restore the deleted values.
-    pub(crate) fn refilled(mut self, inserted: Self) -> Self {
+    pub(crate) fn after_reinsert(mut self, inserted: Self) -> Self {
         for column in inserted.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.is_like(&column)) {
                 own.set([&own.ranges[..], &column.ranges].concat());
@@ -161,7 +161,7 @@ impl Rows {
     }
 
     /// Removes the constraint on a column, for example because an update may set it to any value.
-    pub(crate) fn without(mut self, name: Key) -> Self {
+    pub(crate) fn without(mut self, name: NameHash) -> Self {
         self.0.retain(|column| column.name != name);
         self
     }

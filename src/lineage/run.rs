@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use crate::{
     Version,
-    event::{Content, Dataset, Event, Exclusion, Facts, Phase, RunName},
+    event::{Content, Dataset, Exclusion, LineageEvent, RunFacts, RunName, RunPhase},
     flaws::{Flaw, Flaws},
-    live::History,
+    live::TrackerHistory,
     order::MAX_ANCESTORS,
-    rows::Key,
+    rows::NameHash,
     statements,
 };
 use quorate_types::{Millis, UnixMillis};
@@ -26,7 +26,7 @@ pub(crate) const MAX_DELAY: Millis = Millis::from_secs(600);
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) enum Ending {
+pub(crate) enum RunEnding {
     Completed,
     Failed,
     /// The run reported no end, and its next attempt started.
@@ -38,42 +38,42 @@ pub(crate) enum Ending {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Run {
+pub(crate) struct LineageRun {
     pub(crate) name: RunName,
-    pub(crate) facts: Facts,
+    pub(crate) facts: RunFacts,
     /// The time of the run's latest event of any type.
-    pub(crate) heard_at: UnixMillis,
+    pub(crate) last_event_at: UnixMillis,
     /// The times of the first and last START. The next two fields cover RUNNING and end events. Spark starts
     /// and completes a run several times.
-    starts: Option<Span>,
-    runs: Option<Span>,
-    ends: Option<Span>,
+    starts: Option<EventTimeRange>,
+    runs: Option<EventTimeRange>,
+    ends: Option<EventTimeRange>,
     has_failed: bool,
     /// The end inferred from other runs, if this run reported none.
-    presumed: Option<(UnixMillis, Ending)>,
+    presumed: Option<(UnixMillis, RunEnding)>,
     has_two_jobs: bool,
     exclusion: Exclusion,
     is_outside_workflow: bool,
 }
 
-type Span = (UnixMillis, UnixMillis);
+type EventTimeRange = (UnixMillis, UnixMillis);
 
-fn widen(span: &mut Option<Span>, at: UnixMillis) {
+fn widen(span: &mut Option<EventTimeRange>, at: UnixMillis) {
     *span = Some(span.map_or((at, at), |(first, last)| (first.min(at), last.max(at))));
 }
 
-impl Run {
+impl LineageRun {
     pub(crate) fn start(&self) -> Option<UnixMillis> {
         self.starts.map(|(first, _)| first)
     }
 
     /// Returns the times of the first and last events that show the run as running.
-    pub(crate) fn seen(&self) -> Option<Span> {
+    pub(crate) fn observed_range(&self) -> Option<EventTimeRange> {
         Some((self.starts.or(self.runs).or(self.ends)?.0, self.ends.or(self.runs).or(self.starts)?.1))
     }
 
-    pub(crate) fn end(&self) -> Option<(UnixMillis, Ending)> {
-        let ending = if self.has_failed { Ending::Failed } else { Ending::Completed };
+    pub(crate) fn end(&self) -> Option<(UnixMillis, RunEnding)> {
+        let ending = if self.has_failed { RunEnding::Failed } else { RunEnding::Completed };
         self.ends.map(|(_, last)| (last, ending)).or(self.presumed)
     }
 
@@ -86,10 +86,10 @@ impl Run {
     }
 
     pub(crate) fn is_open(&self, now: UnixMillis) -> bool {
-        let may_report = |(at, ending): (UnixMillis, Ending)| {
-            ending == Ending::Abandoned || ending == Ending::Orphaned && now < at.plus(GRACE)
+        let may_report = |(at, ending): (UnixMillis, RunEnding)| {
+            ending == RunEnding::Abandoned || ending == RunEnding::Orphaned && now < at.plus(GRACE)
         };
-        self.seen().is_some() && self.defect().is_none() && self.end().is_none_or(may_report)
+        self.observed_range().is_some() && self.defect().is_none() && self.end().is_none_or(may_report)
     }
 
     /// Returns the flaw that makes the run's timestamps unusable, if any.
@@ -115,19 +115,19 @@ impl Run {
     }
 
     /// Returns the key shared by all attempts of a task: workflow run, job name and map index.
-    fn instance(&self) -> Option<(Key, &str, Option<u64>)> {
+    fn instance(&self) -> Option<(NameHash, &str, Option<u64>)> {
         Some((self.facts.parent?, &self.name.job, self.facts.task.as_ref().and_then(|task| task.map_index)))
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Runs(pub(crate) BTreeMap<Key, Run>, #[borsh(skip)] pub(crate) Context);
+pub(crate) struct Runs(pub(crate) BTreeMap<NameHash, LineageRun>, #[borsh(skip)] pub(crate) RunContext);
 
 /// The rules version and history used to evaluate runs, in addition to their own events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Context {
+pub(crate) struct RunContext {
     pub(crate) version: Version,
-    pub(crate) history: History,
+    pub(crate) history: TrackerHistory,
 }
 
 impl Runs {
@@ -143,16 +143,16 @@ impl Runs {
 
     /// Adds an event to its run. Returns whether the event may reveal a previously unknown overlap in the
     /// past.
-    pub(crate) fn add(&mut self, event: Event) -> bool {
+    pub(crate) fn add(&mut self, event: LineageEvent) -> bool {
         let at = event.at();
         let Content::Run(phase, facts) = event.content else { return false };
         if self.is_of_rules_3() {
             self.1.history.links.add(&facts.mentions, at);
         }
-        let run = self.0.entry(event.run.key).or_insert_with(|| Run {
+        let run = self.0.entry(event.run.key).or_insert_with(|| LineageRun {
             name: event.run.clone(),
-            facts: Facts::default(),
-            heard_at: at,
+            facts: RunFacts::default(),
+            last_event_at: at,
             starts: None,
             runs: None,
             ends: None,
@@ -162,29 +162,30 @@ impl Runs {
             exclusion: Exclusion::None,
             is_outside_workflow: false,
         });
-        let news =
-            |run: &Run| (run.start(), run.facts.mentions.len(), run.presumed.filter(|_| run.ends.is_none()));
+        let news = |run: &LineageRun| {
+            (run.start(), run.facts.mentions.len(), run.presumed.filter(|_| run.ends.is_none()))
+        };
         let before = news(run);
         run.has_two_jobs |= run.name != event.run;
         if event.run < run.name && event.exclusion != Exclusion::Rejected {
             run.name = event.run;
         }
         run.exclude(event.exclusion);
-        run.has_failed |= phase == Phase::Fail;
-        run.heard_at = run.heard_at.max(at);
+        run.has_failed |= phase == RunPhase::Fail;
+        run.last_event_at = run.last_event_at.max(at);
         run.facts.merge(*facts);
         match phase {
-            Phase::Start => widen(&mut run.starts, at),
-            Phase::Running => widen(&mut run.runs, at),
-            Phase::Complete | Phase::Fail => widen(&mut run.ends, at),
-            Phase::Other => {}
+            RunPhase::Start => widen(&mut run.starts, at),
+            RunPhase::Running => widen(&mut run.runs, at),
+            RunPhase::Complete | RunPhase::Fail => widen(&mut run.ends, at),
+            RunPhase::Other => {}
         }
         before != news(run)
     }
 
     /// Updates each run with what its workflow and retries imply. An inferred end is kept after those runs
     /// are evicted.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn infer_from_related_runs(&mut self) {
         if self.is_of_rules_3() {
             let lost = self.0.values().filter(|run| run.exclusion != Exclusion::None);
             // If one of a run's statements is lost, the run's effect is unknown.
@@ -200,33 +201,34 @@ impl Runs {
 
     fn presume_ends(&mut self) {
         let mut attempts: BTreeMap<_, BTreeMap<UnixMillis, Option<u64>>> = BTreeMap::new();
-        for run in self.sound() {
+        for run in self.valid_runs() {
             if let Some((instance, start)) = run.instance().zip(run.start()) {
                 attempts.entry(instance).or_default().insert(start, run.attempt());
             }
         }
-        let settle = |run: &Run| {
-            let (first, last) = run.seen()?;
+        let settle = |run: &LineageRun| {
+            let (first, last) = run.observed_range()?;
             // A job submitted by a task may outlive the task.
             let workflow =
                 self.parent(run).filter(|parent| parent.facts.task.is_none() && parent.defect().is_none());
             let ended = workflow.and_then(|workflow| workflow.ends).map(|(_, at)| at);
-            let is_early = workflow.and_then(Run::start).is_some_and(|start| first.plus(GRACE) < start);
+            let is_early =
+                workflow.and_then(LineageRun::start).is_some_and(|start| first.plus(GRACE) < start);
             // A detached job outlives its parent, but a task does not outlive its workflow.
             let may_outlive = self.is_of_rules_3() && run.facts.task.is_none();
             let is_outside = is_early || !may_outlive && ended.is_some_and(|at| last > at.plus(MAX_DELAY));
             let ancestors =
                 std::iter::successors(self.parent(run), |run| self.parent(run)).take(MAX_ANCESTORS);
             let failures = ancestors
-                .filter_map(Run::end)
-                .filter(|(_, ending)| matches!(ending, Ending::Failed | Ending::Retried));
+                .filter_map(LineageRun::end)
+                .filter(|(_, ending)| matches!(ending, RunEnding::Failed | RunEnding::Retried));
             let failed = failures.map(|(at, _)| at).min().filter(|_| may_outlive);
-            let unreported = if may_outlive { Ending::Abandoned } else { Ending::Orphaned };
+            let unreported = if may_outlive { RunEnding::Abandoned } else { RunEnding::Orphaned };
             let next =
                 attempts.get(&run.instance()?).and_then(|all| all.range(last.plus(Millis::new(1))..).next());
             let retried = next.filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt());
             let ends = [
-                retried.map(|(at, _)| (*at, Ending::Retried)),
+                retried.map(|(at, _)| (*at, RunEnding::Retried)),
                 ended.into_iter().chain(failed).min().map(|at| (at.max(last), unreported)),
             ];
             let noted = run.presumed.filter(|(at, _)| *at >= last);
@@ -240,32 +242,33 @@ impl Runs {
         }
     }
 
-    pub(crate) fn parent(&self, run: &Run) -> Option<&Run> {
+    pub(crate) fn parent(&self, run: &LineageRun) -> Option<&LineageRun> {
         self.0.get(&run.facts.parent?)
     }
 
     /// Returns the outermost run that a run is part of, or the run itself.
-    pub(crate) fn root(&self, run: &Run) -> Key {
+    pub(crate) fn root(&self, run: &LineageRun) -> NameHash {
         let ancestors = std::iter::successors(run.facts.parent, |key| self.0.get(key)?.facts.parent);
         ancestors.take(MAX_ANCESTORS).last().unwrap_or(run.name.key)
     }
 
     /// Returns the runs whose timestamps are trustworthy.
-    pub(crate) fn sound(&self) -> impl Iterator<Item = &Run> {
+    pub(crate) fn valid_runs(&self) -> impl Iterator<Item = &LineageRun> {
         self.0.values().filter(|run| run.defect().is_none())
     }
 
     /// Records the flaws of all runs. `now` is `None` for a recording, where no more end events can arrive.
     pub(crate) fn note_flaws(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
         for run in self.0.values() {
-            let Facts { script, mentions, .. } = &run.facts;
+            let RunFacts { script, mentions, .. } = &run.facts;
             let is_over = now.is_none_or(|now| !run.is_open(now));
-            let no_start = (run.starts.is_none() && run.seen().is_some()).then_some(Flaw::NoStart);
-            let no_end = (run.ends.is_none() && run.seen().is_some() && is_over).then_some(Flaw::NoEnd);
+            let no_start = (run.starts.is_none() && run.observed_range().is_some()).then_some(Flaw::NoStart);
+            let no_end =
+                (run.ends.is_none() && run.observed_range().is_some() && is_over).then_some(Flaw::NoEnd);
             let lacks_outputs = is_over
                 && statements::owner(self, run).is_none()
                 && mentions.iter().all(|mention| mention.write.is_none());
-            let of_sql = script.as_ref().and_then(|script| match script.is_whole {
+            let of_sql = script.as_ref().and_then(|script| match script.is_fully_parsed {
                 false => Some(Flaw::UnreadableSql),
                 true => (script.writes() && lacks_outputs).then_some(Flaw::NoOutputs),
             });

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    access::Access,
-    rows::Key,
-    run::{Run, Runs},
-    sql::Script,
+    access::DatasetAccess,
+    rows::NameHash,
+    run::{LineageRun, Runs},
+    sql::SqlEffects,
 };
 
 /// Parts of the names of Spark commands that run another query inside.
@@ -18,12 +18,12 @@ const OUTER_COMMANDS: [&str; 2] = ["table_as_select", "save_into_data_source_com
 /// The starts of the names that dbt's structured logs give the jobs that write.
 const DBT_WRITERS: [&str; 3] = ["model.", "seed.", "snapshot."];
 
-pub(crate) fn is_dbt_writer(run: &Run) -> bool {
+pub(crate) fn is_dbt_writer(run: &LineageRun) -> bool {
     run.facts.parent.is_some() && DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start))
 }
 
 /// Returns whether a run's children may still report the statement with which it writes.
-pub(crate) fn awaits_sql(runs: &Runs, run: &Run, has_statements: bool) -> bool {
+pub(crate) fn awaits_sql(runs: &Runs, run: &LineageRun, has_statements: bool) -> bool {
     runs.is_of_rules_3()
         && run.end().is_none()
         && run.facts.script.is_none()
@@ -32,33 +32,34 @@ pub(crate) fn awaits_sql(runs: &Runs, run: &Run, has_statements: bool) -> bool {
 }
 
 /// Returns the parent run if this run is a SQL statement that operates on the parent's data sets.
-pub(crate) fn owner<'a>(runs: &'a Runs, run: &Run) -> Option<&'a Run> {
+pub(crate) fn owner<'a>(runs: &'a Runs, run: &LineageRun) -> Option<&'a LineageRun> {
     let is_statement = runs.is_of_rules_3() && run.facts.script.is_some() && run.facts.mentions.is_empty();
     runs.parent(run)
         .filter(|parent| is_statement && parent.facts.script.is_none() && !parent.facts.mentions.is_empty())
 }
 
 /// Returns the combined SQL of each run whose statements are reported as child runs.
-pub(crate) fn scripts(runs: &Runs) -> BTreeMap<Key, Script> {
-    let mut children: BTreeMap<Key, Vec<&Run>> = BTreeMap::new();
+pub(crate) fn scripts(runs: &Runs) -> BTreeMap<NameHash, SqlEffects> {
+    let mut children: BTreeMap<NameHash, Vec<&LineageRun>> = BTreeMap::new();
     for run in runs.0.values() {
         if let Some(parent) = owner(runs, run) {
             children.entry(parent.name.key).or_default().push(run);
         }
     }
-    let joined = |(parent, mut children): (Key, Vec<&Run>)| {
-        children.sort_by_key(|child| child.seen());
-        (parent, Script::join(children.iter().filter_map(|child| child.facts.script.as_ref())))
+    let joined = |(parent, mut children): (NameHash, Vec<&LineageRun>)| {
+        children.sort_by_key(|child| child.observed_range());
+        (parent, SqlEffects::join(children.iter().filter_map(|child| child.facts.script.as_ref())))
     };
     children.into_iter().map(joined).collect()
 }
 
 /// Removes the accesses that lie within the write of a Spark command of the same application. They must be sorted by their start.
-pub(crate) fn remove_inner(accesses: &mut Vec<Access<'_>>) {
-    let is_outer =
-        |run: &Run| run.facts.task.is_none() && OUTER_COMMANDS.iter().any(|it| run.name.job.contains(it));
-    let mut outer: BTreeMap<Key, Vec<_>> = BTreeMap::new();
-    for access in accesses.iter().filter(|access| is_outer(access.run) && access.how().is_some()) {
+pub(crate) fn remove_inner(accesses: &mut Vec<DatasetAccess<'_>>) {
+    let is_outer = |run: &LineageRun| {
+        run.facts.task.is_none() && OUTER_COMMANDS.iter().any(|it| run.name.job.contains(it))
+    };
+    let mut outer: BTreeMap<NameHash, Vec<_>> = BTreeMap::new();
+    for access in accesses.iter().filter(|access| is_outer(access.run) && access.write_kind().is_some()) {
         if let Some(application) = access.run.facts.parent {
             outer.entry(application).or_default().push((access.from, access.to, access.run));
         }

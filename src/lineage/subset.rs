@@ -6,69 +6,71 @@ use std::ops::Bound::{Excluded, Included};
 use crate::{
     event::{Dataset, MAX_LISTED},
     json::Json,
-    rows::{Key, Rows},
+    rows::{NameHash, RowSet},
 };
 
 /// The maximum nesting depth of `binary` conditions. Each level parses its nested JSON again.
 const MAX_DEPTH: usize = 16;
 
 /// Returns the rows of a condition of any kind: `partition`, `location`, `compare` or `binary`.
-pub(crate) fn rows(condition: Json<'_>, dataset: &Dataset) -> Rows {
-    within(condition, dataset, MAX_DEPTH)
+pub(crate) fn rows(condition: Json<'_>, dataset: &Dataset) -> RowSet {
+    rows_with_depth_limit(condition, dataset, MAX_DEPTH)
 }
 
-fn within(condition: Json<'_>, dataset: &Dataset, depth: usize) -> Rows {
-    let Some(depth) = depth.checked_sub(1) else { return Rows::default() };
+fn rows_with_depth_limit(condition: Json<'_>, dataset: &Dataset, depth: usize) -> RowSet {
+    let Some(depth) = depth.checked_sub(1) else { return RowSet::default() };
     let [locations, left, right, operator, comparison] =
         condition.fields(["locations", "left", "right", "operator", "comparison"]);
-    let side = |json| within(json, dataset, depth);
-    match operator.word().as_str() {
+    let side = |json| rows_with_depth_limit(json, dataset, depth);
+    match operator.uppercase_text().as_str() {
         "AND" => side(left).and(side(right)),
         "OR" => side(left).or(side(right)),
         _ if locations.is_list() => any(locations, |json| location(&json.text()?, dataset)),
-        _ if left.is_object() => compared(left, &comparison.word(), right).unwrap_or_default(),
+        _ if left.is_object() => {
+            comparison_rows(left, &comparison.uppercase_text(), right).unwrap_or_default()
+        }
         _ => partitions(condition),
     }
 }
 
-fn any<'a>(list: Json<'a>, rows: impl Fn(Json<'a>) -> Option<Rows>) -> Rows {
+fn any<'a>(list: Json<'a>, rows: impl Fn(Json<'a>) -> Option<RowSet>) -> RowSet {
     let items = list.items(MAX_LISTED).unwrap_or_default();
-    items.into_iter().map(|item| rows(item).unwrap_or_default()).reduce(Rows::or).unwrap_or_default()
+    items.into_iter().map(|item| rows(item).unwrap_or_default()).reduce(RowSet::or).unwrap_or_default()
 }
 
-pub(crate) fn partitions(condition: Json<'_>) -> Rows {
+pub(crate) fn partitions(condition: Json<'_>) -> RowSet {
     any(condition.field("partitions"), |partition| {
-        let mut rows = Rows::default();
+        let mut rows = RowSet::default();
         partition.field("dimensions").each(&mut |column, value| {
             if let Some(value) = value.text() {
-                rows = std::mem::take(&mut rows).and(Rows::equal(Key::caseless(column), &value));
+                rows = std::mem::take(&mut rows).and(RowSet::equal(NameHash::caseless(column), &value));
             }
         });
         Some(rows)
     })
 }
 
-fn compared(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<Rows> {
+fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<RowSet> {
     let pair =
         |field: Json<'_>, literal: Json<'_>| field.field("field").text().zip(literal.field("value").text());
     let plain = pair(left, right);
     let is_mirrored = plain.is_none();
     let (column, value) = plain.or_else(|| pair(right, left))?;
-    let column = Key::caseless(&column);
+    let column = NameHash::caseless(&column);
     let (is_greater, bound) = match comparison {
-        "EQUAL" => return Some(Rows::equal(column, &value)),
+        "EQUAL" => return Some(RowSet::equal(column, &value)),
         "GREATER_THAN" => (true, Excluded(&*value)),
         "GREATER_EQUAL_THAN" => (true, Included(&*value)),
         "LESS_THAN" => (false, Excluded(&*value)),
         "LESS_EQUAL_THAN" => (false, Included(&*value)),
         _ => return None,
     };
-    Some(if is_greater == is_mirrored { Rows::below(column, bound) } else { Rows::above(column, bound) })
+    Some(if is_greater == is_mirrored { RowSet::below(column, bound) } else { RowSet::above(column, bound) })
 }
 
 /// Returns the rows at a location, or `None` if it is outside the data set's directory and so cannot be
 /// compared.
-fn location(uri: &str, dataset: &Dataset) -> Option<Rows> {
+fn location(uri: &str, dataset: &Dataset) -> Option<RowSet> {
     let path = uri.split_once("://").map_or(Some(uri), |(_, rest)| Some(rest.split_once('/')?.1))?;
     let below = path
         .trim_start_matches("file:")
@@ -78,17 +80,17 @@ fn location(uri: &str, dataset: &Dataset) -> Option<Rows> {
 }
 
 /// Returns the rows under a path within a data set. `day=1` is a column, and any other part counts by its position.
-pub(crate) fn of_path(path: &str) -> Rows {
+pub(crate) fn of_path(path: &str) -> RowSet {
     // A glob pattern or an escape sequence cannot be compared literally.
     let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');
     let column = |(position, part): (usize, &str)| match part.split_once('=') {
-        Some((column, value)) => Rows::equal(Key::caseless(column), value),
-        None => Rows::equal(Key::exact(&format!("/{position}")), part),
+        Some((column, value)) => RowSet::equal(NameHash::caseless(column), value),
+        None => RowSet::equal(NameHash::exact(&format!("/{position}")), part),
     };
     path.split('/')
         .filter(|part| !part.is_empty())
         .take_while(is_literal)
         .enumerate()
         .map(column)
-        .fold(Rows::default(), Rows::and)
+        .fold(RowSet::default(), RowSet::and)
 }

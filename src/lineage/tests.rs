@@ -1,7 +1,7 @@
 //! Tests hazard detection on events in the form that clients send.
 
 mod bad_input;
-mod circles;
+mod deadlocks;
 mod engines;
 mod equivalence;
 mod live;
@@ -13,7 +13,7 @@ mod races;
 use serde_json::Value;
 
 use super::{
-    Confidence, Event, Examined, decode, examine,
+    Confidence, LineageEvent, RecordingAnalysis, decode, examine,
     testing::{Edit, REBUILD, at, end, event, start},
 };
 
@@ -21,22 +21,22 @@ const TAKE: &str = "CREATE TEMP TABLE seen AS SELECT n FROM t; UPDATE t SET n = 
 const APPEND: &str = "INSERT INTO t SELECT * FROM u";
 const READ: &str = "SELECT * FROM t";
 
-fn decoded(events: &[Value]) -> Vec<Event> {
+fn decode_events(events: &[Value]) -> Vec<LineageEvent> {
     let events = decode(&serde_json::to_vec(events).expect("it is JSON")).expect("it is a list");
     events.into_iter().filter_map(|event| event.expect("it is an event")).collect()
 }
 
 /// Analyzes the events, and checks that reversing and duplicating them gives the same hazards.
-fn examined(events: &[Value]) -> Examined {
-    let events = decoded(events);
+fn analyze_events(events: &[Value]) -> RecordingAnalysis {
+    let events = decode_events(events);
     let again = examine(events.iter().rev().chain(&events).cloned().collect(), Confidence::Possible);
     let examined = examine(events, Confidence::Possible);
     assert_eq!(examined.hazards, again.hazards);
     examined
 }
 
-fn found(events: &[Value]) -> String {
-    let hazards = examined(events).hazards;
+fn hazard_summary(events: &[Value]) -> String {
+    let hazards = analyze_events(events).hazards;
     hazards
         .iter()
         .map(|it| format!("{} {}", <&str>::from(it.confidence), <&str>::from(it.kind)))

@@ -4,30 +4,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     access::NEVER,
-    event::{Content, Dataset, Event, Exclusion},
-    live::MAX_DOUBT,
-    rows::Key,
-    run::{Run, Runs},
+    event::{Content, Dataset, Exclusion, LineageEvent},
+    live::MAX_PARTIAL_DURATION,
+    rows::NameHash,
+    run::{LineageRun, Runs},
 };
 use quorate_types::UnixMillis;
 
 /// The parts of a tracker's state that determine which data sets are unknown in a window.
-pub(crate) struct Doubts<'a> {
+pub(crate) struct UncertaintyCheck<'a> {
     pub(crate) runs: &'a Runs,
     /// The runs with new facts in this window.
-    pub(crate) news: &'a BTreeSet<Key>,
+    pub(crate) updated_runs: &'a BTreeSet<NameHash>,
     pub(crate) now: UnixMillis,
     pub(crate) forgotten_until: UnixMillis,
 }
 
-impl<'a> Doubts<'a> {
+impl<'a> UncertaintyCheck<'a> {
     /// Returns the unknown data sets, possibly with duplicates.
     pub(crate) fn datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
         // A run without data sets may be a statement that works on its parent's.
-        let owner =
-            |run: &'a Run| self.runs.parent(run).filter(|_| run.facts.mentions.is_empty()).unwrap_or(run);
+        let owner = |run: &'a LineageRun| {
+            self.runs.parent(run).filter(|_| run.facts.mentions.is_empty()).unwrap_or(run)
+        };
         let doubtful = self.runs.0.values().filter(|run| self.is_doubtful(run)).map(owner);
-        let doubtful: BTreeMap<Key, &Run> = doubtful.map(|run| (run.name.key, run)).collect();
+        let doubtful: BTreeMap<NameHash, &LineageRun> = doubtful.map(|run| (run.name.key, run)).collect();
         let named =
             doubtful.into_values().flat_map(|run| &run.facts.mentions).map(|mention| &mention.dataset);
         named.chain(self.shared_with_left_out()).cloned()
@@ -36,7 +37,7 @@ impl<'a> Doubts<'a> {
     /// Returns whether a SQL statement with an unknown parent was excluded or arrived too late. It may have
     /// accessed any data set.
     pub(crate) fn has_unattributed_loss(&self) -> bool {
-        self.news.iter().filter_map(|key| self.runs.0.get(key)).any(|run| {
+        self.updated_runs.iter().filter_map(|key| self.runs.0.get(key)).any(|run| {
             let facts = &run.facts;
             let is_statement = facts.script.is_some() && facts.mentions.is_empty() && facts.task.is_none();
             let is_lost =
@@ -45,10 +46,11 @@ impl<'a> Doubts<'a> {
         })
     }
 
-    fn is_doubtful(&self, run: &Run) -> bool {
-        let has_news = self.news.contains(&run.name.key);
+    fn is_doubtful(&self, run: &LineageRun) -> bool {
+        let has_news = self.updated_runs.contains(&run.name.key);
         if run.defect().is_some() {
-            return has_news || !run.has_reported_end() && self.now.since(run.heard_at) <= MAX_DOUBT;
+            return has_news
+                || !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_PARTIAL_DURATION;
         }
         // The run's change may have started in an upstream task. The runs that overlapped that task are only
         // retained if the workflow is valid.
@@ -57,7 +59,7 @@ impl<'a> Doubts<'a> {
                 && self.runs.parent(run).is_some_and(|workflow| workflow.defect().is_some())
         };
         let lacks_past = run.start().is_none_or(|start| start < self.forgotten_until);
-        has_news && run.seen().is_some() && (lacks_past || lacks_workflow())
+        has_news && run.observed_range().is_some() && (lacks_past || lacks_workflow())
     }
 
     /// Returns the data sets on which a current run may overlap an excluded run.
@@ -71,15 +73,16 @@ impl<'a> Doubts<'a> {
         // The latest end of the excluded runs, by data set and by whether they write it.
         let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
         for run in left_out {
-            let end = if run.has_reported_end() { run.heard_at } else { NEVER };
+            let end = if run.has_reported_end() { run.last_event_at } else { NEVER };
             for mention in &run.facts.mentions {
                 let latest = ends.entry((usual(&mention.dataset), mention.write.is_some())).or_insert(end);
                 *latest = end.max(*latest);
             }
         }
-        let is_current = |run: &&Run| self.news.contains(&run.name.key) || run.is_open(self.now);
+        let is_current =
+            |run: &&LineageRun| self.updated_runs.contains(&run.name.key) || run.is_open(self.now);
         let mut shared = Vec::new();
-        for run in self.runs.sound().filter(is_current) {
+        for run in self.runs.valid_runs().filter(is_current) {
             for mention in &run.facts.mentions {
                 let dataset = usual(&mention.dataset);
                 let overlaps =
@@ -94,9 +97,9 @@ impl<'a> Doubts<'a> {
 }
 
 /// Returns the resources of the programs that have lost a step.
-pub(crate) fn resources(steps: &BTreeSet<Event>) -> impl Iterator<Item = Dataset> {
+pub(crate) fn resources(steps: &BTreeSet<LineageEvent>) -> impl Iterator<Item = Dataset> {
     let lost = steps.iter().filter(|step| step.exclusion != Exclusion::None);
-    let runs: BTreeSet<Key> = lost.map(|step| step.run.key).collect();
+    let runs: BTreeSet<NameHash> = lost.map(|step| step.run.key).collect();
     steps.iter().filter(move |step| runs.contains(&step.run.key)).filter_map(|step| {
         let Content::Step(_, name) = &step.content else { return None };
         Some(Dataset { namespace: step.run.namespace.clone(), name: name.clone() })

@@ -9,9 +9,12 @@ use std::{
     sync::Arc,
 };
 
-use crate::{intake::Unseen, origins::Origins, point::MetricKind, series::Entry, share::Kinds};
+use crate::{
+    intake::UnseenSources, origins::Origins, partition::SummariesByKind, point::MetricKind,
+    series::SeriesEntry,
+};
 use quorate_documents::{
-    observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary},
+    observation::{AttributeValue, Attributes, PendingSeries, SeriesKey, SeriesSummary},
     policy::Selector,
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
@@ -82,24 +85,24 @@ impl Cadence {
         of_metric: Option<Millis>,
         limit: Millis,
         end: UnixMillis,
-    ) -> Option<Awaited> {
+    ) -> Option<PendingSeries> {
         let age = end.since(self.time);
         let longest = self.gaps.into_iter().flatten().max();
         if longest.map_or(age > limit, |longest| age.times(2) >= longest.times(3)) {
             return None;
         }
         if self.is_partial {
-            return Some(Awaited::Unseen);
+            return Some(PendingSeries::Unseen);
         }
         Some(match kind {
             MetricKind::Gauge | MetricKind::Sum if self.shortest().or(of_metric) >= Some(age) => {
-                Awaited::Level(self.value)
+                PendingSeries::Level(self.value)
             }
-            MetricKind::Gauge | MetricKind::Sum => Awaited::OverdueLevel(self.value),
+            MetricKind::Gauge | MetricKind::Sum => PendingSeries::OverdueLevel(self.value),
             MetricKind::RisingSum
             | MetricKind::Histogram
             | MetricKind::ExponentialHistogram
-            | MetricKind::Summary => Awaited::Increase(self.value),
+            | MetricKind::Summary => PendingSeries::Increase(self.value),
         })
     }
 }
@@ -107,7 +110,7 @@ impl Cadence {
 /// Tracks since when the monitor has received data without loss. A series whose export was lost is unknown
 /// until its next export.
 #[derive(Clone, Debug)]
-pub(crate) struct Rounds {
+pub(crate) struct ExportTracker {
     all: UnixMillis,
     /// The time of the newest loss among the sources without a dedicated quota.
     others: UnixMillis,
@@ -130,20 +133,20 @@ pub(crate) type ExportIntervals = BTreeMap<SourceId, BTreeMap<String, Millis>>;
 
 /// The series of one metric, split by whether they had a sample in the window.
 #[derive(Debug, Default)]
-struct Metric<'a> {
+struct MetricSeries<'a> {
     /// The longest export interval among the series with a sample.
     interval: Option<Millis>,
     sampled: Vec<&'a SeriesKey>,
-    others: Vec<(&'a Entry, &'a Cadence)>,
+    others: Vec<(&'a SeriesEntry, &'a Cadence)>,
 }
 
-impl<'a> Metric<'a> {
+impl<'a> MetricSeries<'a> {
     fn keys(&self) -> impl Iterator<Item = &'a SeriesKey> {
         self.sampled.iter().copied().chain(self.others.iter().map(|(entry, _)| &*entry.key))
     }
 }
 
-impl Rounds {
+impl ExportTracker {
     pub(crate) const fn new(started_at: UnixMillis) -> Self {
         Self {
             all: started_at,
@@ -158,7 +161,7 @@ impl Rounds {
 
     /// Loads the intervals and selectors that were saved before the restart, and saves later changes to
     /// `origins`.
-    pub(crate) fn exchange_intervals(&mut self, origins: &mut Origins) {
+    pub(crate) fn sync_with_origins(&mut self, origins: &mut Origins) {
         self.inherited.get_or_insert_with(|| origins.intervals().clone());
         self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
         let Some(selection) = &self.selection else {
@@ -189,7 +192,7 @@ impl Rounds {
     }
 
     /// Records the losses of a closed window.
-    pub(crate) fn note_losses(&mut self, unseen: &Unseen, window: WindowIndex, length: Millis) {
+    pub(crate) fn note_losses(&mut self, unseen: &UnseenSources, window: WindowIndex, length: Millis) {
         let end = window.close(length);
         if unseen.anything {
             self.all = end;
@@ -209,14 +212,15 @@ impl Rounds {
     /// Returns the awaited series of the window that has just closed. `is_pooled` says whether a metric is summed over all sources.
     pub(crate) fn awaited<'a>(
         &mut self,
-        entries: impl Iterator<Item = &'a Entry>,
+        entries: impl Iterator<Item = &'a SeriesEntry>,
         has_quota: impl Fn(&SourceId) -> bool,
         is_pooled: impl Fn(&str) -> bool,
         window: WindowIndex,
         length: Millis,
-    ) -> Kinds {
+    ) -> SummariesByKind {
         let (start, end) = (window.start(length), window.close(length));
-        let (mut metrics, mut awaited) = (BTreeMap::<(&SourceId, &str), Metric<'_>>::new(), Kinds::new());
+        let (mut metrics, mut awaited) =
+            (BTreeMap::<(&SourceId, &str), MetricSeries<'_>>::new(), SummariesByKind::new());
         for (entry, cadence) in entries.filter_map(|entry| Some((entry, entry.cadence.as_deref()?))) {
             let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
             if cadence.time >= start {
@@ -239,7 +243,7 @@ impl Rounds {
         // A series that was already selected does not reveal the export interval of newly selected ones, in
         // any source.
         let widened_by = |(_, added, before): &(_, Arc<SeriesSelection>, Arc<SeriesSelection>)| {
-            let known = metrics.values().flat_map(Metric::keys);
+            let known = metrics.values().flat_map(MetricSeries::keys);
             known.filter(|key| added.names(key) && before.names(key)).map(|key| key.name.as_str()).collect()
         };
         let widened: Vec<BTreeSet<&str>> = self.added.iter().map(widened_by).collect();
@@ -263,7 +267,7 @@ impl Rounds {
             let interval = interval.unwrap_or(longest_interval(length));
             let inherited = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
             if is_within(lost, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
-                awaited.extend([unseen(source, name)]);
+                awaited.extend([unseen_metric_entry(source, name)]);
             }
             // A new selector may match series that have not exported since it was added and that are slower
             // than any known series. Only the values that it matches become lower bounds.
@@ -284,7 +288,7 @@ impl Rounds {
 /// Returns the saved export intervals, each raised to the measured interval if that is longer.
 fn slow_intervals(
     mut intervals: ExportIntervals,
-    metrics: &BTreeMap<(&SourceId, &str), Metric<'_>>,
+    metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'_>>,
     window: Millis,
 ) -> ExportIntervals {
     let slow = metrics.iter().filter_map(|(key, metric)| {
@@ -302,26 +306,26 @@ fn slow_intervals(
 
 /// Returns one placeholder entry per metric, to replace these series when the report has no capacity for all
 /// of them.
-pub(crate) fn condensed(awaited: &Kinds) -> Kinds {
+pub(crate) fn condense_by_metric(awaited: &SummariesByKind) -> SummariesByKind {
     let metrics: BTreeSet<_> = awaited.keys().map(|(key, _)| (&key.source, key.name.as_str())).collect();
-    metrics.into_iter().map(|(source, name)| unseen(source, name)).collect()
+    metrics.into_iter().map(|(source, name)| unseen_metric_entry(source, name)).collect()
 }
 
 /// Returns the report entry that marks a series' value as a lower bound.
 pub(crate) fn lower_bound(key: SeriesKey) -> ((SeriesKey, MetricKind), SeriesSummary) {
-    unseen_like(key, SIBLINGS)
+    unseen_entry(key, SIBLINGS)
 }
 
-fn unseen(source: &SourceId, name: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
+fn unseen_metric_entry(source: &SourceId, name: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
     let (attributes, resource) = (Attributes::new(), Attributes::new());
-    unseen_like(
+    unseen_entry(
         SeriesKey { source: source.clone(), name: name.to_owned(), attributes, resource },
-        Awaited::ANY_SERIES,
+        PendingSeries::ANY_SERIES,
     )
 }
 
-fn unseen_like(mut key: SeriesKey, marker: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
+fn unseen_entry(mut key: SeriesKey, marker: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
     let own = key.resource.iter().map(|(name, value)| (name.clone(), value.clone()));
     key.resource = own.chain([(marker.to_owned(), AttributeValue::Integer(1))]).collect();
-    ((key, MetricKind::Gauge), SeriesSummary::Awaited(Awaited::Unseen))
+    ((key, MetricKind::Gauge), SeriesSummary::Awaited(PendingSeries::Unseen))
 }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{point::MetricKind, reason::Reason, series::MAX_SOURCES};
+use crate::{point::MetricKind, reason::RefusalReason, series::MAX_SOURCES};
 use quorate_documents::{
-    policy::{Condition, Indicator, Policy, Side, Statistic},
+    policy::{Condition, Indicator, Policy, Statistic, ThresholdSide},
     rules::Rules,
 };
 use quorate_types::{Quantity, SourceId};
@@ -27,26 +27,26 @@ const MAX_BOUNDS: usize = 256;
 
 /// The catalog entry for one metric name.
 #[derive(Clone, Debug, Default)]
-struct Metric {
+struct CatalogMetric {
     /// The type of the metric's newest series, or `None` if every point so far was refused.
     kind: Option<MetricKind>,
     /// A histogram's explicit bounds.
     bounds: Vec<f64>,
     /// The reason why the metric's points were refused. Set only until a point is accepted.
-    refused: Option<Reason>,
+    refused: Option<RefusalReason>,
     is_read: bool,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Source {
-    metrics: BTreeMap<String, Metric>,
+struct CatalogSource {
+    metrics: BTreeMap<String, CatalogMetric>,
     bytes: usize,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    sources: BTreeMap<SourceId, Source>,
+    sources: BTreeMap<SourceId, CatalogSource>,
     version: u64,
 }
 
@@ -63,15 +63,15 @@ impl Catalog {
 
     /// Updates a metric's entry, creating it if there is capacity. `is_read` is true if a policy names the
     /// metric and its source.
-    fn update(&mut self, id: &SourceId, name: &str, is_read: bool, change: impl FnOnce(&mut Metric)) {
+    fn update(&mut self, id: &SourceId, name: &str, is_read: bool, change: impl FnOnce(&mut CatalogMetric)) {
         if !self.sources.contains_key(id) && (is_read || self.sources.len() < 2 * MAX_SOURCES) {
-            self.sources.insert(id.clone(), Source::default());
+            self.sources.insert(id.clone(), CatalogSource::default());
         }
         let Some(source) = self.sources.get_mut(id) else { return };
         if !source.metrics.contains_key(name)
             && source.bytes < if is_read { MAX_READ_BYTES } else { MAX_BYTES }
         {
-            source.metrics.insert(name.to_owned(), Metric { is_read, ..Metric::default() });
+            source.metrics.insert(name.to_owned(), CatalogMetric { is_read, ..CatalogMetric::default() });
             source.bytes += ENTRY_BYTES + name.len();
         }
         let Some(metric) = source.metrics.get_mut(name) else { return };
@@ -90,12 +90,18 @@ impl Catalog {
         });
     }
 
-    pub(crate) fn add_refusal(&mut self, source: &SourceId, name: &str, reason: Reason, is_read: bool) {
+    pub(crate) fn add_refusal(
+        &mut self,
+        source: &SourceId,
+        name: &str,
+        reason: RefusalReason,
+        is_read: bool,
+    ) {
         self.update(source, name, is_read, |metric| metric.refused = metric.kind.is_none().then_some(reason));
     }
 
     pub(crate) fn set_bounds(&mut self, source: &str, name: &str, bounds: &[f64]) {
-        let Some(Source { metrics, bytes }) = self.sources.get_mut(source) else { return };
+        let Some(CatalogSource { metrics, bytes }) = self.sources.get_mut(source) else { return };
         let Some(metric) = metrics.get_mut(name) else { return };
         let bounds = &bounds[..bounds.len().min(MAX_BOUNDS)];
         let is_same = metric.bounds.iter().map(|it| it.to_bits()).eq(bounds.iter().map(|it| it.to_bits()));
@@ -118,11 +124,11 @@ impl Catalog {
     }
 
     /// Returns the sources that sent a metric of this name.
-    fn senders(&self, name: &str) -> impl Iterator<Item = (&SourceId, &Metric)> {
+    fn senders(&self, name: &str) -> impl Iterator<Item = (&SourceId, &CatalogMetric)> {
         self.sources.iter().filter_map(move |(id, source)| Some((id, source.metrics.get(name)?)))
     }
 
-    fn read_by(&self, indicator: &Indicator) -> Option<&Metric> {
+    fn read_by(&self, indicator: &Indicator) -> Option<&CatalogMetric> {
         match &indicator.selector.source {
             Some(source) => self.sources.get(source)?.metrics.get(&indicator.selector.name),
             None => self.senders(&indicator.selector.name).map(|(_, metric)| metric).next(),
@@ -142,7 +148,7 @@ impl Catalog {
             };
         };
         let Some(kind) = metric.kind else {
-            let is_clock = matches!(metric.refused, Some(Reason::Late | Reason::Future));
+            let is_clock = matches!(metric.refused, Some(RefusalReason::Late | RefusalReason::Future));
             let advice = if is_clock { "; check the sender's clock" } else { "" };
             let cause = metric.refused.map_or_else(String::new, |reason| format!(" as `{reason}`{advice}"));
             return Arrival::Unusable(format!("{name} arrives, but its points are refused{cause}"));
@@ -197,7 +203,7 @@ pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<Stri
     if statistic.quantile().is_none() || bounds.is_empty() {
         return None;
     }
-    let key = if side == Side::Above { "above" } else { "below" };
+    let key = if side == ThresholdSide::Above { "above" } else { "below" };
     let is_decided = |bound: &Quantity| rules.quantiles_are_intervals() && bounds.contains(bound);
     let (key, threshold) =
         [(key, enter), ("until", leave)].into_iter().find(|(_, bound)| !is_decided(bound))?;

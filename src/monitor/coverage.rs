@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     gaps::Gaps,
-    intake::Unseen,
-    loss::{Loss, Mark},
+    intake::UnseenSources,
+    loss::{LossCause, LossMarker},
 };
 use quorate_documents::rules::Rules;
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
@@ -24,7 +24,7 @@ const REPEAT_WINDOWS: u64 = 9;
 
 /// The sources that a loss applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Scope {
+pub(crate) enum LossScope {
     /// All sources.
     All,
     /// All sources without a dedicated quota.
@@ -35,9 +35,9 @@ pub(crate) enum Scope {
 
 /// The data loss that prevents the replica from concluding that a source is silent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Incomplete {
+pub struct IncompleteData {
     /// The cause in the newest window with a loss.
-    pub cause: Loss,
+    pub cause: LossCause,
     /// The start of the first window with a loss.
     pub since: UnixMillis,
     /// The relay that has not confirmed delivery. Set only if that is the cause and nothing is being received
@@ -47,8 +47,8 @@ pub struct Incomplete {
 
 /// A streak of windows with losses, with only short gaps between them.
 #[derive(Clone, Debug)]
-struct Run {
-    incomplete: Incomplete,
+struct LossStreak {
+    incomplete: IncompleteData,
     first: WindowIndex,
     last: WindowIndex,
     /// Whether the losses recurred after a window without any.
@@ -57,17 +57,17 @@ struct Run {
 
 /// The losses in all open windows.
 #[derive(Clone, Debug)]
-pub(crate) struct Coverage {
+pub(crate) struct CoverageTracker {
     rules: Rules,
     window: Millis,
     listening_since: UnixMillis,
-    losses: BTreeMap<Scope, BTreeMap<Loss, Gaps>>,
+    losses: BTreeMap<LossScope, BTreeMap<LossCause, Gaps>>,
     /// The relay that each unconfirmed source waits for, until the next window closes.
     relays: BTreeMap<SourceId, String>,
-    runs: BTreeMap<SourceId, Run>,
+    runs: BTreeMap<SourceId, LossStreak>,
 }
 
-impl Coverage {
+impl CoverageTracker {
     pub(crate) const fn new(rules: Rules, window: Millis, listening_since: UnixMillis) -> Self {
         Self {
             rules,
@@ -80,17 +80,17 @@ impl Coverage {
     }
 
     /// Returns the scope under which a source's losses are recorded.
-    pub(crate) fn scope_of(&self, source: &SourceId, has_quota: bool) -> Scope {
-        let scope = Scope::Source(source.clone());
+    pub(crate) fn scope_of(&self, source: &SourceId, has_quota: bool) -> LossScope {
+        let scope = LossScope::Source(source.clone());
         let is_kept = has_quota || self.losses.len() < MAX_NAMES || self.losses.contains_key(&scope);
-        if is_kept { scope } else { Scope::Others }
+        if is_kept { scope } else { LossScope::Others }
     }
 
     /// Records a loss in every window that overlaps the range from `from` to `to`.
-    pub(crate) fn record(&mut self, scope: Scope, loss: Loss, from: UnixMillis, to: UnixMillis) {
+    pub(crate) fn record(&mut self, scope: LossScope, loss: LossCause, from: UnixMillis, to: UnixMillis) {
         // Round to whole windows, so that all losses in one window form a single gap.
         let [from, to] = [from, to].map(|time| WindowIndex::containing(time, self.window).start(self.window));
-        self.losses.entry(scope).or_default().entry(loss).or_default().note(from, to);
+        self.losses.entry(scope).or_default().entry(loss).or_default().record(from, to);
     }
 
     pub(crate) fn blame_relay(&mut self, source: SourceId, relay: String) {
@@ -99,37 +99,43 @@ impl Coverage {
 
     /// Copies the shared losses to a source that gets a dedicated quota, because they may have affected it.
     pub(crate) fn split(&mut self, source: &SourceId) {
-        let shared = self.losses.get(&Scope::Others).cloned().unwrap_or_default();
+        let shared = self.losses.get(&LossScope::Others).cloned().unwrap_or_default();
         for (loss, gaps) in shared {
-            gaps.iter().for_each(|(from, to)| self.record(Scope::Source(source.clone()), loss, from, to));
+            gaps.iter().for_each(|(from, to)| self.record(LossScope::Source(source.clone()), loss, from, to));
         }
     }
 
     /// Returns the losses that the window's report must declare, and discards them.
-    pub(crate) fn close(&mut self, window: WindowIndex, has_quota: impl Fn(&SourceId) -> bool) -> Unseen {
+    pub(crate) fn close(
+        &mut self,
+        window: WindowIndex,
+        has_quota: impl Fn(&SourceId) -> bool,
+    ) -> UnseenSources {
         let (start, close) = (window.start(self.window), window.close(self.window));
         if self.listening_since > start {
-            self.record(Scope::All, Loss::NotListening, start, start);
+            self.record(LossScope::All, LossCause::NotListening, start, start);
         }
-        let (mut unseen, mut causes) = (Unseen::default(), BTreeMap::new());
+        let (mut unseen, mut causes) = (UnseenSources::default(), BTreeMap::new());
         for (scope, losses) in &self.losses {
-            for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.touch(start, close)) {
+            for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.overlaps(start, close)) {
                 let Some(mark) = loss.mark(self.rules) else { continue };
                 match (scope, mark) {
-                    (Scope::All, _) => unseen.anything = true,
-                    (Scope::Source(source), Mark::Missed) if has_quota(source) => {
+                    (LossScope::All, _) => unseen.anything = true,
+                    (LossScope::Source(source), LossMarker::Missed) if has_quota(source) => {
                         unseen.sources.extend([source.clone()]);
                     }
-                    (Scope::Source(_) | Scope::Others, Mark::Missed) => unseen.others = true,
-                    (Scope::Source(source), Mark::Unproven) => unseen.unheard.extend([source.clone()]),
-                    (Scope::Others, Mark::Unproven) => unseen.unheard_others = true,
+                    (LossScope::Source(_) | LossScope::Others, LossMarker::Missed) => unseen.others = true,
+                    (LossScope::Source(source), LossMarker::Unproven) => {
+                        unseen.unheard.extend([source.clone()])
+                    }
+                    (LossScope::Others, LossMarker::Unproven) => unseen.unheard_others = true,
                 }
-                if let Scope::Source(source) = scope {
+                if let LossScope::Source(source) = scope {
                     causes.insert(source.clone(), *loss);
                 }
             }
         }
-        self.follow_runs(window, causes);
+        self.update_streaks(window, causes);
         self.forget_before(close);
         unseen
     }
@@ -144,13 +150,13 @@ impl Coverage {
         });
     }
 
-    fn follow_runs(&mut self, window: WindowIndex, causes: BTreeMap<SourceId, Loss>) {
+    fn update_streaks(&mut self, window: WindowIndex, causes: BTreeMap<SourceId, LossCause>) {
         let lossy: BTreeSet<&SourceId> = causes.keys().collect();
         self.runs.retain(|source, run| {
             let is_recent = window.index().saturating_sub(run.last.index()) <= REPEAT_WINDOWS;
             let cause = run.incomplete.cause;
             lossy.contains(source)
-                || is_recent && (cause.recurs_with_exports() || cause == Loss::RelayUnconfirmed)
+                || is_recent && (cause.recurs_with_exports() || cause == LossCause::RelayUnconfirmed)
         });
         let mut relays = std::mem::take(&mut self.relays);
         for (source, cause) in causes {
@@ -158,8 +164,8 @@ impl Coverage {
             let first = before.map_or(window, |run| run.first);
             let has_returned = before.is_some_and(|run| run.has_returned || run.last.next() < window);
             let incomplete =
-                Incomplete { cause, since: first.start(self.window), relay: relays.remove(&source) };
-            self.runs.insert(source, Run { incomplete, first, last: window, has_returned });
+                IncompleteData { cause, since: first.start(self.window), relay: relays.remove(&source) };
+            self.runs.insert(source, LossStreak { incomplete, first, last: window, has_returned });
         }
     }
 
@@ -167,12 +173,12 @@ impl Coverage {
     pub(crate) fn waited_for_relay(&self, source: &SourceId, window: WindowIndex) -> bool {
         self.runs
             .get(source)
-            .is_some_and(|run| run.last == window && run.incomplete.cause == Loss::RelayUnconfirmed)
+            .is_some_and(|run| run.last == window && run.incomplete.cause == LossCause::RelayUnconfirmed)
     }
 
     /// Returns the source's data loss, if it lost samples in this closed window or repeatedly just before it.
-    pub(crate) fn incomplete(&self, source: &SourceId, window: WindowIndex) -> Option<Incomplete> {
-        let is_shown = |run: &&Run| {
+    pub(crate) fn incomplete(&self, source: &SourceId, window: WindowIndex) -> Option<IncompleteData> {
+        let is_shown = |run: &&LossStreak| {
             // One late export can affect two windows. A relay that is back up counts as recovered, unless it
             // refuses every export.
             let is_repeated = if run.incomplete.cause.recurs_with_exports() {

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::{
-    heartbeat::{CARRIED, CarriedSource, Delivered, Heartbeat, MAX_CARRIED},
+    heartbeat::{CarriedSource, DeliveryConfirmation, Heartbeat, MAX_RELAYED_SOURCES, SOURCE_LISTING_TTL},
     intake::EXPORT_TIMEOUT,
     point::Batch,
 };
@@ -26,8 +26,8 @@ const MAX_MARKS: usize = 128;
 
 /// The sources that clients have sent through a relay, with the time of each source's last lost request.
 #[derive(Debug, Default)]
-pub struct Carried<S> {
-    sources: BTreeMap<SourceId, Source<S>>,
+pub struct RelayedSources<S> {
+    sources: BTreeMap<SourceId, RelayedSourceState<S>>,
     /// The time of the last lost request whose sources are unknown.
     missed_at: UnixMillis,
     /// The time of the last lost request from a source that heartbeats do not list.
@@ -37,17 +37,18 @@ pub struct Carried<S> {
 }
 
 #[derive(Debug, Default)]
-struct Source<S> {
+struct RelayedSourceState<S> {
     carried_at: UnixMillis,
     senders: BTreeSet<S>,
     missed_at: UnixMillis,
 }
 
-impl<S: Clone + Default + Ord> Carried<S> {
+impl<S: Clone + Default + Ord> RelayedSources<S> {
     /// Records that a source is in use. Returns `None` if a heartbeat has no capacity to list it.
-    fn carry(&mut self, source: &str, now: UnixMillis) -> Option<&mut Source<S>> {
-        if !self.sources.contains_key(source) && self.sources.len() < MAX_CARRIED {
-            let new = Source { missed_at: self.unlisted_missed_at, ..Source::default() };
+    fn touch_source(&mut self, source: &str, now: UnixMillis) -> Option<&mut RelayedSourceState<S>> {
+        if !self.sources.contains_key(source) && self.sources.len() < MAX_RELAYED_SOURCES {
+            let new =
+                RelayedSourceState { missed_at: self.unlisted_missed_at, ..RelayedSourceState::default() };
             self.sources.extend(SourceId::new(source).map(|source| (source, new)));
         }
         let source = self.sources.get_mut(source)?;
@@ -58,7 +59,7 @@ impl<S: Clone + Default + Ord> Carried<S> {
     /// Records that the relay received a batch from a sender.
     pub fn note(&mut self, batch: &Batch, sender: &S, now: UnixMillis) {
         for source in batch.source_runs() {
-            if let Some(source) = self.carry(source, now)
+            if let Some(source) = self.touch_source(source, now)
                 && source.senders.len() < MAX_SENDERS
                 && !source.senders.contains(sender)
             {
@@ -80,7 +81,7 @@ impl<S: Clone + Default + Ord> Carried<S> {
             self.sources.get_mut(source).into_iter().for_each(|known| known.missed_at = now);
         }
         for source in sent {
-            match self.carry(source.as_str(), now) {
+            match self.touch_source(source.as_str(), now) {
                 Some(source) => source.missed_at = now,
                 None => self.unlisted_missed_at = now,
             }
@@ -114,7 +115,7 @@ impl<S: Clone + Default + Ord> Carried<S> {
 
 /// The progress of delivering one sender's request bodies to a replica.
 #[derive(Clone, Debug)]
-pub struct Progress<S> {
+pub struct SenderProgress<S> {
     /// The sender whose bodies are being delivered.
     pub sender: S,
     /// The sequence number of the first body that the replica has not responded to, or one past the newest
@@ -126,7 +127,7 @@ pub struct Progress<S> {
 
 /// Tracks what a relay has delivered to one replica.
 #[derive(Debug)]
-pub struct Delivery<S> {
+pub struct DeliveryTracker<S> {
     started_at: UnixMillis,
     /// The time of the previous heartbeat. `resumed_at` is the end of the last long gap between two
     /// heartbeats.
@@ -134,20 +135,20 @@ pub struct Delivery<S> {
     resumed_at: UnixMillis,
     /// Past times, each with the sequence number of the newest body that was durable at that time.
     marks: VecDeque<(UnixMillis, u64)>,
-    senders: BTreeMap<S, Period>,
+    senders: BTreeMap<S, SenderPeriod>,
     read_until: Option<UnixMillis>,
 }
 
 /// A period for which all of a sender's bodies were delivered.
 #[derive(Clone, Copy, Debug)]
-struct Period {
+struct SenderPeriod {
     since: UnixMillis,
     until: UnixMillis,
     /// The number of bodies that had been lost when the period started.
     lost: u64,
 }
 
-impl<S: Default + Ord> Delivery<S> {
+impl<S: Default + Ord> DeliveryTracker<S> {
     /// Creates the tracker for a relay that started at `started_at`. It never confirms an earlier time.
     #[must_use]
     pub const fn new(started_at: UnixMillis) -> Self {
@@ -163,7 +164,7 @@ impl<S: Default + Ord> Delivery<S> {
 
     /// Copies the topic's read position. Call it before reading the queue's progress, so that everything read
     /// from the topic is durable by then.
-    pub const fn note_topic(&mut self, carried: &Carried<S>) {
+    pub const fn note_topic(&mut self, carried: &RelayedSources<S>) {
         self.read_until = carried.read_until;
     }
 
@@ -174,8 +175,8 @@ impl<S: Default + Ord> Delivery<S> {
         relay: &str,
         at: UnixMillis,
         durable: u64,
-        progress: Vec<Progress<S>>,
-        carried: &mut Carried<S>,
+        progress: Vec<SenderProgress<S>>,
+        carried: &mut RelayedSources<S>,
     ) -> Heartbeat {
         // Exporters may have timed out while the relay was suspended. A clock that was set back must not
         // delay confirmation.
@@ -191,16 +192,19 @@ impl<S: Default + Ord> Delivery<S> {
             self.advance(progress, at);
         }
 
-        carried.sources.retain(|_, source| at.since(source.carried_at) < CARRIED);
+        carried.sources.retain(|_, source| at.since(source.carried_at) < SOURCE_LISTING_TTL);
         let begun = self.resumed_at.max(carried.missed_at);
-        let delivered = |begun, periods: &mut dyn Iterator<Item = &Period>| {
+        let delivered = |begun, periods: &mut dyn Iterator<Item = &SenderPeriod>| {
             let (since, until) =
                 periods.fold((begun, complete), |(since, until): (UnixMillis, UnixMillis), period| {
                     (since.max(period.since), until.min(period.until))
                 });
-            Delivered { since_ms: at.since(since).as_millis(), until_ms: at.since(until).as_millis() }
+            DeliveryConfirmation {
+                since_ms: at.since(since).as_millis(),
+                until_ms: at.since(until).as_millis(),
+            }
         };
-        let of = |source: &Source<S>| CarriedSource {
+        let of = |source: &RelayedSourceState<S>| CarriedSource {
             carried_ms: at.since(source.carried_at).as_millis(),
             delivered: delivered(begun.max(source.missed_at), &mut self.periods(source).into_iter()),
         };
@@ -216,7 +220,7 @@ impl<S: Default + Ord> Delivery<S> {
 
     /// Returns the delivered periods of a source's senders. If the source has no senders, or too many to
     /// track, its bodies may be queued under any sender, so all periods are returned.
-    fn periods<'a>(&'a self, source: &'a Source<S>) -> Vec<&'a Period> {
+    fn periods<'a>(&'a self, source: &'a RelayedSourceState<S>) -> Vec<&'a SenderPeriod> {
         if source.senders.is_empty() || source.senders.len() >= MAX_SENDERS {
             return self.senders.values().collect();
         }
@@ -224,9 +228,9 @@ impl<S: Default + Ord> Delivery<S> {
         source.senders.iter().filter_map(|sender| self.senders.get(sender).or(shared)).collect()
     }
 
-    fn advance(&mut self, progress: Progress<S>, at: UnixMillis) {
-        let Progress { sender, next, lost } = progress;
-        let begun = Period { since: self.started_at, until: self.started_at, lost: 0 };
+    fn advance(&mut self, progress: SenderProgress<S>, at: UnixMillis) {
+        let SenderProgress { sender, next, lost } = progress;
+        let begun = SenderPeriod { since: self.started_at, until: self.started_at, lost: 0 };
         let period = self.senders.entry(sender).or_insert(begun);
         if let Some((delivered, _)) = self.marks.iter().rev().find(|(_, durable)| *durable < next) {
             period.until = period.until.max(*delivered);

@@ -18,7 +18,7 @@ impl Gaps {
     }
 
     /// Records that samples with timestamps from `from` to `to` may have been lost.
-    pub(crate) fn note(&mut self, from: UnixMillis, to: UnixMillis) {
+    pub(crate) fn record(&mut self, from: UnixMillis, to: UnixMillis) {
         let full = self.0.len() >= MAX_GAPS;
         match self.0.last_mut() {
             Some((start, end)) if full || (*start <= from && from <= *end) => {
@@ -30,7 +30,7 @@ impl Gaps {
     }
 
     /// Returns whether any gap overlaps the half-open range from `start` to `close`.
-    pub(crate) fn touch(&self, start: UnixMillis, close: UnixMillis) -> bool {
+    pub(crate) fn overlaps(&self, start: UnixMillis, close: UnixMillis) -> bool {
         self.0.iter().any(|(from, to)| *from < close && *to >= start)
     }
 

@@ -7,11 +7,11 @@ use crate::quota::OverQuotas;
 use quorate_types::{Millis, SourceId};
 
 /// How long a relay keeps listing a source in its heartbeats after the source's last request.
-pub const CARRIED: Millis = Millis::from_secs(3_600);
+pub const SOURCE_LISTING_TTL: Millis = Millis::from_secs(3_600);
 
 /// The maximum number of sources in a heartbeat. A replica also tracks at most this many sources in addition
 /// to those that policies name.
-pub const MAX_CARRIED: usize = 1_024;
+pub const MAX_RELAYED_SOURCES: usize = 1_024;
 
 /// The maximum length of a relay's identifier, in bytes.
 pub const MAX_RELAY_BYTES: usize = 64;
@@ -25,7 +25,7 @@ pub struct Heartbeat {
     pub relay: String,
     /// The delivered period for all sources that are not listed in `sources`.
     #[serde(flatten)]
-    pub delivered: Delivered,
+    pub delivered: DeliveryConfirmation,
     /// The sources from which the relay received data within the last hour.
     pub sources: BTreeMap<SourceId, CarriedSource>,
 }
@@ -38,13 +38,13 @@ pub struct CarriedSource {
     pub carried_ms: u64,
     /// The period for which all of this source's data was delivered.
     #[serde(flatten)]
-    pub delivered: Delivered,
+    pub delivered: DeliveryConfirmation,
 }
 
 /// A period for which the relay delivered everything that it received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Delivered {
+pub struct DeliveryConfirmation {
     /// The start of the period, in milliseconds before the heartbeat.
     pub since_ms: u64,
     /// The end of the period, in milliseconds before the heartbeat.

@@ -10,25 +10,25 @@ use std::{
 };
 
 use crate::{
-    alive::Alive,
-    awaited::{Rounds, condensed, lower_bound},
+    awaited::{ExportTracker, condense_by_metric, lower_bound},
+    capacity::ReportCapacity,
     catalog::Catalog,
-    coverage::{Coverage, Scope},
-    loss::Loss,
+    coverage::{CoverageTracker, LossScope},
+    liveness::ActiveSources,
+    loss::LossCause,
     origins::Origins,
-    point::{ANY_METRIC, Batch, Example, Examples, Point, Refused},
+    partition::{SourcePartition, SummariesByKind},
+    point::{ANY_METRIC, Batch, BatchPoint, RefusalCounts, RefusalExample, RefusalExamples},
     quota::{OverQuotas, Quotas},
-    reason::{Reason, refused_in_words},
-    room::Room,
-    selecting::Selecting,
-    share::{Kinds, Share},
-    tally::Tally,
+    reason::{RefusalReason, describe_refusals},
+    selection_tracker::SelectionTracker,
+    tally::IngestTally,
     unselected::UnselectedSeries,
-    windows::{MAX_OPEN_WINDOWS, ShareLimits},
+    windows::{MAX_OPEN_WINDOWS, PartitionLimits},
 };
 use quorate_documents::{
     genesis::Parameters,
-    observation::{Awaited, SeriesKey, SeriesSummary, WindowSummary},
+    observation::{PendingSeries, SeriesKey, SeriesSummary, WindowSummary},
     rules::Rules,
 };
 use quorate_knowledge::{
@@ -71,7 +71,7 @@ pub struct MonitorParameters {
     /// The number of samples kept per window for each gauge or cumulative stream.
     pub samples_per_stream: usize,
     /// The memory quotas of each source.
-    pub share: ShareLimits,
+    pub share: PartitionLimits,
 }
 
 impl MonitorParameters {
@@ -85,26 +85,26 @@ impl MonitorParameters {
             ahead: parameters.window.times(2),
             series_limit: parameters.series_limit as usize,
             samples_per_stream: SAMPLES_PER_STREAM,
-            share: ShareLimits::DEFAULT,
+            share: PartitionLimits::DEFAULT,
         }
     }
 }
 
 /// The result of ingesting a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ingested {
+pub struct IngestOutcome {
     /// The number of accepted points, including duplicates.
     pub accepted: u64,
     /// The number of points refused by the decoder or the monitor, by reason.
-    pub rejected: Refused,
+    pub rejected: RefusalCounts,
     /// The first refused point for each reason.
-    pub examples: Examples,
+    pub examples: RefusalExamples,
     /// The batch's sources that recently reached a quota. The ingest endpoint fills this in, even when it
     /// does not wait for the monitor.
     pub over_quota: OverQuotas,
 }
 
-impl Ingested {
+impl IngestOutcome {
     /// Returns the result of decoding alone, before the monitor has ingested the batch.
     #[must_use]
     pub fn as_decoded(batch: &Batch) -> Self {
@@ -120,8 +120,9 @@ impl Ingested {
     /// request will then fail in the same way.
     #[must_use]
     pub fn is_misnamed(&self) -> bool {
-        let is_name =
-            |reason: &Reason| matches!(reason, Reason::BadName | Reason::BadSource | Reason::BadAttribute);
+        let is_name = |reason: &RefusalReason| {
+            matches!(reason, RefusalReason::BadName | RefusalReason::BadSource | RefusalReason::BadAttribute)
+        };
         self.accepted == 0 && !self.rejected.is_empty() && self.rejected.keys().all(is_name)
     }
 
@@ -129,20 +130,20 @@ impl Ingested {
     /// were accepted.
     #[must_use]
     pub fn refused_in_words(&self) -> Option<String> {
-        let example = |reason: &Reason| self.examples.get(reason).map(|example| example.text.as_str());
-        (!self.rejected.is_empty()).then(|| refused_in_words(&self.rejected, example))
+        let example = |reason: &RefusalReason| self.examples.get(reason).map(|example| example.text.as_str());
+        (!self.rejected.is_empty()).then(|| describe_refusals(&self.rejected, example))
     }
 }
 
 /// The summary of a closed window, which accepts no more samples.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Closed {
+pub struct WindowResult {
     /// The index of the window.
     pub window: WindowIndex,
     /// The summary of the samples received in the window.
     pub summary: WindowSummary,
     /// The sources whose samples the monitor may have missed in this window.
-    pub unseen: Unseen,
+    pub unseen: UnseenSources,
     /// The number of series omitted from the summary, because they did not fit or because the same identity
     /// also arrived with another metric kind.
     pub left_out: usize,
@@ -150,7 +151,7 @@ pub struct Closed {
 
 /// The sources whose samples a monitor may have missed in a window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unseen {
+pub struct UnseenSources {
     /// Whether samples of any source may have been missed.
     pub anything: bool,
     /// The sources with a dedicated quota whose samples may have been missed.
@@ -166,7 +167,7 @@ pub struct Unseen {
     pub selection: Option<Digest>,
 }
 
-impl Unseen {
+impl UnseenSources {
     /// Returns a value meaning that samples of any source may have been missed.
     #[must_use]
     pub fn of_any() -> Self {
@@ -192,11 +193,11 @@ pub struct AlreadyClosed {
 
 /// Describes how far a late or future timestamp is from the replica's clock. Returns an empty string for
 /// other reasons.
-fn off(time: UnixMillis, reason: Reason, now: UnixMillis) -> String {
+fn describe_clock_offset(time: UnixMillis, reason: RefusalReason, now: UnixMillis) -> String {
     let seconds = |span: Millis| span.as_millis().div_ceil(1_000);
-    if reason == Reason::Late {
+    if reason == RefusalReason::Late {
         format!("; by this replica's clock it is {} s old", seconds(now.since(time)))
-    } else if reason == Reason::Future {
+    } else if reason == RefusalReason::Future {
         format!("; by this replica's clock it is {} s in the future", seconds(time.since(now)))
     } else {
         String::new()
@@ -211,17 +212,17 @@ pub struct Monitor {
     /// The time of the last call to [`Self::note_running`].
     running_at: Option<UnixMillis>,
     /// The dedicated partitions of the sources that policies or tokens name.
-    own: BTreeMap<SourceId, Share>,
+    dedicated: BTreeMap<SourceId, SourcePartition>,
     /// The partition shared by all other sources.
-    others: Share,
+    others: SourcePartition,
     /// The sources that policies name. Their series have priority in a report.
-    first: BTreeSet<SourceId>,
-    tally: Tally,
-    selecting: Selecting,
-    alive: Alive,
+    priority_sources: BTreeSet<SourceId>,
+    tally: IngestTally,
+    selecting: SelectionTracker,
+    alive: ActiveSources,
     quotas: Quotas,
-    coverage: Coverage,
-    rounds: Rounds,
+    coverage: CoverageTracker,
+    rounds: ExportTracker,
     /// The series whose values are only lower bounds in the next window that closes.
     lower_bounds: Vec<SeriesKey>,
     catalog: Catalog,
@@ -238,15 +239,15 @@ impl Monitor {
             parameters,
             oldest_open: WindowIndex::containing(started_at, parameters.window),
             running_at: None,
-            own: BTreeMap::new(),
-            others: Share::of_others(parameters.rules, parameters.share, started_at),
-            first: BTreeSet::new(),
-            tally: Tally::new(),
-            selecting: Selecting::new(),
-            alive: Alive::new(),
+            dedicated: BTreeMap::new(),
+            others: SourcePartition::new_shared(parameters.rules, parameters.share, started_at),
+            priority_sources: BTreeSet::new(),
+            tally: IngestTally::new(),
+            selecting: SelectionTracker::new(),
+            alive: ActiveSources::new(),
             quotas: Quotas::new(),
-            coverage: Coverage::new(parameters.rules, parameters.window, started_at),
-            rounds: Rounds::new(started_at),
+            coverage: CoverageTracker::new(parameters.rules, parameters.window, started_at),
+            rounds: ExportTracker::new(started_at),
             lower_bounds: Vec::new(),
             catalog: Catalog::new(),
         }
@@ -267,24 +268,27 @@ impl Monitor {
             self.keep_share(source);
         }
         if self.parameters.rules.reports_put_named_sources_first() {
-            self.first = sources;
+            self.priority_sources = sources;
         }
     }
 
     /// Sets the current selection. Until one is set, and under rules 1, all series are reported.
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
-        if self.parameters.rules.reports_carry_a_selection() && self.selecting.follow(selection) {
-            self.own.values_mut().chain([&mut self.others]).for_each(|share| share.unselected.unsettle());
+        if self.parameters.rules.reports_carry_a_selection() && self.selecting.set_current(selection) {
+            self.dedicated
+                .values_mut()
+                .chain([&mut self.others])
+                .for_each(|share| share.unselected.invalidate());
         }
     }
 
     /// Creates a dedicated partition for a source whose name is trusted, not made up by a client. Returns
     /// whether the partition is new.
     pub fn keep_share(&mut self, source: &SourceId) -> bool {
-        let is_new = !self.own.contains_key(source);
+        let is_new = !self.dedicated.contains_key(source);
         if is_new {
             let share = self.others.split(self.parameters.share, source);
-            self.own.insert(source.clone(), share);
+            self.dedicated.insert(source.clone(), share);
             self.coverage.split(source);
         }
         is_new
@@ -292,8 +296,8 @@ impl Monitor {
 
     /// Adds the points of a batch to their windows. A refused point does not affect the others. A data point
     /// with several parts is counted as accepted only if all of its parts are.
-    pub fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> Ingested {
-        let mut ingested = Ingested { accepted: 0, ..Ingested::as_decoded(batch) };
+    pub fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> IngestOutcome {
+        let mut ingested = IngestOutcome { accepted: 0, ..IngestOutcome::as_decoded(batch) };
         for (source, refused) in batch.refused_by_source() {
             for (reason, points) in refused {
                 self.refuse(source.as_ref(), *reason, *points);
@@ -304,13 +308,13 @@ impl Monitor {
         // Most requests contain a single source, so look it up only once.
         let (mut source, mut accepted) = ("", 0);
         while let Some(point) = points.next() {
-            if !point.is_of(source) {
-                self.tell_accepted(source, std::mem::take(&mut accepted));
+            if !point.has_source(source) {
+                self.count_accepted(source, std::mem::take(&mut accepted));
                 source = point.source();
             }
-            let mut taken = self.take(&point, source, now);
+            let mut taken = self.ingest_point(&point, source, now);
             while let Some(part) = points.next_if(|next| next.continues) {
-                taken = taken.and(self.take(&part, source, now));
+                taken = taken.and(self.ingest_point(&part, source, now));
             }
             match taken {
                 Ok(()) => {
@@ -320,26 +324,26 @@ impl Monitor {
                 Err(reason) => {
                     // Flush the count first, because a source gets its own counters only once one of its
                     // points is accepted.
-                    self.tell_accepted(source, std::mem::take(&mut accepted));
+                    self.count_accepted(source, std::mem::take(&mut accepted));
                     *ingested.rejected.entry(reason).or_default() += 1;
                     let key = point.series_key();
                     self.note_refused_point(&key, point.sample.time.to_millis(), reason, now);
                     let SeriesKey { source, name, .. } = key;
                     self.refuse(Some(&source), reason, 1);
                     ingested.examples.entry(reason).or_insert_with(|| {
-                        let off = off(point.sample.time.to_millis(), reason, now);
+                        let off = describe_clock_offset(point.sample.time.to_millis(), reason, now);
                         let text = reason.example(&name, source.as_str()) + &off;
-                        Example { source: Some(source), text }
+                        RefusalExample { source: Some(source), text }
                     });
                 }
             }
         }
-        self.tell_accepted(source, accepted);
+        self.count_accepted(source, accepted);
         for (point, bounds) in batch.bounds() {
             self.catalog.set_bounds(point.source(), point.name(), bounds);
         }
-        for (reason, Example { source, text }) in &ingested.examples {
-            self.tally.explain(source.as_ref(), *reason, text);
+        for (reason, RefusalExample { source, text }) in &ingested.examples {
+            self.tally.record_example(source.as_ref(), *reason, text);
         }
         ingested
     }
@@ -351,9 +355,14 @@ impl Monitor {
             for (name, reason) in metrics {
                 let is_read = name == ANY_METRIC || self.selecting.names_metric(source, name);
                 if name != ANY_METRIC {
-                    self.catalog.add_refusal(source, name, *reason, is_read && self.own.contains_key(source));
+                    self.catalog.add_refusal(
+                        source,
+                        name,
+                        *reason,
+                        is_read && self.dedicated.contains_key(source),
+                    );
                 }
-                if let Some(loss) = Loss::of(*reason).filter(|_| is_read) {
+                if let Some(loss) = LossCause::of(*reason).filter(|_| is_read) {
                     self.note_undated_loss(source, loss, now, now);
                 }
             }
@@ -362,65 +371,78 @@ impl Monitor {
 
     /// Records a point that the monitor refused. If the point's window is not open, the loss is recorded in
     /// the window in which it arrived.
-    fn note_refused_point(&mut self, key: &SeriesKey, time: UnixMillis, reason: Reason, now: UnixMillis) {
+    fn note_refused_point(
+        &mut self,
+        key: &SeriesKey,
+        time: UnixMillis,
+        reason: RefusalReason,
+        now: UnixMillis,
+    ) {
         let is_read = self.selecting.names(key);
         self.catalog.add_refusal(
             &key.source,
             &key.name,
             reason,
-            is_read && self.own.contains_key(&key.source),
+            is_read && self.dedicated.contains_key(&key.source),
         );
 
-        match Loss::of(reason).filter(|_| is_read) {
-            Some(loss @ (Loss::Late | Loss::Future)) => self.note_undated_loss(&key.source, loss, now, now),
+        match LossCause::of(reason).filter(|_| is_read) {
+            Some(loss @ (LossCause::Late | LossCause::Future)) => {
+                self.note_undated_loss(&key.source, loss, now, now)
+            }
             Some(loss) => self.note_loss(&key.source, loss, time, time),
             None => {}
         }
     }
 
     /// Adds `points` to a source's count of accepted points.
-    fn tell_accepted(&mut self, source: &str, points: u64) {
+    fn count_accepted(&mut self, source: &str, points: u64) {
         if points > 0 {
-            let has_series = self.own.get(source).unwrap_or(&self.others).series_of(source) > 0;
+            let has_series = self.dedicated.get(source).unwrap_or(&self.others).series_of(source) > 0;
             self.tally.accept(source, has_series, points);
         }
     }
 
-    fn refuse(&mut self, source: Option<&SourceId>, reason: Reason, points: u64) {
+    fn refuse(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
         // A source that a policy or token names gets its own counters even if none of its points is accepted.
-        if let Some(named) = source.filter(|source| self.own.contains_key(*source)) {
-            self.tally.tell_apart(named);
+        if let Some(named) = source.filter(|source| self.dedicated.contains_key(*source)) {
+            self.tally.track_source(named);
         }
         self.tally.refuse(source, reason, points);
-        let is_told = |source: &&SourceId| {
-            self.tally.by_source.contains_key(*source) || self.quotas.has_room_for(source)
+        let is_reported = |source: &&SourceId| {
+            self.tally.by_source.contains_key(*source) || self.quotas.has_capacity_for(source)
         };
-        let Some(source) = source.filter(is_told) else { return };
-        if reason == Reason::TooManySeries {
-            self.quotas.of(source).too_many_series += points;
-        } else if matches!(reason, Reason::TooManySamples | Reason::TooManySources) {
-            self.quotas.of(source).without_room += points;
+        let Some(source) = source.filter(is_reported) else { return };
+        if reason == RefusalReason::TooManySeries {
+            self.quotas.losses_mut(source).too_many_series += points;
+        } else if matches!(reason, RefusalReason::TooManySamples | RefusalReason::TooManySources) {
+            self.quotas.losses_mut(source).without_room += points;
         }
     }
 
-    fn take(&mut self, point: &Point<'_>, source: &str, now: UnixMillis) -> Result<(), Reason> {
+    fn ingest_point(
+        &mut self,
+        point: &BatchPoint<'_>,
+        source: &str,
+        now: UnixMillis,
+    ) -> Result<(), RefusalReason> {
         let time = point.sample.time.to_millis();
         let window = WindowIndex::containing(time, self.parameters.window);
         if window < self.oldest_open {
-            return Err(Reason::Late);
+            return Err(RefusalReason::Late);
         }
         if time > self.newest_taken(now) {
-            return Err(Reason::Future);
+            return Err(RefusalReason::Future);
         }
         if window.index() - self.oldest_open.index() >= MAX_OPEN_WINDOWS {
-            return Err(Reason::NotOpenYet);
+            return Err(RefusalReason::NotOpenYet);
         }
         let (has_quota, share) =
-            self.own.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
+            self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
         let catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
         };
-        let taken = share.take(
+        let taken = share.add_point(
             point,
             source,
             window,
@@ -428,8 +450,8 @@ impl Monitor {
             &mut self.selecting,
             catalog,
         );
-        if taken.is_ok() && self.selecting.selects() {
-            self.alive.note(window, source, || has_quota);
+        if taken.is_ok() && self.selecting.has_selection() {
+            self.alive.record(window, source, || has_quota);
         }
         taken
     }
@@ -442,15 +464,21 @@ impl Monitor {
 
     /// Records that samples of a source may have been lost in every window that overlaps the range from
     /// `from` to `to`.
-    pub fn note_loss(&mut self, source: &SourceId, loss: Loss, from: UnixMillis, to: UnixMillis) {
-        let scope = self.coverage.scope_of(source, self.own.contains_key(source));
+    pub fn note_loss(&mut self, source: &SourceId, loss: LossCause, from: UnixMillis, to: UnixMillis) {
+        let scope = self.coverage.scope_of(source, self.dedicated.contains_key(source));
         self.coverage.record(scope, loss, from, to);
     }
 
     /// Records a loss among the requests that arrived from `from` to `to`, whose samples have no usable time.
     ///
     /// A sample is older than its request, so this also marks the previous window if that is still open.
-    pub fn note_undated_loss(&mut self, source: &SourceId, loss: Loss, from: UnixMillis, to: UnixMillis) {
+    pub fn note_undated_loss(
+        &mut self,
+        source: &SourceId,
+        loss: LossCause,
+        from: UnixMillis,
+        to: UnixMillis,
+    ) {
         self.note_loss(source, loss, from.minus(self.parameters.window), to);
     }
 
@@ -464,28 +492,28 @@ impl Monitor {
             now.since(before) > Millis::new(window.as_millis() / 2).clamp(SHORTEST_STALL, EXPORT_TIMEOUT);
         // Under rules 1, recording this loss would invalidate whole reports.
         if is_stall && rules.reports_name_missed_sources() {
-            self.coverage.record(Scope::All, Loss::NotListening, before.minus(window), now);
+            self.coverage.record(LossScope::All, LossCause::NotListening, before.minus(window), now);
         }
     }
 
     /// Returns the selection that an open window's report will carry.
     #[must_use]
     pub fn selection(&self, window: WindowIndex) -> Option<&SeriesSelection> {
-        self.selecting.of(window).map(|selection| &**selection)
+        self.selecting.for_window(window).map(|selection| &**selection)
     }
 
     /// Records the sources whose relays have not confirmed a window, and keeps export intervals in `origins` across restarts. Call it
     /// just before that window is closed.
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
-        self.rounds.exchange_intervals(origins);
+        self.rounds.sync_with_origins(origins);
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
         // A window's samples still reach a relay during the grace period, so the relay must not have failed
         // then either. The second half of a long grace period is exempt, to allow for slow relays.
         let age = HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
         let until = now.minus(age).clamp(close, close.plus(self.parameters.window));
         for (source, relay) in origins.unconfirmed(start, until) {
-            self.note_loss(&source, Loss::RelayUnconfirmed, start, start);
-            if !origins.has_heard_from(&source, &relay, until) {
+            self.note_loss(&source, LossCause::RelayUnconfirmed, start, start);
+            if !origins.relay_seen_since(&source, &relay, until) {
                 self.coverage.blame_relay(source, relay);
             }
         }
@@ -493,28 +521,28 @@ impl Monitor {
 
     /// Records that samples of any source with timestamps from `from` to `to` may have been lost to overload.
     pub fn note_gap(&mut self, from: UnixMillis, to: UnixMillis) {
-        self.coverage.record(Scope::All, Loss::Overloaded, from, to);
+        self.coverage.record(LossScope::All, LossCause::Overloaded, from, to);
     }
 
     /// Records that samples of one source may have been lost to overload. If the source has no dedicated
     /// partition, the loss applies to all such sources.
     pub fn note_gap_of(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
-        self.note_loss(source, Loss::Overloaded, from, to);
+        self.note_loss(source, LossCause::Overloaded, from, to);
     }
 
     /// Records that samples of the sources without a dedicated partition may have been lost to overload.
     pub fn note_gap_of_others(&mut self, from: UnixMillis, to: UnixMillis) {
-        self.coverage.record(Scope::Others, Loss::Overloaded, from, to);
+        self.coverage.record(LossScope::Others, LossCause::Overloaded, from, to);
     }
 
     /// Closes a window and any earlier open windows, and returns the window's summary.
     ///
     /// # Errors
     /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
-    pub fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
-        let mut kinds = self.close_shares(window)?;
+    pub fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
+        let mut kinds = self.close_partitions(window)?;
         let selection = self.selecting.close(window);
-        let (mut heartbeats, mut awaited) = (Kinds::new(), Kinds::new());
+        let (mut heartbeats, mut awaited) = (SummariesByKind::new(), SummariesByKind::new());
         let lower_bounds = std::mem::take(&mut self.lower_bounds);
         if let Some(selection) = &selection {
             // A series that only another window selects has incomplete samples here, and they differ between
@@ -522,31 +550,31 @@ impl Monitor {
             kinds.retain(|(key, _), _| selection.has(key));
             heartbeats.extend(kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.names(key)));
             self.rounds.note_selection(selection, window, self.parameters.window);
-            let entries = self.own.values().chain([&self.others]).flat_map(Share::entries);
+            let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
             awaited = self.rounds.awaited(
                 entries,
-                |source| self.own.contains_key(source),
+                |source| self.dedicated.contains_key(source),
                 |name| selection.names_metric_of_any_source(name),
                 window,
                 self.parameters.window,
             );
             awaited.retain(|(key, _), summary| {
-                let is_metric = *summary == SeriesSummary::Awaited(Awaited::Unseen);
+                let is_metric = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
                 if is_metric { selection.names_metric(&key.source, &key.name) } else { selection.names(key) }
             });
             awaited.extend(lower_bounds.into_iter().filter(|key| selection.names(key)).map(lower_bound));
         }
         if self.selecting.take_leftovers() {
-            for share in self.own.values_mut().chain([&mut self.others]) {
+            for share in self.dedicated.values_mut().chain([&mut self.others]) {
                 share.drop_leftovers(&mut self.selecting);
             }
         }
         let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats);
-        let unseen = self.coverage.close(window, |source| self.own.contains_key(source));
+        let unseen = self.coverage.close(window, |source| self.dedicated.contains_key(source));
         self.rounds.note_losses(&unseen, window, self.parameters.window);
         self.update_tally(window, &unseen);
         let selection = selection.map(|selection| selection.digest());
-        Ok(Closed { window, summary, unseen: Unseen { selection, ..unseen }, left_out })
+        Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
     }
 
     /// Marks the value of a series as a lower bound in the next window that closes. Only rules 3 can report
@@ -559,28 +587,29 @@ impl Monitor {
     fn summarize(
         &mut self,
         window: WindowIndex,
-        named: Kinds,
-        awaited: Kinds,
-        heartbeats: Kinds,
+        named: SummariesByKind,
+        awaited: SummariesByKind,
+        heartbeats: SummariesByKind,
     ) -> (WindowSummary, usize) {
         let (rules, start) = (self.parameters.rules, window.start(self.parameters.window));
-        let second_kinds = second_kinds(&named);
-        let room = Room { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
-        let (mut summary, left_out) = self.share_report(named, &awaited, room);
+        let second_kinds = count_kind_conflicts(&named);
+        let capacity = ReportCapacity { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
+        let (mut summary, left_out) = self.fill_report(named, &awaited, capacity);
         if !awaited.is_empty() {
-            self.add_awaited(&mut summary, awaited, room, start);
+            self.add_awaited(&mut summary, awaited, capacity, start);
         }
         // Heartbeats that no policy reads use only the remaining capacity. Omitting them is not a loss.
         if !heartbeats.is_empty() {
-            let (mut heartbeats, _) = room.after(&summary).share(heartbeats, &self.first, rules);
+            let (mut heartbeats, _) =
+                capacity.remaining_after(&summary).allocate(heartbeats, &self.priority_sources, rules);
             summary.series.append(&mut heartbeats.series);
         }
-        self.alive.close(window, &mut summary, room);
-        self.tally.leave_out(&left_out);
+        self.alive.close(window, &mut summary, capacity);
+        self.tally.record_omitted(&left_out);
         for (source, series) in &left_out {
             let without_space = series - second_kinds.get(source).unwrap_or(&0);
-            self.quotas.of(source).left_out = without_space as u64;
-            let loss = if without_space > 0 { Loss::ReportFull } else { Loss::TwoTypes };
+            self.quotas.losses_mut(source).left_out = without_space as u64;
+            let loss = if without_space > 0 { LossCause::ReportFull } else { LossCause::TwoTypes };
             self.note_loss(source, loss, start, start);
         }
         (summary, left_out.values().sum())
@@ -588,13 +617,13 @@ impl Monitor {
 
     /// Fills a report with samples. A source that overflows the report cannot use the capacity needed for
     /// other sources' awaited series.
-    fn share_report(
+    fn fill_report(
         &self,
-        named: Kinds,
-        awaited: &Kinds,
-        room: Room,
+        named: SummariesByKind,
+        awaited: &SummariesByKind,
+        capacity: ReportCapacity,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
-        let share = |kinds| room.share(kinds, &self.first, self.parameters.rules);
+        let share = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
         let copy = (!awaited.is_empty()).then(|| named.clone());
         let (summary, left_out) = share(named);
         let Some(mut all) = copy.filter(|_| !left_out.is_empty()) else { return (summary, left_out) };
@@ -611,33 +640,35 @@ impl Monitor {
     fn add_awaited(
         &mut self,
         summary: &mut WindowSummary,
-        mut awaited: Kinds,
-        room: Room,
+        mut awaited: SummariesByKind,
+        capacity: ReportCapacity,
         start: UnixMillis,
     ) {
         awaited.retain(|(key, _), _| !summary.series.contains_key(key));
-        let fit = |awaited| room.after(summary).share(awaited, &self.first, self.parameters.rules);
+        let fit = |awaited| {
+            capacity.remaining_after(summary).allocate(awaited, &self.priority_sources, self.parameters.rules)
+        };
         let (mut fitting, mut left_out) = fit(awaited.clone());
         if !left_out.is_empty() {
             let surplus = awaited.extract_if(.., |(key, _), _| left_out.contains_key(&key.source)).collect();
-            awaited.append(&mut condensed(&surplus));
+            awaited.append(&mut condense_by_metric(&surplus));
             (fitting, left_out) = fit(awaited);
         }
         summary.series.append(&mut fitting.series);
-        left_out.keys().for_each(|source| self.note_loss(source, Loss::ReportFull, start, start));
+        left_out.keys().for_each(|source| self.note_loss(source, LossCause::ReportFull, start, start));
     }
 
-    fn update_tally(&mut self, window: WindowIndex, unseen: &Unseen) {
+    fn update_tally(&mut self, window: WindowIndex, unseen: &UnseenSources) {
         self.quotas.close(window.close(self.parameters.window));
         let is_read =
-            |source: &&SourceId| self.own.contains_key(*source) || self.selecting.reads_any_source();
+            |source: &&SourceId| self.dedicated.contains_key(*source) || self.selecting.reads_any_source();
         for source in unseen.unheard.union(&unseen.sources).filter(is_read) {
-            self.tally.tell_apart(source);
+            self.tally.track_source(source);
         }
         let reached = self.quotas.reached();
         for (source, counts) in &mut self.tally.by_source {
             counts.unselected =
-                self.own.get(source).unwrap_or(&self.others).unselected.series_of(source.as_str());
+                self.dedicated.get(source).unwrap_or(&self.others).unselected.series_of(source.as_str());
             counts.over_quota = reached.get(source).copied();
             counts.incomplete = self.coverage.incomplete(source, window);
             counts.unheard = self.coverage.waited_for_relay(source, window);
@@ -648,29 +679,29 @@ impl Monitor {
     ///
     /// # Errors
     /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
-    pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<Kinds, AlreadyClosed> {
-        let kinds = self.close_shares(window)?;
+    pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
+        let kinds = self.close_partitions(window)?;
         self.coverage.forget_before(window.close(self.parameters.window));
         Ok(kinds)
     }
 
-    fn close_shares(&mut self, window: WindowIndex) -> Result<Kinds, AlreadyClosed> {
+    fn close_partitions(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
         if window < self.oldest_open {
             return Err(AlreadyClosed { window, oldest_open: self.oldest_open });
         }
         let (mut kinds, length) = (Vec::new(), self.parameters.window);
         let (mut forgotten, mut without_baseline) = (BTreeMap::new(), BTreeSet::new());
-        for share in self.own.values_mut().chain([&mut self.others]) {
+        for share in self.dedicated.values_mut().chain([&mut self.others]) {
             forgotten.extend(share.close(window, length, &mut kinds, &mut without_baseline));
         }
         for source in &without_baseline {
-            self.note_loss(source, Loss::NoBaseline, window.start(length), window.start(length));
+            self.note_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
         }
-        self.tally.forget(&forgotten);
-        forgotten.iter().for_each(|(source, streams)| self.quotas.of(source).forgotten = *streams);
+        self.tally.record_evicted(&forgotten);
+        forgotten.iter().for_each(|(source, streams)| self.quotas.losses_mut(source).forgotten = *streams);
         self.oldest_open = window.next();
-        let (own, others) = (&self.own, &self.others);
-        self.tally.settle(
+        let (own, others) = (&self.dedicated, &self.others);
+        self.tally.update_series_counts(
             |source| own.get(source).unwrap_or(others).series_of(source.as_str()),
             |source| own.contains_key(source),
         );
@@ -703,7 +734,7 @@ impl Monitor {
 
     /// Returns the ingest statistics of each source. The series counts are as of the newest closed window.
     #[must_use]
-    pub const fn sources(&self) -> &Tally {
+    pub const fn sources(&self) -> &IngestTally {
         &self.tally
     }
 
@@ -715,29 +746,29 @@ impl Monitor {
 
     /// Returns the series received in the last hour that no policy or target selects.
     pub fn unselected(&self) -> impl Iterator<Item = &UnselectedSeries> {
-        self.shares().flat_map(|share| share.unselected.iter())
+        self.partitions().flat_map(|share| share.unselected.iter())
     }
 
     /// Returns the number of tracked series.
     #[must_use]
     pub fn series_count(&self) -> usize {
-        self.shares().map(Share::series_count).sum()
+        self.partitions().map(SourcePartition::series_count).sum()
     }
 
     /// Returns the number of cumulative streams whose last value is stored.
     #[must_use]
     pub fn stream_count(&self) -> usize {
-        self.shares().map(Share::stream_count).sum()
+        self.partitions().map(SourcePartition::stream_count).sum()
     }
 
-    fn shares(&self) -> impl Iterator<Item = &Share> {
-        self.own.values().chain([&self.others])
+    fn partitions(&self) -> impl Iterator<Item = &SourcePartition> {
+        self.dedicated.values().chain([&self.others])
     }
 }
 
 /// Counts, per source, the series that a report omits because the same identity also has another metric kind.
 /// These are not omitted for lack of capacity.
-fn second_kinds(kinds: &Kinds) -> BTreeMap<SourceId, usize> {
+fn count_kind_conflicts(kinds: &SummariesByKind) -> BTreeMap<SourceId, usize> {
     let mut counts = BTreeMap::new();
     let pairs = kinds.keys().zip(kinds.keys().skip(1));
     // The kinds are compared first, because that is much cheaper than comparing keys.

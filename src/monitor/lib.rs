@@ -17,24 +17,24 @@
 //! series' identity. `docs/telemetry.md` explains both. This crate only summarizes data and makes no control
 //! decisions.
 
-mod alive;
 mod awaited;
+mod capacity;
 mod catalog;
 mod coverage;
 pub mod delivery;
 mod gaps;
 pub mod heartbeat;
 mod intake;
+mod liveness;
 mod loss;
 mod origins;
+mod partition;
 mod point;
 mod quota;
 mod reason;
-mod room;
 mod samples;
-mod selecting;
+mod selection_tracker;
 mod series;
-mod share;
 mod streams;
 mod tally;
 mod unselected;
@@ -44,23 +44,23 @@ mod windows;
 mod tests;
 
 pub use catalog::{Arrival, Catalog, undecidable};
-pub use coverage::Incomplete;
+pub use coverage::IncompleteData;
 pub use intake::{
-    AlreadyClosed, Closed, Ingested, MAX_SUMMARY_BYTES, Monitor, MonitorParameters, SAMPLES_PER_STREAM,
-    Unseen,
+    AlreadyClosed, IngestOutcome, MAX_SUMMARY_BYTES, Monitor, MonitorParameters, SAMPLES_PER_STREAM,
+    UnseenSources, WindowResult,
 };
-pub use loss::Loss;
-pub use origins::{Client, Origins};
+pub use loss::LossCause;
+pub use origins::{Origins, RequestOrigin};
 pub use point::{
-    Amount, Batch, Example, Examples, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, Measure, MetricKind,
-    Point, Refused, RefusedBySource, Sample, Temporality, UnixNanos,
+    Amount, Batch, BatchPoint, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, MetricKind, MetricSample,
+    RefusalCounts, RefusalExample, RefusalExamples, RefusedBySource, SampleValue, Temporality, UnixNanos,
 };
 pub use quota::{OverQuota, OverQuotas};
-pub use reason::Reason;
+pub use reason::RefusalReason;
 pub use series::{
     MAX_IDENTITY_BYTES, MAX_SERIES_PER_SOURCE, MAX_SOURCES, PROCESS_ATTRIBUTES, SERIES_IDLE, names_a_process,
 };
 pub use streams::MAX_STREAMS;
-pub use tally::{SourceCounts, Tally};
+pub use tally::{IngestTally, SourceCounts};
 pub use unselected::UnselectedSeries;
-pub use windows::{MAX_DELTAS_PER_SERIES, MAX_OPEN_WINDOWS, ShareLimits};
+pub use windows::{MAX_DELTAS_PER_SERIES, MAX_OPEN_WINDOWS, PartitionLimits};

@@ -2,14 +2,14 @@
 
 use strum::IntoStaticStr;
 
-use crate::reason::Reason;
+use crate::reason::RefusalReason;
 use quorate_documents::rules::Rules;
 
 /// The reason why a replica may be missing samples of a source. Later variants are more specific and take
 /// precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Loss {
+pub enum LossCause {
     /// The replica was not listening during part of the window.
     NotListening,
     /// A counter's sample only set its baseline. Rules 3 mark only the series as incomplete, not the whole
@@ -41,48 +41,48 @@ pub enum Loss {
 
 /// How a loss is declared in a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub(crate) enum LossMarker {
     /// Samples were missed. Before rules 3, the report is then ignored for that source.
     Missed,
     /// The source cannot be considered silent, but the samples that arrived are still used.
     Unproven,
 }
 
-impl Loss {
+impl LossCause {
     /// Returns the loss that a refused point causes, or `None` if no policy could have read the point.
     #[must_use]
-    pub const fn of(reason: Reason) -> Option<Self> {
+    pub const fn of(reason: RefusalReason) -> Option<Self> {
         match reason {
-            Reason::BadName | Reason::BadSource => None,
-            Reason::Late => Some(Self::Late),
-            Reason::Future => Some(Self::Future),
-            Reason::NotOpenYet => Some(Self::Overloaded),
-            Reason::TooManySeries => Some(Self::SeriesQuota),
-            Reason::TooManySamples | Reason::TooManySources => Some(Self::MemoryQuota),
-            Reason::NoTime
-            | Reason::StartAfterTime
-            | Reason::NoValue
-            | Reason::NotFinite
-            | Reason::OutOfRange
-            | Reason::Negative
-            | Reason::NoTemporality
-            | Reason::ChangeOfLevel
-            | Reason::NoSum
-            | Reason::BadBuckets
-            | Reason::UnknownKind
-            | Reason::BadAttribute
-            | Reason::TooManyAttributes
-            | Reason::IdentityTooLarge
-            | Reason::TooManyPoints => Some(Self::InvalidPoint),
+            RefusalReason::BadName | RefusalReason::BadSource => None,
+            RefusalReason::Late => Some(Self::Late),
+            RefusalReason::Future => Some(Self::Future),
+            RefusalReason::NotOpenYet => Some(Self::Overloaded),
+            RefusalReason::TooManySeries => Some(Self::SeriesQuota),
+            RefusalReason::TooManySamples | RefusalReason::TooManySources => Some(Self::MemoryQuota),
+            RefusalReason::NoTime
+            | RefusalReason::StartAfterTime
+            | RefusalReason::NoValue
+            | RefusalReason::NotFinite
+            | RefusalReason::OutOfRange
+            | RefusalReason::Negative
+            | RefusalReason::NoTemporality
+            | RefusalReason::ChangeOfLevel
+            | RefusalReason::NoSum
+            | RefusalReason::BadBuckets
+            | RefusalReason::UnknownKind
+            | RefusalReason::BadAttribute
+            | RefusalReason::TooManyAttributes
+            | RefusalReason::IdentityTooLarge
+            | RefusalReason::TooManyPoints => Some(Self::InvalidPoint),
         }
     }
 
     /// Returns how a report declares this loss. Rules 1 can only invalidate a whole report, so they leave
     /// most losses undeclared.
-    pub(crate) fn mark(self, rules: Rules) -> Option<Mark> {
+    pub(crate) fn mark(self, rules: Rules) -> Option<LossMarker> {
         match self {
-            Self::NotListening | Self::Overloaded => Some(Mark::Missed),
-            Self::MemoryQuota => rules.counts_overflow_as_missed().then_some(Mark::Missed),
+            Self::NotListening | Self::Overloaded => Some(LossMarker::Missed),
+            Self::MemoryQuota => rules.counts_overflow_as_missed().then_some(LossMarker::Missed),
             Self::NoBaseline
             | Self::MissingEvents
             | Self::Late
@@ -92,7 +92,9 @@ impl Loss {
             | Self::TwoTypes
             | Self::ReportFull
             | Self::SeriesQuota
-            | Self::RelayUnconfirmed => rules.reports_name_unconfirmed_sources().then_some(Mark::Unproven),
+            | Self::RelayUnconfirmed => {
+                rules.reports_name_unconfirmed_sources().then_some(LossMarker::Unproven)
+            }
         }
     }
 

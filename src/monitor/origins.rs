@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     awaited::ExportIntervals,
-    heartbeat::{Heartbeat, MAX_CARRIED},
+    heartbeat::{Heartbeat, MAX_RELAYED_SOURCES},
 };
 use quorate_documents::policy::Selector;
 use quorate_types::{Digest, Millis, SourceId, UnixMillis};
@@ -44,14 +44,14 @@ const SAVE_EVERY_MS: u64 = 30_000;
 
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum Client {
+pub enum RequestOrigin {
     /// A relay, with its identifier.
     Relay(String),
     /// Any other client, identified by its token's name or, without one, by its IP address.
     Direct(String),
 }
 
-impl Client {
+impl RequestOrigin {
     /// Returns whether the client is a relay. A relay tracks which sources a lost request belonged to, and
     /// withholds confirmation only for those.
     #[must_use]
@@ -85,7 +85,7 @@ impl Route {
 }
 
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
-struct Sent {
+struct ClientActivity {
     last: UnixMillis,
     sources: BTreeSet<SourceId>,
 }
@@ -94,7 +94,7 @@ struct Sent {
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Origins {
     routes: BTreeMap<SourceId, BTreeMap<String, Route>>,
-    clients: BTreeMap<Client, Sent>,
+    clients: BTreeMap<RequestOrigin, ClientActivity>,
     /// The export intervals, persisted because a slow worker is missing from sums after a restart until its
     /// next export.
     intervals: ExportIntervals,
@@ -182,30 +182,32 @@ impl Origins {
 
     /// Records that a client sent data for a source, and by which route. `is_named` is true if a policy names
     /// the source.
-    pub fn record_request(&mut self, client: &Client, source: &str, is_named: bool, now: UnixMillis) {
+    pub fn record_request(&mut self, client: &RequestOrigin, source: &str, is_named: bool, now: UnixMillis) {
         self.record_client(client, source, now);
         self.record_route(client, source, is_named, now);
     }
 
     /// Records only the route. Use it for a client whose token lists its sources.
-    pub fn record_route(&mut self, client: &Client, source: &str, is_named: bool, now: UnixMillis) {
+    pub fn record_route(&mut self, client: &RequestOrigin, source: &str, is_named: bool, now: UnixMillis) {
         let route = match client {
-            Client::Relay(relay) => relay,
-            Client::Direct(_) => DIRECT,
+            RequestOrigin::Relay(relay) => relay,
+            RequestOrigin::Direct(_) => DIRECT,
         };
         self.use_route(source, route, is_named, now, now);
     }
 
     /// Records that a client sent data for a source, without recording the route.
-    pub fn record_client(&mut self, client: &Client, source: &str, now: UnixMillis) {
+    pub fn record_client(&mut self, client: &RequestOrigin, source: &str, now: UnixMillis) {
         if let Some(sent) = self.clients.get_mut(client) {
             sent.last = now;
-            if sent.sources.contains(source) || sent.sources.len() >= MAX_CARRIED {
+            if sent.sources.contains(source) || sent.sources.len() >= MAX_RELAYED_SOURCES {
                 return;
             }
         }
-        let sent =
-            self.clients.entry(client.clone()).or_insert_with(|| Sent { last: now, ..Sent::default() });
+        let sent = self
+            .clients
+            .entry(client.clone())
+            .or_insert_with(|| ClientActivity { last: now, ..ClientActivity::default() });
         sent.sources.extend(SourceId::new(source));
         self.is_unsaved = true;
         if self.clients.values().map(|sent| sent.sources.len()).sum::<usize>() > MAX_CLIENT_SOURCES {
@@ -217,19 +219,23 @@ impl Origins {
 
     /// Returns the sources that a client has sent.
     #[must_use]
-    pub fn sources_of(&self, client: &Client) -> BTreeSet<SourceId> {
+    pub fn sources_of(&self, client: &RequestOrigin) -> BTreeSet<SourceId> {
         self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
     }
 
     /// Returns the sources that an unreadable request may contain: those that its token permits or, without
     /// such a list, those that its client sent before.
     #[must_use]
-    pub fn suspects(&self, client: &Client, permitted: Option<&BTreeSet<SourceId>>) -> BTreeSet<SourceId> {
+    pub fn suspects(
+        &self,
+        client: &RequestOrigin,
+        permitted: Option<&BTreeSet<SourceId>>,
+    ) -> BTreeSet<SourceId> {
         permitted.cloned().unwrap_or_else(|| self.sources_of(client))
     }
 
     fn use_route(&mut self, source: &str, name: &str, is_named: bool, used: UnixMillis, now: UnixMillis) {
-        if !self.routes.contains_key(source) && (is_named || self.routes.len() < MAX_CARRIED) {
+        if !self.routes.contains_key(source) && (is_named || self.routes.len() < MAX_RELAYED_SOURCES) {
             self.routes.extend(SourceId::new(source).map(|source| (source, BTreeMap::new())));
         }
         let Some(routes) = self.routes.get_mut(source) else { return };
@@ -293,7 +299,7 @@ impl Origins {
     }
 
     /// Returns whether anything was received from this relay of the source since `since`.
-    pub(crate) fn has_heard_from(&self, source: &SourceId, relay: &str, since: UnixMillis) -> bool {
+    pub(crate) fn relay_seen_since(&self, source: &SourceId, relay: &str, since: UnixMillis) -> bool {
         self.routes.get(source).and_then(|routes| routes.get(relay)).is_some_and(|route| route.seen >= since)
     }
 

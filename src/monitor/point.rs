@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{loss::Loss, reason::Reason};
+use crate::{loss::LossCause, reason::RefusalReason};
 use quorate_documents::{
     observation::{SeriesKey, buckets::Buckets},
     rules::Rules,
@@ -150,7 +150,7 @@ impl Amount {
     }
 
     /// Returns a copy with the buckets in the representation that `rules` use.
-    pub(crate) fn under(&self, rules: Rules) -> Self {
+    pub(crate) fn for_rules(&self, rules: Rules) -> Self {
         let buckets = match &self.buckets {
             Some(buckets) if buckets.is_exact() && !rules.quantiles_are_intervals() => {
                 Some(buckets.rounded()).filter(|rounded| !rounded.is_empty()).map(Arc::new)
@@ -169,7 +169,7 @@ impl Amount {
 
 /// The value of a data point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Measure {
+pub enum SampleValue {
     /// A value at a point in time.
     Level(Quantity),
     /// The value of a counter or histogram, with its temporality.
@@ -180,7 +180,7 @@ pub enum Measure {
 
 /// A data point, without its series.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub struct MetricSample {
     /// The kind of metric that the sample belongs to.
     pub kind: MetricKind,
     /// The start time of the sample's stream or interval, or zero if the client did not send one.
@@ -188,23 +188,23 @@ pub struct Sample {
     /// The time of the measurement.
     pub time: UnixNanos,
     /// The measured value.
-    pub measure: Measure,
+    pub measure: SampleValue,
 }
 
 /// A data point in a batch, with the identity of its series.
 #[derive(Clone, Debug)]
-pub struct Point<'a> {
+pub struct BatchPoint<'a> {
     /// The series' identity: the canonical bytes of its [`SeriesKey`].
     pub identity: &'a [u8],
     /// A hash of the identity and the kind. It is the same in every process that runs the same binary.
     pub fingerprint: u64,
     /// The point's timestamps and value.
-    pub sample: &'a Sample,
+    pub sample: &'a MetricSample,
     /// Whether this is an additional part of the previous data point, such as one of a summary's quantiles.
     pub continues: bool,
 }
 
-impl<'a> Point<'a> {
+impl<'a> BatchPoint<'a> {
     /// Returns the name of the point's source.
     #[must_use]
     pub fn source(&self) -> &'a str {
@@ -218,7 +218,7 @@ impl<'a> Point<'a> {
     }
 
     /// Returns whether the point belongs to this source.
-    pub(crate) fn is_of(&self, source: &str) -> bool {
+    pub(crate) fn has_source(&self, source: &str) -> bool {
         self.source_bytes() == Some(source.as_bytes())
     }
 
@@ -244,15 +244,15 @@ fn leading_text(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// The number of refused points, by reason.
-pub type Refused = BTreeMap<Reason, u64>;
+pub type RefusalCounts = BTreeMap<RefusalReason, u64>;
 
 /// The number of refused points, by source. The key is `None` for invalid source names and for sources beyond
 /// the per-request limit.
-pub type RefusedBySource = BTreeMap<Option<SourceId>, Refused>;
+pub type RefusedBySource = BTreeMap<Option<SourceId>, RefusalCounts>;
 
 /// An example of a refused point, to help an operator find it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Example {
+pub struct RefusalExample {
     /// The point's source, if its name is valid.
     pub source: Option<SourceId>,
     /// A description with the point's metric, its source and the rule that it violates.
@@ -260,13 +260,13 @@ pub struct Example {
 }
 
 /// The first refused point for each reason.
-pub type Examples = BTreeMap<Reason, Example>;
+pub type RefusalExamples = BTreeMap<RefusalReason, RefusalExample>;
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct BatchEntry {
     identity: Range<usize>,
     fingerprint: u64,
-    sample: Sample,
+    sample: MetricSample,
     continues: bool,
 }
 
@@ -274,13 +274,13 @@ struct Entry {
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     identities: Vec<u8>,
-    entries: Vec<Entry>,
+    entries: Vec<BatchEntry>,
     bucket_count: usize,
-    refused: Refused,
+    refused: RefusalCounts,
     refused_by_source: RefusedBySource,
-    examples: Examples,
+    examples: RefusalExamples,
     /// The metrics with refused points, by source, each with a refusal reason.
-    pub(crate) lost: BTreeMap<SourceId, BTreeMap<String, Reason>>,
+    pub(crate) lost: BTreeMap<SourceId, BTreeMap<String, RefusalReason>>,
     /// Whether a point with an unknown source was refused.
     has_unattributed_loss: bool,
     /// The explicit bounds of each histogram, by the index of its first point.
@@ -291,7 +291,7 @@ pub struct Batch {
     /// The events of a lineage request. Such a request has no points.
     #[cfg(feature = "lineage")]
     #[doc(hidden)]
-    pub events: Vec<quorate_lineage::Event>,
+    pub events: Vec<quorate_lineage::LineageEvent>,
     /// The reason to respond with 400, if the request is a single invalid lineage event. A placeholder for
     /// the event is still ingested.
     #[doc(hidden)]
@@ -300,7 +300,7 @@ pub struct Batch {
 
 /// A saved position in a batch, for rolling back later additions.
 #[derive(Clone, Copy, Debug)]
-pub struct Mark {
+pub struct BatchSavepoint {
     entries: usize,
     identities: usize,
     bucket_count: usize,
@@ -323,8 +323,8 @@ impl Batch {
 
     /// Returns the current position, for a later rollback.
     #[doc(hidden)]
-    pub const fn mark(&self) -> Mark {
-        Mark {
+    pub const fn mark(&self) -> BatchSavepoint {
+        BatchSavepoint {
             entries: self.entries.len(),
             identities: self.identities.len(),
             bucket_count: self.bucket_count,
@@ -333,7 +333,7 @@ impl Batch {
 
     /// Removes everything that was added since `mark`.
     #[doc(hidden)]
-    pub fn go_back(&mut self, mark: Mark) {
+    pub fn roll_back(&mut self, mark: BatchSavepoint) {
         self.entries.truncate(mark.entries);
         self.identities.truncate(mark.identities);
         self.bucket_count = mark.bucket_count;
@@ -342,8 +342,8 @@ impl Batch {
     /// Adds a point whose series is given as canonical bytes. The caller must ensure that the bytes are a
     /// valid series key.
     #[doc(hidden)]
-    pub fn push_encoded(&mut self, identity: &[u8], sample: Sample, continues: bool) {
-        if let Measure::Growth(_, amount) = &sample.measure {
+    pub fn push_encoded(&mut self, identity: &[u8], sample: MetricSample, continues: bool) {
+        if let SampleValue::Growth(_, amount) = &sample.measure {
             self.bucket_count += amount.bucket_count();
         }
         let start = self.identities.len();
@@ -352,14 +352,14 @@ impl Batch {
         hasher.write(identity);
         hasher.write_u8(sample.kind as u8);
         let (identity, fingerprint) = (start..self.identities.len(), hasher.finish());
-        self.entries.push(Entry { identity, fingerprint, sample, continues });
+        self.entries.push(BatchEntry { identity, fingerprint, sample, continues });
     }
 
     /// Adds a point.
     ///
     /// # Panics
     /// Never panics, because writing to memory cannot fail.
-    pub fn push(&mut self, series: &SeriesKey, sample: Sample) {
+    pub fn push(&mut self, series: &SeriesKey, sample: MetricSample) {
         let identity = borsh::to_vec(series).expect("writing to memory does not fail");
         self.push_encoded(&identity, sample, false);
     }
@@ -368,7 +368,7 @@ impl Batch {
     pub fn refuse(
         &mut self,
         source: Option<&SourceId>,
-        reason: Reason,
+        reason: RefusalReason,
         points: u64,
         text: impl FnOnce() -> String,
     ) {
@@ -382,22 +382,24 @@ impl Batch {
         &mut self,
         source: Option<&SourceId>,
         metric: Option<&str>,
-        reason: Reason,
+        reason: RefusalReason,
         points: u64,
         text: impl FnOnce() -> String,
     ) {
-        if Loss::of(reason).is_some() {
-            self.lose(source, metric.unwrap_or(ANY_METRIC), reason);
+        if LossCause::of(reason).is_some() {
+            self.record_loss(source, metric.unwrap_or(ANY_METRIC), reason);
         }
         *self.refused.entry(reason).or_default() += points;
-        self.examples.entry(reason).or_insert_with(|| Example { source: source.cloned(), text: text() });
+        self.examples
+            .entry(reason)
+            .or_insert_with(|| RefusalExample { source: source.cloned(), text: text() });
         let source = source.cloned();
         let known = self.refused_by_source.contains_key(&source);
         let source = source.filter(|_| known || self.refused_by_source.len() < MAX_REFUSED_SOURCES);
         *self.refused_by_source.entry(source).or_default().entry(reason).or_default() += points;
     }
 
-    fn lose(&mut self, source: Option<&SourceId>, metric: &str, reason: Reason) {
+    fn record_loss(&mut self, source: Option<&SourceId>, metric: &str, reason: RefusalReason) {
         let has_space =
             |source: &&SourceId| self.lost.len() < MAX_REFUSED_SOURCES || self.lost.contains_key(*source);
         let Some(source) = source.filter(has_space) else {
@@ -431,15 +433,15 @@ impl Batch {
     }
 
     /// Returns the first point and the bucket bounds of each histogram with explicit bounds.
-    pub(crate) fn bounds(&self) -> impl Iterator<Item = (Point<'_>, &[f64])> {
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = (BatchPoint<'_>, &[f64])> {
         self.bounds
             .iter()
             .filter_map(|(index, bounds)| Some((self.point(self.entries.get(*index)?), &bounds[..])))
     }
 
-    fn point<'a>(&'a self, entry: &'a Entry) -> Point<'a> {
-        let Entry { identity, fingerprint, sample, continues } = entry;
-        Point {
+    fn point<'a>(&'a self, entry: &'a BatchEntry) -> BatchPoint<'a> {
+        let BatchEntry { identity, fingerprint, sample, continues } = entry;
+        BatchPoint {
             identity: &self.identities[identity.clone()],
             fingerprint: *fingerprint,
             sample,
@@ -448,7 +450,7 @@ impl Batch {
     }
 
     /// Returns the points in request order.
-    pub fn points(&self) -> impl Iterator<Item = Point<'_>> {
+    pub fn points(&self) -> impl Iterator<Item = BatchPoint<'_>> {
         self.entries.iter().map(|entry| self.point(entry))
     }
 
@@ -456,7 +458,7 @@ impl Batch {
     pub fn source_runs(&self) -> impl Iterator<Item = &str> {
         let mut last = "";
         let firsts = self.points().filter_map(move |point| {
-            (!point.is_of(last)).then(|| {
+            (!point.has_source(last)).then(|| {
                 last = point.source();
                 last
             })
@@ -489,7 +491,7 @@ impl Batch {
 
     /// Returns the number of points that the decoder refused, by reason.
     #[must_use]
-    pub const fn refused(&self) -> &Refused {
+    pub const fn refused(&self) -> &RefusalCounts {
         &self.refused
     }
 
@@ -502,8 +504,10 @@ impl Batch {
     /// Adds a likely cause to the examples of points without a timestamp or a value. `find` is called only if
     /// there are any.
     pub fn explain_missing_fields(&mut self, find: impl Fn() -> Option<String>) {
-        let missing =
-            self.examples.iter_mut().filter(|(reason, _)| matches!(reason, Reason::NoTime | Reason::NoValue));
+        let missing = self
+            .examples
+            .iter_mut()
+            .filter(|(reason, _)| matches!(reason, RefusalReason::NoTime | RefusalReason::NoValue));
         for (_, example) in missing {
             example.text.extend(find().map(|cause| format!("; {cause}")));
         }
@@ -511,7 +515,7 @@ impl Batch {
 
     /// Returns the first refused point for each reason.
     #[must_use]
-    pub const fn examples(&self) -> &Examples {
+    pub const fn examples(&self) -> &RefusalExamples {
         &self.examples
     }
 
@@ -532,28 +536,30 @@ impl Batch {
     }
 
     const fn used_bytes(&self) -> usize {
-        self.identities.len() + self.entries.len() * size_of::<Entry>() + self.bucket_count * BUCKET_BYTES
+        self.identities.len()
+            + self.entries.len() * size_of::<BatchEntry>()
+            + self.bucket_count * BUCKET_BYTES
     }
 
     /// Returns the batch's memory usage in bytes.
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         self.identities.capacity()
-            + self.entries.capacity() * size_of::<Entry>()
+            + self.entries.capacity() * size_of::<BatchEntry>()
             + self.bucket_count * BUCKET_BYTES
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Batch, Measure, MetricKind, Sample, UnixNanos};
+    use super::{Batch, MetricKind, MetricSample, SampleValue, UnixNanos};
     use quorate_types::Quantity;
 
     #[test]
-    fn what_is_taken_out_again_takes_no_room() {
+    fn rolled_back_points_use_no_capacity() {
         let mut batch = Batch::default();
-        let level = Measure::Level(Quantity::ONE);
-        let sample = Sample {
+        let level = SampleValue::Level(Quantity::ONE);
+        let sample = MetricSample {
             kind: MetricKind::Gauge,
             start: UnixNanos::ZERO,
             time: UnixNanos::new(1),
@@ -563,7 +569,7 @@ mod tests {
         let (before, used) = (batch.mark(), batch.used_bytes());
         batch.push_encoded(&[7; 1_000], sample, false);
         assert!(batch.used_bytes() > used + 1_000);
-        batch.go_back(before);
+        batch.roll_back(before);
         assert_eq!((batch.used_bytes(), batch.len()), (used, 1));
     }
 }

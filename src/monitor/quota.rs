@@ -17,7 +17,7 @@ use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// How long a quota loss is reported. This exceeds any usual export interval, so the response to the
 /// exporter's next request includes it.
-const TOLD_FOR: Millis = Millis::from_secs(300);
+const REPORT_DURATION: Millis = Millis::from_secs(300);
 
 /// The data that a source lost in the newest window in which it reached a quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,12 +91,12 @@ impl Quotas {
 
     /// Returns a source's quota losses since the newest window closed. Intended for sources that have series
     /// or that a policy or token names.
-    pub(crate) fn of(&mut self, source: &SourceId) -> &mut OverQuota {
+    pub(crate) fn losses_mut(&mut self, source: &SourceId) -> &mut OverQuota {
         self.lost.entry(source.clone()).or_default()
     }
 
     /// Returns whether there is capacity to track a source whose name a client may have made up.
-    pub(crate) fn has_room_for(&self, source: &SourceId) -> bool {
+    pub(crate) fn has_capacity_for(&self, source: &SourceId) -> bool {
         self.lost.len() + self.reached.len() < MAX_SOURCES
             || self.lost.contains_key(source)
             || self.reached.contains_key(source)
@@ -107,7 +107,7 @@ impl Quotas {
         let lost =
             std::mem::take(&mut self.lost).into_iter().filter(|(_, lost)| *lost != OverQuota::default());
         self.reached.extend(lost.map(|(source, lost)| (source, (lost, close))));
-        self.reached.retain(|_, (_, at)| close.since(*at) < TOLD_FOR);
+        self.reached.retain(|_, (_, at)| close.since(*at) < REPORT_DURATION);
     }
 
     pub(crate) fn reached(&self) -> OverQuotas {

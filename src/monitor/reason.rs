@@ -7,7 +7,7 @@ use strum::{EnumMessage, IntoStaticStr, VariantArray};
 /// The reason why a data point is refused. The variants' doc comments are sent to clients as the explanation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, EnumMessage, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
-pub enum Reason {
+pub enum RefusalReason {
     /// The point has no timestamp.
     NoTime,
     /// The point's start time is later than its timestamp.
@@ -56,7 +56,7 @@ pub enum Reason {
     TooManySamples,
 }
 
-impl Reason {
+impl RefusalReason {
     /// All reasons, in declaration order.
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the array has one element per variant");
@@ -77,9 +77,9 @@ impl Reason {
 }
 
 /// Formats the number of refused points per reason, each with its example if there is one.
-pub(crate) fn refused_in_words<'a>(
-    refused: &BTreeMap<Reason, u64>,
-    example: impl Fn(&Reason) -> Option<&'a str>,
+pub(crate) fn describe_refusals<'a>(
+    refused: &BTreeMap<RefusalReason, u64>,
+    example: impl Fn(&RefusalReason) -> Option<&'a str>,
 ) -> String {
     let words = refused.iter().map(|(reason, points)| match example(reason) {
         Some(example) => format!("{points} {reason} ({example})"),
@@ -88,7 +88,7 @@ pub(crate) fn refused_in_words<'a>(
     words.collect::<Vec<_>>().join(", ")
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for RefusalReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }

@@ -8,24 +8,24 @@ use crate::point::{Amount, UnixNanos};
 use quorate_types::Quantity;
 
 /// The memory usage of a sample, in units of one sample without buckets.
-pub(crate) trait Weigh {
+pub(crate) trait MemoryWeight {
     fn weight(&self) -> usize;
 }
 
-impl Weigh for Quantity {
+impl MemoryWeight for Quantity {
     fn weight(&self) -> usize {
         1
     }
 }
 
-impl Weigh for Amount {
+impl MemoryWeight for Amount {
     fn weight(&self) -> usize {
         // A bucket takes 16 bytes, and a sample without buckets takes 64.
         1 + self.bucket_count().div_ceil(4)
     }
 }
 
-impl Weigh for (UnixNanos, Amount) {
+impl MemoryWeight for (UnixNanos, Amount) {
     fn weight(&self) -> usize {
         self.1.weight()
     }
@@ -34,17 +34,17 @@ impl Weigh for (UnixNanos, Amount) {
 /// A set of samples, sorted by time and then by value. Inserting at either end is cheap, because a client may
 /// send the newest sample first.
 #[derive(Clone, Debug)]
-pub(crate) struct Samples<V> {
+pub(crate) struct SampleSet<V> {
     newest: VecDeque<(UnixNanos, V)>,
 }
 
-impl<V> Default for Samples<V> {
+impl<V> Default for SampleSet<V> {
     fn default() -> Self {
         Self { newest: VecDeque::new() }
     }
 }
 
-impl<V: Clone + Ord + Weigh> Samples<V> {
+impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
     /// Adds a sample and returns the change in the set's memory weight. Returns 0 if the sample is a
     /// duplicate, or if the set is full and the sample is older than all others.
     pub(crate) fn add(&mut self, time: UnixNanos, value: V, limit: usize) -> isize {
@@ -74,7 +74,7 @@ impl<V: Clone + Ord + Weigh> Samples<V> {
     }
 }
 
-impl Samples<Amount> {
+impl SampleSet<Amount> {
     /// Returns one value per timestamp, oldest first. If two samples have the same timestamp, the larger
     /// value is used.
     pub(crate) fn by_time(&self) -> impl Iterator<Item = (UnixNanos, &Amount)> + Clone {
@@ -89,19 +89,19 @@ impl Samples<Amount> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Samples, UnixNanos, Weigh};
+    use super::{MemoryWeight, SampleSet, UnixNanos};
 
-    impl Weigh for u64 {
+    impl MemoryWeight for u64 {
         fn weight(&self) -> usize {
             usize::try_from(*self).expect("test values fit in usize")
         }
     }
 
     #[test]
-    fn a_full_set_holds_the_newest_whatever_the_order_and_knows_its_weight() {
+    fn a_full_set_keeps_the_newest_samples_in_any_order_and_tracks_its_weight() {
         let orders = [[1, 2, 3, 4, 5], [5, 4, 3, 2, 1], [3, 5, 1, 2, 4], [2, 4, 5, 3, 1]];
         for order in orders {
-            let (mut samples, mut weight) = (Samples::default(), 0);
+            let (mut samples, mut weight) = (SampleSet::default(), 0);
             for time in order.into_iter().chain(order) {
                 weight += samples.add(UnixNanos::new(time), time, 3);
             }
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_resend_changes_nothing() {
-        let mut samples = Samples::default();
+        let mut samples = SampleSet::default();
         assert_eq!(samples.add(UnixNanos::new(7), 1, 8), 1);
         assert_eq!(samples.add(UnixNanos::new(7), 1, 8), 0);
         assert_eq!(samples.add(UnixNanos::new(7), 2, 8), 2);

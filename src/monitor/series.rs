@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     awaited::Cadence,
-    point::{MetricKind, Point, UnixNanos},
-    reason::Reason,
+    point::{BatchPoint, MetricKind, UnixNanos},
+    reason::RefusalReason,
 };
 use quorate_documents::observation::{SeriesKey, SeriesSummary};
 use quorate_knowledge::windows::selection::is_heartbeat;
@@ -68,7 +68,7 @@ pub(crate) struct SeriesId(u32);
 
 /// The index's record of one series.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct SeriesEntry {
     pub(crate) key: Arc<SeriesKey>,
     pub(crate) kind: MetricKind,
     pub(crate) identity: Box<[u8]>,
@@ -82,7 +82,7 @@ pub(crate) struct Entry {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Source {
+struct IndexedSource {
     series: usize,
     /// The number of the source's series that are named like a heartbeat.
     heartbeats: usize,
@@ -94,9 +94,9 @@ struct Source {
 #[derive(Clone, Debug)]
 pub(crate) struct SeriesIndex {
     by_fingerprint: BTreeMap<u64, Vec<SeriesId>>,
-    entries: Vec<Option<Entry>>,
+    entries: Vec<Option<SeriesEntry>>,
     free: Vec<SeriesId>,
-    sources: BTreeMap<SourceId, Source>,
+    sources: BTreeMap<SourceId, IndexedSource>,
     /// The latest `forgotten` time among all sources that no longer have any series.
     forgotten: UnixNanos,
     /// The total size of all series' identities, in bytes.
@@ -123,11 +123,12 @@ impl SeriesIndex {
     pub(crate) fn split(&mut self, source: &SourceId) -> (Self, BTreeMap<SeriesId, SeriesId>) {
         let (mut own, mut moved) = (Self::new(), BTreeMap::new());
         (own.forgotten, own.quota) = (self.forgotten, self.quota);
-        let is_its = |entry: &Option<Entry>| entry.as_ref().is_some_and(|entry| entry.key.source == *source);
+        let is_its =
+            |entry: &Option<SeriesEntry>| entry.as_ref().is_some_and(|entry| entry.key.source == *source);
         let places: Vec<SeriesId> =
             (0..).map(SeriesId).zip(&self.entries).filter(|(_, e)| is_its(e)).map(|(id, _)| id).collect();
         for id in places {
-            if let Some(entry) = self.take_out(id) {
+            if let Some(entry) = self.remove_entry(id) {
                 moved.insert(id, own.put(entry));
             }
         }
@@ -138,7 +139,7 @@ impl SeriesIndex {
     }
 
     /// Returns the ID of the point's series if it is in the index, and updates its last sample time.
-    pub(crate) fn find(&mut self, point: &Point<'_>) -> Option<SeriesId> {
+    pub(crate) fn find(&mut self, point: &BatchPoint<'_>) -> Option<SeriesId> {
         let time = point.sample.time.to_millis();
         let candidates = self.by_fingerprint.get(&point.fingerprint).map_or(&[][..], Vec::as_slice);
         for id in candidates {
@@ -154,24 +155,24 @@ impl SeriesIndex {
     }
 
     /// Adds the point's series to the index and returns its ID.
-    pub(crate) fn add(&mut self, point: &Point<'_>, key: SeriesKey) -> Result<SeriesId, Reason> {
+    pub(crate) fn add(&mut self, point: &BatchPoint<'_>, key: SeriesKey) -> Result<SeriesId, RefusalReason> {
         if self.identities + point.identity.len() > MAX_IDENTITIES_BYTES {
-            return Err(Reason::TooManySources);
+            return Err(RefusalReason::TooManySources);
         }
         let (sources, heartbeats) = (self.sources.len(), usize::from(is_heartbeat(&key)));
         match self.sources.get_mut(&key.source) {
-            Some(source) if source.series >= self.quota => return Err(Reason::TooManySeries),
+            Some(source) if source.series >= self.quota => return Err(RefusalReason::TooManySeries),
             Some(source) => {
                 source.series += 1;
                 source.heartbeats += heartbeats;
             }
-            None if sources >= MAX_SOURCES => return Err(Reason::TooManySources),
+            None if sources >= MAX_SOURCES => return Err(RefusalReason::TooManySources),
             None => {
-                let source = Source { series: 1, heartbeats, forgotten: self.forgotten };
+                let source = IndexedSource { series: 1, heartbeats, forgotten: self.forgotten };
                 self.sources.insert(key.source.clone(), source);
             }
         }
-        Ok(self.put(Entry {
+        Ok(self.put(SeriesEntry {
             key: Arc::new(key),
             kind: point.sample.kind,
             identity: point.identity.into(),
@@ -183,7 +184,7 @@ impl SeriesIndex {
     }
 
     /// Stores an entry in a free slot and returns its ID.
-    fn put(&mut self, entry: Entry) -> SeriesId {
+    fn put(&mut self, entry: SeriesEntry) -> SeriesId {
         let id = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
             let place = u32::try_from(self.entries.len() - 1);
@@ -196,7 +197,7 @@ impl SeriesIndex {
     }
 
     /// Removes and returns the entry with this ID.
-    fn take_out(&mut self, id: SeriesId) -> Option<Entry> {
+    fn remove_entry(&mut self, id: SeriesId) -> Option<SeriesEntry> {
         let entry = self.entries.get_mut(id.0 as usize).and_then(Option::take)?;
         self.free.push(id);
         self.identities -= entry.identity.len();
@@ -210,12 +211,12 @@ impl SeriesIndex {
     }
 
     /// Returns the entry of the series with this ID.
-    pub(crate) fn entry(&self, id: SeriesId) -> Option<&Entry> {
+    pub(crate) fn entry(&self, id: SeriesId) -> Option<&SeriesEntry> {
         self.entries.get(id.0 as usize).and_then(Option::as_ref)
     }
 
     /// Returns all entries.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &SeriesEntry> {
         self.entries.iter().flatten()
     }
 
@@ -245,7 +246,7 @@ impl SeriesIndex {
     }
 
     /// Returns the latest start time of a stream of this series that may have been seen and then evicted.
-    pub(crate) fn forgotten(&self, id: SeriesId) -> UnixNanos {
+    pub(crate) fn latest_evicted_start(&self, id: SeriesId) -> UnixNanos {
         self.entry(id).map_or(UnixNanos::ZERO, |entry| {
             let source = self.sources.get(&entry.key.source).map_or(UnixNanos::ZERO, |s| s.forgotten);
             entry.forgotten.max(source)
@@ -260,14 +261,14 @@ impl SeriesIndex {
     }
 
     /// Returns the IDs of the series that match the predicate.
-    pub(crate) fn those(&self, holds: impl Fn(&Entry) -> bool) -> Vec<SeriesId> {
+    pub(crate) fn ids_where(&self, holds: impl Fn(&SeriesEntry) -> bool) -> Vec<SeriesId> {
         let places = (0..).map(SeriesId).zip(&self.entries);
         places.filter(|(_, e)| e.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
     }
 
     /// Removes a series. `newest_start` is the start time of its newest stream.
     pub(crate) fn drop_series(&mut self, id: SeriesId, newest_start: UnixNanos) {
-        let Some(entry) = self.take_out(id) else { return };
+        let Some(entry) = self.remove_entry(id) else { return };
         if let Some(source) = self.sources.get_mut(&entry.key.source) {
             source.series -= 1;
             source.heartbeats -= usize::from(is_heartbeat(&entry.key));

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     point::{Amount, UnixNanos},
-    samples::Samples,
+    samples::SampleSet,
     series::{SeriesId, SeriesIndex},
 };
 use quorate_documents::rules::Rules;
@@ -39,13 +39,13 @@ pub const MAX_STREAMS: usize = 100_000;
 
 /// The budget of stored histogram buckets per allowed stream, 32 MB in total. Above it, the streams that have
 /// been idle longest are evicted.
-const BUCKETS_A_STREAM: usize = 20;
+const BUCKETS_PER_STREAM: usize = 20;
 
 /// The identifier of a stream: its series and its start time.
 pub(crate) type StreamKey = (SeriesId, UnixNanos);
 
 #[derive(Clone, Debug)]
-struct Position {
+struct StreamPosition {
     last: Amount,
     time: UnixNanos,
 }
@@ -53,27 +53,27 @@ struct Position {
 /// The samples of a cumulative stream in one window.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamSamples {
-    pub(crate) samples: Samples<Amount>,
+    pub(crate) samples: SampleSet<Amount>,
     /// Whether a decrease can indicate a reset to zero.
     pub(crate) restarts: bool,
 }
 
 /// The interpretation of a decrease in a stream that a single process reports.
-enum Fall {
-    BeganAgain,
+enum CounterDrop {
+    Reset,
     /// Another scraper read the value earlier, but its sample is ordered later.
-    OutOfTurn,
+    OutOfOrder,
     Unclear,
 }
 
-impl Fall {
-    fn of(rules: Rules, before: Quantity, after: Quantity, comes_back: impl FnOnce() -> bool) -> Self {
+impl CounterDrop {
+    fn classify(rules: Rules, before: Quantity, after: Quantity, comes_back: impl FnOnce() -> bool) -> Self {
         if !rules.tolerates_small_counter_drops() {
-            Self::BeganAgain
+            Self::Reset
         } else if after.times(10) >= before.times(9) {
-            Self::OutOfTurn
+            Self::OutOfOrder
         } else if after.times(2) <= before && !comes_back() {
-            Self::BeganAgain
+            Self::Reset
         } else {
             Self::Unclear
         }
@@ -84,22 +84,22 @@ impl Fall {
 #[derive(Clone, Debug)]
 pub(crate) struct Streams {
     rules: Rules,
-    positions: BTreeMap<StreamKey, Position>,
+    positions: BTreeMap<StreamKey, StreamPosition>,
     /// The total number of buckets in `positions`.
     buckets: usize,
     /// The maximum number of streams stored.
-    most: usize,
+    max_streams: usize,
     started_at: UnixNanos,
 }
 
 impl Streams {
-    pub(crate) const fn new(rules: Rules, most: usize, started_at: UnixNanos) -> Self {
-        Self { rules, positions: BTreeMap::new(), buckets: 0, most, started_at }
+    pub(crate) const fn new(rules: Rules, max_streams: usize, started_at: UnixNanos) -> Self {
+        Self { rules, positions: BTreeMap::new(), buckets: 0, max_streams, started_at }
     }
 
     /// Moves the streams of the series in `moved` into a new collection, under their new IDs.
     pub(crate) fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
-        let mut own = Self::new(self.rules, self.most, self.started_at);
+        let mut own = Self::new(self.rules, self.max_streams, self.started_at);
         let keys: Vec<StreamKey> =
             self.positions.keys().filter(|(series, _)| moved.contains_key(series)).copied().collect();
         for key in keys {
@@ -116,37 +116,39 @@ impl Streams {
     pub(crate) fn advance(
         &mut self,
         key: StreamKey,
-        told: &StreamSamples,
+        reported: &StreamSamples,
         index: &SeriesIndex,
     ) -> (Option<Amount>, bool) {
         let ((series, start), mut had_baseline) = (key, true);
-        let mut samples = told.samples.by_time().peekable();
+        let mut samples = reported.samples.by_time().peekable();
         let mut position = match self.positions.get(&key) {
             Some(position) => position.clone(),
-            None if start >= self.started_at && start > index.forgotten(series) => {
-                Position { last: Amount::default(), time: start }
+            None if start >= self.started_at && start > index.latest_evicted_start(series) => {
+                StreamPosition { last: Amount::default(), time: start }
             }
             None => {
                 let Some((time, last)) = samples.next() else { return (None, true) };
                 had_baseline = false;
-                Position { last: last.clone(), time }
+                StreamPosition { last: last.clone(), time }
             }
         };
         let mut risen = samples.peek().map(|_| Amount::default());
         while let Some((time, amount)) = samples.next() {
-            let falls = told.restarts && amount.value < position.last.value;
+            let falls = reported.restarts && amount.value < position.last.value;
             let fall = falls.then(|| {
                 let is_back = |(_, later): (_, &Amount)| later.value >= position.last.value;
-                Fall::of(self.rules, position.last.value, amount.value, || samples.clone().any(is_back))
+                CounterDrop::classify(self.rules, position.last.value, amount.value, || {
+                    samples.clone().any(is_back)
+                })
             });
             let rise = match fall {
                 None => Some(amount.risen_since(&position.last)),
-                Some(Fall::BeganAgain) => Some(amount.clone()),
-                Some(Fall::OutOfTurn) => continue,
-                Some(Fall::Unclear) => None,
+                Some(CounterDrop::Reset) => Some(amount.clone()),
+                Some(CounterDrop::OutOfOrder) => continue,
+                Some(CounterDrop::Unclear) => None,
             };
             risen = risen.zip(rise).map(|(risen, rise)| risen.plus(&rise));
-            position = Position { last: amount.clone(), time };
+            position = StreamPosition { last: amount.clone(), time };
         }
         self.buckets += position.last.bucket_count();
         if let Some(before) = self.positions.insert(key, position) {
@@ -174,12 +176,12 @@ impl Streams {
     /// the most. Returns the number of evicted streams per source.
     pub(crate) fn evict(&mut self, index: &mut SeriesIndex) -> BTreeMap<SourceId, u64> {
         let mut forgotten = BTreeMap::new();
-        let (most, most_buckets) = (self.most, self.most.saturating_mul(BUCKETS_A_STREAM));
+        let (most, most_buckets) = (self.max_streams, self.max_streams.saturating_mul(BUCKETS_PER_STREAM));
         if self.positions.len() <= most && self.buckets <= most_buckets {
             return forgotten;
         }
         let (mut streams, mut buckets) = (0, 0);
-        for (key, held) in self.in_turn(index) {
+        for (key, held) in self.by_retention_priority(index) {
             streams += 1;
             buckets += held;
             if streams <= most && buckets <= most_buckets {
@@ -196,11 +198,11 @@ impl Streams {
 
     /// Returns every stream with its bucket count, highest retention priority first. Sources are interleaved
     /// by memory use, each with its newest streams first.
-    fn in_turn(&self, index: &SeriesIndex) -> Vec<(StreamKey, usize)> {
+    fn by_retention_priority(&self, index: &SeriesIndex) -> Vec<(StreamKey, usize)> {
         // Compare series by key, because their IDs depend on arrival order.
         let name = |series| index.entry(series).map(|entry| (&*entry.key, entry.kind));
         let source = |series| index.entry(series).map(|entry| &entry.key.source);
-        let mut newest_first: Vec<(&StreamKey, &Position)> = self.positions.iter().collect();
+        let mut newest_first: Vec<(&StreamKey, &StreamPosition)> = self.positions.iter().collect();
         newest_first.sort_unstable_by(|(key, position), (other_key, other)| {
             let by_source = source(key.0).cmp(&source(other_key.0));
             let by_time = (other.time, other_key.1).cmp(&(position.time, key.1));
@@ -213,14 +215,14 @@ impl Streams {
                 (of, turn) = (source(key.0), 0);
             }
             let buckets = position.last.bucket_count();
-            turn += buckets.max(BUCKETS_A_STREAM);
+            turn += buckets.max(BUCKETS_PER_STREAM);
             line.push((turn, *key, buckets));
         }
         line.sort_by_key(|(turn, ..)| *turn);
         line.into_iter().map(|(_, key, buckets)| (key, buckets)).collect()
     }
 
-    fn remove(&mut self, key: &StreamKey) -> Option<Position> {
+    fn remove(&mut self, key: &StreamKey) -> Option<StreamPosition> {
         let position = self.positions.remove(key)?;
         self.buckets -= position.last.bucket_count();
         Some(position)

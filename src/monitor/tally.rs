@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    coverage::Incomplete,
-    point::Refused,
+    coverage::IncompleteData,
+    point::RefusalCounts,
     quota::OverQuota,
-    reason::{Reason, refused_in_words},
+    reason::{RefusalReason, describe_refusals},
 };
 use quorate_types::SourceId;
 
@@ -27,9 +27,9 @@ pub struct SourceCounts {
     /// The number of accepted points, including duplicates.
     pub accepted: u64,
     /// The number of refused points, by reason.
-    pub refused: Refused,
+    pub refused: RefusalCounts,
     /// The most recent example of a refused point for each reason.
-    pub examples: BTreeMap<Reason, String>,
+    pub examples: BTreeMap<RefusalReason, String>,
     /// The number of the source's series that did not fit into the newest report.
     pub left_out: usize,
     /// The number of cumulative streams evicted because the source exceeded its quota. If such a stream sends
@@ -39,7 +39,7 @@ pub struct SourceCounts {
     /// lagging.
     pub unheard: bool,
     /// The data loss, if any, that prevents the replica from concluding that the source is silent.
-    pub incomplete: Option<Incomplete>,
+    pub incomplete: Option<IncompleteData>,
 }
 
 impl SourceCounts {
@@ -52,20 +52,20 @@ impl SourceCounts {
     /// Describes the refused points, with a count and an example per reason.
     #[must_use]
     pub fn refused_in_words(&self) -> String {
-        refused_in_words(&self.refused, |reason| self.examples.get(reason).map(String::as_str))
+        describe_refusals(&self.refused, |reason| self.examples.get(reason).map(String::as_str))
     }
 }
 
 /// The ingest statistics of all sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct IngestTally {
     /// The statistics of each source that has series or that a policy or token names.
     pub by_source: BTreeMap<SourceId, SourceCounts>,
     /// The combined statistics of all other sources.
     pub others: SourceCounts,
 }
 
-impl Tally {
+impl IngestTally {
     pub(crate) const fn new() -> Self {
         let counts = SourceCounts {
             series: 0,
@@ -88,40 +88,40 @@ impl Tally {
             && !self.by_source.contains_key(source)
             && let Ok(source) = SourceId::new(source)
         {
-            self.tell_apart(&source);
+            self.track_source(&source);
         }
         self.by_source.get_mut(source).unwrap_or(&mut self.others).accepted += points;
     }
 
     /// Gives a source its own counters.
-    pub(crate) fn tell_apart(&mut self, source: &SourceId) {
+    pub(crate) fn track_source(&mut self, source: &SourceId) {
         if !self.by_source.contains_key(source) {
             self.by_source.insert(source.clone(), SourceCounts::default());
         }
     }
 
-    pub(crate) fn refuse(&mut self, source: Option<&SourceId>, reason: Reason, points: u64) {
-        *self.of(source).refused.entry(reason).or_default() += points;
+    pub(crate) fn refuse(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
+        *self.counts_mut(source).refused.entry(reason).or_default() += points;
     }
 
     /// Stores an example of a refused point.
-    pub(crate) fn explain(&mut self, source: Option<&SourceId>, reason: Reason, example: &str) {
-        self.of(source).examples.insert(reason, example.to_owned());
+    pub(crate) fn record_example(&mut self, source: Option<&SourceId>, reason: RefusalReason, example: &str) {
+        self.counts_mut(source).examples.insert(reason, example.to_owned());
     }
 
-    fn of(&mut self, source: Option<&SourceId>) -> &mut SourceCounts {
+    fn counts_mut(&mut self, source: Option<&SourceId>) -> &mut SourceCounts {
         source.and_then(|source| self.by_source.get_mut(source)).unwrap_or(&mut self.others)
     }
 
     /// Records how many series of each source the newest report omits.
-    pub(crate) fn leave_out(&mut self, left_out: &BTreeMap<SourceId, usize>) {
+    pub(crate) fn record_omitted(&mut self, left_out: &BTreeMap<SourceId, usize>) {
         for (source, counts) in &mut self.by_source {
             counts.left_out = left_out.get(source).copied().unwrap_or_default();
         }
     }
 
     /// Counts the streams that were evicted to stay within the quota.
-    pub(crate) fn forget(&mut self, forgotten: &BTreeMap<SourceId, u64>) {
+    pub(crate) fn record_evicted(&mut self, forgotten: &BTreeMap<SourceId, u64>) {
         for (source, streams) in forgotten {
             if let Some(counts) = self.by_source.get_mut(source) {
                 counts.forgotten += streams;
@@ -130,7 +130,7 @@ impl Tally {
     }
 
     /// Updates each source's series count. An unnamed source without series is merged into `others`.
-    pub(crate) fn settle(
+    pub(crate) fn update_series_counts(
         &mut self,
         series_of: impl Fn(&SourceId) -> usize,
         is_named: impl Fn(&SourceId) -> bool,

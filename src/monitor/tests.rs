@@ -2,15 +2,15 @@
 
 mod awaited;
 mod losses;
+mod partitions;
 mod selections;
-mod shares;
 
 use proptest::prelude::*;
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Amount, Batch, Closed, Measure, MetricKind, Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM,
-    Sample, ShareLimits, Temporality, UnixNanos,
+    Amount, Batch, MetricKind, MetricSample, Monitor, MonitorParameters, PartitionLimits, RefusalReason,
+    SAMPLES_PER_STREAM, SampleValue, Temporality, UnixNanos, WindowResult,
 };
 use quorate_documents::{
     observation::{SeriesKey, SeriesSummary, buckets::Buckets},
@@ -29,7 +29,7 @@ fn parameters() -> MonitorParameters {
         ahead: WINDOW.times(2),
         series_limit: 10_000,
         samples_per_stream: SAMPLES_PER_STREAM,
-        share: ShareLimits::DEFAULT,
+        share: PartitionLimits::DEFAULT,
     }
 }
 
@@ -50,17 +50,17 @@ fn amount(value: i64) -> Amount {
     Amount::new(Quantity::from_i64(value), Quantity::ZERO)
 }
 
-fn cumulative(start: UnixNanos, time_ms: u64, value: i64) -> Sample {
-    let measure = Measure::Growth(Temporality::Cumulative, amount(value));
-    Sample { kind: MetricKind::RisingSum, start, time: at(time_ms), measure }
+fn cumulative(start: UnixNanos, time_ms: u64, value: i64) -> MetricSample {
+    let measure = SampleValue::Growth(Temporality::Cumulative, amount(value));
+    MetricSample { kind: MetricKind::RisingSum, start, time: at(time_ms), measure }
 }
 
-fn level(time_ms: u64, value: i64) -> Sample {
-    let measure = Measure::Level(Quantity::from_i64(value));
-    Sample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: at(time_ms), measure }
+fn level(time_ms: u64, value: i64) -> MetricSample {
+    let measure = SampleValue::Level(Quantity::from_i64(value));
+    MetricSample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: at(time_ms), measure }
 }
 
-fn batch(samples: &[(&str, Sample)]) -> Batch {
+fn batch(samples: &[(&str, MetricSample)]) -> Batch {
     let mut batch = Batch::default();
     samples.iter().for_each(|(name, sample)| batch.push(&series(name), sample.clone()));
     batch
@@ -71,18 +71,18 @@ fn window(offset: u64) -> WindowIndex {
 }
 
 /// Ingests the samples at a time when none is too far in the future, then closes `windows` windows.
-fn closed(samples: &[(&str, Sample)], windows: u64) -> Vec<Closed> {
+fn closed(samples: &[(&str, MetricSample)], windows: u64) -> Vec<WindowResult> {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(samples), STARTED_AT.plus(WINDOW.times(8)));
     (0..windows).map(|offset| monitor.close(window(offset)).expect("windows close in order")).collect()
 }
 
-fn increases(samples: &[(&str, Sample)], windows: u64) -> Vec<Option<i64>> {
-    closed(samples, windows).iter().map(rise_of).collect()
+fn increases(samples: &[(&str, MetricSample)], windows: u64) -> Vec<Option<i64>> {
+    closed(samples, windows).iter().map(increase_of).collect()
 }
 
 /// Returns the increase of the series `m`. A lower bound of zero is treated as unknown.
-fn rise_of(closed: &Closed) -> Option<i64> {
+fn increase_of(closed: &WindowResult) -> Option<i64> {
     match closed.summary.series.get(&series("m")) {
         Some(SeriesSummary::Increase { increase: Quantity::ZERO, samples: 0 }) => None,
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
@@ -94,7 +94,7 @@ fn rise_of(closed: &Closed) -> Option<i64> {
 }
 
 #[test]
-fn a_stream_that_began_with_the_monitor_counts_from_its_first_value() {
+fn a_stream_that_started_with_the_monitor_counts_from_its_first_value() {
     let samples = [("m", cumulative(at(0), 5_000, 3)), ("m", cumulative(at(0), 15_000, 7))];
     assert_eq!(increases(&samples, 3), [Some(3), Some(4), None]);
 }
@@ -109,7 +109,7 @@ fn a_stream_that_is_older_than_the_monitor_counts_from_its_second_value() {
 }
 
 #[test]
-fn streams_of_one_series_that_started_apart_add_up() {
+fn streams_of_one_series_with_different_start_times_are_summed() {
     let samples = [
         ("m", cumulative(at(1_000), 2_000, 1)),
         ("m", cumulative(at(3_000), 4_000, 1)),
@@ -119,7 +119,7 @@ fn streams_of_one_series_that_started_apart_add_up() {
 }
 
 #[test]
-fn a_value_that_falls_counts_from_where_it_fell_to() {
+fn a_cumulative_value_that_decreases_becomes_the_new_baseline() {
     let samples = [
         ("m", cumulative(at(0), 1_000, 10)),
         ("m", cumulative(at(0), 2_000, 2)),
@@ -130,9 +130,9 @@ fn a_value_that_falls_counts_from_where_it_fell_to() {
 }
 
 #[test]
-fn a_value_that_falls_began_again_where_one_process_alone_tells_it() {
-    let alone = |time_ms, value| Sample {
-        measure: Measure::Growth(Temporality::Restarting, amount(value)),
+fn a_decrease_in_a_single_process_counter_is_a_reset() {
+    let alone = |time_ms, value| MetricSample {
+        measure: SampleValue::Growth(Temporality::Restarting, amount(value)),
         ..cumulative(UnixNanos::ZERO, time_ms, value)
     };
     let samples = [
@@ -145,9 +145,9 @@ fn a_value_that_falls_began_again_where_one_process_alone_tells_it() {
 }
 
 #[test]
-fn a_counter_that_falls_restarted_only_where_that_is_certain() {
-    let alone = |time_ms, value| Sample {
-        measure: Measure::Growth(Temporality::Restarting, amount(value)),
+fn a_counter_decrease_is_a_reset_only_if_it_is_unambiguous() {
+    let alone = |time_ms, value| MetricSample {
+        measure: SampleValue::Growth(Temporality::Restarting, amount(value)),
         ..cumulative(UnixNanos::ZERO, time_ms, value)
     };
     // Each row has the values that follow a value of 1,000, and the expected increase.
@@ -168,8 +168,8 @@ fn a_counter_that_falls_restarted_only_where_that_is_certain() {
 
 #[test]
 fn resends_count_once() {
-    let delta = |start, time_ms, value| Sample {
-        measure: Measure::Growth(Temporality::Delta, amount(value)),
+    let delta = |start, time_ms, value| MetricSample {
+        measure: SampleValue::Growth(Temporality::Delta, amount(value)),
         ..cumulative(start, time_ms, value)
     };
     let deltas = [("m", delta(at(0), 1_000, 4)), ("m", delta(at(1_000), 2_000, 5))];
@@ -187,7 +187,12 @@ fn late_and_future_samples_are_refused_and_counted() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let now = STARTED_AT.plus(Millis::from_secs(11));
     monitor.close(window(0)).expect("the window is open");
-    let table = [(9_999, Some(Reason::Late)), (10_000, None), (31_000, None), (31_001, Some(Reason::Future))];
+    let table = [
+        (9_999, Some(RefusalReason::Late)),
+        (10_000, None),
+        (31_000, None),
+        (31_001, Some(RefusalReason::Future)),
+    ];
     for (time_ms, reason) in table {
         let ingested = monitor.ingest(&batch(&[("m", level(time_ms, 1))]), now);
         assert_eq!(ingested.rejected.keys().next().copied(), reason, "{time_ms}");
@@ -197,7 +202,7 @@ fn late_and_future_samples_are_refused_and_counted() {
 }
 
 #[test]
-fn a_window_is_partial_when_the_monitor_began_inside_it_or_missed_something() {
+fn a_window_is_partial_if_the_monitor_started_during_it_or_lost_samples() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT.plus(Millis::new(1)));
     let second = STARTED_AT.plus(Millis::from_secs(25));
     monitor.note_gap(second, second);
@@ -206,19 +211,19 @@ fn a_window_is_partial_when_the_monitor_began_inside_it_or_missed_something() {
 }
 
 #[test]
-fn one_series_too_many_is_refused_and_the_others_go_on() {
+fn a_series_over_the_quota_is_refused_and_the_others_are_accepted() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let mut many = Batch::default();
     for n in 0..=super::MAX_SERIES_PER_SOURCE {
         many.push(&series(&format!("m{n}")), level(1_000, 1));
     }
     let ingested = monitor.ingest(&many, STARTED_AT);
-    assert_eq!(ingested.rejected, BTreeMap::from([(Reason::TooManySeries, 1)]));
+    assert_eq!(ingested.rejected, BTreeMap::from([(RefusalReason::TooManySeries, 1)]));
     assert_eq!(monitor.ingest(&batch(&[("m1", level(2_000, 2))]), STARTED_AT).accepted, 1);
 }
 
 #[test]
-fn a_summary_is_small_enough_to_be_ordered_whatever_is_in_it() {
+fn a_summary_always_fits_into_a_consensus_command() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let mut many = Batch::default();
     for n in 0..5_000 {
@@ -234,7 +239,7 @@ fn a_summary_is_small_enough_to_be_ordered_whatever_is_in_it() {
 }
 
 #[test]
-fn a_series_without_samples_for_an_hour_makes_room_and_does_not_count_twice() {
+fn a_series_idle_for_an_hour_is_evicted_and_not_counted_twice() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(&[("m", cumulative(at(1), 1_000, 5))]), STARTED_AT);
     monitor.close(window(0)).expect("the window is open");
@@ -246,18 +251,18 @@ fn a_series_without_samples_for_an_hour_makes_room_and_does_not_count_twice() {
         let sample = cumulative(at(1), offset * 10_000 + 1_000, value);
         monitor.ingest(&batch(&[("m", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
         let closed = monitor.close(window(offset)).expect("the window is open");
-        assert_eq!(rise_of(&closed), rise);
+        assert_eq!(increase_of(&closed), rise);
     }
 }
 
 #[test]
-fn streams_of_tasks_that_ended_leave_after_an_hour_though_their_series_goes_on_and_are_not_counted_again() {
+fn streams_of_finished_tasks_are_evicted_after_an_hour_and_not_counted_again() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let hour = 360;
-    let mut close = |offset: u64, samples: &[(&str, Sample)]| {
+    let mut close = |offset: u64, samples: &[(&str, MetricSample)]| {
         monitor.ingest(&batch(samples), STARTED_AT.plus(WINDOW.times(offset)));
         let closed = monitor.close(window(offset)).expect("windows close in order");
-        (rise_of(&closed), monitor.stream_count())
+        (increase_of(&closed), monitor.stream_count())
     };
     let task = |offset: u64| ("m", cumulative(at(offset * 10_000), offset * 10_000 + 1_000, 1));
     for offset in 0..2 * hour {
@@ -270,7 +275,7 @@ fn streams_of_tasks_that_ended_leave_after_an_hour_though_their_series_goes_on_a
 }
 
 #[test]
-fn of_two_kinds_under_one_name_one_is_reported_and_one_is_counted_as_left_out() {
+fn a_series_with_two_kinds_has_one_reported_and_one_counted_as_omitted() {
     let samples = [("m", cumulative(at(0), 1_000, 3)), ("m", level(2_000, 8))];
     for order in [[0, 1], [1, 0]] {
         let closed = &closed(&order.map(|place: usize| samples[place].clone()), 1)[0];
@@ -279,13 +284,13 @@ fn of_two_kinds_under_one_name_one_is_reported_and_one_is_counted_as_left_out() 
     }
 }
 
-fn ended(time_ms: u64) -> Sample {
-    Sample { measure: Measure::Ended, ..level(time_ms, 0) }
+fn ended(time_ms: u64) -> MetricSample {
+    MetricSample { measure: SampleValue::Ended, ..level(time_ms, 0) }
 }
 
 #[test]
-fn a_level_that_ended_has_no_value_and_leaves_its_place_unless_it_comes_back() {
-    let table: [(&[Sample], bool); 5] = [
+fn an_ended_gauge_has_no_value_and_is_evicted_unless_it_resumes() {
+    let table: [(&[MetricSample], bool); 5] = [
         (&[level(1_000, 4)], true),
         (&[level(1_000, 4), ended(2_000)], false),
         (&[ended(2_000), level(1_000, 4)], false),
@@ -308,23 +313,23 @@ fn a_level_that_ended_has_no_value_and_leaves_its_place_unless_it_comes_back() {
     assert_eq!(monitor.close(window(1)).expect("the window is open").summary.series.len(), 1);
 }
 
-fn histogram(time_ms: u64, scale: i64, offset: i64, counts: &[u64]) -> Sample {
+fn histogram(time_ms: u64, scale: i64, offset: i64, counts: &[u64]) -> MetricSample {
     let buckets = Buckets::of_counts(scale, 0, (0, &[]), (offset, counts)).expect("the buckets are valid");
     let amount = amount(counts.iter().sum::<u64>().try_into().expect("a small number"));
     let amount = Amount { buckets: Some(Arc::new(buckets)), ..amount };
-    Sample { kind: MetricKind::ExponentialHistogram, ..cumulative(at(0), time_ms, 0) }.with(amount)
+    MetricSample { kind: MetricKind::ExponentialHistogram, ..cumulative(at(0), time_ms, 0) }.with(amount)
 }
 
-impl Sample {
+impl MetricSample {
     fn with(self, amount: Amount) -> Self {
-        Self { measure: Measure::Growth(Temporality::Cumulative, amount), ..self }
+        Self { measure: SampleValue::Growth(Temporality::Cumulative, amount), ..self }
     }
 }
 
 /// SDKs halve the resolution when the range of values grows. Observations since the previous export must not
 /// be read at the old scale.
 #[test]
-fn a_histogram_that_became_coarser_rises_by_the_values_that_came_and_where_they_lie() {
+fn a_downscaled_histogram_reports_only_the_new_observations_in_the_right_buckets() {
     let samples = [
         // Two values between 4 and 8 at scale 2, then the same two plus one near 1,000 at scale 0.
         ("m", histogram(5_000, 2, 8, &[1, 0, 0, 1])),
@@ -347,7 +352,7 @@ fn a_histogram_that_became_coarser_rises_by_the_values_that_came_and_where_they_
 
 /// Generates samples of a few series and streams over five windows, including duplicates and decreasing
 /// values.
-fn any_samples() -> impl Strategy<Value = Vec<(&'static str, Sample)>> {
+fn any_samples() -> impl Strategy<Value = Vec<(&'static str, MetricSample)>> {
     let name = prop_oneof![Just("m"), Just("other")];
     let start = prop_oneof![Just(UnixNanos::ZERO), Just(at(0)), Just(at(7_000))];
     let kind = prop_oneof![
@@ -360,18 +365,18 @@ fn any_samples() -> impl Strategy<Value = Vec<(&'static str, Sample)>> {
         |(name, start, (kind, temporality), time_ms, value)| {
             let amount = Amount::new(Quantity::from_i64(value), Quantity::from_i64(3 * value));
             let measure = match temporality {
-                None => Measure::Level(amount.value),
-                Some(temporality) => Measure::Growth(temporality, amount),
+                None => SampleValue::Level(amount.value),
+                Some(temporality) => SampleValue::Growth(temporality, amount),
             };
             // Use few distinct timestamps, so that some samples collide.
-            (name, Sample { kind, start, time: at(time_ms / 500 * 500), measure })
+            (name, MetricSample { kind, start, time: at(time_ms / 500 * 500), measure })
         },
     );
     prop::collection::vec(sample, 0..200)
 }
 
 /// Ingests all batches, then closes five windows in order.
-fn closed_in_batches(batches: &[Vec<(&str, Sample)>], limit: usize) -> Vec<Closed> {
+fn closed_in_batches(batches: &[Vec<(&str, MetricSample)>], limit: usize) -> Vec<WindowResult> {
     let parameters = MonitorParameters { samples_per_stream: limit, ..parameters() };
     let mut monitor = Monitor::new(parameters, STARTED_AT);
     for samples in batches {
@@ -393,7 +398,7 @@ proptest! {
         let again: Vec<_> = out_of_order.iter().take(resends).cloned().collect();
         out_of_order.extend(again);
         let batches: Vec<_> = out_of_order.chunks(batch_size).map(<[_]>::to_vec).collect();
-        let bytes = |closed: &[Closed]| -> Vec<Vec<u8>> {
+        let bytes = |closed: &[WindowResult]| -> Vec<Vec<u8>> {
             closed.iter().map(|closed| borsh::to_vec(&closed.summary).expect("writing to memory does not fail")).collect()
         };
         let (once, twice) = (closed_in_batches(&[in_order], limit), closed_in_batches(&batches, limit));

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    point::{MetricKind, Point},
+    point::{BatchPoint, MetricKind},
     series::MAX_SOURCES,
 };
 use quorate_documents::observation::SeriesKey;
@@ -33,12 +33,12 @@ pub struct UnselectedSeries {
     /// The interval between the two newest samples, or zero until there are two.
     pub apart: Millis,
     /// Whether the series has been checked against the current selection.
-    is_settled: bool,
+    is_checked: bool,
 }
 
 impl UnselectedSeries {
     pub(crate) fn new(identity: &[u8], kind: MetricKind, last: UnixMillis) -> Self {
-        Self { identity: identity.into(), kind, last, apart: Millis::ZERO, is_settled: true }
+        Self { identity: identity.into(), kind, last, apart: Millis::ZERO, is_checked: true }
     }
 
     /// Returns the series' key.
@@ -50,12 +50,12 @@ impl UnselectedSeries {
         borsh::from_slice(&self.identity).expect("an identity is the canonical bytes of a series key")
     }
 
-    fn is(&self, identity: &[u8], kind: MetricKind) -> bool {
+    fn matches(&self, identity: &[u8], kind: MetricKind) -> bool {
         *self.identity == *identity && self.kind == kind
     }
 
-    fn see(&mut self, time: UnixMillis) {
-        self.is_settled = true;
+    fn record_sample(&mut self, time: UnixMillis) {
+        self.is_checked = true;
         if time > self.last {
             (self.apart, self.last) = (time.since(self.last), time);
         }
@@ -67,7 +67,7 @@ impl UnselectedSeries {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Unselected {
+pub(crate) struct UnselectedList {
     /// The listed series, by source and fingerprint.
     listed: BTreeMap<SourceId, BTreeMap<u64, UnselectedSeries>>,
     bytes: usize,
@@ -78,7 +78,7 @@ pub(crate) struct Unselected {
     unlisted_before: Option<UnixMillis>,
 }
 
-impl Unselected {
+impl UnselectedList {
     pub(crate) const fn new() -> Self {
         Self { listed: BTreeMap::new(), bytes: 0, unlisted: None, unlisted_before: None }
     }
@@ -92,31 +92,31 @@ impl Unselected {
     }
 
     /// Marks every series for rechecking, because the selection changed.
-    pub(crate) fn unsettle(&mut self) {
-        self.listed.values_mut().flat_map(BTreeMap::values_mut).for_each(|series| series.is_settled = false);
+    pub(crate) fn invalidate(&mut self) {
+        self.listed.values_mut().flat_map(BTreeMap::values_mut).for_each(|series| series.is_checked = false);
         self.unlisted_before = self.unlisted;
     }
 
     /// Returns whether the point's series is already known to be unselected, and if so records the point's
     /// time.
-    pub(crate) fn passes_over(&mut self, point: &Point<'_>, source: &str) -> bool {
+    pub(crate) fn try_skip(&mut self, point: &BatchPoint<'_>, source: &str) -> bool {
         let listed = self.listed.get_mut(source).and_then(|listed| listed.get_mut(&point.fingerprint));
         let Some(series) =
-            listed.filter(|series| series.is_settled && series.is(point.identity, point.sample.kind))
+            listed.filter(|series| series.is_checked && series.matches(point.identity, point.sample.kind))
         else {
             return false;
         };
-        series.see(point.sample.time.to_millis());
+        series.record_sample(point.sample.time.to_millis());
         true
     }
 
     /// Records a series that is not selected.
     pub(crate) fn add(&mut self, source: SourceId, fingerprint: u64, series: UnselectedSeries) {
-        let has_room = self.bytes + series.bytes() <= MAX_LIST_BYTES
+        let has_capacity = self.bytes + series.bytes() <= MAX_LIST_BYTES
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));
         match self.listed.get_mut(&source).and_then(|listed| listed.get_mut(&fingerprint)) {
-            Some(known) if known.is(&series.identity, series.kind) => known.see(series.last),
-            None if has_room => {
+            Some(known) if known.matches(&series.identity, series.kind) => known.record_sample(series.last),
+            None if has_capacity => {
                 self.bytes += series.bytes();
                 self.listed.entry(source).or_default().insert(fingerprint, series);
             }
@@ -126,8 +126,9 @@ impl Unselected {
 
     /// Removes the point's series, which is now selected. Returns the time up to which its samples may have
     /// been skipped.
-    pub(crate) fn remove(&mut self, point: &Point<'_>, source: &str) -> Option<UnixMillis> {
-        let is_it = |_: &u64, series: &mut UnselectedSeries| series.is(point.identity, point.sample.kind);
+    pub(crate) fn remove(&mut self, point: &BatchPoint<'_>, source: &str) -> Option<UnixMillis> {
+        let is_it =
+            |_: &u64, series: &mut UnselectedSeries| series.matches(point.identity, point.sample.kind);
         let only = point.fingerprint..=point.fingerprint;
         let Some((_, series)) =
             self.listed.get_mut(source).and_then(|listed| listed.extract_if(only, is_it).next())
@@ -145,7 +146,7 @@ impl Unselected {
         {
             self.bytes -= idle.bytes();
             self.unlisted = self.unlisted.max(Some(idle.last));
-            if !idle.is_settled {
+            if !idle.is_checked {
                 self.unlisted_before = self.unlisted_before.max(Some(idle.last));
             }
         }

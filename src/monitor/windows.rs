@@ -10,9 +10,9 @@ use std::{
 };
 
 use crate::{
-    point::{Amount, Measure, MetricKind, Point, Temporality, UnixNanos},
-    reason::Reason,
-    samples::{Samples, Weigh},
+    point::{Amount, BatchPoint, MetricKind, SampleValue, Temporality, UnixNanos},
+    reason::RefusalReason,
+    samples::{MemoryWeight, SampleSet},
     series::{SeriesId, SeriesIndex},
     streams::{MAX_STREAMS, StreamKey, StreamSamples, Streams},
 };
@@ -36,11 +36,11 @@ pub const MAX_DELTAS_PER_SERIES: usize = 4_096;
 
 /// The memory overhead of the first sample of a series or stream: its entry in the window, and capacity for
 /// three more samples.
-const PLACE_WEIGHT: isize = 4;
+const ENTRY_OVERHEAD: isize = 4;
 
 /// The memory quotas of one source's partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShareLimits {
+pub struct PartitionLimits {
     /// The maximum number of cumulative streams whose last value is stored. It also limits the streams in one
     /// window.
     pub streams: usize,
@@ -48,34 +48,34 @@ pub struct ShareLimits {
     pub samples: usize,
 }
 
-impl ShareLimits {
+impl PartitionLimits {
     /// The default quotas: [`MAX_STREAMS`] streams and 128 MB of samples. That is three times what 10,000
     /// series need when exported every second.
     pub const DEFAULT: Self = Self { streams: MAX_STREAMS, samples: 2_000_000 };
 }
 
 #[derive(Clone, Debug, Default)]
-struct Window {
-    levels: BTreeMap<SeriesId, Samples<Quantity>>,
+struct WindowSamples {
+    levels: BTreeMap<SeriesId, SampleSet<Quantity>>,
     cumulative: BTreeMap<StreamKey, StreamSamples>,
-    deltas: BTreeMap<SeriesId, Samples<(UnixNanos, Amount)>>,
+    deltas: BTreeMap<SeriesId, SampleSet<(UnixNanos, Amount)>>,
     /// The time of each series' end marker.
     ended: BTreeMap<SeriesId, UnixNanos>,
     held: usize,
     /// Each source's usage of this window. Tracked only in the shared partition.
-    by_source: BTreeMap<SourceId, Taken>,
+    by_source: BTreeMap<SourceId, WindowUsage>,
 }
 
 /// A source's usage of a window.
 #[derive(Clone, Copy, Debug, Default)]
-struct Taken {
+struct WindowUsage {
     streams: usize,
     samples: usize,
 }
 
 /// One partition's results for a closed window.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClosedWindow {
+pub(crate) struct PartitionSummary {
     pub(crate) summaries: BTreeMap<SeriesId, SeriesSummary>,
     /// The time of each series' newest sample. Empty before rules 3.
     pub(crate) newest: Vec<(SeriesId, UnixNanos)>,
@@ -87,25 +87,25 @@ pub(crate) struct ClosedWindow {
 
 /// The open windows of a partition that contain samples.
 #[derive(Clone, Debug)]
-pub(crate) struct Windows {
+pub(crate) struct PartitionWindows {
     rules: Rules,
-    open: BTreeMap<WindowIndex, Window>,
+    open: BTreeMap<WindowIndex, WindowSamples>,
     held: usize,
-    limits: ShareLimits,
+    limits: PartitionLimits,
     /// Whether several sources share the capacity. Each may use as much as remains free, so a single source
     /// gets at most half and leaves capacity for others.
     is_shared: bool,
 }
 
-impl Windows {
-    pub(crate) const fn new(rules: Rules, limits: ShareLimits) -> Self {
+impl PartitionWindows {
+    pub(crate) const fn new(rules: Rules, limits: PartitionLimits) -> Self {
         Self { rules, open: BTreeMap::new(), held: 0, limits, is_shared: false }
     }
 
     /// Creates the windows of the shared partition. They have twice the capacity, so each source can use at
     /// most as much as one with a dedicated partition.
-    pub(crate) const fn of_several(rules: Rules, limits: ShareLimits) -> Self {
-        let limits = ShareLimits { streams: 2 * limits.streams, samples: 2 * limits.samples };
+    pub(crate) const fn new_shared(rules: Rules, limits: PartitionLimits) -> Self {
+        let limits = PartitionLimits { streams: 2 * limits.streams, samples: 2 * limits.samples };
         Self { rules, open: BTreeMap::new(), held: 0, limits, is_shared: true }
     }
 
@@ -114,7 +114,7 @@ impl Windows {
         &mut self,
         source: &SourceId,
         moved: &BTreeMap<SeriesId, SeriesId>,
-        limits: ShareLimits,
+        limits: PartitionLimits,
     ) -> Self {
         let mut own = Self::new(self.rules, limits);
         for (index, window) in &mut self.open {
@@ -144,42 +144,43 @@ impl Windows {
         &mut self,
         window: WindowIndex,
         series: SeriesId,
-        point: &Point<'_>,
+        point: &BatchPoint<'_>,
         source: &str,
         per_stream: usize,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), RefusalReason> {
         let sample = point.sample;
-        let taken = self.taken_by(source, window);
+        let taken = self.usage_of(source, window);
         if self.held + taken.samples >= self.limits.samples {
-            return Err(Reason::TooManySamples);
+            return Err(RefusalReason::TooManySamples);
         }
         let window = self.open.entry(window).or_default();
         let streams = window.cumulative.len();
         let time = sample.time;
         let gained = match &sample.measure {
-            Measure::Level(value) => {
+            SampleValue::Level(value) => {
                 let levels = window.levels.entry(series).or_default();
-                place(levels) + levels.add(time, *value, per_stream)
+                first_sample_overhead(levels) + levels.add(time, *value, per_stream)
             }
-            Measure::Growth(told @ (Temporality::Cumulative | Temporality::Restarting), amount) => {
+            SampleValue::Growth(reported @ (Temporality::Cumulative | Temporality::Restarting), amount) => {
                 let key = (series, sample.start);
                 // More streams could not be stored, and each one costs CPU time when the window closes.
                 if streams + taken.streams >= self.limits.streams && !window.cumulative.contains_key(&key) {
-                    return Err(Reason::TooManySamples);
+                    return Err(RefusalReason::TooManySamples);
                 }
                 let stream = window.cumulative.entry(key).or_default();
-                stream.restarts |= *told == Temporality::Restarting;
-                place(&stream.samples) + stream.samples.add(time, amount.under(self.rules), per_stream)
+                stream.restarts |= *reported == Temporality::Restarting;
+                first_sample_overhead(&stream.samples)
+                    + stream.samples.add(time, amount.for_rules(self.rules), per_stream)
             }
-            Measure::Growth(Temporality::Delta, amount) => {
+            SampleValue::Growth(Temporality::Delta, amount) => {
                 let deltas = window.deltas.entry(series).or_default();
                 if deltas.all().len() >= MAX_DELTAS_PER_SERIES {
-                    return Err(Reason::TooManySamples);
+                    return Err(RefusalReason::TooManySamples);
                 }
-                place(deltas)
-                    + deltas.add(time, (sample.start, amount.under(self.rules)), MAX_DELTAS_PER_SERIES)
+                first_sample_overhead(deltas)
+                    + deltas.add(time, (sample.start, amount.for_rules(self.rules)), MAX_DELTAS_PER_SERIES)
             }
-            Measure::Ended => {
+            SampleValue::Ended => {
                 let before = window.ended.insert(series, time);
                 window.ended.insert(series, before.map_or(time, |before| before.max(time)));
                 isize::from(before.is_none())
@@ -200,13 +201,13 @@ impl Windows {
 
     /// Returns a source's usage of the shared capacity: its streams in this window and its samples in all
     /// open windows.
-    fn taken_by(&self, source: &str, window: WindowIndex) -> Taken {
-        let of = |window: &Window| window.by_source.get(source).copied().unwrap_or_default();
+    fn usage_of(&self, source: &str, window: WindowIndex) -> WindowUsage {
+        let of = |window: &WindowSamples| window.by_source.get(source).copied().unwrap_or_default();
         let streams = self.open.get(&window).map_or(0, |window| of(window).streams);
         // While half of the capacity is free, no source can be using more than is free.
         let is_scarce = self.is_shared && self.held >= self.limits.samples / 2;
         let samples = if is_scarce { self.open.values().map(|window| of(window).samples).sum() } else { 0 };
-        Taken { streams, samples }
+        WindowUsage { streams, samples }
     }
 
     /// Returns the oldest window that has samples.
@@ -221,17 +222,17 @@ impl Windows {
         window: WindowIndex,
         streams: &mut Streams,
         index: &SeriesIndex,
-    ) -> ClosedWindow {
+    ) -> PartitionSummary {
         let Some(window) = self.open.remove(&window) else {
-            return ClosedWindow::default();
+            return PartitionSummary::default();
         };
         self.held -= window.held;
-        let lives = |series: &SeriesId, samples: &Samples<Quantity>| {
+        let lives = |series: &SeriesId, samples: &SampleSet<Quantity>| {
             let last = samples.all().back().map(|(time, _)| *time);
             window.ended.get(series).is_none_or(|ended| Some(*ended) < last)
         };
         let levels = window.levels.iter().filter(|(series, samples)| lives(series, samples));
-        let levels = levels.filter_map(|(series, samples)| Some((*series, level(samples)?)));
+        let levels = levels.filter_map(|(series, samples)| Some((*series, level_summary(samples)?)));
         let mut growth: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
         let mut grow = |series: SeriesId, amount: Amount, samples: usize| {
             let (total, count) = growth.entry(series).or_default();
@@ -239,13 +240,13 @@ impl Windows {
             *count += samples as u64;
         };
         let mut partial = BTreeSet::new();
-        for (stream, told) in &window.cumulative {
-            let (risen, is_whole) = streams.advance(*stream, told, index);
+        for (stream, reported) in &window.cumulative {
+            let (risen, is_whole) = streams.advance(*stream, reported, index);
             if !is_whole && self.rules.partial_values_are_bounds() {
                 partial.insert(stream.0);
                 grow(stream.0, risen.unwrap_or_default(), 0);
             } else if let Some(risen) = risen {
-                grow(stream.0, risen, told.samples.by_time().count());
+                grow(stream.0, risen, reported.samples.by_time().count());
             }
         }
         for (series, samples) in &window.deltas {
@@ -260,7 +261,7 @@ impl Windows {
             Some((series, growth_summary(index.entry(series)?.kind, amount, samples)))
         });
         let newest = if self.rules.reports_await_series() { window.newest() } else { Vec::new() };
-        ClosedWindow {
+        PartitionSummary {
             summaries: levels.chain(growth).collect(),
             newest,
             ended: window.ended,
@@ -269,7 +270,7 @@ impl Windows {
     }
 }
 
-impl Window {
+impl WindowSamples {
     fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
         let mut own = Self {
             levels: split(&mut self.levels, |series| moved.get(series).copied()),
@@ -286,9 +287,9 @@ impl Window {
 
     /// Returns the time of each series' newest sample.
     fn newest(&self) -> Vec<(SeriesId, UnixNanos)> {
-        fn of<V: Clone + Ord + Weigh>(
+        fn of<V: Clone + Ord + MemoryWeight>(
             series: SeriesId,
-            samples: &Samples<V>,
+            samples: &SampleSet<V>,
         ) -> Option<(SeriesId, UnixNanos)> {
             Some((series, samples.all().back()?.0))
         }
@@ -304,9 +305,9 @@ impl Window {
 
     /// Recomputes the window's memory weight.
     fn weight(&self) -> usize {
-        fn of<V: Clone + Ord + Weigh>(samples: &Samples<V>) -> usize {
+        fn of<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> usize {
             let samples = samples.all();
-            PLACE_WEIGHT.unsigned_abs() + samples.iter().map(|(_, value)| value.weight()).sum::<usize>()
+            ENTRY_OVERHEAD.unsigned_abs() + samples.iter().map(|(_, value)| value.weight()).sum::<usize>()
         }
         let cumulative = self.cumulative.values().map(|stream| of(&stream.samples));
         self.levels.values().map(of).chain(cumulative).chain(self.deltas.values().map(of)).sum::<usize>()
@@ -321,11 +322,11 @@ fn split<K: Ord, V>(entries: &mut BTreeMap<K, V>, moved: impl Fn(&K) -> Option<K
 }
 
 /// Returns the memory overhead of adding the first sample to a set, or 0 if the set is not empty.
-fn place<V: Clone + Ord + Weigh>(samples: &Samples<V>) -> isize {
-    if samples.all().is_empty() { PLACE_WEIGHT } else { 0 }
+fn first_sample_overhead<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> isize {
+    if samples.all().is_empty() { ENTRY_OVERHEAD } else { 0 }
 }
 
-fn level(samples: &Samples<Quantity>) -> Option<SeriesSummary> {
+fn level_summary(samples: &SampleSet<Quantity>) -> Option<SeriesSummary> {
     let samples = samples.all();
     let (_, last) = samples.back()?;
     let values = || samples.iter().map(|(_, value)| *value);

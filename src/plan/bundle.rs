@@ -12,12 +12,12 @@
 use borsh::BorshDeserialize;
 use std::collections::BTreeMap;
 
-use crate::planner::{Planned, plan};
+use crate::planner::{PlanningResult, plan};
 use quorate_documents::{
     finding::Finding,
     genesis::{Genesis, GenesisError},
-    observation::Missed,
-    reading::Reading,
+    observation::MissedSamples,
+    reading::IndicatorReading,
     rules::Rules,
 };
 use quorate_knowledge::windows::{
@@ -33,7 +33,7 @@ pub const MAX_BUNDLE_BYTES: usize = 32 * 1024 * 1024;
 /// The inputs from which one cycle's plans were derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvidenceBundle {
-    inputs: Inputs,
+    inputs: BundleInputs,
     restraints: Restraints,
     findings: Vec<Finding>,
 }
@@ -58,15 +58,15 @@ pub enum BundleError {
 /// The fields of a [`Snapshot`] that exist under all rules versions, in encoding order, with an owned
 /// genesis.
 #[derive(Clone, Debug, PartialEq, Eq, BorshDeserialize)]
-struct Inputs {
+struct BundleInputs {
     cluster: Digest,
     epoch: Epoch,
     cycle: CycleNumber,
     now: UnixMillis,
     window: WindowIndex,
     finality: Finality,
-    reporters: Vec<(ReplicaIndex, Missed)>,
-    readings: Vec<Reading>,
+    reporters: Vec<(ReplicaIndex, MissedSamples)>,
+    readings: Vec<IndicatorReading>,
     targets: BTreeMap<TargetId, TargetState>,
     stopped: BTreeMap<TargetId, Vec<String>>,
     awaiting: BTreeMap<TargetId, UnixMillis>,
@@ -95,7 +95,7 @@ impl EvidenceBundle {
         let malformed = |error: std::io::Error| BundleError::Malformed(error.to_string());
         let mut unread = bytes;
         let (rules, mut reader) = Rules::read(&mut unread).map_err(malformed)?;
-        let inputs = Inputs::deserialize_reader(&mut reader).map_err(malformed)?;
+        let inputs = BundleInputs::deserialize_reader(&mut reader).map_err(malformed)?;
         let restraints = rules.observes_targets().then(|| Restraints::deserialize_reader(&mut reader));
         let restraints = restraints.transpose().map_err(malformed)?.unwrap_or_default();
         let findings = Vec::<Finding>::try_from_reader(&mut reader).map_err(malformed)?;
@@ -145,7 +145,7 @@ impl EvidenceBundle {
     /// Runs the planner again. Returns the cycle's plans and each policy's decision, exactly as every replica
     /// derived them.
     #[must_use]
-    pub fn replay(&self) -> Planned {
+    pub fn replay(&self) -> PlanningResult {
         plan(&self.snapshot(), &self.findings)
     }
 }

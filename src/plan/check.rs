@@ -74,10 +74,10 @@ use std::collections::BTreeMap;
 use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::LONGEST_EXPIRY,
-    plan::{DesiredState, Limits, Plan, Reason},
+    plan::{DesiredState, Limits, Plan, PlanReason},
     policy::{
-        Action, Change, Condition, Controls, Direction, IfWorse, Mode, Policy, Risk, Target, TargetKind, Way,
-        notice_name,
+        ActionKind, Condition, DirectionLimits, DirectionState, IfWorse, Policy, PolicyAction,
+        PolicyControls, PolicyMode, Risk, Target, TargetKind, notice_name,
     },
 };
 use quorate_knowledge::windows::{
@@ -89,7 +89,7 @@ use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 /// An invariant that a plan violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum Violation {
+pub enum PlanViolation {
     /// I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot.
     #[error("I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot")]
     Identity,
@@ -202,13 +202,13 @@ pub enum Violation {
 ///
 /// # Errors
 /// Returns all invariants that the plan violates, in order.
-pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Result<(), Vec<Violation>> {
-    check_with(plan, &Facts::of(snapshot, findings))
+pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Result<(), Vec<PlanViolation>> {
+    check_with(plan, &CheckContext::of(snapshot, findings))
 }
 
 /// The snapshot and findings that one cycle's plans are checked against, indexed once for all plans.
 #[derive(Debug)]
-pub struct Facts<'a> {
+pub struct CheckContext<'a> {
     snapshot: &'a Snapshot<'a>,
     by_digest: BTreeMap<Digest, &'a Policy>,
     by_name: BTreeMap<&'a str, &'a Policy>,
@@ -218,10 +218,10 @@ pub struct Facts<'a> {
     changing: u64,
     /// For each instance that acts on its own target: the number of its template's targets that are changing,
     /// and their total number.
-    sets: BTreeMap<&'a str, (u64, u64)>,
+    template_counts: BTreeMap<&'a str, (u64, u64)>,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> CheckContext<'a> {
     /// Indexes a snapshot and its findings.
     #[must_use]
     pub fn of(snapshot: &'a Snapshot<'a>, all: &'a [Finding]) -> Self {
@@ -237,7 +237,7 @@ impl<'a> Facts<'a> {
             by_digest: policies().map(|policy| (Digest::of_value(policy), policy)).collect(),
             by_name: policies().map(|policy| (policy.name.as_str(), policy)).collect(),
             findings,
-            sets: sets(snapshot),
+            template_counts: count_changing_per_template(snapshot),
             changing: snapshot.targets.values().filter(|state| state.changing_until.is_some()).count() as u64,
         }
     }
@@ -253,86 +253,99 @@ impl<'a> Facts<'a> {
 /// # Errors
 /// Returns all invariants that the plan violates, in order.
 #[expect(clippy::too_many_lines, reason = "one row for each invariant")]
-pub fn check_with(plan: &Plan, facts: &Facts<'_>) -> Result<(), Vec<Violation>> {
+pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanViolation>> {
     let snapshot = facts.snapshot;
     let target = snapshot.genesis.target(&plan.target);
     let state = snapshot.targets.get(&plan.target);
     let (Some(target), Some(state)) = (target, state) else {
-        return Err(vec![Violation::UnknownTarget]);
+        return Err(vec![PlanViolation::UnknownTarget]);
     };
     let named = facts.by_digest.get(&plan.policy).copied();
     // An unknown policy violates I15, and the other checks that depend on the policy are skipped.
     let controls = named.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
-    let takes_back = plan.reason == Reason::Rollback;
+    let takes_back = plan.reason == PlanReason::Rollback;
     let rows = [
-        (Violation::Identity, identity_holds(plan, snapshot)),
-        (Violation::Order, plan.prev == state.newest_plan && plan.seq > state.newest_seq),
-        (Violation::Unconfirmed, snapshot.finality == Finality::Confirmed),
-        (Violation::Kind, states(plan).iter().all(|state| is_of_kind(state, &target.kind))),
+        (PlanViolation::Identity, identity_holds(plan, snapshot)),
+        (PlanViolation::Order, plan.prev == state.newest_plan && plan.seq > state.newest_seq),
+        (PlanViolation::Unconfirmed, snapshot.finality == Finality::Confirmed),
+        (PlanViolation::Kind, states(plan).iter().all(|state| is_of_kind(state, &target.kind))),
         (
-            Violation::Precondition,
+            PlanViolation::Precondition,
             plan.preconditions.state == state.state && plan.desired != plan.preconditions.state,
         ),
         (
-            Violation::Bounds,
+            PlanViolation::Bounds,
             in_bounds(plan.desired, &target.kind)
                 && in_bounds(plan.rollback, &target.kind)
-                && span_is_allowed(plan, target),
+                && retry_period_is_allowed(plan, target),
         ),
-        (Violation::Step, step_is_allowed(plan, target)),
-        (Violation::Rollback, plan.rollback == plan.preconditions.state),
-        (Violation::Cooldown, takes_back || has_rested(&target.id, state, target.cooldown, None, snapshot)),
+        (PlanViolation::Step, step_is_allowed(plan, target)),
+        (PlanViolation::Rollback, plan.rollback == plan.preconditions.state),
         (
-            Violation::PlansPerHour,
+            PlanViolation::Cooldown,
+            takes_back || cooldown_has_passed(&target.id, state, target.cooldown, None, snapshot),
+        ),
+        (
+            PlanViolation::PlansPerHour,
             takes_back || logged_this_hour(state, None, snapshot) < u64::from(target.plans_per_hour),
         ),
-        (Violation::Expiry, expiry_is_sane(plan)),
-        (Violation::Verification, plan.verify.by > plan.issued_at),
-        (Violation::Limits, limits_are_the_targets(plan, target)),
-        (Violation::Policy, named.is_some_and(|policy| may_ask(plan, policy, state, snapshot))),
-        (Violation::Size, plan.to_bytes().len() <= MAX_DOCUMENT_BYTES),
-        (Violation::Stopped, !snapshot.stopped.contains_key(&plan.target)),
+        (PlanViolation::Expiry, expiry_is_sane(plan)),
+        (PlanViolation::Verification, plan.verify.by > plan.issued_at),
+        (PlanViolation::Limits, limits_match_target(plan, target)),
         (
-            Violation::Shadow,
-            target.mode == Mode::Act && named.is_none_or(|policy| is_let_out_of_shadow(policy, facts)),
+            PlanViolation::Policy,
+            named.is_some_and(|policy| policy_permits_plan(plan, policy, state, snapshot)),
         ),
-        (Violation::PolicyStep, controls.is_none_or(|controls| is_within_own_step(plan, controls))),
+        (PlanViolation::Size, plan.to_bytes().len() <= MAX_DOCUMENT_BYTES),
+        (PlanViolation::Stopped, !snapshot.stopped.contains_key(&plan.target)),
         (
-            Violation::Direction,
+            PlanViolation::Shadow,
+            target.mode == PolicyMode::Act && named.is_none_or(|policy| may_leave_shadow_mode(policy, facts)),
+        ),
+        (PlanViolation::PolicyStep, controls.is_none_or(|controls| is_within_policy_step(plan, controls))),
+        (
+            PlanViolation::Direction,
             takes_back || controls.is_none_or(|controls| direction_is_open(plan, controls)),
         ),
         (
-            Violation::TakesBack,
-            !takes_back || controls.is_none_or(|controls| is_the_way_back(plan, state, controls, snapshot)),
+            PlanViolation::TakesBack,
+            !takes_back || controls.is_none_or(|controls| is_valid_rollback(plan, state, controls, snapshot)),
         ),
         (
-            Violation::PolicyBudget,
+            PlanViolation::PolicyBudget,
             takes_back || named.is_none_or(|policy| has_budget(policy, state, snapshot)),
         ),
         (
-            Violation::PolicySlots,
-            takes_back || named.is_none_or(|policy| may_move_so_many(plan, policy, state, snapshot)),
+            PlanViolation::PolicySlots,
+            takes_back || named.is_none_or(|policy| is_within_slot_limits(plan, policy, state, snapshot)),
         ),
         (
-            Violation::Reversal,
-            takes_back || controls.is_none_or(|controls| may_turn(plan, controls, state, snapshot)),
+            PlanViolation::Reversal,
+            takes_back
+                || controls.is_none_or(|controls| may_reverse_direction(plan, controls, state, snapshot)),
         ),
         (
-            Violation::BlastRadius,
-            takes_back || named.is_none_or(|policy| few_are_changing(plan, policy, state, facts)),
+            PlanViolation::BlastRadius,
+            takes_back || named.is_none_or(|policy| is_within_blast_radius(plan, policy, state, facts)),
         ),
-        (Violation::FallsBack, named.is_none_or(|policy| may_fall_back(plan, policy, state, snapshot))),
-        (Violation::Notice, named.is_none_or(|policy| is_news(plan, policy, state))),
-        (Violation::Contradicted, state.contradiction.is_none()),
-        (Violation::Witness, takes_back || named.is_none_or(|policy| is_witnessed(policy, facts))),
-        (Violation::Approvals, named.is_none_or(|policy| leaves_it_to_people(plan, policy, state, snapshot))),
-        (Violation::Unfounded, takes_back || named.is_none_or(|policy| is_founded(plan, policy, facts))),
+        (PlanViolation::FallsBack, named.is_none_or(|policy| may_fall_back(plan, policy, state, snapshot))),
+        (PlanViolation::Notice, named.is_none_or(|policy| is_new_notification(plan, policy, state))),
+        (PlanViolation::Contradicted, state.contradiction.is_none()),
+        (PlanViolation::Witness, takes_back || named.is_none_or(|policy| is_witnessed(policy, facts))),
         (
-            Violation::Restrained,
+            PlanViolation::Approvals,
+            named.is_none_or(|policy| meets_approval_requirements(plan, policy, state, snapshot)),
+        ),
+        (
+            PlanViolation::Unfounded,
+            takes_back || named.is_none_or(|policy| has_supporting_finding(plan, policy, facts)),
+        ),
+        (
+            PlanViolation::Restrained,
             takes_back || named.is_none_or(|policy| is_unrestrained(plan, policy, target, snapshot)),
         ),
     ];
-    let broken: Vec<Violation> =
+    let broken: Vec<PlanViolation> =
         rows.into_iter().filter(|(_, holds)| !holds).map(|(violation, _)| violation).collect();
     if broken.is_empty() { Ok(()) } else { Err(broken) }
 }
@@ -375,7 +388,7 @@ fn in_bounds(state: DesiredState, kind: &TargetKind) -> bool {
 
 /// Returns whether a retry period ends now and starts no earlier than the target allows. Other plans have no
 /// period and always pass.
-fn span_is_allowed(plan: &Plan, target: &Target) -> bool {
+fn retry_period_is_allowed(plan: &Plan, target: &Target) -> bool {
     let (DesiredState::Retried { after, until }, TargetKind::Tasks { within, .. }) =
         (plan.desired, &target.kind)
     else {
@@ -408,7 +421,7 @@ fn step_is_allowed(plan: &Plan, target: &Target) -> bool {
 
 /// Returns whether a notice is for the plan's own policy and for a symptom that was not notified yet. Other
 /// plans always pass.
-fn is_news(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
+fn is_new_notification(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
     let DesiredState::Told { policy, since } = plan.desired else { return true };
     let last =
         state.records.iter().find(|(name, _)| **name == named.name).and_then(|(_, record)| record.told);
@@ -419,7 +432,7 @@ fn is_news(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
 
 /// Returns whether `cooldown` plus jitter has passed since the target's last plan. If `policy` is given, only
 /// its plans count.
-fn has_rested(
+fn cooldown_has_passed(
     target: &TargetId,
     state: &TargetState,
     cooldown: Millis,
@@ -460,7 +473,7 @@ fn expiry_is_sane(plan: &Plan) -> bool {
         && plan.expires_at.since(plan.issued_at) <= LONGEST_EXPIRY
 }
 
-fn limits_are_the_targets(plan: &Plan, target: &Target) -> bool {
+fn limits_match_target(plan: &Plan, target: &Target) -> bool {
     match &target.kind {
         &TargetKind::Pool { min, max, max_step, initial: _ } => {
             plan.limits == Limits::Slots { min, max, max_step }
@@ -479,47 +492,47 @@ fn limits_are_the_targets(plan: &Plan, target: &Target) -> bool {
     }
 }
 
-fn may_ask(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
+fn policy_permits_plan(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
     policy.action.as_ref().is_some_and(|action| {
-        let rest = long_rest(policy, action, state);
+        let rest = cooldown_with_backoff(policy, action, state);
         action.target == plan.target
             && action.risk == plan.risk
-            && (plan.reason == Reason::Rollback
-                || has_rested(&plan.target, state, rest, Some(&policy.name), snapshot))
+            && (plan.reason == PlanReason::Rollback
+                || cooldown_has_passed(&plan.target, state, rest, Some(&policy.name), snapshot))
     })
 }
 
-fn is_let_out_of_shadow(policy: &Policy, facts: &Facts<'_>) -> bool {
+fn may_leave_shadow_mode(policy: &Policy, facts: &CheckContext<'_>) -> bool {
     let Some(action) = &policy.action else { return true };
-    if action.controls.mode == Mode::Shadow {
+    if action.controls.mode == PolicyMode::Shadow {
         return false;
     }
     if action.risk == Risk::Low {
         return true;
     }
-    let Some(own) = owners_seen(policy, facts) else { return false };
+    let Some(own) = source_owners(policy, facts) else { return false };
     action.witnesses.iter().filter_map(|name| facts.by_name.get(name.as_str())).any(|witness| {
-        owners_seen(witness, facts).is_some_and(|others| others.iter().all(|other| !own.contains(other)))
+        source_owners(witness, facts).is_some_and(|others| others.iter().all(|other| !own.contains(other)))
     })
 }
 
 /// Returns the owners of all sources that a policy reads, directly or through the findings that its
 /// expression refers to. Returns `None` if any owner is unknown.
-fn owners_seen<'a>(policy: &Policy, facts: &Facts<'a>) -> Option<Vec<&'a str>> {
+fn source_owners<'a>(policy: &Policy, facts: &CheckContext<'a>) -> Option<Vec<&'a str>> {
     let snapshot = facts.snapshot;
-    let (mut owners, mut heard, mut unread) = (Vec::new(), Vec::new(), vec![policy]);
+    let (mut owners, mut received, mut unread) = (Vec::new(), Vec::new(), vec![policy]);
     while let Some(next) = unread.pop() {
-        if heard.contains(&next.name.as_str()) {
+        if received.contains(&next.name.as_str()) {
             continue;
         }
-        heard.push(next.name.as_str());
+        received.push(next.name.as_str());
         for selector in next.selectors() {
             let source = selector.source.as_ref()?;
             let place = snapshot.genesis.sources.binary_search_by(|bound| bound.id.cmp(source)).ok()?;
             owners.push(snapshot.genesis.sources.get(place)?.owner.as_str());
         }
         if let Condition::Expression { expression, .. } = &next.condition {
-            for (_, name) in expression.asked() {
+            for (_, name) in expression.referenced_policies() {
                 unread.push(facts.by_name.get(name)?);
             }
         }
@@ -527,7 +540,7 @@ fn owners_seen<'a>(policy: &Policy, facts: &Facts<'a>) -> Option<Vec<&'a str>> {
     Some(owners)
 }
 
-const fn holds_for_all(symptom: Symptom) -> bool {
+const fn is_proven(symptom: Symptom) -> bool {
     match symptom {
         Symptom::Threshold
         | Symptom::Absence
@@ -550,25 +563,29 @@ const fn holds_for_all(symptom: Symptom) -> bool {
     }
 }
 
-fn is_founded(plan: &Plan, policy: &Policy, facts: &Facts<'_>) -> bool {
+fn has_supporting_finding(plan: &Plan, policy: &Policy, facts: &CheckContext<'_>) -> bool {
     facts.findings_of(&policy.name).any(|finding| {
         let is_new = finding.window == facts.snapshot.window;
         match (plan.reason, plan.desired) {
-            (Reason::Fallback, _) => is_new && finding.symptom == Symptom::Blind,
-            (_, DesiredState::Retried { .. }) => holds_for_all(finding.symptom),
-            (_, _) => is_new && holds_for_all(finding.symptom),
+            (PlanReason::Fallback, _) => is_new && finding.symptom == Symptom::Blind,
+            (_, DesiredState::Retried { .. }) => is_proven(finding.symptom),
+            (_, _) => is_new && is_proven(finding.symptom),
         }
     })
 }
 
-fn is_witnessed(policy: &Policy, facts: &Facts<'_>) -> bool {
-    let is_proof =
-        |finding: &Finding| holds_for_all(finding.symptom) && finding.window == facts.snapshot.window;
+fn is_witnessed(policy: &Policy, facts: &CheckContext<'_>) -> bool {
+    let is_proof = |finding: &Finding| is_proven(finding.symptom) && finding.window == facts.snapshot.window;
     let mut witnesses = policy.action.iter().flat_map(|action| &action.witnesses);
     witnesses.all(|witness| facts.findings_of(witness).any(is_proof))
 }
 
-fn leaves_it_to_people(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
+fn meets_approval_requirements(
+    plan: &Plan,
+    policy: &Policy,
+    state: &TargetState,
+    snapshot: &Snapshot<'_>,
+) -> bool {
     let Some(action) = &policy.action else { return true };
     let fewest = match action.risk {
         Risk::Low => 0,
@@ -581,7 +598,7 @@ fn leaves_it_to_people(plan: &Plan, policy: &Policy, state: &TargetState, snapsh
     let has_time = plan.expires_at.since(plan.issued_at) > asked.within
         && plan.verify.by.since(plan.issued_at) > asked.within;
     asked.needed >= fewest
-        && (plan.reason == Reason::Rollback || asked.needed == 0 || (has_time && !others_wait))
+        && (plan.reason == PlanReason::Rollback || asked.needed == 0 || (has_time && !others_wait))
 }
 
 fn failures_in_a_row(policy: &Policy, state: &TargetState) -> u32 {
@@ -591,7 +608,7 @@ fn failures_in_a_row(policy: &Policy, state: &TargetState) -> u32 {
     }
 }
 
-fn long_rest(policy: &Policy, action: &Action, state: &TargetState) -> Millis {
+fn cooldown_with_backoff(policy: &Policy, action: &PolicyAction, state: &TargetState) -> Millis {
     let hour = Millis::from_secs(3600);
     let mut rest = action.cooldown;
     for _ in 0..failures_in_a_row(policy, state).min(4) {
@@ -603,9 +620,9 @@ fn long_rest(policy: &Policy, action: &Action, state: &TargetState) -> Millis {
 fn is_unrestrained(plan: &Plan, policy: &Policy, target: &Target, snapshot: &Snapshot<'_>) -> bool {
     let Restraints { targets, halts, answered } = &snapshot.restraints;
     let is_halted = policy.name.split_once('@').is_some_and(|(template, _)| halts.contains_key(template));
-    let is_fallback = plan.reason == Reason::Fallback;
+    let is_fallback = plan.reason == PlanReason::Fallback;
     let overrules_people =
-        !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == Change::ResumeManualPause);
+        !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == ActionKind::ResumeManualPause);
     let is_free = targets.get(&plan.target).is_none_or(|own| {
         own.resets < 3
             && own.backoff_until.is_none_or(|until| until <= snapshot.now)
@@ -617,7 +634,12 @@ fn is_unrestrained(plan: &Plan, policy: &Policy, target: &Target, snapshot: &Sna
     is_free && !is_halted && (is_fallback || !answered.contains(&policy.name))
 }
 
-fn is_the_way_back(plan: &Plan, state: &TargetState, controls: &Controls, snapshot: &Snapshot<'_>) -> bool {
+fn is_valid_rollback(
+    plan: &Plan,
+    state: &TargetState,
+    controls: &PolicyControls,
+    snapshot: &Snapshot<'_>,
+) -> bool {
     let ends_pause = plan.desired == DesiredState::Running {} && snapshot.genesis.rules.protects_pauses();
     state.failed.as_ref().is_some_and(|failed| {
         failed.policy == plan.policy
@@ -641,7 +663,7 @@ fn has_budget(policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> 
 }
 
 /// Returns the amounts added and removed by going from one state to another, for pools and numbers.
-fn moved(from: DesiredState, to: DesiredState) -> (u64, u64) {
+fn added_and_removed(from: DesiredState, to: DesiredState) -> (u64, u64) {
     match (from, to) {
         (DesiredState::Slots { slots: from }, DesiredState::Slots { slots: to })
         | (DesiredState::Number { value: from }, DesiredState::Number { value: to }) => {
@@ -652,16 +674,16 @@ fn moved(from: DesiredState, to: DesiredState) -> (u64, u64) {
     }
 }
 
-fn may_move_so_many(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
+fn is_within_slot_limits(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
     let Some(controls) = policy.action.as_ref().map(|action| &action.controls) else { return true };
-    let (mut added, mut taken) = moved(plan.preconditions.state, plan.desired);
-    let band = |moved: u64, of: &Direction| moved > 0 && moved < u64::from(of.dead_band);
+    let (mut added, mut taken) = added_and_removed(plan.preconditions.state, plan.desired);
+    let band = |moved: u64, of: &DirectionLimits| moved > 0 && moved < u64::from(of.dead_band);
     if band(added, &controls.up) || band(taken, &controls.down) {
         return false;
     }
     for logged in &state.recent_plans {
         let counts = logged.policy == policy.name && snapshot.now.since(logged.at) < Millis::from_secs(3600);
-        let (more, fewer) = if counts { moved(logged.from, logged.to) } else { (0, 0) };
+        let (more, fewer) = if counts { added_and_removed(logged.from, logged.to) } else { (0, 0) };
         // The budget used in the opposite direction does not affect this plan.
         added += if added > 0 { more } else { 0 };
         taken += if taken > 0 { fewer } else { 0 };
@@ -670,10 +692,15 @@ fn may_move_so_many(plan: &Plan, policy: &Policy, state: &TargetState, snapshot:
     fits(added, controls.up.slots_per_hour) && fits(taken, controls.down.slots_per_hour)
 }
 
-fn may_turn(plan: &Plan, controls: &Controls, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
-    let (added, taken) = moved(plan.preconditions.state, plan.desired);
+fn may_reverse_direction(
+    plan: &Plan,
+    controls: &PolicyControls,
+    state: &TargetState,
+    snapshot: &Snapshot<'_>,
+) -> bool {
+    let (added, taken) = added_and_removed(plan.preconditions.state, plan.desired);
     state.recent_plans.iter().all(|logged| {
-        let (more, fewer) = moved(logged.from, logged.to);
+        let (more, fewer) = added_and_removed(logged.from, logged.to);
         let ago = snapshot.now.since(logged.at);
         let turns_up = added > 0 && fewer > 0 && ago < controls.up.after_reversal;
         let turns_down = taken > 0 && more > 0 && ago < controls.down.after_reversal;
@@ -681,7 +708,7 @@ fn may_turn(plan: &Plan, controls: &Controls, state: &TargetState, snapshot: &Sn
     })
 }
 
-fn sets<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
+fn count_changing_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
     let mut sets = BTreeMap::new();
     for template in snapshot.genesis.templates().iter().filter(|template| template.policy.acts_on_each()) {
         let instances = &snapshot.genesis.policies[template.places.clone()];
@@ -695,14 +722,19 @@ fn sets<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
     sets
 }
 
-fn few_are_changing(plan: &Plan, policy: &Policy, state: &TargetState, facts: &Facts<'_>) -> bool {
+fn is_within_blast_radius(
+    plan: &Plan,
+    policy: &Policy,
+    state: &TargetState,
+    facts: &CheckContext<'_>,
+) -> bool {
     if matches!(plan.desired, DesiredState::Told { .. }) {
         return true;
     }
     let snapshot = facts.snapshot;
     let Some(action) = &policy.action else { return true };
     let all = (facts.changing, snapshot.targets.len() as u64);
-    let own = facts.sets.get(policy.name.as_str()).copied().unwrap_or(all);
+    let own = facts.template_counts.get(policy.name.as_str()).copied().unwrap_or(all);
     let fits = |(changing, targets): (u64, u64), share: u32| {
         let changing = changing + u64::from(state.changing_until.is_none());
         changing == 1 || changing * 1000 <= u64::from(share) * targets
@@ -712,7 +744,7 @@ fn few_are_changing(plan: &Plan, policy: &Policy, state: &TargetState, facts: &F
 }
 
 fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
-    if plan.reason != Reason::Fallback {
+    if plan.reason != PlanReason::Fallback {
         return true;
     }
     let Some(fallback) = policy.action.as_ref().and_then(|action| action.controls.fallback) else {
@@ -720,17 +752,21 @@ fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &S
     };
     let is_there = |reached: DesiredState| match (fallback.change, reached) {
         (
-            Change::SetSlots(whole),
+            ActionKind::SetSlots(whole),
             DesiredState::Slots { slots: amount } | DesiredState::Number { value: amount },
         ) => amount == whole,
-        (Change::Choose(wanted), DesiredState::Chosen { choice }) => choice == wanted,
-        (Change::Pause, DesiredState::Paused {}) | (Change::Resume, DesiredState::Running {}) => true,
+        (ActionKind::Choose(wanted), DesiredState::Chosen { choice }) => choice == wanted,
+        (ActionKind::Pause, DesiredState::Paused {}) | (ActionKind::Resume, DesiredState::Running {}) => true,
         (_, _) => false,
     };
     let is_nearer = match (fallback.change, plan.preconditions.state, plan.desired) {
-        (Change::SetSlots(whole), DesiredState::Slots { slots: from }, DesiredState::Slots { slots: to })
+        (
+            ActionKind::SetSlots(whole),
+            DesiredState::Slots { slots: from },
+            DesiredState::Slots { slots: to },
+        )
         | (
-            Change::SetSlots(whole),
+            ActionKind::SetSlots(whole),
             DesiredState::Number { value: from },
             DesiredState::Number { value: to },
         ) => (from < to && to <= whole) || (whole <= to && to < from),
@@ -738,7 +774,7 @@ fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &S
     };
     let was_there = state.recent_plans.iter().any(|logged| {
         logged.policy == policy.name
-            && logged.reason == Reason::Fallback
+            && logged.reason == PlanReason::Fallback
             && logged.applied
             && is_there(logged.to)
             && snapshot.now.since(logged.at) < Millis::from_secs(3600)
@@ -746,14 +782,15 @@ fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &S
     is_nearer && !was_there
 }
 
-fn is_within_own_step(plan: &Plan, controls: &Controls) -> bool {
-    let (added, taken) = moved(plan.preconditions.state, plan.desired);
+fn is_within_policy_step(plan: &Plan, controls: &PolicyControls) -> bool {
+    let (added, taken) = added_and_removed(plan.preconditions.state, plan.desired);
     controls.max_step.is_none_or(|most| added.max(taken) <= u64::from(most))
 }
 
-fn direction_is_open(plan: &Plan, controls: &Controls) -> bool {
-    let (added, taken) = moved(plan.preconditions.state, plan.desired);
-    (added == 0 || controls.up.way == Way::Open) && (taken == 0 || controls.down.way == Way::Open)
+fn direction_is_open(plan: &Plan, controls: &PolicyControls) -> bool {
+    let (added, taken) = added_and_removed(plan.preconditions.state, plan.desired);
+    (added == 0 || controls.up.way == DirectionState::Open)
+        && (taken == 0 || controls.down.way == DirectionState::Open)
 }
 
 #[cfg(test)]

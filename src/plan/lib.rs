@@ -108,18 +108,21 @@
 
 mod bundle;
 mod check;
+mod cooldown;
 mod desired;
 mod planner;
 mod report;
-mod rest;
 mod restraint;
 #[cfg(test)]
 mod testing;
 mod witness;
 
 pub use bundle::{BundleError, EvidenceBundle, MAX_BUNDLE_BYTES};
-pub use check::{Facts, Violation, check, check_with};
-pub use planner::{Planned, plan};
-pub use report::{Decision, Hold, Limit, PlanningReport, PolicyReport, Precedence, Quiet, Shadow};
-pub use rest::MOST_FAILURES;
-pub use witness::{Unwitnessed, witnessed};
+pub use check::{CheckContext, PlanViolation, check, check_with};
+pub use cooldown::MAX_CONSECUTIVE_FAILURES;
+pub use planner::{PlanningResult, plan};
+pub use report::{
+    ChangeLimit, HoldReason, PlanningReport, PolicyDecision, PolicyReport, Precedence, QuietReason,
+    ShadowReason,
+};
+pub use witness::{WitnessError, witnessed};

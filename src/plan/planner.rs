@@ -10,32 +10,37 @@ use std::{
 
 use crate::{
     bundle::{EvidenceBundle, MAX_BUNDLE_BYTES},
-    check::{Facts, Violation, check_with},
-    desired::{Start, desired, fall_back},
-    report::{Decision, Hold, PlanningReport, PolicyReport, Precedence, Quiet, Shadow},
-    rest::rested,
+    check::{CheckContext, PlanViolation, check_with},
+    cooldown::check_cooldowns,
+    desired::{ChangeContext, desired_state, fallback_state},
+    report::{
+        HoldReason, PlanningReport, PolicyDecision, PolicyReport, Precedence, QuietReason, ShadowReason,
+    },
     restraint,
     witness::witnessed,
 };
 use quorate_documents::{
     advice::Advice,
     finding::{Certainty, Finding, Symptom},
-    genesis::Changing,
-    plan::{DesiredState, Measure, OnStale, Plan, Preconditions, Reason, Verify, VerifyElse, VerifyOp},
-    policy::{
-        Action, Change, Condition, IfWorse, Mode, Policy, Side, Target, TargetKind,
-        expression::{Expression, Step, Truth, Value},
+    genesis::ChangingTargets,
+    plan::{
+        DecimalValue, DesiredState, OnStale, Plan, PlanReason, PlanVerification, Preconditions, VerifyElse,
+        VerifyOp,
     },
-    reading::Reading,
+    policy::{
+        ActionKind, Condition, IfWorse, Policy, PolicyAction, PolicyMode, Target, TargetKind, ThresholdSide,
+        expression::{Expression, ExpressionStep, StepValue, Truth},
+    },
+    reading::IndicatorReading,
 };
 use quorate_knowledge::windows::snapshot::{
-    Contradiction, FailedPlan, Finality, Snapshot, StandingAdvice, TargetState,
+    Contradiction, FailedPlan, Finality, PendingAdvice, Snapshot, TargetState,
 };
 use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 
 /// The result of planning: the plans to sign, and a human-readable report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Planned {
+pub struct PlanningResult {
     /// At most one plan for each target, in the order in which the policies were tried.
     pub plans: Vec<Plan>,
     /// New advice from policies in shadow mode, by policy name.
@@ -53,26 +58,27 @@ pub struct Planned {
 /// earlier windows. Each plan's evidence includes the current findings, and the earlier ones that still need
 /// a retry (PLAN-10).
 #[must_use]
-pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Planned {
+pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
     let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
         snapshot.genesis.policies.iter().map(|policy| (policy.name.as_str(), policy)).collect()
     });
     let counts = |finding: &&Finding| {
         let policy = || policies.get(finding.policy.as_deref()?);
-        finding.window == snapshot.window || policy().is_some_and(|policy| is_owed(finding, policy, snapshot))
+        finding.window == snapshot.window
+            || policy().is_some_and(|policy| needs_retry(finding, policy, snapshot))
     };
     let findings: Vec<Finding> = findings.iter().filter(counts).cloned().collect();
-    let mut cycle = Cycle::new(snapshot, &findings);
-    let mut planned = Planned::default();
+    let mut cycle = CyclePlanner::new(snapshot, &findings);
+    let mut planned = PlanningResult::default();
     let mut decisions = vec![None; snapshot.genesis.policies.len()];
-    for (index, policy) in cycle.in_turn() {
+    for (index, policy) in cycle.policies_by_priority() {
         let decision = match cycle.decide(index, policy) {
-            Ok((Made::Plan(plan), decision)) => {
-                cycle.take(&plan.target, policy);
+            Ok((PolicyOutput::Plan(plan), decision)) => {
+                cycle.claim_target(&plan.target, policy);
                 planned.plans.push(plan);
                 decision
             }
-            Ok((Made::Advice(advice), decision)) => {
+            Ok((PolicyOutput::Advice(advice), decision)) => {
                 planned.advice.insert(policy.name.clone(), advice);
                 decision
             }
@@ -88,12 +94,12 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Planned {
 }
 
 /// The output of a policy that acted on its symptom.
-enum Made {
+enum PolicyOutput {
     Plan(Plan),
     Advice(Advice),
 }
 
-struct Cycle<'a> {
+struct CyclePlanner<'a> {
     snapshot: &'a Snapshot<'a>,
     /// The findings from this window, and earlier findings that still need a retry.
     findings: &'a [Finding],
@@ -102,20 +108,20 @@ struct Cycle<'a> {
     /// The evidence bundle and its digest. Like the checker's index, it is computed lazily, because most
     /// cycles make no plans.
     evidence: OnceCell<(Digest, Vec<u8>)>,
-    facts: OnceCell<Facts<'a>>,
+    facts: OnceCell<CheckContext<'a>>,
     /// The targets that are changing, including those with a plan in this cycle (PLAN-22).
-    changing: Changing,
+    changing: ChangingTargets,
     /// The targets that have a plan in this cycle, each with the policy that made it.
-    taken: BTreeMap<TargetId, &'a Policy>,
+    claimed_targets: BTreeMap<TargetId, &'a Policy>,
 }
 
-impl From<Hold> for Box<Decision> {
-    fn from(why: Hold) -> Self {
-        Self::new(Decision::Held { why })
+impl From<HoldReason> for Box<PolicyDecision> {
+    fn from(why: HoldReason) -> Self {
+        Self::new(PolicyDecision::Held { why })
     }
 }
 
-impl<'a> Cycle<'a> {
+impl<'a> CyclePlanner<'a> {
     fn new(snapshot: &'a Snapshot<'a>, findings: &'a [Finding]) -> Self {
         let mut by_policy: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
         for (policy, finding) in
@@ -130,11 +136,11 @@ impl<'a> Cycle<'a> {
             by_policy,
             evidence: OnceCell::new(),
             facts: OnceCell::new(),
-            changing: Changing::new(
+            changing: ChangingTargets::new(
                 snapshot.genesis,
-                changing.filter_map(|(target, _)| snapshot.genesis.place(target)),
+                changing.filter_map(|(target, _)| snapshot.genesis.target_index(target)),
             ),
-            taken: BTreeMap::new(),
+            claimed_targets: BTreeMap::new(),
         }
     }
 
@@ -150,25 +156,25 @@ impl<'a> Cycle<'a> {
         self.evidence.get_or_init(encode).0
     }
 
-    fn check(&self, plan: &Plan) -> Result<(), Vec<Violation>> {
-        check_with(plan, self.facts.get_or_init(|| Facts::of(self.snapshot, self.findings)))
+    fn check(&self, plan: &Plan) -> Result<(), Vec<PlanViolation>> {
+        check_with(plan, self.facts.get_or_init(|| CheckContext::of(self.snapshot, self.findings)))
     }
 
     /// Records that the target has its plan for this cycle (PLAN-1 and PLAN-22).
-    fn take(&mut self, target: &TargetId, by: &'a Policy) {
-        self.taken.insert(target.clone(), by);
+    fn claim_target(&mut self, target: &TargetId, by: &'a Policy) {
+        self.claimed_targets.insert(target.clone(), by);
         let changed = self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notice(state));
-        if let Some(place) = changed.and_then(|(target, _)| self.snapshot.genesis.place(target)) {
+        if let Some(place) = changed.and_then(|(target, _)| self.snapshot.genesis.target_index(target)) {
             self.changing.set(self.snapshot.genesis, place, true);
         }
     }
 
     /// Returns the policies in the order in which they are tried, each with its index in the genesis (PLAN-1
     /// and PLAN-16).
-    fn in_turn(&self) -> Vec<(usize, &'a Policy)> {
+    fn policies_by_priority(&self) -> Vec<(usize, &'a Policy)> {
         let mut policies: Vec<(usize, &Policy)> = self.snapshot.genesis.policies.iter().enumerate().collect();
         let unapplied = |policy: &Policy| {
-            policy.action.as_ref().map_or(0, |it| restraint::of(self.snapshot, it).unapplied)
+            policy.action.as_ref().map_or(0, |it| restraint::for_action(self.snapshot, it).unapplied)
         };
         policies.sort_by_cached_key(|(_, policy)| (unapplied(policy), self.rank(policy))); // PLAN-34
         policies
@@ -183,8 +189,8 @@ impl<'a> Cycle<'a> {
     }
 
     /// Checks that no other policy has already claimed the plan's target in this cycle (PLAN-1).
-    fn free(&self, policy: &Policy, plan: &Plan) -> Result<(), Hold> {
-        let Some(first) = self.taken.get(&plan.target) else { return Ok(()) };
+    fn check_unclaimed(&self, policy: &Policy, plan: &Plan) -> Result<(), HoldReason> {
+        let Some(first) = self.claimed_targets.get(&plan.target) else { return Ok(()) };
         let ((first_is_idle, first_failed), (is_idle, failed)) = (self.rank(first), self.rank(policy));
         let because = if is_idle && !first_is_idle {
             Precedence::TakesBack
@@ -193,7 +199,7 @@ impl<'a> Cycle<'a> {
         } else {
             Precedence::StandsFirst
         };
-        Err(Hold::TargetTaken { by: first.name.clone(), wanted: plan.desired, because })
+        Err(HoldReason::TargetTaken { by: first.name.clone(), wanted: plan.desired, because })
     }
 
     /// Returns the policy's plan that made things worse, if the target is still in the state that the plan
@@ -202,7 +208,7 @@ impl<'a> Cycle<'a> {
         let action = policy.action.as_ref()?;
         match action.controls.if_worse {
             IfWorse::Rollback
-                if action.change == Change::Pause && self.snapshot.genesis.rules.protects_pauses() =>
+                if action.change == ActionKind::Pause && self.snapshot.genesis.rules.protects_pauses() =>
             {
                 return None;
             }
@@ -216,129 +222,148 @@ impl<'a> Cycle<'a> {
     }
 
     /// Returns the policy's plan or advice with its entry for the report, or the reason why there is none.
-    fn decide(&self, index: usize, policy: &Policy) -> Result<(Made, Decision), Box<Decision>> {
+    fn decide(
+        &self,
+        index: usize,
+        policy: &Policy,
+    ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
         match self.failed_plan(policy) {
-            Some(failed) => self.take_back(policy, failed),
+            Some(failed) => self.roll_back(policy, failed),
             None => self.act(index, policy),
         }
     }
 
     /// Builds the plan that rolls back the policy's failed plan (PLAN-15).
-    fn take_back(&self, policy: &Policy, failed: &FailedPlan) -> Result<(Made, Decision), Box<Decision>> {
-        let action = policy.action.as_ref().ok_or(Decision::Found)?;
+    fn roll_back(
+        &self,
+        policy: &Policy,
+        failed: &FailedPlan,
+    ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
+        let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?;
         let (target, state) = self.target(action)?;
         match self.snapshot.finality {
             Finality::Confirmed => {}
-            Finality::Unconfirmed => return Err(Hold::Unconfirmed.into()),
+            Finality::Unconfirmed => return Err(HoldReason::Unconfirmed.into()),
         }
-        let mut plan = self.build(policy, action, target, state, failed.back, Reason::Rollback)?;
+        let mut plan = self.build(policy, action, target, state, failed.back, PlanReason::Rollback)?;
         // Undoing this rollback would restore the harmful state, so the agent must never do that on its own.
         plan.on_stale = OnStale::Hold;
-        self.check(&plan).map_err(|violations| Hold::Rejected { violations })?;
+        self.check(&plan).map_err(|violations| HoldReason::Rejected { violations })?;
         let decision =
-            Decision::TookBack { target: plan.target.clone(), from: failed.made, to: plan.desired };
-        Ok((Made::Plan(plan), decision))
+            PolicyDecision::TookBack { target: plan.target.clone(), from: failed.made, to: plan.desired };
+        Ok((PolicyOutput::Plan(plan), decision))
     }
 
     /// Builds a plan for the policy's symptom, or advice if the policy is in shadow mode.
-    fn act(&self, index: usize, policy: &Policy) -> Result<(Made, Decision), Box<Decision>> {
-        let (reason, finding) = self.reason(index, policy)?;
-        let action = policy.action.as_ref().ok_or(Decision::Found)?; // PLAN-3
+    fn act(
+        &self,
+        index: usize,
+        policy: &Policy,
+    ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
+        let (reason, finding) = self.actionable_finding(index, policy)?;
+        let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?; // PLAN-3
         self.witnesses_agree(action)?;
         let (target, state) = self.target(action)?;
         // PLAN-29: a plan that needs approval waits for pending approvals and evaluations.
         if let Some(until) = self.snapshot.awaiting.get(&target.id)
             && action.controls.approvals.needed > 0
         {
-            return Err(Hold::Awaiting { until: *until }.into());
+            return Err(HoldReason::Awaiting { until: *until }.into());
         }
         if let Some(judging) = &state.judging
             && action.controls.approvals.needed > 0
         {
-            return Err(Hold::Judging { by: judging.by }.into());
+            return Err(HoldReason::Judging { by: judging.by }.into());
         }
         let now = self.snapshot.now;
-        rested(self.snapshot, policy, action, target, state)?;
-        self.leaves_enough_alone(policy, action)?;
-        let start = Start { now, policy: &policy.name, target: state, finding };
+        check_cooldowns(self.snapshot, policy, action, target, state)?;
+        self.check_blast_radius(policy, action)?;
+        let start = ChangeContext { now, policy: &policy.name, target: state, finding };
         let (desired, limited_by) = match reason {
-            Reason::Fallback => fall_back(action, &target.kind, start)?,
-            Reason::Threshold
-            | Reason::Absence
-            | Reason::Capacity
-            | Reason::Expression
-            | Reason::Detector
-            | Reason::Rollback => desired(action, &target.kind, start)?,
+            PlanReason::Fallback => fallback_state(action, &target.kind, start)?,
+            PlanReason::Threshold
+            | PlanReason::Absence
+            | PlanReason::Capacity
+            | PlanReason::Expression
+            | PlanReason::Detector
+            | PlanReason::Rollback => desired_state(action, &target.kind, start)?,
         };
         restraint::allow(self.snapshot, (policy, action), target, (desired, reason))?;
         let plan = self.build(policy, action, target, state, desired, reason)?;
         // PLAN-8: the checker must accept the plan.
         let mut violations = self.check(&plan).err().unwrap_or_default();
-        let shadow = self.shadow(policy, action);
+        let shadow = self.shadow_reason(policy, action);
         if shadow.is_some() {
             // PLAN-12: advice may violate the shadow invariant, but no other.
-            violations.retain(|violation| *violation != Violation::Shadow);
+            violations.retain(|violation| *violation != PlanViolation::Shadow);
         }
         if !violations.is_empty() {
-            return Err(Hold::Rejected { violations }.into());
+            return Err(HoldReason::Rejected { violations }.into());
         }
-        self.free(policy, &plan)?;
+        self.check_unclaimed(policy, &plan)?;
         let (target, from, to) = (plan.target.clone(), plan.preconditions.state, plan.desired);
         match shadow {
-            None => Ok((Made::Plan(plan), Decision::Fired { target, from, to, limited_by })),
+            None => Ok((PolicyOutput::Plan(plan), PolicyDecision::Fired { target, from, to, limited_by })),
             // PLAN-12: issue advice only if it differs from the pending advice.
             Some(why) => {
-                let decision = Decision::Advised { target, from, to, limited_by, why };
+                let decision = PolicyDecision::Advised { target, from, to, limited_by, why };
                 let standing = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
-                if standing.is_some_and(|standing| says_the_same(standing, from, to)) {
+                if standing.is_some_and(|standing| matches_pending_advice(standing, from, to)) {
                     Err(decision.into())
                 } else {
-                    Ok((Made::Advice(Advice::new(plan)), decision))
+                    Ok((PolicyOutput::Advice(Advice::new(plan)), decision))
                 }
             }
         }
     }
 
     /// Returns the reason why the policy is in shadow mode, or `None` if it may act (PLAN-12 and PLAN-28).
-    fn shadow(&self, policy: &Policy, action: &Action) -> Option<Shadow> {
+    fn shadow_reason(&self, policy: &Policy, action: &PolicyAction) -> Option<ShadowReason> {
         let genesis = self.snapshot.genesis;
         match action.controls.mode {
-            Mode::Shadow => Some(Shadow::Mode),
-            Mode::Act if genesis.target(&action.target).is_some_and(|target| target.mode == Mode::Shadow) => {
-                Some(Shadow::Target)
+            PolicyMode::Shadow => Some(ShadowReason::Mode),
+            PolicyMode::Act
+                if genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Shadow) =>
+            {
+                Some(ShadowReason::Target)
             }
-            Mode::Act if witnessed(policy, action, genesis).is_err() => Some(Shadow::Unwitnessed),
-            Mode::Act => None,
+            PolicyMode::Act if witnessed(policy, action, genesis).is_err() => Some(ShadowReason::Unwitnessed),
+            PolicyMode::Act => None,
         }
     }
 
     /// Checks that every witness has a proven finding in this window (PLAN-27).
-    fn witnesses_agree(&self, action: &Action) -> Result<(), Hold> {
+    fn witnesses_agree(&self, action: &PolicyAction) -> Result<(), HoldReason> {
         let sees = |witness: &String| {
             self.findings_of(witness).any(|finding| {
                 finding.window == self.snapshot.window && finding.symptom.certainty() == Certainty::Proven
             })
         };
         match action.witnesses.iter().find(|witness| !sees(witness)) {
-            Some(witness) => Err(Hold::Unwitnessed { by: witness.clone() }),
+            Some(witness) => Err(HoldReason::Unwitnessed { by: witness.clone() }),
             None => Ok(()),
         }
     }
 
     /// Checks that a plan would not leave too many targets changing at once (PLAN-22).
-    fn leaves_enough_alone(&self, policy: &Policy, action: &Action) -> Result<(), Hold> {
+    fn check_blast_radius(&self, policy: &Policy, action: &PolicyAction) -> Result<(), HoldReason> {
         if self.snapshot.targets.get(&action.target).is_some_and(is_notice) {
             return Ok(());
         }
         let genesis = self.snapshot.genesis;
-        let too_many =
-            genesis.place(&action.target).and_then(|place| self.changing.too_many(genesis, policy, place));
-        too_many.map_or(Ok(()), |(others, most)| Err(Hold::TooManyChanging { others, most }))
+        let too_many = genesis
+            .target_index(&action.target)
+            .and_then(|place| self.changing.exceeded_limit(genesis, policy, place));
+        too_many.map_or(Ok(()), |(others, most)| Err(HoldReason::TooManyChanging { others, most }))
     }
 
     /// Returns the finding that the policy may act on and the plan's reason, or the decision that explains
     /// why it may not act (PLAN-2 and PLAN-10).
-    fn reason(&self, index: usize, policy: &Policy) -> Result<(Reason, &Finding), Box<Decision>> {
+    fn actionable_finding(
+        &self,
+        index: usize,
+        policy: &Policy,
+    ) -> Result<(PlanReason, &Finding), Box<PolicyDecision>> {
         let (own, earlier): (Vec<&Finding>, Vec<&Finding>) =
             self.findings_of(&policy.name).partition(|finding| finding.window == self.snapshot.window);
         // An outstanding retry takes priority over an inconclusive finding in this window.
@@ -349,12 +374,12 @@ impl<'a> Cycle<'a> {
             .or_else(|| own.first())
             .copied();
         let Some(finding) = chosen else {
-            return Err(Decision::Quiet { why: self.quiet(index, policy) }.into());
+            return Err(PolicyDecision::Quiet { why: self.quiet_reason(index, policy) }.into());
         };
         let reason = match finding.symptom {
-            Symptom::Threshold => Reason::Threshold,
-            Symptom::Absence => Reason::Absence,
-            Symptom::Capacity => Reason::Capacity,
+            Symptom::Threshold => PlanReason::Threshold,
+            Symptom::Absence => PlanReason::Absence,
+            Symptom::Capacity => PlanReason::Capacity,
             Symptom::Novelty
             | Symptom::Holt
             | Symptom::Range
@@ -362,78 +387,85 @@ impl<'a> Cycle<'a> {
             | Symptom::BurnRate
             | Symptom::Limit
             | Symptom::Stall
-            | Symptom::Outlier => Reason::Detector,
-            Symptom::Withheld => return Err(Hold::Withheld.into()),
-            Symptom::Expression => Reason::Expression,
-            Symptom::Blind => Reason::Fallback,
-            Symptom::Disputed => return Err(Hold::Disputed.into()),
+            | Symptom::Outlier => PlanReason::Detector,
+            Symptom::Withheld => return Err(HoldReason::Withheld.into()),
+            Symptom::Expression => PlanReason::Expression,
+            Symptom::Blind => PlanReason::Fallback,
+            Symptom::Disputed => return Err(HoldReason::Disputed.into()),
             // `Gap` and `Contradicted` findings never belong to a policy.
             Symptom::Unconfirmed | Symptom::Gap | Symptom::Contradicted => {
-                return Err(Hold::Unconfirmed.into());
+                return Err(HoldReason::Unconfirmed.into());
             }
         };
         match self.snapshot.finality {
             Finality::Confirmed => Ok((reason, finding)),
-            Finality::Unconfirmed => Err(Hold::Unconfirmed.into()),
+            Finality::Unconfirmed => Err(HoldReason::Unconfirmed.into()),
         }
     }
 
-    fn quiet(&self, index: usize, policy: &Policy) -> Quiet {
+    fn quiet_reason(&self, index: usize, policy: &Policy) -> QuietReason {
         if let Condition::Expression { expression, .. } = &policy.condition {
-            return self.lacks(index, expression);
+            return self.expression_quiet_reason(index, expression);
         }
         let needs_interval =
             matches!(policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
         let read = self.snapshot.genesis.readings_of(index, &self.snapshot.readings);
-        if read.iter().any(|reading| matches!(reading, Reading::NoSamples { since: None, .. })) {
-            return Quiet::NeverSeen;
+        if read.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
+            return QuietReason::NeverSeen;
         }
         match self.snapshot.readings.get(index) {
-            Some(Reading::NoSamples { since: Some(_), learned_interval_ms: 0 }) if needs_interval => {
-                Quiet::IntervalNotLearned
+            Some(IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 })
+                if needs_interval =>
+            {
+                QuietReason::IntervalNotLearned
             }
-            Some(Reading::NoSamples { .. } | Reading::Fresh(_) | Reading::Held { .. } | Reading::Unknown)
-            | None => Quiet::NoSymptom,
+            Some(
+                IndicatorReading::NoSamples { .. }
+                | IndicatorReading::Fresh(_)
+                | IndicatorReading::Held { .. }
+                | IndicatorReading::Unknown,
+            )
+            | None => QuietReason::NoSymptom,
         }
     }
 
     /// Returns why an expression has no finding, naming the subexpression that has no value if there is one.
-    fn lacks(&self, index: usize, expression: &Expression) -> Quiet {
+    fn expression_quiet_reason(&self, index: usize, expression: &Expression) -> QuietReason {
         let readings = self.snapshot.genesis.readings_of(index, &self.snapshot.readings);
         let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
         let found = |name: &str| {
             Truth::of_finding(self.findings_of(name).find(|finding| finding.window == self.snapshot.window))
         };
         match expression.value(&inputs, found) {
-            Value::Unknown(step) => {
+            StepValue::Unknown(step) => {
                 let part = expression.texts(|input| expression.names()[input].clone()).into_iter().nth(step);
                 let never_seen = match expression.steps().get(step) {
-                    Some(Step::Input(input)) => {
+                    Some(ExpressionStep::Input(input)) => {
                         matches!(
                             readings.get(usize::from(*input)),
-                            Some(Reading::NoSamples { since: None, .. })
+                            Some(IndicatorReading::NoSamples { since: None, .. })
                         )
                     }
                     Some(_) | None => false,
                 };
-                Quiet::NoValue { part: part.unwrap_or_default(), never_seen }
+                QuietReason::NoValue { part: part.unwrap_or_default(), never_seen }
             }
-            Value::Condition(_) | Value::Number(_) => Quiet::NoSymptom,
+            StepValue::Condition(_) | StepValue::Number(_) => QuietReason::NoSymptom,
         }
     }
 
     /// Returns the action's target and its state, unless the target is stopped (PLAN-9) or the metrics
     /// contradict its state (PLAN-26).
-    fn target(&self, action: &Action) -> Result<(&'a Target, &'a TargetState), Hold> {
+    fn target(&self, action: &PolicyAction) -> Result<(&'a Target, &'a TargetState), HoldReason> {
         let snapshot = self.snapshot;
         let target = snapshot.genesis.target(&action.target);
-        let known = target.zip(snapshot.targets.get(&action.target)).ok_or(Hold::UnknownTarget)?;
+        let known = target.zip(snapshot.targets.get(&action.target)).ok_or(HoldReason::UnknownTarget)?;
         if let Some(by) = snapshot.stopped.get(&action.target) {
-            return Err(Hold::Stopped { by: by.clone() });
+            return Err(HoldReason::Stopped { by: by.clone() });
         }
         match known.1.contradiction {
             Some(Contradiction { seen, since, .. }) => {
-                Err(Hold::Contradicted { said: known.1.state, seen: seen.to_string(), since })
+                Err(HoldReason::Contradicted { said: known.1.state, seen: seen.to_string(), since })
             }
             None => Ok(known),
         }
@@ -442,21 +474,21 @@ impl<'a> Cycle<'a> {
     fn build(
         &self,
         policy: &Policy,
-        action: &Action,
+        action: &PolicyAction,
         target: &Target,
         state: &TargetState,
         desired: DesiredState,
-        reason: Reason,
-    ) -> Result<Plan, Box<Decision>> {
+        reason: PlanReason,
+    ) -> Result<Plan, Box<PolicyDecision>> {
         let snapshot = self.snapshot;
         let waits = match reason {
-            Reason::Threshold
-            | Reason::Absence
-            | Reason::Capacity
-            | Reason::Detector
-            | Reason::Expression
-            | Reason::Fallback => action.controls.approvals.within,
-            Reason::Rollback => Millis::ZERO,
+            PlanReason::Threshold
+            | PlanReason::Absence
+            | PlanReason::Capacity
+            | PlanReason::Detector
+            | PlanReason::Expression
+            | PlanReason::Fallback => action.controls.approvals.within,
+            PlanReason::Rollback => Millis::ZERO,
         };
         Ok(Plan {
             v: 1,
@@ -474,7 +506,7 @@ impl<'a> Cycle<'a> {
             rollback: state.state,
             limits: target.kind.limits(),
             // PLAN-29: the evaluation period starts after the approval period.
-            verify: verify(policy, reason, snapshot.now.plus(waits).plus(action.verify_within))?,
+            verify: verification_for(policy, reason, snapshot.now.plus(waits).plus(action.verify_within))?,
             on_stale: action.on_stale,
             evidence: self.evidence(),
             policy: Digest::of_value(policy),
@@ -490,7 +522,7 @@ const fn is_notice(state: &TargetState) -> bool {
 
 /// Returns whether the pending advice proposes the same state change (PLAN-12). Any two retries count as the
 /// same, because each retry period ends at its own issue time.
-fn says_the_same(standing: &StandingAdvice, from: DesiredState, to: DesiredState) -> bool {
+fn matches_pending_advice(standing: &PendingAdvice, from: DesiredState, to: DesiredState) -> bool {
     let is_retry = |state| match state {
         DesiredState::Retried { .. } => true,
         DesiredState::Slots { .. }
@@ -512,13 +544,16 @@ fn may_act(symptom: Symptom) -> bool {
 
 /// Returns whether the finding reports failures in an earlier window that no retry has covered yet and that
 /// can still be retried (PLAN-10).
-fn is_owed(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
+fn needs_retry(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
     let genesis = snapshot.genesis;
     let Some(action) = &policy.action else { return false };
     let target = genesis.target(&action.target);
     let state = snapshot.targets.get(&action.target).map(|target| target.state);
-    let (Change::Retry, Some(TargetKind::Tasks { within, .. }), Some(DesiredState::Retried { until, .. })) =
-        (action.change, target.map(|target| &target.kind), state)
+    let (
+        ActionKind::Retry,
+        Some(TargetKind::Tasks { within, .. }),
+        Some(DesiredState::Retried { until, .. }),
+    ) = (action.change, target.map(|target| &target.kind), state)
     else {
         return false;
     };
@@ -528,12 +563,16 @@ fn is_owed(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool 
     is_earlier && can_act && close > until && snapshot.now.since(close) < *within
 }
 
-fn verify(policy: &Policy, reason: Reason, by: UnixMillis) -> Result<Verify, Box<Decision>> {
+fn verification_for(
+    policy: &Policy,
+    reason: PlanReason,
+    by: UnixMillis,
+) -> Result<PlanVerification, Box<PolicyDecision>> {
     let (op, bound) = match (reason, &policy.condition) {
         // PLAN-23: for a fallback, the only goal is that data arrives again.
-        (Reason::Fallback, _) => (VerifyOp::Present, Quantity::ZERO),
-        (_, Condition::Threshold { side: Side::Above, leave, .. }) => (VerifyOp::AtMost, *leave),
-        (_, Condition::Threshold { side: Side::Below, leave, .. }) => (VerifyOp::AtLeast, *leave),
+        (PlanReason::Fallback, _) => (VerifyOp::Present, Quantity::ZERO),
+        (_, Condition::Threshold { side: ThresholdSide::Above, leave, .. }) => (VerifyOp::AtMost, *leave),
+        (_, Condition::Threshold { side: ThresholdSide::Below, leave, .. }) => (VerifyOp::AtLeast, *leave),
         (
             _,
             Condition::Absence { .. }
@@ -543,12 +582,12 @@ fn verify(policy: &Policy, reason: Reason, by: UnixMillis) -> Result<Verify, Box
         ) => (VerifyOp::Present, Quantity::ZERO),
         (_, Condition::Expression { .. }) => (VerifyOp::Ended, Quantity::ZERO),
         // A conservation policy has no action, so no plan needs this.
-        (_, Condition::Conservation { .. }) => return Err(Decision::Found.into()),
+        (_, Condition::Conservation { .. }) => return Err(PolicyDecision::Found.into()),
     };
-    Ok(Verify {
+    Ok(PlanVerification {
         series: policy.indicator.selector.name.clone(),
         op,
-        value: Measure::exactly(bound, "").ok_or(Hold::Unrepresentable)?,
+        value: DecimalValue::exactly(bound, "").ok_or(HoldReason::Unrepresentable)?,
         by,
         otherwise: VerifyElse::Finding,
     })

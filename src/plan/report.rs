@@ -6,7 +6,7 @@
 use serde::Serialize;
 use std::fmt;
 
-use crate::check::Violation;
+use crate::check::PlanViolation;
 use quorate_documents::{genesis::some_names, plan::DesiredState};
 use quorate_types::{TargetId, UnixMillis, Utc};
 
@@ -23,24 +23,24 @@ pub struct PolicyReport {
     /// The policy's name.
     pub policy: String,
     /// The action that the policy took, or the reason why it took none.
-    pub decision: Decision,
+    pub decision: PolicyDecision,
 }
 
 /// The outcome of evaluating a policy in one cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "decision", rename_all = "snake_case")]
-pub enum Decision {
+pub enum PolicyDecision {
     /// The policy has no finding to act on.
     Quiet {
         /// The reason why there is no finding.
-        why: Quiet,
+        why: QuietReason,
     },
     /// The symptom is present, but the policy has no action and produces only the finding.
     Found,
     /// The symptom is present, but the policy does not act on it now.
     Held {
         /// The reason why the policy does not act.
-        why: Hold,
+        why: HoldReason,
     },
     /// The policy made a plan.
     Fired {
@@ -51,7 +51,7 @@ pub enum Decision {
         /// The plan's desired state.
         to: DesiredState,
         /// The limit that made the change smaller than the policy requested, if any.
-        limited_by: Option<Limit>,
+        limited_by: Option<ChangeLimit>,
     },
     /// The policy's last plan made things worse, so it made a rollback plan.
     TookBack {
@@ -71,26 +71,26 @@ pub enum Decision {
         /// The state that the advised plan would set.
         to: DesiredState,
         /// The limit that made the change smaller than the policy requested, if any.
-        limited_by: Option<Limit>,
+        limited_by: Option<ChangeLimit>,
         /// The reason why the policy is in shadow mode.
-        why: Shadow,
+        why: ShadowReason,
     },
 }
 
-impl Decision {
+impl PolicyDecision {
     /// Returns the reason why the policy cannot detect anything until its series arrives or an operator
     /// intervenes. The result is a metric label and a human-readable description.
     #[must_use]
-    pub fn hindrance(&self) -> Option<(&'static str, String)> {
+    pub fn blocked_reason(&self) -> Option<(&'static str, String)> {
         match self {
-            Self::Quiet { why: why @ Quiet::NeverSeen } => Some(("never_seen", why.to_string())),
-            Self::Quiet { why: why @ Quiet::IntervalNotLearned } => {
+            Self::Quiet { why: why @ QuietReason::NeverSeen } => Some(("never_seen", why.to_string())),
+            Self::Quiet { why: why @ QuietReason::IntervalNotLearned } => {
                 Some(("interval_not_learned", why.to_string()))
             }
-            Self::Quiet { why: why @ Quiet::NoValue { never_seen: true, .. } } => {
+            Self::Quiet { why: why @ QuietReason::NoValue { never_seen: true, .. } } => {
                 Some(("never_seen", why.to_string()))
             }
-            Self::Quiet { why: Quiet::NoSymptom | Quiet::NoValue { .. } }
+            Self::Quiet { why: QuietReason::NoSymptom | QuietReason::NoValue { .. } }
             | Self::Held { .. }
             | Self::Found
             | Self::Fired { .. }
@@ -103,7 +103,7 @@ impl Decision {
 /// A limit that makes a change smaller than the policy requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Limit {
+pub enum ChangeLimit {
     /// The target's minimum or maximum.
     Bounds,
     /// The target's maximum change per plan.
@@ -117,7 +117,7 @@ pub enum Limit {
 /// The reason why a policy gives advice instead of making plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Shadow {
+pub enum ShadowReason {
     /// The policy's `mode` is shadow.
     Mode,
     /// The target's `mode` is shadow.
@@ -129,7 +129,7 @@ pub enum Shadow {
 /// The reason why a policy has no finding to act on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Quiet {
+pub enum QuietReason {
     /// The policy's symptom is not present.
     NoSymptom,
     /// The policy's series has never been received. It may not exist yet, or its name may be misspelt.
@@ -161,7 +161,7 @@ pub enum Precedence {
 /// The reason why a policy does not act on its symptom.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
-pub enum Hold {
+pub enum HoldReason {
     /// The reading is a range, and the symptom holds for only part of it.
     Disputed,
     /// Too few replicas' reports confirm the symptom.
@@ -317,45 +317,49 @@ pub enum Hold {
     /// The checker refused the plan.
     Rejected {
         /// The invariants that the plan violates.
-        violations: Vec<Violation>,
+        violations: Vec<PlanViolation>,
     },
 }
 
-impl fmt::Display for Decision {
+impl fmt::Display for PolicyDecision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Quiet { why } => write!(f, "quiet: {why}"),
             Self::Found => f.write_str("found: the policy has no action"),
             Self::Held { why } => write!(f, "held: {why}"),
             Self::Fired { target, from, to, limited_by } => {
-                write!(f, "fired: {target} from {from} to {to}{}", note(*limited_by))
+                write!(f, "fired: {target} from {from} to {to}{}", limit_suffix(*limited_by))
             }
             Self::TookBack { target, from, to } => {
                 write!(f, "rolled back a plan that made things worse: {target} from {from} to {to}")
             }
             Self::Advised { target, from, to, limited_by, why } => {
                 let why = match why {
-                    Shadow::Mode => "",
-                    Shadow::Target => " (set by the target's `mode`)",
-                    Shadow::Unwitnessed => " (no witness reads another owner's sources)",
+                    ShadowReason::Mode => "",
+                    ShadowReason::Target => " (set by the target's `mode`)",
+                    ShadowReason::Unwitnessed => " (no witness reads another owner's sources)",
                 };
-                write!(f, "advised, in shadow mode{why}: {target} from {from} to {to}{}", note(*limited_by))
+                write!(
+                    f,
+                    "advised, in shadow mode{why}: {target} from {from} to {to}{}",
+                    limit_suffix(*limited_by)
+                )
             }
         }
     }
 }
 
-const fn note(limited_by: Option<Limit>) -> &'static str {
+const fn limit_suffix(limited_by: Option<ChangeLimit>) -> &'static str {
     match limited_by {
         None => "",
-        Some(Limit::Bounds) => ", limited by the target's bounds",
-        Some(Limit::TargetStep) => ", limited by the target's maximum step",
-        Some(Limit::PolicyStep) => ", limited by the policy's maximum step",
-        Some(Limit::SlotsPerHour) => ", limited by the policy's slots per hour",
+        Some(ChangeLimit::Bounds) => ", limited by the target's bounds",
+        Some(ChangeLimit::TargetStep) => ", limited by the target's maximum step",
+        Some(ChangeLimit::PolicyStep) => ", limited by the policy's maximum step",
+        Some(ChangeLimit::SlotsPerHour) => ", limited by the policy's slots per hour",
     }
 }
 
-impl fmt::Display for Quiet {
+impl fmt::Display for QuietReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoSymptom => f.write_str("no symptom"),
@@ -386,7 +390,7 @@ impl fmt::Display for Precedence {
     }
 }
 
-impl fmt::Display for Hold {
+impl fmt::Display for HoldReason {
     #[expect(clippy::too_many_lines, reason = "one arm for each reason")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -404,10 +408,10 @@ impl fmt::Display for Hold {
                 write!(f, "it would set {wanted}, but policy {by} takes precedence: {because}")
             }
             Self::Stopped { by } => write!(f, "the target is stopped by {}", by.join(", ")),
-            Self::Contradicted { said, seen, since } => {
+            Self::Contradicted { said: output, seen, since } => {
                 write!(
                     f,
-                    "the target's agent reports {said}, but its metrics have shown {seen} since {since}"
+                    "the target's agent reports {output}, but its metrics have shown {seen} since {since}"
                 )
             }
             Self::WrongKind => f.write_str("the action does not apply to this kind of target"),
@@ -530,5 +534,14 @@ impl fmt::Display for Hold {
                 Ok(())
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PolicyDecision {
+    #[must_use]
+    pub fn hindrance(&self) -> Option<(&'static str, String)> {
+        self.blocked_reason()
     }
 }

@@ -6,13 +6,14 @@ use std::{collections::BTreeMap, sync::Mutex};
 use quorate_documents::{
     finding::{Finding, Interval, Symptom},
     genesis::{Genesis, Parameters},
-    observation::{Attributes, Missed},
-    plan::{DesiredState, OnStale, Reason},
+    observation::{Attributes, MissedSamples},
+    plan::{DesiredState, OnStale, PlanReason},
     policy::{
-        Action, Approvals, BoundSource, Change, Combine, Condition, Controls, Indicator, Mode,
-        OwnersApproval, Policy, Risk, Selector, Side, Statistic, Target, TargetKind,
+        ActionKind, Approvals, BoundSource, Condition, Indicator, OwnersApproval, Policy, PolicyAction,
+        PolicyControls, PolicyMode, Risk, Selector, SeriesAggregation, Statistic, Target, TargetKind,
+        ThresholdSide,
     },
-    reading::Reading,
+    reading::IndicatorReading,
     rules::Rules,
 };
 use quorate_knowledge::windows::snapshot::{Finality, RecentPlan, Snapshot, TargetState};
@@ -37,7 +38,7 @@ pub(crate) fn target(name: &str, kind: TargetKind) -> Target {
         agent: SecretKey::from_seed(&[7; 32]).public(),
         seen: Vec::new(),
         labels: Default::default(),
-        mode: Mode::Act,
+        mode: PolicyMode::Act,
     }
 }
 
@@ -62,7 +63,7 @@ pub(crate) const SWITCH: TargetKind = TargetKind::Switch { initially_paused: fal
 /// A target that retries at most 20 tasks that failed within the last ten minutes.
 pub(crate) const TASKS: TargetKind = TargetKind::Tasks { most: 20, within: Millis::from_secs(600) };
 
-pub(crate) fn policy(name: &str, target: &str, change: Change) -> Policy {
+pub(crate) fn policy(name: &str, target: &str, change: ActionKind) -> Policy {
     Policy {
         name: name.to_owned(),
         indicator: Indicator {
@@ -72,15 +73,15 @@ pub(crate) fn policy(name: &str, target: &str, change: Change) -> Policy {
                 attributes: Attributes::new(),
             },
             statistic: Statistic::Last,
-            combine: Combine::Sum,
+            combine: SeriesAggregation::Sum,
         },
         condition: Condition::Threshold {
-            side: Side::Above,
+            side: ThresholdSide::Above,
             enter: Quantity::from_i64(20),
             leave: Quantity::from_i64(5),
             hold: Millis::ZERO,
         },
-        action: Some(Action {
+        action: Some(PolicyAction {
             target: id(target),
             change,
             cooldown: Millis::from_secs(300),
@@ -88,7 +89,7 @@ pub(crate) fn policy(name: &str, target: &str, change: Change) -> Policy {
             risk: Risk::Low,
             on_stale: OnStale::Hold,
             verify_within: Millis::from_secs(300),
-            controls: Controls::ACTING,
+            controls: PolicyControls::ACTING,
             witnesses: Vec::new(),
         }),
         for_each: None,
@@ -109,7 +110,7 @@ pub(crate) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
 
 /// Returns a genesis with a pool of three slots and a policy that adds three.
 pub(crate) fn backlog() -> Genesis {
-    genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", Change::AddSlots(3))])
+    genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", ActionKind::AddSlots(3))])
 }
 
 pub(crate) fn owner(number: u8) -> String {
@@ -121,7 +122,7 @@ pub(crate) fn owner(number: u8) -> String {
 pub(crate) fn witnessed_backlog() -> Genesis {
     let mut genesis = backlog();
     let source = |name| SourceId::new(name).expect("a valid name");
-    let mut witness = policy("complaints", "pool", Change::AddSlots(3));
+    let mut witness = policy("complaints", "pool", ActionKind::AddSlots(3));
     witness.action = None;
     witness.indicator.selector.source = Some(source("desk"));
     let acting = &mut genesis.policies[0];
@@ -146,10 +147,10 @@ pub(crate) fn value(of: i64) -> Interval {
 
 /// Returns a digest for a newest plan with sequence number zero that extends the target's cooldowns by
 /// `parts` 1024ths (PLAN-25).
-pub(crate) fn followed_by_a_drawn_share(target: &TargetId, parts: u8) -> Digest {
+pub(crate) fn plan_digest_with_jitter(target: &TargetId, parts: u8) -> Digest {
     /// A cache of earlier results, because each search tries about 256 digests.
-    static FOUND: Mutex<BTreeMap<(TargetId, u8), Digest>> = Mutex::new(BTreeMap::new());
-    let mut found = FOUND.lock().expect("the search does not panic");
+    static CACHE: Mutex<BTreeMap<(TargetId, u8), Digest>> = Mutex::new(BTreeMap::new());
+    let mut found = CACHE.lock().expect("the search does not panic");
     *found.entry((target.clone(), parts)).or_insert_with(|| search(target, parts))
 }
 
@@ -170,7 +171,7 @@ fn search(target: &TargetId, parts: u8) -> Digest {
 pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
     let state = |target: &Target| TargetState {
         state: target.kind.first_state(),
-        newest_plan: followed_by_a_drawn_share(&target.id, 0),
+        newest_plan: plan_digest_with_jitter(&target.id, 0),
         newest_seq: CycleNumber::ZERO,
         recent_plans: Vec::new(),
         judging: None,
@@ -189,8 +190,8 @@ pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
         now: NOW,
         window: WindowIndex::new(180),
         finality: Finality::Confirmed,
-        reporters: (0..4).map(|place| (ReplicaIndex::new(place), Missed::Nothing)).collect(),
-        readings: genesis.policies.iter().map(|_| Reading::Fresh(value(37))).collect(),
+        reporters: (0..4).map(|place| (ReplicaIndex::new(place), MissedSamples::Nothing)).collect(),
+        readings: genesis.policies.iter().map(|_| IndicatorReading::Fresh(value(37))).collect(),
         targets,
         stopped: BTreeMap::new(),
         awaiting: BTreeMap::new(),
@@ -213,14 +214,14 @@ pub(crate) fn finding(policy: &str, symptom: Symptom) -> Finding {
 
 /// Returns a logged plan of the policy `by` that changed a target between the given states.
 pub(crate) fn recent(at: UnixMillis, by: &str, (from, to): (DesiredState, DesiredState)) -> RecentPlan {
-    RecentPlan { at, policy: by.to_owned(), from, to, reason: Reason::Threshold, applied: true }
+    RecentPlan { at, policy: by.to_owned(), from, to, reason: PlanReason::Threshold, applied: true }
 }
 
 /// A function with which a test case modifies a snapshot.
-pub(crate) type Alter = Box<dyn Fn(&mut Snapshot<'_>)>;
+pub(crate) type SnapshotMutation = Box<dyn Fn(&mut Snapshot<'_>)>;
 
 /// Returns a mutation that puts every target into `state`.
-pub(crate) fn in_state(state: DesiredState) -> Alter {
+pub(crate) fn in_state(state: DesiredState) -> SnapshotMutation {
     Box::new(move |snapshot| {
         for target in snapshot.targets.values_mut() {
             target.state = state;
@@ -229,7 +230,7 @@ pub(crate) fn in_state(state: DesiredState) -> Alter {
 }
 
 /// Returns a mutation that records earlier plans, given as (seconds ago, policy), oldest first.
-pub(crate) fn planned_before(plans: &'static [(u64, &'static str)]) -> Alter {
+pub(crate) fn planned_before(plans: &'static [(u64, &'static str)]) -> SnapshotMutation {
     Box::new(move |snapshot| {
         let now = snapshot.now;
         for target in snapshot.targets.values_mut() {

@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 
 use quorate_documents::{
     genesis::Genesis,
-    policy::{Action, Condition, Policy, Risk},
+    policy::{Condition, Policy, PolicyAction, Risk},
 };
 use quorate_types::SourceId;
 
 /// The reason why a policy above low risk stays in shadow mode, regardless of its configured mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unwitnessed {
+pub enum WitnessError {
     /// The policy names no witness.
     #[error("it names no `witness`: add another policy that reads a source of a different owner")]
     NoWitness,
@@ -46,19 +46,19 @@ pub enum Unwitnessed {
 /// policy (PLAN-28).
 ///
 /// # Errors
-/// Returns [`Unwitnessed`] with the reason why the last witness does not qualify.
-pub fn witnessed(policy: &Policy, action: &Action, genesis: &Genesis) -> Result<(), Unwitnessed> {
+/// Returns [`WitnessError`] with the reason why the last witness does not qualify.
+pub fn witnessed(policy: &Policy, action: &PolicyAction, genesis: &Genesis) -> Result<(), WitnessError> {
     match action.risk {
         Risk::Low => return Ok(()),
         Risk::Medium | Risk::High => {}
     }
     let own = owners(policy, genesis)?;
     let witnesses = action.witnesses.iter().filter_map(|name| genesis.policy(name));
-    let mut missing = Unwitnessed::NoWitness;
+    let mut missing = WitnessError::NoWitness;
     for witness in witnesses {
         match owners(witness, genesis).map(|owners| owners.intersection(&own).next().copied()) {
             Ok(None) => return Ok(()),
-            Ok(Some(owner)) => missing = Unwitnessed::SameOwner { owner: owner.to_owned() },
+            Ok(Some(owner)) => missing = WitnessError::SameOwner { owner: owner.to_owned() },
             Err(unknown) => missing = unknown,
         }
     }
@@ -67,49 +67,49 @@ pub fn witnessed(policy: &Policy, action: &Action, genesis: &Genesis) -> Result<
 
 /// Returns the owners of the sources that a policy reads, directly or through the policies whose findings it
 /// refers to.
-fn owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&'a str>, Unwitnessed> {
+fn owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&'a str>, WitnessError> {
     let owner = |policy: &Policy, id: Option<&SourceId>| {
         let policy = || policy.name.clone();
-        let id = id.ok_or_else(|| Unwitnessed::AnySource { policy: policy() })?;
+        let id = id.ok_or_else(|| WitnessError::AnySource { policy: policy() })?;
         let bound = genesis.sources.iter().find(|source| source.id == *id);
-        let bound = bound.ok_or_else(|| Unwitnessed::Unbound { policy: policy(), source_id: id.clone() })?;
+        let bound = bound.ok_or_else(|| WitnessError::Unbound { policy: policy(), source_id: id.clone() })?;
         Ok(bound.owner.as_str())
     };
-    let heard = asked_by(policy, genesis);
+    let received = referenced_policies(policy, genesis);
     let selectors =
-        heard.iter().flat_map(|policy| policy.selectors().into_iter().map(move |it| (policy, it)));
+        received.iter().flat_map(|policy| policy.selectors().into_iter().map(move |it| (policy, it)));
     selectors.map(|(policy, selector)| owner(policy, selector.source.as_ref())).collect()
 }
 
 /// Returns a policy and all policies whose findings its expression refers to, transitively and without
 /// duplicates.
-fn asked_by<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a Policy> {
-    let mut heard = vec![policy];
+fn referenced_policies<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a Policy> {
+    let mut received = vec![policy];
     let mut read = 0;
-    while let Some(next) = heard.get(read).copied() {
+    while let Some(next) = received.get(read).copied() {
         read += 1;
         let Condition::Expression { expression, .. } = &next.condition else { continue };
-        for (_, name) in expression.asked() {
-            let is_new = heard.iter().all(|known| known.name != name);
-            heard.extend(genesis.policy(name).filter(|_| is_new));
+        for (_, name) in expression.referenced_policies() {
+            let is_new = received.iter().all(|known| known.name != name);
+            received.extend(genesis.policy(name).filter(|_| is_new));
         }
     }
-    heard
+    received
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Unwitnessed, witnessed};
+    use super::{WitnessError, witnessed};
     use crate::testing::policy;
-    use quorate_documents::policy::{BoundSource, Change, Policy, Risk};
+    use quorate_documents::policy::{ActionKind, BoundSource, Policy, Risk};
     use quorate_types::SourceId;
 
     fn source(name: &str) -> SourceId {
         SourceId::new(name).expect("a valid name")
     }
 
-    fn seeing(name: &str, from: Option<&str>) -> Policy {
-        let mut policy = policy(name, "pool", Change::AddSlots(3));
+    fn policy_reading_from(name: &str, from: Option<&str>) -> Policy {
+        let mut policy = policy(name, "pool", ActionKind::AddSlots(3));
         policy.indicator.selector.source = from.map(source);
         policy
     }
@@ -119,13 +119,13 @@ mod tests {
     fn above_low_risk_a_policy_needs_a_witness_of_another_owner() {
         let bound = [("a", "owner-0"), ("b", "owner-0"), ("c", "owner-1")];
         let sources = bound.map(|(id, owner)| BoundSource { id: source(id), owner: owner.to_owned() });
-        let same = || Err(Unwitnessed::SameOwner { owner: "owner-0".to_owned() });
-        let any = |policy: &str| Err(Unwitnessed::AnySource { policy: policy.to_owned() });
+        let same = || Err(WitnessError::SameOwner { owner: "owner-0".to_owned() });
+        let any = |policy: &str| Err(WitnessError::AnySource { policy: policy.to_owned() });
         let unbound =
-            |policy: &str| Err(Unwitnessed::Unbound { policy: policy.to_owned(), source_id: source("d") });
-        type Row<'a> = (Option<&'a str>, &'a [Option<&'a str>], Result<(), Unwitnessed>);
+            |policy: &str| Err(WitnessError::Unbound { policy: policy.to_owned(), source_id: source("d") });
+        type Row<'a> = (Option<&'a str>, &'a [Option<&'a str>], Result<(), WitnessError>);
         let rows: [Row<'_>; 10] = [
-            (Some("a"), &[], Err(Unwitnessed::NoWitness)),
+            (Some("a"), &[], Err(WitnessError::NoWitness)),
             (Some("a"), &[Some("c")], Ok(())),
             (Some("c"), &[Some("b")], Ok(())),
             (Some("a"), &[Some("a")], same()),
@@ -137,8 +137,11 @@ mod tests {
             (Some("a"), &[Some("d")], unbound("w0")),
         ];
         for (own, witnesses, expected) in rows {
-            let mut acting = seeing("acts", own);
-            let named = witnesses.iter().zip(0..).map(|(from, place)| seeing(&format!("w{place}"), *from));
+            let mut acting = policy_reading_from("acts", own);
+            let named = witnesses
+                .iter()
+                .zip(0..)
+                .map(|(from, place)| policy_reading_from(&format!("w{place}"), *from));
             let mut policies: Vec<Policy> = named.collect();
             let mut action = acting.action.take().expect("it acts");
             action.witnesses = policies.iter().map(|witness| witness.name.clone()).collect();

@@ -14,50 +14,50 @@ use axum::http::StatusCode;
 use tokio::sync::watch;
 
 use crate::{
-    keeper::{Keeper, LaneProgress},
     notices::LossNotices,
-    queue::{Speaker, SpeakerProgress},
+    queue::{ClientProgress, QueueClient},
+    writer::{QueueWriter, ReplicaProgress},
 };
 use quorate_ingest::relays::HeartbeatAnswer;
 use quorate_monitor::{
     Batch, OverQuotas,
-    delivery::{self, Delivery, Progress},
+    delivery::{self, DeliveryTracker, SenderProgress},
 };
 use quorate_runtime::{
     clock::wall_clock,
-    http::client::{Bounds, HttpClient},
+    http::client::{HttpClient, ResponseLimits},
 };
 
 /// The limits for a heartbeat request. The timeout is short because the heartbeat grows stale while it waits.
-const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(1), body_bytes: 256 * 1_024 };
+const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(1), body_bytes: 256 * 1_024 };
 
 /// The interval between heartbeats if the replica does not request one.
-const PAUSE: Duration = Duration::from_secs(1);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval for a replica that does not support heartbeats. The relay keeps trying because the replica
 /// may be upgraded.
-const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
+const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The shortest interval that a replica may request, so that no replica can keep the relay busy.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The delivery state shared by the ingest endpoint and the heartbeat tasks. Clones refer to the same state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Carried {
-    shared: Arc<Mutex<Shared>>,
+pub(crate) struct SharedDeliveryState {
+    shared: Arc<Mutex<DeliveryStateInner>>,
     pub(crate) notices: LossNotices,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    sources: delivery::Carried<Speaker>,
+struct DeliveryStateInner {
+    sources: delivery::RelayedSources<QueueClient>,
     /// The exceeded quotas in each replica's latest heartbeat response, by replica index.
     over_quota: BTreeMap<usize, OverQuotas>,
 }
 
-impl Carried {
+impl SharedDeliveryState {
     /// Runs `access` on the record of the sources that clients have sent.
-    pub(crate) fn with<T>(&self, access: impl FnOnce(&mut delivery::Carried<Speaker>) -> T) -> T {
+    pub(crate) fn with<T>(&self, access: impl FnOnce(&mut delivery::RelayedSources<QueueClient>) -> T) -> T {
         access(&mut self.lock().sources)
     }
 
@@ -68,7 +68,7 @@ impl Carried {
         batch.over_quota(&all)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, DeliveryStateInner> {
         // Each update leaves the state consistent, so a poisoned lock is safe to use.
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -79,31 +79,35 @@ impl Carried {
 pub(crate) struct HeartbeatParts {
     /// The ID by which replicas identify the relay.
     pub(crate) relay: String,
-    pub(crate) lane: usize,
+    pub(crate) replica_index: usize,
     /// The URL of the replica's heartbeat endpoint.
     pub(crate) address: String,
-    pub(crate) keeper: Keeper,
+    pub(crate) writer: QueueWriter,
     pub(crate) client: HttpClient,
-    pub(crate) carried: Carried,
-    pub(crate) ending: watch::Receiver<bool>,
+    pub(crate) delivery: SharedDeliveryState,
+    pub(crate) shutdown: watch::Receiver<bool>,
 }
 
 /// Sends heartbeats to one replica until the relay stops.
 pub(crate) async fn run(parts: HeartbeatParts) {
-    let HeartbeatParts { relay, lane, address, keeper, client, carried, mut ending } = parts;
-    let mut delivery = Delivery::new(wall_clock());
+    let HeartbeatParts { relay, replica_index, address, writer, client, delivery: carried, mut shutdown } =
+        parts;
+    let mut delivery = DeliveryTracker::new(wall_clock());
     let mut lost_before = BTreeMap::new();
     loop {
         carried.with(|sources| delivery.note_topic(sources));
-        let Ok(LaneProgress { at, durable, speakers }) = keeper.look(lane).await else { return };
-        for SpeakerProgress { speaker, lost, .. } in &speakers {
-            if *lost > lost_before.get(speaker).copied().unwrap_or(0) {
-                carried.notices.note_dropped(speaker);
+        let Ok(ReplicaProgress { at, durable, clients }) = writer.progress(replica_index).await else {
+            return;
+        };
+        for ClientProgress { speaker: tenant, lost, .. } in &clients {
+            if *lost > lost_before.get(tenant).copied().unwrap_or(0) {
+                carried.notices.note_dropped(tenant);
             }
         }
-        lost_before = speakers.iter().map(|progress| (progress.speaker.clone(), progress.lost)).collect();
-        let convert = |SpeakerProgress { speaker, next, lost }| Progress { sender: speaker, next, lost };
-        let progress = speakers.into_iter().map(convert).collect();
+        lost_before = clients.iter().map(|progress| (progress.speaker.clone(), progress.lost)).collect();
+        let convert =
+            |ClientProgress { speaker: tenant, next, lost }| SenderProgress { sender: tenant, next, lost };
+        let progress = clients.into_iter().map(convert).collect();
         let heartbeat = carried.with(|sources| delivery.heartbeat(&relay, at, durable, progress, sources));
         let body = serde_json::to_vec(&heartbeat).expect("a heartbeat is valid JSON");
         let mut reached = OverQuotas::new();
@@ -111,23 +115,23 @@ pub(crate) async fn run(parts: HeartbeatParts) {
             Ok(answer)
                 if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) =>
             {
-                UNKNOWN_PAUSE
+                UNSUPPORTED_INTERVAL
             }
             // The sender task reports a replica that is down or rejects requests.
             Ok(answer) => serde_json::from_slice(&answer.body).map_or(
-                PAUSE,
+                DEFAULT_INTERVAL,
                 |HeartbeatAnswer { again_in_ms, over_quota }| {
                     reached = over_quota;
-                    Duration::from_millis(again_in_ms).clamp(SHORTEST_PAUSE, PAUSE)
+                    Duration::from_millis(again_in_ms).clamp(MIN_INTERVAL, DEFAULT_INTERVAL)
                 },
             ),
-            Err(_) => PAUSE,
+            Err(_) => DEFAULT_INTERVAL,
         };
-        carried.lock().over_quota.insert(lane, reached);
+        carried.lock().over_quota.insert(replica_index, reached);
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             // Both a changed value and a closed channel mean that the relay is stopping.
-            _ = ending.changed() => return,
+            _ = shutdown.changed() => return,
         }
     }
 }

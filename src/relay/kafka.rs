@@ -28,11 +28,11 @@ use tokio::{
 };
 use tower::ServiceExt as _;
 
-use crate::{door::Door, heartbeats::Carried};
+use crate::{endpoint::RelayEndpoint, heartbeats::SharedDeliveryState};
 use quorate_runtime::{
+    circuit_breaker::CircuitBreakerLimits,
     clock::{Stopwatch, wall_clock},
-    edge::EdgeLimits,
-    edges::{SharedEdge, UnderWay},
+    dependencies::{InFlightAttempt, SharedCircuitBreaker},
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -44,17 +44,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const STALLED_AFTER: Millis = Millis::from_secs(30);
 /// The interval between requests for the partitions' end offsets. It is well within the grace period after
 /// which replicas report on a window.
-const ROUND: Millis = Millis::new(200);
+const END_OFFSETS_INTERVAL: Millis = Millis::new(200);
 /// The interval between checks for new partitions.
-const PARTITIONS_EVERY: Millis = Millis::from_secs(5);
+const PARTITION_CHECK_INTERVAL: Millis = Millis::from_secs(5);
 /// The timeout of one poll for a record, and the retry delay when the ingest endpoint is overloaded.
 const POLL: Duration = Duration::from_millis(50);
 /// The maximum number of records being ingested at once, so that they share disk syncs. It matches the
 /// endpoint's permits for large bodies.
-const AT_ONCE: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 /// The maximum size read of an error response from the ingest endpoint, which is a single line.
 const REFUSAL_BYTES: usize = 4_096;
-const LIMITS: EdgeLimits = EdgeLimits {
+const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::new(500),
     longest: Millis::from_secs(5),
@@ -103,7 +103,7 @@ pub struct PropertiesError(String);
 
 /// An error that makes the reader restart.
 #[derive(Debug, thiserror::Error)]
-enum ReadError {
+enum TopicReadError {
     #[error(transparent)]
     Kafka(#[from] KafkaError),
     #[error("the topic's partition count has changed")]
@@ -152,21 +152,21 @@ impl Topic {
     /// thread exits.
     pub(crate) fn read_into(
         self,
-        door: &Door,
+        endpoint: &RelayEndpoint,
         max_age: Millis,
-        ending: watch::Receiver<bool>,
-    ) -> io::Result<(SharedEdge, oneshot::Receiver<()>)> {
-        let (edge, (running, ended)) = (SharedEdge::new("kafka", LIMITS), oneshot::channel());
-        door.carried().with(|carried| carried.topic_read_until(wall_clock()));
-        let reader = Reader {
+        shutdown: watch::Receiver<bool>,
+    ) -> io::Result<(SharedCircuitBreaker, oneshot::Receiver<()>)> {
+        let (edge, (running, ended)) = (SharedCircuitBreaker::new("kafka", LIMITS), oneshot::channel());
+        endpoint.delivery_state().with(|carried| carried.topic_read_until(wall_clock()));
+        let reader = TopicReader {
             topic: self,
-            door: door.routes(),
-            carried: door.carried(),
-            edge: edge.clone(),
+            endpoint: endpoint.routes(),
+            delivery: endpoint.delivery_state(),
+            breaker: edge.clone(),
             max_age,
-            ending,
+            shutdown,
             runtime: Handle::current(),
-            at_door: JoinSet::new(),
+            in_flight: JoinSet::new(),
             skipped: 0,
             _running: running,
         };
@@ -220,24 +220,24 @@ fn known_offsets(list: &TopicPartitionList) -> Result<Offsets, KafkaError> {
     Ok(offsets)
 }
 
-struct Reader {
+struct TopicReader {
     topic: Topic,
-    door: Router,
-    carried: Carried,
-    edge: SharedEdge,
+    endpoint: Router,
+    delivery: SharedDeliveryState,
+    breaker: SharedCircuitBreaker,
     max_age: Millis,
-    ending: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
     runtime: Handle,
     /// The records being ingested. Each task returns the reason if its record is skipped.
-    at_door: JoinSet<Option<String>>,
+    in_flight: JoinSet<Option<String>>,
     skipped: u64,
     _running: oneshot::Sender<()>,
 }
 
-impl Reader {
+impl TopicReader {
     fn run(mut self) {
-        while !is_ending(&self.ending) {
-            let mut attempt = self.edge.begin();
+        while !is_stopping(&self.shutdown) {
+            let mut attempt = self.breaker.try_start();
             if attempt.is_none() {
                 std::thread::sleep(POLL);
                 continue;
@@ -253,7 +253,7 @@ impl Reader {
                 },
                 Err(error) => error.to_string(),
             };
-            if !self.edge.is_away() {
+            if !self.breaker.is_down() {
                 tracing::warn!(
                     target: LOG_TARGET,
                     topic = self.topic.settings.name,
@@ -261,7 +261,7 @@ impl Reader {
                     "cannot read the Kafka topic; trying again"
                 );
             }
-            if let Some(attempt) = attempt.or_else(|| self.edge.begin()) {
+            if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
                 attempt.failed(trouble, None);
             }
         }
@@ -269,7 +269,11 @@ impl Reader {
 
     /// Reads until the relay stops or an error occurs. Marks the attempt as successful once it first catches
     /// up.
-    fn read(&mut self, consumer: &BaseConsumer, attempt: &mut Option<UnderWay>) -> Result<(), ReadError> {
+    fn read(
+        &mut self,
+        consumer: &BaseConsumer,
+        attempt: &mut Option<InFlightAttempt>,
+    ) -> Result<(), TopicReadError> {
         let partitions = self.topic.partitions(consumer)?;
         let since = wall_clock().minus(self.topic.settings.rewind).as_millis().cast_signed();
         let mut next = self.topic.offsets(consumer, &partitions, Offset::End)?;
@@ -278,25 +282,25 @@ impl Reader {
             &self.topic.list(next.iter().map(|(partition, at)| (*partition, Offset::Offset(*at))))?,
         )?;
         // Producers may have lost records that they could not send while the brokers were down.
-        self.carried.with(|carried| carried.miss(None, wall_clock()));
+        self.delivery.with(|carried| carried.miss(None, wall_clock()));
         let mut listed = Stopwatch::start();
         loop {
-            if listed.elapsed() >= PARTITIONS_EVERY {
+            if listed.elapsed() >= PARTITION_CHECK_INTERVAL {
                 listed = Stopwatch::start();
                 if self.topic.partitions(consumer)?.len() != partitions.len() {
-                    return Err(ReadError::Repartitioned);
+                    return Err(TopicReadError::Repartitioned);
                 }
             }
             let asked_at = wall_clock();
             let ends = self.topic.offsets(consumer, &partitions, Offset::End)?;
             self.read_to(consumer, &mut next, &ends)?;
-            self.wait_for_door(0);
-            if is_ending(&self.ending) {
+            self.wait_for_in_flight(0);
+            if is_stopping(&self.shutdown) {
                 return Ok(());
             }
-            self.carried.with(|carried| carried.topic_read_until(asked_at));
+            self.delivery.with(|carried| carried.topic_read_until(asked_at));
             if let Some(attempt) = attempt.take() {
-                attempt.answered();
+                attempt.succeeded();
                 tracing::info!(
                     target: LOG_TARGET,
                     topic = self.topic.settings.name,
@@ -307,18 +311,18 @@ impl Reader {
         }
     }
 
-    /// Reads for at least [`ROUND`], and until the offsets in `ends` are reached.
+    /// Reads for at least [`END_OFFSETS_INTERVAL`], and until the offsets in `ends` are reached.
     fn read_to(
         &mut self,
         consumer: &BaseConsumer,
         next: &mut Offsets,
         ends: &Offsets,
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), TopicReadError> {
         let (round, mut quiet) = (Stopwatch::start(), Stopwatch::start());
-        while !is_ending(&self.ending) {
+        while !is_stopping(&self.shutdown) {
             match consumer.poll(POLL) {
                 Some(Ok(record)) => {
-                    self.hand_over(&record);
+                    self.ingest_record(&record);
                     quiet = Stopwatch::start();
                 }
                 // The client reconnects to a single broker by itself.
@@ -328,7 +332,7 @@ impl Reader {
                 ))) => {}
                 Some(Err(error)) => return Err(error.into()),
             }
-            if round.elapsed() >= ROUND {
+            if round.elapsed() >= END_OFFSETS_INTERVAL {
                 // Unlike record offsets, consumer positions also advance past transaction markers.
                 next.extend(known_offsets(&consumer.position()?)?);
                 if ends.iter().all(|(partition, end)| next.get(partition) >= Some(end)) {
@@ -336,13 +340,13 @@ impl Reader {
                 }
             }
             if quiet.elapsed() >= STALLED_AFTER {
-                return Err(ReadError::Stalled);
+                return Err(TopicReadError::Stalled);
             }
         }
         Ok(())
     }
 
-    fn hand_over(&mut self, record: &BorrowedMessage<'_>) {
+    fn ingest_record(&mut self, record: &BorrowedMessage<'_>) {
         let Some(body) = record.payload() else { return };
         let place = format!("partition {}, offset {}", record.partition(), record.offset());
         let written =
@@ -350,35 +354,37 @@ impl Reader {
         if written.is_some_and(|at| wall_clock().since(at) > self.max_age) {
             return self.skip(&format!("{place}: it is older than --max-age"));
         }
-        self.wait_for_door(AT_ONCE - 1);
-        let (door, ending, body) = (self.door.clone(), self.ending.clone(), Bytes::copy_from_slice(body));
+        self.wait_for_in_flight(MAX_IN_FLIGHT - 1);
+        let (endpoint, ending, body) =
+            (self.endpoint.clone(), self.shutdown.clone(), Bytes::copy_from_slice(body));
         let TopicSettings { path, content_type, .. } = self.topic.settings;
         let posting = async move {
-            while !is_ending(&ending) {
+            while !is_stopping(&ending) {
                 let request = Request::post(path)
                     .header(header::CONTENT_TYPE, content_type)
                     .body(Body::from(body.clone()));
-                let Ok(answer) = door.clone().oneshot(request.expect("path and type are constants")).await;
+                let Ok(answer) =
+                    endpoint.clone().oneshot(request.expect("path and type are constants")).await;
                 match answer.status() {
                     status if status.is_success() => break,
                     StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
                         tokio::time::sleep(POLL).await;
                     }
                     status => {
-                        let said = to_bytes(answer.into_body(), REFUSAL_BYTES).await.unwrap_or_default();
-                        return Some(format!("{place}: {status}: {}", said.escape_ascii()));
+                        let output = to_bytes(answer.into_body(), REFUSAL_BYTES).await.unwrap_or_default();
+                        return Some(format!("{place}: {status}: {}", output.escape_ascii()));
                     }
                 }
             }
             None
         };
-        self.at_door.spawn_on(posting, &self.runtime);
+        self.in_flight.spawn_on(posting, &self.runtime);
     }
 
     /// Waits until at most `most` records are in flight.
-    fn wait_for_door(&mut self, most: usize) {
-        while self.at_door.len() > most {
-            if let Some(Ok(Some(why))) = self.runtime.block_on(self.at_door.join_next()) {
+    fn wait_for_in_flight(&mut self, most: usize) {
+        while self.in_flight.len() > most {
+            if let Some(Ok(Some(why))) = self.runtime.block_on(self.in_flight.join_next()) {
                 self.skip(&why);
             }
         }
@@ -387,7 +393,7 @@ impl Reader {
     /// Records a skipped record as a loss. Unlike an HTTP client, the producer gets no error, so its engine
     /// must not appear silent.
     fn skip(&mut self, why: &str) {
-        self.carried.with(|carried| carried.miss(None, wall_clock()));
+        self.delivery.with(|carried| carried.miss(None, wall_clock()));
         self.skipped += 1;
         if self.skipped.is_power_of_two() {
             tracing::warn!(
@@ -398,6 +404,6 @@ impl Reader {
 }
 
 /// Returns whether the relay is stopping or has been dropped.
-fn is_ending(ending: &watch::Receiver<bool>) -> bool {
+fn is_stopping(ending: &watch::Receiver<bool>) -> bool {
     *ending.borrow() || ending.has_changed().is_err()
 }

@@ -21,19 +21,19 @@
 //! | `metrics`, `status` | Prometheus metrics and status output |
 //! | `run` | starts and connects the components |
 
-mod door;
+mod endpoint;
 mod heartbeats;
 #[cfg(feature = "kafka")]
 pub mod kafka;
-mod keeper;
-mod lane;
 mod metrics;
 mod notices;
 pub mod queue;
 mod run;
+mod sender;
 mod status;
 #[cfg(test)]
 mod tests;
+mod writer;
 
-pub use run::{Relay, RelayConfig, RelayError, Replica};
-pub use status::{DoorStatus, QueueHealth, Reach, RelayStatus, ReplicaStatus};
+pub use run::{Relay, RelayConfig, RelayDestination, RelayError};
+pub use status::{QueueHealth, RelayEndpointStatus, RelayStatus, ReplicaReachability, ReplicaStatus};

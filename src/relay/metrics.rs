@@ -25,25 +25,25 @@ use prometheus_client::{
 };
 
 use crate::{
-    run::Insight,
-    status::{DoorStatus, Reach, RelayStatus, ReplicaStatus},
+    run::RelayStatusSource,
+    status::{RelayEndpointStatus, RelayStatus, ReplicaReachability, ReplicaStatus},
 };
 use quorate_api::{
-    entrance::{EntranceMetrics, encode_expiries},
+    listener::{ListenerMetrics, encode_expiries},
     routes,
 };
-use quorate_runtime::edges::encode_edges;
+use quorate_runtime::dependencies::encode_dependency_metrics;
 
 /// Returns the router for `GET /metrics`.
-pub(crate) fn router(insight: Insight, entrance: EntranceMetrics) -> Router {
+pub(crate) fn router(insight: RelayStatusSource, listener: ListenerMetrics) -> Router {
     let mut registry = Registry::with_prefix("quorate");
-    registry.register_collector(Box::new(Shared(entrance.clone(), insight.clone())));
-    registry.register_collector(Box::new(entrance));
+    registry.register_collector(Box::new(CommonMetrics(listener.clone(), insight.clone())));
+    registry.register_collector(Box::new(listener));
     registry.sub_registry_with_prefix("relay").register_collector(Box::new(insight));
-    Router::new().route(routes::METRICS, get(answer)).with_state(Arc::new(registry))
+    Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry))
 }
 
-async fn answer(State(registry): State<Arc<Registry>>) -> Response {
+async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
     let mut body = String::new();
     match text::encode(&mut body, &registry) {
         Ok(()) => {
@@ -57,28 +57,31 @@ async fn answer(State(registry): State<Arc<Registry>>) -> Response {
 /// The collector of the metrics that replicas also serve under the same names: the listener's expiry times
 /// and the state of dependencies.
 #[derive(Debug)]
-struct Shared(EntranceMetrics, Insight);
+struct CommonMetrics(ListenerMetrics, RelayStatusSource);
 
-impl Collector for Shared {
+impl Collector for CommonMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         encode_expiries(&mut encoder, &self.0.expiries())?;
-        encode_edges(&mut encoder, &self.1.edges())
+        encode_dependency_metrics(&mut encoder, &self.1.dependencies())
     }
 }
 
-impl Collector for Insight {
+impl Collector for RelayStatusSource {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let status = self.status();
-        encode_door(&status.door, &mut encoder)?;
+        encode_endpoint(&status.door, &mut encoder)?;
         encode_queue(&status, &mut encoder)?;
         encode_replicas(&status.replicas, &mut encoder)
     }
 }
 
-fn encode_door(door: &DoorStatus, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+fn encode_endpoint(
+    endpoint: &RelayEndpointStatus,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> Result<(), std::fmt::Error> {
     let help = "Requests to the ingest endpoint, by outcome";
     let mut requests = encoder.encode_descriptor("requests", help, None, MetricType::Counter)?;
-    let DoorStatus { taken, dropped, refused, overloaded, unwritable } = *door;
+    let RelayEndpointStatus { taken, dropped, refused, overloaded, unwritable } = *endpoint;
     for (answer, count) in [
         ("taken", taken),
         ("dropped", dropped),
@@ -112,13 +115,13 @@ fn encode_queue(status: &RelayStatus, encoder: &mut DescriptorEncoder<'_>) -> Re
     Ok(())
 }
 
-type Figure = (&'static str, &'static str, fn(&ReplicaStatus) -> u64);
+type ReplicaMetric = (&'static str, &'static str, fn(&ReplicaStatus) -> u64);
 
 fn encode_replicas(
     replicas: &[ReplicaStatus],
     encoder: &mut DescriptorEncoder<'_>,
 ) -> Result<(), std::fmt::Error> {
-    let counters: [Figure; 3] = [
+    let counters: [ReplicaMetric; 3] = [
         ("sent", "Request bodies that a replica accepted", |replica| replica.sent),
         ("bodies_refused", "Request bodies that a replica permanently rejected", |replica| replica.refused),
         ("retries", "Failed sends that had to be retried", |replica| replica.retries),
@@ -139,8 +142,10 @@ fn encode_replicas(
             ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
         }
     }
-    let gauges: [Figure; 3] = [
-        ("replica_up", "0 if a replica is unreachable", |replica| u64::from(replica.reach != Reach::Away)),
+    let gauges: [ReplicaMetric; 3] = [
+        ("replica_up", "0 if a replica is unreachable", |replica| {
+            u64::from(replica.reach != ReplicaReachability::Away)
+        }),
         ("lag_bodies", "Request bodies queued for a replica", |replica| replica.lag.bodies),
         ("lag_bytes", "Bytes queued for a replica", |replica| replica.lag.bytes),
     ];

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use crate::queue::{MAX_SPEAKERS, Speaker};
+use crate::queue::{MAX_QUEUE_CLIENTS, QueueClient};
 
 /// The maximum number of characters forwarded from a replica's message.
 const MAX_MESSAGE_CHARS: usize = 1_024;
@@ -19,7 +19,7 @@ const MAX_REPORTED: usize = 1_024;
 
 /// The unreported losses of each client. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LossNotices(Arc<Mutex<BTreeMap<Speaker, Notice>>>);
+pub(crate) struct LossNotices(Arc<Mutex<BTreeMap<QueueClient, Notice>>>);
 
 #[derive(Debug, Default)]
 struct Notice {
@@ -32,7 +32,7 @@ struct Notice {
 impl LossNotices {
     /// Records the events that a replica rejected for their timestamps. The relay has already reported all
     /// other rejections itself.
-    pub(crate) fn note_response(&self, client: &Speaker, sequence: u64, response: &[u8]) {
+    pub(crate) fn note_response(&self, client: &QueueClient, sequence: u64, response: &[u8]) {
         let Ok(response) = serde_json::from_slice::<serde_json::Value>(response) else { return };
         if ["late", "future"].iter().all(|reason| response["rejected"].get(reason).is_none()) {
             return;
@@ -53,12 +53,12 @@ impl LossNotices {
     }
 
     /// Records that requests of a client will never reach a replica.
-    pub(crate) fn note_dropped(&self, client: &Speaker) {
+    pub(crate) fn note_dropped(&self, client: &QueueClient) {
         self.update(client, |notice| notice.has_dropped = true);
     }
 
     /// Returns and clears a client's unreported losses.
-    pub(crate) fn take(&self, client: &Speaker) -> Option<String> {
+    pub(crate) fn take(&self, client: &QueueClient) -> Option<String> {
         let mut notices = self.lock();
         let notice = notices.get_mut(client)?;
         let mut messages = std::mem::take(&mut notice.messages);
@@ -70,15 +70,15 @@ impl LossNotices {
         (!messages.is_empty()).then(|| messages.join("; "))
     }
 
-    fn update(&self, client: &Speaker, change: impl FnOnce(&mut Notice)) {
+    fn update(&self, client: &QueueClient, change: impl FnOnce(&mut Notice)) {
         let mut notices = self.lock();
-        if notices.len() > MAX_SPEAKERS && !notices.contains_key(client) {
+        if notices.len() > MAX_QUEUE_CLIENTS && !notices.contains_key(client) {
             notices.pop_first();
         }
         change(notices.entry(client.clone()).or_default());
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Speaker, Notice>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<QueueClient, Notice>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

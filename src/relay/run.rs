@@ -14,20 +14,20 @@ use tokio::{
 };
 
 use crate::{
-    door::Door,
-    heartbeats::{self, Carried, HeartbeatParts},
-    keeper::{Keeper, KeeperThread},
-    lane::{self, LIMITS, LaneParts, LaneWindow, beside},
+    endpoint::RelayEndpoint,
+    heartbeats::{self, HeartbeatParts, SharedDeliveryState},
     metrics,
-    queue::{LaneStatus, OpenError, Queue, QueueConfig, Recovery},
+    queue::{QueueConfig, QueueOpenError, QueueRecovery, RelayQueue, ReplicaQueueStatus},
+    sender::{self, LIMITS, SenderParts, SharedSenderState, sibling_url},
     status::{QueueHealth, RelayStatus, ReplicaStatus},
+    writer::{QueueWriter, QueueWriterThread},
 };
-use quorate_api::{entrance::EntranceMetrics, routes};
+use quorate_api::{listener::ListenerMetrics, routes};
 use quorate_disk::{Disk, FileDisk, FileDiskError, SALT_BYTES, Salt};
 use quorate_ingest::{origins::SharedOrigins, relays::HEARTBEATS_PATH};
 use quorate_runtime::{
     clock::wall_clock,
-    edges::{EdgeStatus, SharedEdge},
+    dependencies::{EdgeStatus, SharedCircuitBreaker},
     http::client::HttpClient,
 };
 use quorate_types::Millis;
@@ -40,18 +40,18 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A replica to forward to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replica {
+pub struct RelayDestination {
     /// The name used in status, metrics and logs. It also identifies the replica's cursor after a restart.
     pub name: String,
     /// The full URL of the replica's ingest endpoint, including the path.
     pub address: String,
 }
 
-impl Replica {
+impl RelayDestination {
     /// Returns the address of another of the replica's paths.
     #[must_use]
     pub fn address_of(&self, path: &str) -> String {
-        beside(&self.address, path)
+        sibling_url(&self.address, path)
     }
 }
 
@@ -59,7 +59,7 @@ impl Replica {
 #[derive(Clone, Debug)]
 pub struct RelayConfig {
     /// The replicas to forward to. Their names must be unique.
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<RelayDestination>,
     /// The queue directory, which is created if it is missing.
     pub folder: PathBuf,
     /// The maximum size of the queue in bytes.
@@ -95,7 +95,7 @@ pub enum RelayError {
         folder: PathBuf,
         /// The reason why the queue cannot be opened.
         #[source]
-        error: OpenError,
+        error: QueueOpenError,
     },
     /// The operating system's random number generator failed.
     #[error("cannot get random bytes from the operating system: {0}")]
@@ -108,12 +108,12 @@ pub enum RelayError {
 /// A running relay. Dropping it stops its senders, and their unsettled bodies stay in the queue.
 #[derive(Debug)]
 pub struct Relay {
-    insight: Insight,
-    thread: KeeperThread,
-    lanes: JoinSet<()>,
+    status_source: RelayStatusSource,
+    thread: QueueWriterThread,
+    senders: JoinSet<()>,
     ticks: JoinHandle<()>,
-    ending: watch::Sender<bool>,
-    recovery: Recovery,
+    shutdown: watch::Sender<bool>,
+    recovery: QueueRecovery,
 }
 
 impl Relay {
@@ -129,60 +129,66 @@ impl Relay {
 
     /// Starts a relay like [`Self::start`], on a queue that is already open.
     pub(crate) fn start_on<D: Disk + Send + 'static>(
-        queue: Queue<D>,
-        recovery: Recovery,
+        queue: RelayQueue<D>,
+        recovery: QueueRecovery,
         config: RelayConfig,
         client: &HttpClient,
     ) -> Result<Self, RelayError> {
         let id = queue.id();
-        let (keeper, thread) = Keeper::start(queue).map_err(RelayError::Thread)?;
-        let (ending, ended) = watch::channel(false);
-        let mut lanes = JoinSet::new();
+        let (writer, thread) = QueueWriter::start(queue).map_err(RelayError::Thread)?;
+        let (shutdown, ended) = watch::channel(false);
+        let mut senders = JoinSet::new();
         let mut windows = Vec::new();
-        let carried = Carried::default();
-        for (lane, replica) in config.replicas.iter().cloned().enumerate() {
-            let window = LaneWindow::default();
-            let edge = SharedEdge::new(&*replica.name, LIMITS);
-            windows.push((window.clone(), edge.clone()));
-            lanes.spawn(heartbeats::run(HeartbeatParts {
+        let carried = SharedDeliveryState::default();
+        for (replica_index, replica) in config.replicas.iter().cloned().enumerate() {
+            let state = SharedSenderState::default();
+            let breaker = SharedCircuitBreaker::new(&*replica.name, LIMITS);
+            windows.push((state.clone(), breaker.clone()));
+            senders.spawn(heartbeats::run(HeartbeatParts {
                 relay: id.clone(),
-                lane,
+                replica_index,
                 address: replica.address_of(HEARTBEATS_PATH),
-                keeper: keeper.clone(),
+                writer: writer.clone(),
                 client: client.clone(),
-                carried: carried.clone(),
-                ending: ended.clone(),
+                delivery: carried.clone(),
+                shutdown: ended.clone(),
             }));
-            lanes.spawn(lane::run(LaneParts {
+            senders.spawn(sender::run(SenderParts {
                 relay: id.clone(),
-                lane,
+                replica_index,
                 replica,
-                keeper: keeper.clone(),
+                writer: writer.clone(),
                 client: client.clone(),
-                edge,
-                window,
+                breaker,
+                state,
                 notices: carried.notices.clone(),
                 max_age: config.max_age,
-                ending: ended.clone(),
+                shutdown: ended.clone(),
             }));
         }
         let origins = SharedOrigins::load(&config.folder);
         let ticks = tokio::spawn({
-            let (keeper, saving) = (keeper.clone(), origins.clone().keep_saved(config.folder.clone()));
+            let (writer, saving) = (writer.clone(), origins.clone().keep_saved(config.folder.clone()));
             let ticking = async move {
                 let mut tick = tokio::time::interval(TICK);
                 loop {
                     tick.tick().await;
-                    keeper.tick();
+                    writer.tick();
                 }
             };
             async {
                 tokio::join!(ticking, saving);
             }
         });
-        let door = Door::new(keeper.clone(), carried, origins);
-        let insight = Insight { config: config.into(), door, keeper, windows: windows.into(), topic: None };
-        Ok(Self { insight, thread, lanes, ticks, ending, recovery })
+        let endpoint = RelayEndpoint::new(writer.clone(), carried, origins);
+        let status_source = RelayStatusSource {
+            config: config.into(),
+            endpoint,
+            writer,
+            senders: windows.into(),
+            topic: None,
+        };
+        Ok(Self { status_source, thread, senders, ticks, shutdown, recovery })
     }
 
     /// Also ingests a Kafka topic until the relay stops. Must be called before [`Self::routes`].
@@ -191,57 +197,67 @@ impl Relay {
     /// Returns [`RelayError::Thread`] if the reader thread cannot start.
     #[cfg(feature = "kafka")]
     pub fn read(&mut self, topic: crate::kafka::Topic) -> Result<(), RelayError> {
-        let reading =
-            topic.read_into(&self.insight.door, self.insight.config.max_age, self.ending.subscribe());
+        let reading = topic.read_into(
+            &self.status_source.endpoint,
+            self.status_source.config.max_age,
+            self.shutdown.subscribe(),
+        );
         let (edge, ended) = reading.map_err(RelayError::Thread)?;
-        self.lanes.spawn(async { drop(ended.await) });
-        self.insight.topic = Some(edge);
+        self.senders.spawn(async { drop(ended.await) });
+        self.status_source.topic = Some(edge);
         Ok(())
     }
 
     /// Returns what was recovered from the queue directory at startup.
     #[must_use]
-    pub const fn recovery(&self) -> &Recovery {
+    pub const fn recovery(&self) -> &QueueRecovery {
         &self.recovery
     }
 
     /// Returns the ingest routes plus `/v1/status`, `/livez`, `/readyz` and `/metrics`, which includes the
     /// listener's metrics.
-    pub fn routes(&self, entrance: EntranceMetrics) -> Router {
-        let told = Router::new()
-            .route(routes::STATUS, get(async |State(insight): State<Insight>| Json(insight.status())))
+    pub fn routes(&self, listener: ListenerMetrics) -> Router {
+        let reported = Router::new()
+            .route(
+                routes::STATUS,
+                get(async |State(insight): State<RelayStatusSource>| Json(insight.status())),
+            )
             .route(routes::LIVE, get(live))
             .route(routes::READY, get(ready))
-            .with_state(self.insight.clone());
-        self.insight.door.routes().merge(told).merge(metrics::router(self.insight.clone(), entrance))
+            .with_state(self.status_source.clone());
+        self.status_source
+            .endpoint
+            .routes()
+            .merge(reported)
+            .merge(metrics::router(self.status_source.clone(), listener))
     }
 
     /// Returns the relay's current status.
     #[must_use]
     pub fn status(&self) -> RelayStatus {
-        self.insight.status()
+        self.status_source.status()
     }
 
     /// Drains the queue to reachable replicas for a bounded time, then stops. The remaining bodies stay
     /// queued for the next start, and the returned status shows how many there are.
     pub async fn stop(mut self) -> RelayStatus {
-        self.ending.send_replace(true);
-        let all = async { while self.lanes.join_next().await.is_some() {} };
+        self.shutdown.send_replace(true);
+        let all = async { while self.senders.join_next().await.is_some() {} };
         // Shutdown continues whether the senders finished or the timeout expired.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, all).await;
-        self.lanes.shutdown().await;
+        self.senders.shutdown().await;
         self.ticks.abort();
         // The tick task holds a handle to the writer until it has exited.
         let _ = self.ticks.await;
-        let Insight { config, door, keeper, windows, topic } = self.insight;
+        let RelayStatusSource { config, endpoint, writer, senders, topic } = self.status_source;
         // The ingest routes hold writer handles while a connection is open, so stop the writer explicitly.
-        keeper.end().await;
-        self.thread.ended().await;
-        Insight { config, door, keeper, windows, topic }.status()
+        writer.stop().await;
+        self.thread.join().await;
+        RelayStatusSource { config, endpoint, writer, senders, topic }.status()
     }
 }
 
-fn open(config: &RelayConfig) -> Result<(Queue<FileDisk>, Recovery), RelayError> {
+fn open(config: &RelayConfig) -> Result<(RelayQueue<FileDisk>, QueueRecovery), RelayError> {
     let disk = FileDisk::open(&config.folder).map_err(|error| match error {
         FileDiskError::InUse { path } => RelayError::InUse { folder: path },
         FileDiskError::Io { path, action, error } => RelayError::Folder { folder: path, action, error },
@@ -254,62 +270,69 @@ fn open(config: &RelayConfig) -> Result<(Queue<FileDisk>, Recovery), RelayError>
         max_age: config.max_age,
         salt: Salt::new(salt),
     };
-    Queue::open(disk, queue_config)
+    RelayQueue::open(disk, queue_config)
         .map_err(|error| RelayError::Queue { folder: config.folder.clone(), error })
 }
 
 /// The handles from which the status and metrics of a running relay are read.
 #[derive(Clone, Debug)]
-pub(crate) struct Insight {
+pub(crate) struct RelayStatusSource {
     config: std::sync::Arc<RelayConfig>,
-    door: Door,
-    keeper: Keeper,
-    windows: std::sync::Arc<[(LaneWindow, SharedEdge)]>,
+    endpoint: RelayEndpoint,
+    writer: QueueWriter,
+    senders: std::sync::Arc<[(SharedSenderState, SharedCircuitBreaker)]>,
     /// The circuit breaker for the Kafka brokers, if a topic is read.
-    topic: Option<SharedEdge>,
+    topic: Option<SharedCircuitBreaker>,
 }
 
-impl Insight {
-    pub(crate) fn edges(&self) -> Vec<EdgeStatus> {
-        self.windows.iter().map(|(_, edge)| edge).chain(&self.topic).map(SharedEdge::status).collect()
+impl RelayStatusSource {
+    pub(crate) fn dependencies(&self) -> Vec<EdgeStatus> {
+        self.senders
+            .iter()
+            .map(|(_, edge)| edge)
+            .chain(&self.topic)
+            .map(SharedCircuitBreaker::status)
+            .collect()
     }
 
     pub(crate) fn status(&self) -> RelayStatus {
-        let (now, queue) = (wall_clock(), self.keeper.status());
-        let lanes = self.config.replicas.iter().zip(&*self.windows).zip(&queue.lanes);
-        let replica =
-            |((replica, (window, edge)), lane): ((&Replica, &(LaneWindow, SharedEdge)), &LaneStatus)| {
-                let LaneStatus { lag, sent, refused, dropped } = *lane;
-                let view = window.view();
-                ReplicaStatus {
-                    name: replica.name.clone(),
-                    address: replica.address.clone(),
-                    reach: view.reach,
-                    next_try_ms: edge.status().next_try_ms,
-                    trouble: view.trouble,
-                    lag,
-                    lag_ms: lag.oldest_at.map_or(0, |at| now.since(at).as_millis()),
-                    sent,
-                    refused,
-                    retries: view.retries,
-                    dropped,
-                    postponed: view.postponed,
-                }
-            };
-        let trouble = if let Some(error) = &queue.broken {
+        let (now, queue) = (wall_clock(), self.writer.status());
+        let senders = self.config.replicas.iter().zip(&*self.senders).zip(&queue.lanes);
+        let replica = |((replica, (window, edge)), sender): (
+            (&RelayDestination, &(SharedSenderState, SharedCircuitBreaker)),
+            &ReplicaQueueStatus,
+        )| {
+            let ReplicaQueueStatus { lag, sent, refused, dropped } = *sender;
+            let view = window.snapshot();
+            ReplicaStatus {
+                name: replica.name.clone(),
+                address: replica.address.clone(),
+                reach: view.reach,
+                next_try_ms: edge.status().next_try_ms,
+                trouble: view.last_error,
+                lag,
+                lag_ms: lag.oldest_at.map_or(0, |at| now.since(at).as_millis()),
+                sent,
+                refused,
+                retries: view.retries,
+                dropped,
+                postponed: view.postponed,
+            }
+        };
+        let failure = if let Some(error) = &queue.broken {
             Some(error.to_string())
-        } else if self.keeper.is_stalled() {
+        } else if self.writer.is_stalled() {
             Some("the disk does not answer".to_owned())
         } else {
             None
         };
         RelayStatus {
-            door: self.door.status(),
-            replicas: lanes.map(replica).collect(),
-            edges: self.edges(),
+            door: self.endpoint.status(),
+            replicas: senders.map(replica).collect(),
+            edges: self.dependencies(),
             queue: QueueHealth {
-                writable: trouble.is_none(),
-                trouble,
+                writable: failure.is_none(),
+                trouble: failure,
                 bytes: queue.bytes,
                 most_bytes: self.config.queue_bytes,
                 segments: queue.segments,
@@ -323,29 +346,29 @@ impl Insight {
 }
 
 #[derive(Serialize)]
-struct Live {
+struct RelayLiveness {
     live: bool,
 }
 
-async fn live(State(insight): State<Insight>) -> (StatusCode, Json<Live>) {
-    let live = insight.keeper.is_live();
-    (code(live), Json(Live { live }))
+async fn live(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayLiveness>) {
+    let live = insight.writer.is_live();
+    (code(live), Json(RelayLiveness { live }))
 }
 
 #[derive(Serialize)]
-struct Ready {
+struct RelayReadiness {
     ready: bool,
     reasons: Vec<String>,
 }
 
 /// Serves `/readyz`. The relay is ready if it accepts bodies. A replica that is down does not affect
 /// readiness, because its bodies are queued.
-async fn ready(State(insight): State<Insight>) -> (StatusCode, Json<Ready>) {
-    let trouble = insight.status().queue.trouble;
+async fn ready(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayReadiness>) {
+    let failure = insight.status().queue.trouble;
     let reasons: Vec<String> =
-        trouble.map(|trouble| format!("the queue cannot be written: {trouble}")).into_iter().collect();
-    let ready = reasons.is_empty() && insight.keeper.is_live();
-    (code(ready), Json(Ready { ready, reasons }))
+        failure.map(|failure| format!("the queue cannot be written: {failure}")).into_iter().collect();
+    let ready = reasons.is_empty() && insight.writer.is_live();
+    (code(ready), Json(RelayReadiness { ready, reasons }))
 }
 
 const fn code(good: bool) -> StatusCode {

@@ -4,14 +4,14 @@
 
 use serde::Serialize;
 
-use crate::queue::{Dropped, Lag};
-use quorate_runtime::edges::EdgeStatus;
+use crate::queue::{DroppedBodies, Lag};
+use quorate_runtime::dependencies::EdgeStatus;
 use quorate_types::UnixMillis;
 
 /// The reachability of a replica, as seen by the relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reach {
+pub enum ReplicaReachability {
     /// Nothing has been sent to the replica yet.
     #[default]
     Untried,
@@ -29,7 +29,7 @@ pub struct ReplicaStatus {
     /// The URL of the replica's ingest endpoint.
     pub address: String,
     /// Whether the replica is reachable.
-    pub reach: Reach,
+    pub reach: ReplicaReachability,
     /// The time of the next retry. Absent while the replica is reachable.
     pub next_try_ms: Option<UnixMillis>,
     /// The most recent error: a connection failure, or the status with which the replica rejected a request.
@@ -45,7 +45,7 @@ pub struct ReplicaStatus {
     /// The number of failed sends that had to be retried.
     pub retries: u64,
     /// The number of bodies dropped before delivery, by reason.
-    pub dropped: Dropped,
+    pub dropped: DroppedBodies,
     /// The number of clients in backoff because the replica has no capacity for them.
     pub postponed: usize,
 }
@@ -75,7 +75,7 @@ pub struct QueueHealth {
 
 /// The number of requests to the relay's ingest endpoint, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct DoorStatus {
+pub struct RelayEndpointStatus {
     /// Requests that were made durable and acknowledged.
     pub taken: u64,
     /// Requests with traces or logs, which are acknowledged and then dropped.
@@ -92,7 +92,7 @@ pub struct DoorStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RelayStatus {
     /// The request counters of the ingest endpoint.
-    pub door: DoorStatus,
+    pub door: RelayEndpointStatus,
     /// The health and size of the queue.
     pub queue: QueueHealth,
     /// The status of each replica, in configuration order.

@@ -20,17 +20,17 @@ use std::{
 use tokio::net::TcpListener;
 
 use super::{
-    Reach, Relay, RelayConfig, RelayError, Replica,
-    door::Door,
-    heartbeats::Carried,
-    keeper::Keeper,
-    lane::BOUNDS,
-    queue::{Kept, Queue, QueueConfig, Recovery, Speaker},
+    Relay, RelayConfig, RelayDestination, RelayError, ReplicaReachability,
+    endpoint::RelayEndpoint,
+    heartbeats::SharedDeliveryState,
+    queue::{QueueClient, QueueConfig, QueueRecovery, QueuedRequest, RelayQueue},
+    sender::BOUNDS,
+    writer::QueueWriter,
 };
-use quorate_api::entrance::EntranceMetrics;
+use quorate_api::listener::ListenerMetrics;
 use quorate_disk::{Disk, DiskError, FileDisk, Salt};
 use quorate_documents::{genesis::Parameters, rules::Rules};
-use quorate_ingest::{form::Protocol, relays::HEARTBEATS_PATH, task};
+use quorate_ingest::{form::IngestProtocol, relays::HEARTBEATS_PATH, task};
 use quorate_monitor::{Monitor, MonitorParameters};
 use quorate_runtime::{
     clock::{Stopwatch, wall_clock},
@@ -38,12 +38,12 @@ use quorate_runtime::{
 };
 use quorate_types::{Millis, WindowIndex};
 
-type Seen = Arc<Mutex<Vec<(Option<HeaderValue>, Bytes)>>>;
+type ReceivedBodies = Arc<Mutex<Vec<(Option<HeaderValue>, Bytes)>>>;
 /// The received bodies, each with its path, content type and encoding.
-type Posted = Arc<Mutex<Vec<(String, Bytes)>>>;
+type ReceivedRequests = Arc<Mutex<Vec<(String, Bytes)>>>;
 /// The sources of the received bodies.
-type Sources = Arc<Mutex<Vec<String>>>;
-type Answers = Arc<Mutex<Vec<(StatusCode, &'static str)>>>;
+type ReceivedSources = Arc<Mutex<Vec<String>>>;
+type ScriptedResponses = Arc<Mutex<Vec<(StatusCode, &'static str)>>>;
 
 async fn serve_at(listener: TcpListener, router: Router) -> String {
     let address = listener.local_addr().expect("it is bound");
@@ -56,20 +56,25 @@ async fn free_port() -> TcpListener {
 }
 
 /// Returns a URL on which nothing is listening.
-async fn nobody() -> String {
+async fn unreachable_url() -> String {
     format!("http://{}/v1/metrics", free_port().await.local_addr().expect("it is bound"))
 }
 
 /// Starts a mock replica that records its requests. It responds with the given statuses and `Retry-After`
 /// values in reverse order, then with 200.
-async fn replica(answers: &[(StatusCode, &'static str)]) -> (String, Seen) {
+async fn replica(answers: &[(StatusCode, &'static str)]) -> (String, ReceivedBodies) {
     replica_at(free_port().await, answers).await
 }
 
-async fn replica_at(listener: TcpListener, answers: &[(StatusCode, &'static str)]) -> (String, Seen) {
-    let seen = Seen::default();
-    let answers: Answers = Arc::new(Mutex::new(answers.to_vec()));
-    let take = async |State((seen, answers)): State<(Seen, Answers)>, headers: HeaderMap, body: Bytes| {
+async fn replica_at(
+    listener: TcpListener,
+    answers: &[(StatusCode, &'static str)],
+) -> (String, ReceivedBodies) {
+    let seen = ReceivedBodies::default();
+    let answers: ScriptedResponses = Arc::new(Mutex::new(answers.to_vec()));
+    let take = async |State((seen, answers)): State<(ReceivedBodies, ScriptedResponses)>,
+                      headers: HeaderMap,
+                      body: Bytes| {
         let encoding = headers.get(header::CONTENT_ENCODING).cloned();
         seen.lock().expect("the lock is not poisoned").push((encoding, body));
         let (status, retry_after) =
@@ -85,11 +90,11 @@ fn without_heartbeats<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new().route(HEARTBEATS_PATH, post(async || StatusCode::NOT_FOUND))
 }
 
-fn config<const N: usize>(folder: &Path, addresses: [String; N]) -> RelayConfig {
-    let named = |(place, address)| Replica { name: format!("r{place}"), address };
+fn config<const N: usize>(directory: &Path, addresses: [String; N]) -> RelayConfig {
+    let named = |(place, address)| RelayDestination { name: format!("r{place}"), address };
     RelayConfig {
         replicas: addresses.into_iter().enumerate().map(named).collect(),
-        folder: folder.to_owned(),
+        folder: directory.to_owned(),
         queue_bytes: 1 << 30,
         max_age: Millis::from_secs(600),
     }
@@ -99,16 +104,16 @@ fn start(config: RelayConfig) -> Result<Relay, RelayError> {
     Relay::start(config, &HttpClient::new())
 }
 
-fn folder() -> tempfile::TempDir {
+fn temp_directory() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-async fn door(relay: &Relay) -> String {
-    serve_at(free_port().await, relay.routes(EntranceMetrics::default())).await
+async fn serve_relay(relay: &Relay) -> String {
+    serve_at(free_port().await, relay.routes(ListenerMetrics::default())).await
 }
 
-async fn post_json(door: &str, body: &'static str) -> StatusCode {
-    let answer = HttpClient::new().post(door, "application/json", body, BOUNDS).await;
+async fn post_json(endpoint: &str, body: &'static str) -> StatusCode {
+    let answer = HttpClient::new().post(endpoint, "application/json", body, BOUNDS).await;
     answer.expect("it answers").status
 }
 
@@ -126,21 +131,21 @@ async fn all_settled(relay: &Relay) {
     eventually("settled", || !waiting()).await;
 }
 
-async fn get(door: &str, path: &str) -> (StatusCode, String) {
-    let address = door.replace("/v1/metrics", path);
+async fn get(endpoint: &str, path: &str) -> (StatusCode, String) {
+    let address = endpoint.replace("/v1/metrics", path);
     let answer = HttpClient::new().get(&address, BOUNDS).await.expect("it answers");
     (answer.status, String::from_utf8(answer.body.to_vec()).expect("it is text"))
 }
 
 #[tokio::test]
-async fn every_replica_gets_the_clients_own_bytes_and_a_refusal_is_not_repeated() {
-    let folder = folder();
+async fn every_replica_gets_the_original_bytes_and_a_rejection_is_not_retried() {
+    let directory = temp_directory();
     let (first, first_seen) = replica(&[]).await;
     let (second, second_seen) = replica(&[(StatusCode::SERVICE_UNAVAILABLE, "0")]).await;
     let (third, third_seen) = replica(&[(StatusCode::BAD_REQUEST, "0")]).await;
     let (fourth, fourth_seen) = replica(&[(StatusCode::INTERNAL_SERVER_ERROR, "0")]).await;
-    let relay = start(config(folder.path(), [first, second, third, fourth])).expect("it starts");
-    let door = door(&relay).await;
+    let relay = start(config(directory.path(), [first, second, third, fourth])).expect("it starts");
+    let endpoint = serve_relay(&relay).await;
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     std::io::Write::write_all(&mut gzip, b"{}").expect("memory can be written");
     let body = Bytes::from(gzip.finish().expect("memory can be written"));
@@ -148,7 +153,8 @@ async fn every_replica_gets_the_clients_own_bytes_and_a_refusal_is_not_repeated(
         (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
         (header::CONTENT_ENCODING, HeaderValue::from_static("gzip")),
     ]);
-    let answer = HttpClient::new().forward(&door, headers, body.clone(), BOUNDS).await.expect("it answers");
+    let answer =
+        HttpClient::new().forward(&endpoint, headers, body.clone(), BOUNDS).await.expect("it answers");
     assert_eq!((answer.status, answer.body.as_ref()), (StatusCode::OK, b"{}".as_ref()));
     all_settled(&relay).await;
     let status = relay.status();
@@ -164,9 +170,12 @@ async fn every_replica_gets_the_clients_own_bytes_and_a_refusal_is_not_repeated(
 
 /// Starts a mock replica that accepts all protocols, and records each request's path, content type and
 /// encoding.
-async fn replica_of_all_protocols() -> (String, Posted) {
-    let seen = Posted::default();
-    let take = async |State(seen): State<Posted>, uri: axum::http::Uri, headers: HeaderMap, body: Bytes| {
+async fn replica_of_all_protocols() -> (String, ReceivedRequests) {
+    let seen = ReceivedRequests::default();
+    let take = async |State(seen): State<ReceivedRequests>,
+                      uri: axum::http::Uri,
+                      headers: HeaderMap,
+                      body: Bytes| {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("-");
         let came =
             format!("{} {} {}", uri.path(), text(header::CONTENT_TYPE), text(header::CONTENT_ENCODING));
@@ -179,11 +188,11 @@ async fn replica_of_all_protocols() -> (String, Posted) {
 
 #[tokio::test]
 async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
-    let folder = folder();
-    let away = nobody().await;
-    let relay = start(config(folder.path(), [away.clone()])).expect("it starts");
-    let door = door(&relay).await;
-    // A Snappy-compressed `WriteRequest` with one sample of the series `m`.
+    let directory = temp_directory();
+    let away = unreachable_url().await;
+    let relay = start(config(directory.path(), [away.clone()])).expect("it starts");
+    let endpoint = serve_relay(&relay).await;
+    // A Snappy-compressed `PrompbWriteRequest` with one sample of the series `m`.
     let plain =
         b"\x0a\x20\x0a\x0d\x0a\x08__name__\x12\x01m\x12\x0f\x09\0\0\0\0\0\0\xf0\x3f\x10\x80\xa0\xe9\xb8\x05";
     let written = snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written");
@@ -215,20 +224,20 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
         if !encoding.is_empty() {
             headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(encoding));
         }
-        let address = door.replace("/v1/metrics", path);
+        let address = endpoint.replace("/v1/metrics", path);
         let client = HttpClient::new();
         let answer = client.forward(&address, headers, Bytes::copy_from_slice(body), BOUNDS).await;
         let answer = answer.expect("it answers");
-        let told = String::from_utf8_lossy(&answer.body).into_owned();
-        assert_eq!(answer.status.as_u16(), status, "{path} {told}");
-        assert!(told.contains(text), "{path} {told}");
+        let reported = String::from_utf8_lossy(&answer.body).into_owned();
+        assert_eq!(answer.status.as_u16(), status, "{path} {reported}");
+        assert!(reported.contains(text), "{path} {reported}");
     }
     relay.stop().await;
 
     let (up, seen) = replica_of_all_protocols().await;
     let relay = start(RelayConfig {
-        replicas: vec![Replica { name: "r0".to_owned(), address: up }],
-        ..config(folder.path(), [away])
+        replicas: vec![RelayDestination { name: "r0".to_owned(), address: up }],
+        ..config(directory.path(), [away])
     });
     all_settled(&relay.expect("the directory is free again")).await;
     let mut seen = seen.lock().expect("the lock is not poisoned").clone();
@@ -242,20 +251,20 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_replica_that_is_away_costs_the_others_nothing_and_gets_its_bodies_after_a_restart() {
-    let folder = folder();
+async fn a_down_replica_does_not_delay_the_others_and_catches_up_after_a_restart() {
+    let directory = temp_directory();
     let (up, seen) = replica(&[]).await;
-    let away = nobody().await;
-    let relay = start(config(folder.path(), [away.clone(), up.clone()])).expect("it starts");
-    let first_door = door(&relay).await;
+    let away = unreachable_url().await;
+    let relay = start(config(directory.path(), [away.clone(), up.clone()])).expect("it starts");
+    let first_endpoint = serve_relay(&relay).await;
     for _ in 0..3 {
-        assert_eq!(post_json(&first_door, "{}").await, StatusCode::OK);
+        assert_eq!(post_json(&first_endpoint, "{}").await, StatusCode::OK);
     }
     eventually("sent to the other", || relay.status().replicas[1].sent == 3).await;
-    eventually("marked as down", || relay.status().replicas[0].reach == Reach::Away).await;
+    eventually("marked as down", || relay.status().replicas[0].reach == ReplicaReachability::Away).await;
     assert_eq!(seen.lock().expect("the lock is not poisoned").len(), 3);
     assert_eq!(relay.status().replicas[0].lag.bodies, 3);
-    let (code, metrics) = get(&first_door, "/metrics").await;
+    let (code, metrics) = get(&first_endpoint, "/metrics").await;
     assert_eq!(code, StatusCode::OK);
     for line in [
         "quorate_relay_requests_total{answer=\"taken\"} 3",
@@ -274,7 +283,7 @@ async fn a_replica_that_is_away_costs_the_others_nothing_and_gets_its_bodies_aft
 
     let port = away.trim_start_matches("http://").trim_end_matches("/v1/metrics");
     let (_, late) = replica_at(TcpListener::bind(port).await.expect("it was free"), &[]).await;
-    let relay = start(config(folder.path(), [away, up])).expect("the directory is free again");
+    let relay = start(config(directory.path(), [away, up])).expect("the directory is free again");
     all_settled(&relay).await;
     assert_eq!(
         (
@@ -286,18 +295,18 @@ async fn a_replica_that_is_away_costs_the_others_nothing_and_gets_its_bodies_aft
 }
 
 #[tokio::test]
-async fn what_no_replica_would_take_is_refused_at_once() {
-    let folder = folder();
+async fn invalid_bodies_are_rejected_immediately() {
+    let directory = temp_directory();
     let (up, seen) = replica(&[]).await;
-    let relay = start(config(folder.path(), [up])).expect("it starts");
-    let door = door(&relay).await;
+    let relay = start(config(directory.path(), [up])).expect("it starts");
+    let endpoint = serve_relay(&relay).await;
     for (media_type, body, status) in
         [("application/json", "{", 400), ("text/plain", "{}", 415), ("application/x-protobuf", "{}", 400)]
     {
-        let answer = HttpClient::new().post(&door, media_type, body, BOUNDS).await.expect("it answers");
+        let answer = HttpClient::new().post(&endpoint, media_type, body, BOUNDS).await.expect("it answers");
         assert_eq!(answer.status, status, "{media_type}");
     }
-    assert_eq!(post_json(&door.replace("metrics", "traces"), "?").await, StatusCode::OK);
+    assert_eq!(post_json(&endpoint.replace("metrics", "traces"), "?").await, StatusCode::OK);
     let status = relay.status();
     assert_eq!((status.door.taken, status.door.refused, status.door.dropped), (0, 3, 1));
     assert_eq!(status.replicas[0].lag.bodies, 0);
@@ -305,37 +314,38 @@ async fn what_no_replica_would_take_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn a_replica_that_asks_for_time_is_left_alone_for_it() {
-    let folder = folder();
+async fn the_relay_honors_retry_after() {
+    let directory = temp_directory();
     let (busy, seen) = replica(&[(StatusCode::TOO_MANY_REQUESTS, "1")]).await;
-    let relay = start(config(folder.path(), [busy])).expect("it starts");
-    let door = door(&relay).await;
+    let relay = start(config(directory.path(), [busy])).expect("it starts");
+    let endpoint = serve_relay(&relay).await;
     let watch = Stopwatch::start();
-    assert_eq!(post_json(&door, "{}").await, StatusCode::OK);
+    assert_eq!(post_json(&endpoint, "{}").await, StatusCode::OK);
     all_settled(&relay).await;
     assert!(watch.elapsed() >= Millis::from_secs(1), "it came back after {:?}", watch.elapsed());
     assert_eq!(seen.lock().expect("the lock is not poisoned").len(), 2);
 }
 
-/// Starts a mock replica that throttles the source `loud` until `has_room` is set, and records the sources
+/// Starts a mock replica that throttles the source `loud` until `has_capacity` is set, and records the sources
 /// that it accepted.
-async fn replica_without_room(has_room: Arc<AtomicBool>) -> (String, Sources) {
-    let taken = Sources::default();
-    let take = async |State((has_room, taken)): State<(Arc<AtomicBool>, Sources)>, body: Bytes| {
+async fn throttling_replica(has_capacity: Arc<AtomicBool>) -> (String, ReceivedSources) {
+    let taken = ReceivedSources::default();
+    let take = async |State((has_capacity, taken)): State<(Arc<AtomicBool>, ReceivedSources)>,
+                      body: Bytes| {
         let body: Value = serde_json::from_slice(&body).expect("it is JSON");
         let source = body["source"].as_str().expect("it has a source").to_owned();
-        if source == "loud" && !has_room.load(Relaxed) {
+        if source == "loud" && !has_capacity.load(Relaxed) {
             return (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "30")]);
         }
         taken.lock().expect("the lock is not poisoned").push(source);
         (StatusCode::OK, [(header::RETRY_AFTER, "0")])
     };
-    let router = without_heartbeats().fallback(take).with_state((has_room, Arc::clone(&taken)));
+    let router = without_heartbeats().fallback(take).with_state((has_capacity, Arc::clone(&taken)));
     (serve_at(free_port().await, router).await, taken)
 }
 
-async fn post_sample(door: &str, source: &str, number: usize) {
-    let address = door.replace("/v1/metrics", "/v1/samples");
+async fn post_sample(endpoint: &str, source: &str, number: usize) {
+    let address = endpoint.replace("/v1/metrics", "/v1/samples");
     let body = format!(
         r#"{{"source":"{source}","samples":[{{"name":"m","at_ms":5,"value":{number},"kind":"gauge"}}]}}"#
     );
@@ -344,58 +354,63 @@ async fn post_sample(door: &str, source: &str, number: usize) {
 }
 
 #[tokio::test]
-async fn a_source_for_which_a_replica_has_no_room_holds_up_no_other_and_loses_nothing() {
+async fn a_throttled_source_does_not_block_others_and_loses_nothing() {
     // More bodies than a sender buffers.
     const FLOOD: usize = 150;
-    let (folder, has_room) = (folder(), Arc::new(AtomicBool::new(false)));
-    let (busy, taken) = replica_without_room(Arc::clone(&has_room)).await;
-    let relay = start(config(folder.path(), [busy.clone()])).expect("it starts");
-    let first_door = door(&relay).await;
+    let (directory, has_capacity) = (temp_directory(), Arc::new(AtomicBool::new(false)));
+    let (busy, taken) = throttling_replica(Arc::clone(&has_capacity)).await;
+    let relay = start(config(directory.path(), [busy.clone()])).expect("it starts");
+    let first_endpoint = serve_relay(&relay).await;
     for number in 0..FLOOD {
-        post_sample(&first_door, "loud", number).await;
+        post_sample(&first_endpoint, "loud", number).await;
     }
     eventually("postponed", || relay.status().replicas[0].postponed == 1).await;
     for number in 0..20 {
-        post_sample(&first_door, "quiet", number).await;
+        post_sample(&first_endpoint, "quiet", number).await;
         eventually("taken", || taken.lock().expect("the lock is not poisoned").len() == number + 1).await;
     }
     eventually("settled", || relay.status().replicas[0].sent == 20).await;
     let status = relay.status().replicas[0].clone();
-    assert_eq!((status.reach, status.lag.bodies, status.postponed), (Reach::Up, FLOOD as u64, 1));
+    assert_eq!(
+        (status.reach, status.lag.bodies, status.postponed),
+        (ReplicaReachability::Up, FLOOD as u64, 1)
+    );
     assert!(taken.lock().expect("the lock is not poisoned").iter().all(|source| source == "quiet"));
     relay.stop().await;
 
-    let relay = start(config(folder.path(), [busy])).expect("the directory is free again");
+    let relay = start(config(directory.path(), [busy])).expect("the directory is free again");
     assert_eq!(relay.recovery().waiting, FLOOD as u64, "what the other source sent is settled");
-    has_room.store(true, Relaxed);
+    has_capacity.store(true, Relaxed);
     all_settled(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, FLOOD as u64);
     assert_eq!(taken.lock().expect("the lock is not poisoned").len(), FLOOD + 20);
 }
 
 #[tokio::test]
-async fn a_second_relay_on_one_folder_is_refused() {
-    let folder = folder();
-    let relay = start(config(folder.path(), [nobody().await])).expect("it starts");
-    let refused = start(config(folder.path(), [nobody().await])).map(drop);
+async fn a_second_relay_on_the_same_directory_is_refused() {
+    let directory = temp_directory();
+    let relay = start(config(directory.path(), [unreachable_url().await])).expect("it starts");
+    let refused = start(config(directory.path(), [unreachable_url().await])).map(drop);
     let refused = refused.expect_err("the directory is in use");
     assert!(matches!(refused, RelayError::InUse { .. }));
-    let told = refused.to_string();
-    assert!(told.contains("is in use by another running relay"), "{told}");
-    assert!(told.contains("--queue"), "{told}");
+    let reported = refused.to_string();
+    assert!(reported.contains("is in use by another running relay"), "{reported}");
+    assert!(reported.contains("--queue"), "{reported}");
     relay.stop().await;
-    let relay = start(config(folder.path(), [nobody().await])).expect("the directory is free again");
+    let relay =
+        start(config(directory.path(), [unreachable_url().await])).expect("the directory is free again");
     relay.stop().await;
 }
 
 #[tokio::test]
-async fn what_becomes_too_old_while_a_replica_is_away_is_dropped_and_counted() {
-    let folder = folder();
+async fn bodies_that_expire_while_a_replica_is_down_are_dropped_and_counted() {
+    let directory = temp_directory();
     let max_age = Millis::from_secs(1);
-    let relay = start(RelayConfig { max_age, ..config(folder.path(), [nobody().await]) }).expect("it starts");
-    let door = door(&relay).await;
+    let relay = start(RelayConfig { max_age, ..config(directory.path(), [unreachable_url().await]) })
+        .expect("it starts");
+    let endpoint = serve_relay(&relay).await;
     for body in ["{}", "{ }"] {
-        assert_eq!(post_json(&door, body).await, StatusCode::OK);
+        assert_eq!(post_json(&endpoint, body).await, StatusCode::OK);
     }
     all_settled(&relay).await;
     let replica = &relay.status().replicas[0];
@@ -404,7 +419,7 @@ async fn what_becomes_too_old_while_a_replica_is_away_is_dropped_and_counted() {
 
 /// The switches for injecting disk faults, and a sync counter.
 #[derive(Clone, Debug, Default)]
-struct Fate {
+struct InjectedDiskFaults {
     /// Whether appends fail because the disk is full.
     full: Arc<AtomicBool>,
     /// Whether syncs block.
@@ -414,9 +429,9 @@ struct Fate {
 }
 
 /// A real disk with injected faults.
-struct FatedDisk(FileDisk, Fate);
+struct FaultInjectingDisk(FileDisk, InjectedDiskFaults);
 
-impl Disk for FatedDisk {
+impl Disk for FaultInjectingDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
         self.0.list()
     }
@@ -454,127 +469,132 @@ impl Disk for FatedDisk {
 }
 
 /// Opens a queue for one replica on a disk with injected faults.
-fn fated_queue(folder: &Path, fate: &Fate) -> (Queue<FatedDisk>, Recovery) {
-    let disk = FatedDisk(FileDisk::open(folder).expect("the directory is not in use"), fate.clone());
+fn queue_with_faults(
+    directory: &Path,
+    fate: &InjectedDiskFaults,
+) -> (RelayQueue<FaultInjectingDisk>, QueueRecovery) {
+    let disk =
+        FaultInjectingDisk(FileDisk::open(directory).expect("the directory is not in use"), fate.clone());
     let config = QueueConfig {
         replicas: vec!["r0".to_owned()],
         bytes: 1 << 30,
         max_age: Millis::from_secs(600),
         salt: Salt::new([1; 16]),
     };
-    Queue::open(disk, config).expect("it is new")
+    RelayQueue::open(disk, config).expect("it is new")
 }
 
-fn fated_relay(folder: &Path, fate: &Fate, replica: String) -> Relay {
-    let (queue, recovery) = fated_queue(folder, fate);
-    let config = config(folder, [replica]);
+fn relay_with_faults(directory: &Path, fate: &InjectedDiskFaults, replica: String) -> Relay {
+    let (queue, recovery) = queue_with_faults(directory, fate);
+    let config = config(directory, [replica]);
     Relay::start_on(queue, recovery, config, &HttpClient::new()).expect("it starts")
 }
 
 /// Posts a body, asserts that it is rejected with 429 and a 30 s `Retry-After`, and returns the response
 /// text.
-async fn refused(door: &str) -> String {
-    let answer = HttpClient::new().post(door, "application/json", "{}", BOUNDS).await.expect("it answers");
+async fn post_expecting_rejection(endpoint: &str) -> String {
+    let answer =
+        HttpClient::new().post(endpoint, "application/json", "{}", BOUNDS).await.expect("it answers");
     assert_eq!(answer.status, StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(answer.retry_after, Some(Duration::from_secs(30)));
     String::from_utf8_lossy(&answer.body).into_owned()
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_to_the_client_and_taken_again_once_there_is_room() {
-    let (folder, fate) = (folder(), Fate::default());
+async fn a_full_disk_is_reported_to_the_client_and_writes_resume_when_space_is_freed() {
+    let (directory, fate) = (temp_directory(), InjectedDiskFaults::default());
     let (up, _) = replica(&[]).await;
-    let relay = fated_relay(folder.path(), &fate, up);
-    let door = door(&relay).await;
-    assert_eq!(post_json(&door, "{}").await, StatusCode::OK);
-    assert_eq!(get(&door, "/readyz").await.0, StatusCode::OK);
+    let relay = relay_with_faults(directory.path(), &fate, up);
+    let endpoint = serve_relay(&relay).await;
+    assert_eq!(post_json(&endpoint, "{}").await, StatusCode::OK);
+    assert_eq!(get(&endpoint, "/readyz").await.0, StatusCode::OK);
 
     fate.full.store(true, Relaxed);
-    let told = refused(&door).await;
-    assert!(told.contains("no space is left on the disk"), "{told}");
-    let (code, told) = get(&door, "/readyz").await;
+    let reported = post_expecting_rejection(&endpoint).await;
+    assert!(reported.contains("no space is left on the disk"), "{reported}");
+    let (code, reported) = get(&endpoint, "/readyz").await;
     assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(told.contains("the queue cannot be written"), "{told}");
-    assert_eq!(get(&door, "/livez").await.0, StatusCode::OK);
-    let status: Value = serde_json::from_str(&get(&door, "/v1/status").await.1).expect("it is JSON");
+    assert!(reported.contains("the queue cannot be written"), "{reported}");
+    assert_eq!(get(&endpoint, "/livez").await.0, StatusCode::OK);
+    let status: Value = serde_json::from_str(&get(&endpoint, "/v1/status").await.1).expect("it is JSON");
     assert_eq!((&status["queue"]["writable"], &status["door"]["unwritable"]), (&false.into(), &1.into()));
 
     fate.full.store(false, Relaxed);
     eventually("writable again", || relay.status().queue.writable).await;
-    assert_eq!(post_json(&door, "{}").await, StatusCode::OK);
+    assert_eq!(post_json(&endpoint, "{}").await, StatusCode::OK);
     all_settled(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, 2);
 }
 
 #[tokio::test]
-async fn a_disk_that_hangs_holds_the_first_client_for_a_while_and_no_other() {
-    let (folder, fate) = (folder(), Fate::default());
+async fn a_hung_disk_blocks_only_the_first_client_until_the_timeout() {
+    let (directory, fate) = (temp_directory(), InjectedDiskFaults::default());
     let (up, _) = replica(&[]).await;
-    let relay = fated_relay(folder.path(), &fate, up);
-    let door = door(&relay).await;
+    let relay = relay_with_faults(directory.path(), &fate, up);
+    let endpoint = serve_relay(&relay).await;
     fate.hangs.store(true, Relaxed);
     for _ in 0..5 {
-        let told = refused(&door).await;
-        assert!(told.contains("the relay's disk does not answer"), "{told}");
+        let reported = post_expecting_rejection(&endpoint).await;
+        assert!(reported.contains("the relay's disk does not answer"), "{reported}");
     }
-    let (code, told) = get(&door, "/readyz").await;
+    let (code, reported) = get(&endpoint, "/readyz").await;
     assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(told.contains("the disk does not answer"), "{told}");
+    assert!(reported.contains("the disk does not answer"), "{reported}");
     fate.hangs.store(false, Relaxed);
     eventually("writable again", || relay.status().queue.writable).await;
-    assert_eq!(post_json(&door, "{ }").await, StatusCode::OK);
+    assert_eq!(post_json(&endpoint, "{ }").await, StatusCode::OK);
     all_settled(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, 2, "the body whose commit timed out is also sent");
 }
 
 #[tokio::test]
-async fn a_body_that_waits_for_the_disk_keeps_its_room_after_its_client_was_given_up() {
-    let (folder, fate) = (folder(), Fate::default());
-    let (queue, _) = fated_queue(folder.path(), &fate);
-    let (keeper, thread) = Keeper::start(queue).expect("there is a thread");
-    let room = Door::with_room(keeper.clone(), Carried::default(), 8 * 1024);
-    let door = serve_at(free_port().await, room.routes()).await;
+async fn a_body_waiting_for_the_disk_keeps_its_memory_permit_after_a_timeout() {
+    let (directory, fate) = (temp_directory(), InjectedDiskFaults::default());
+    let (queue, _) = queue_with_faults(directory.path(), &fate);
+    let (writer, thread) = QueueWriter::start(queue).expect("there is a thread");
+    let capacity = RelayEndpoint::with_capacity(writer.clone(), SharedDeliveryState::default(), 8 * 1024);
+    let endpoint = serve_at(free_port().await, capacity.routes()).await;
     let large = || format!("{{{}}}", " ".repeat(5 * 1024));
     let post = async || {
-        let answer = HttpClient::new().post(&door, "application/json", large(), BOUNDS).await;
+        let answer = HttpClient::new().post(&endpoint, "application/json", large(), BOUNDS).await;
         let answer = answer.expect("it answers");
         (answer.status, String::from_utf8_lossy(&answer.body).into_owned())
     };
     fate.hangs.store(true, Relaxed);
-    let (status, told) = post().await;
+    let (status, reported) = post().await;
     assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
-    assert!(told.contains("the relay's disk does not answer"), "{told}");
+    assert!(reported.contains("the relay's disk does not answer"), "{reported}");
     for _ in 0..3 {
-        let (status, told) = post().await;
+        let (status, reported) = post().await;
         assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
-        assert!(told.contains("too much telemetry is waiting already"), "{told}");
+        assert!(reported.contains("too much telemetry is waiting already"), "{reported}");
     }
     fate.hangs.store(false, Relaxed);
-    eventually("durable", || keeper.status().committed == 1).await;
-    eventually("answering", || !keeper.is_stalled()).await;
+    eventually("durable", || writer.status().committed == 1).await;
+    eventually("answering", || !writer.is_stalled()).await;
     assert_eq!(post().await.0, StatusCode::OK, "the memory permit is released");
-    keeper.end().await;
-    thread.ended().await;
+    writer.stop().await;
+    thread.join().await;
 }
 
 #[tokio::test]
 async fn bodies_that_wait_together_share_a_sync() {
-    let (folder, fate) = (folder(), Fate::default());
-    let (queue, _) = fated_queue(folder.path(), &fate);
+    let (directory, fate) = (temp_directory(), InjectedDiskFaults::default());
+    let (queue, _) = queue_with_faults(directory.path(), &fate);
     let before = fate.syncs.load(Relaxed);
-    let (keeper, thread) = Keeper::start(queue).expect("there is a thread");
+    let (writer, thread) = QueueWriter::start(queue).expect("there is a thread");
     fate.hangs.store(true, Relaxed);
     let mut commits = tokio::task::JoinSet::new();
     for number in 0..50 {
-        let body = Kept {
-            speaker: Speaker::default(),
-            protocol: Protocol::Otlp,
+        let body = QueuedRequest {
+            speaker: QueueClient::default(),
+            protocol: IngestProtocol::Otlp,
             content_type: "application/json".to_owned(),
             content_encoding: None,
             body: vec![number],
         };
-        let keeper = keeper.clone();
-        commits.spawn(async move { keeper.ask_to_commit(body, None).await });
+        let writer = writer.clone();
+        commits.spawn(async move { writer.commit_without_timeout(body, None).await });
     }
     // The runtime has one thread, so all commits are submitted by the time this task resumes.
     tokio::task::yield_now().await;
@@ -583,23 +603,23 @@ async fn bodies_that_wait_together_share_a_sync() {
     while let Some(committed) = commits.join_next().await {
         assert_eq!(committed.expect("it ends"), Ok(()));
     }
-    assert_eq!(keeper.status().committed, 50);
+    assert_eq!(writer.status().committed, 50);
     let syncs = fate.syncs.load(Relaxed) - before;
     assert!(syncs <= 3, "{syncs} syncs");
-    keeper.end().await;
-    thread.ended().await;
+    writer.stop().await;
+    thread.join().await;
 }
 
 #[tokio::test]
-async fn a_replica_takes_no_source_for_silent_whose_relay_is_away() {
+async fn a_source_does_not_count_as_silent_while_its_relay_is_down() {
     const WINDOW: Millis = Millis::new(200);
     let parameters = Parameters::for_window(WINDOW);
     let parameters = MonitorParameters::of(Rules::NEWEST, &parameters);
     let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
-    let replica = serve_at(free_port().await, quorate_ingest::door::routes(monitor.clone()).0).await;
-    let folder = folder();
-    let relay = start(config(folder.path(), [replica])).expect("it starts");
-    let address = door(&relay).await.replace("/v1/metrics", "/v1/samples");
+    let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
+    let directory = temp_directory();
+    let relay = start(config(directory.path(), [replica])).expect("it starts");
+    let address = serve_relay(&relay).await.replace("/v1/metrics", "/v1/samples");
     let sample = json!({"name": "m", "at_ms": wall_clock(), "value": 1, "kind": "gauge"});
     let body = json!({"source": "etl", "samples": [sample]}).to_string();
     HttpClient::new().post(&address, "application/json", body, BOUNDS).await.expect("it answers");
@@ -607,7 +627,7 @@ async fn a_replica_takes_no_source_for_silent_whose_relay_is_away() {
         let closed = monitor.close(window).await.expect("it is open");
         closed.unseen.unheard.iter().any(|source| source.as_str() == "etl")
     };
-    let heard = async {
+    let received = async {
         loop {
             let window = WindowIndex::containing(wall_clock(), WINDOW);
             tokio::time::sleep(Duration::from_millis(2 * WINDOW.as_millis())).await;
@@ -616,29 +636,31 @@ async fn a_replica_takes_no_source_for_silent_whose_relay_is_away() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(90), heard).await.expect("delivery is confirmed for a window");
+    tokio::time::timeout(Duration::from_secs(90), received)
+        .await
+        .expect("delivery is confirmed for a window");
     relay.stop().await;
     assert!(unheard(WindowIndex::containing(wall_clock(), WINDOW).next()).await);
-    let told = monitor.counters().sources();
-    let etl = told.by_source.iter().find(|(source, _)| source.as_str() == "etl");
-    assert!(etl.is_some_and(|(_, counts)| counts.unheard), "{told:?}");
+    let reported = monitor.counters().sources();
+    let etl = reported.by_source.iter().find(|(source, _)| source.as_str() == "etl");
+    assert!(etl.is_some_and(|(_, counts)| counts.unheard), "{reported:?}");
 }
 
 #[tokio::test]
-async fn an_exporter_hears_of_its_quota_from_a_replica_and_through_a_relay() {
+async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
     const WINDOW: Millis = Millis::from_secs(10);
     let parameters = Parameters { series_limit: 1, ..Parameters::for_window(WINDOW) };
     let began = wall_clock();
     let (monitor, _) =
         task::spawn(Monitor::new(MonitorParameters::of(Rules::NEWEST, &parameters), began), wall_clock);
-    let replica = serve_at(free_port().await, quorate_ingest::door::routes(monitor.clone()).0).await;
-    let folder = folder();
-    let relay = start(config(folder.path(), [replica.clone()])).expect("it starts");
-    let warning = async |door: &str, source: &str| {
+    let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
+    let directory = temp_directory();
+    let relay = start(config(directory.path(), [replica.clone()])).expect("it starts");
+    let warning = async |endpoint: &str, source: &str| {
         let samples =
             ["a", "b", "c"].map(|name| json!({"name": name, "at_ms": began, "value": 1, "kind": "gauge"}));
         let body = json!({"source": source, "samples": samples}).to_string();
-        let address = door.replace("/v1/metrics", "/v1/samples");
+        let address = endpoint.replace("/v1/metrics", "/v1/samples");
         let answer =
             HttpClient::new().post(&address, "application/json", body, BOUNDS).await.expect("it answers");
         let answer: Value = serde_json::from_slice(&answer.body).expect("it is JSON");
@@ -646,29 +668,29 @@ async fn an_exporter_hears_of_its_quota_from_a_replica_and_through_a_relay() {
     };
     assert_eq!(warning(&replica, "etl").await, None);
     monitor.close(WindowIndex::containing(began, WINDOW)).await.expect("it is open");
-    let told = warning(&replica, "etl").await;
+    let reported = warning(&replica, "etl").await;
     assert!(
-        told.as_ref().is_some_and(|told| told.contains("2 series found no room in the report")),
-        "{told:?}"
+        reported.as_ref().is_some_and(|reported| reported.contains("2 series found no room in the report")),
+        "{reported:?}"
     );
-    let door = door(&relay).await;
+    let endpoint = serve_relay(&relay).await;
     let relayed = async {
-        while warning(&door, "etl").await != told {
+        while warning(&endpoint, "etl").await != reported {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(90), relayed).await.expect("the relay forwards the warning");
-    assert_eq!(warning(&door, "another").await, None);
+    assert_eq!(warning(&endpoint, "another").await, None);
 }
 
 #[tokio::test]
 async fn lost_lineage_events_reach_the_replica_and_the_next_response_reports_them() {
     let parameters = MonitorParameters::of(Rules::NEWEST, &Parameters::for_window(Millis::from_secs(10)));
     let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
-    let replica = serve_at(free_port().await, quorate_ingest::door::routes(monitor).0).await;
-    let directory = folder();
+    let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor).0).await;
+    let directory = temp_directory();
     let relay = start(config(directory.path(), [replica])).expect("it starts");
-    let address = door(&relay).await.replace("/v1/metrics", "/api/v1/lineage");
+    let address = serve_relay(&relay).await.replace("/v1/metrics", "/api/v1/lineage");
     let post = async |time: &str| {
         let event = json!({
             "eventTime": time, "eventType": "START", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"},

@@ -6,8 +6,8 @@
 //!
 //! 1. [`windows`]: the monitor closes a window when it is due, and the cycle reports its contents.
 //! 2. Consensus orders the report, along with the other commands that [`endorsements`] submits.
-//! 3. A committed block is folded, analyzed and used for planning. The changes go to the API ([`Published`],
-//!    [`feed`]), the [`traces`](CycleTimes), the metrics, the [`Board`], the [`events`] and the [`store`].
+//! 3. A committed block is folded, analyzed and used for planning. The changes go to the API ([`StatePublisher`],
+//!    [`feed`]), the [`traces`](CycleTimes), the metrics, the [`ReplicaStatusBuilder`], the [`events`] and the [`store`].
 //! 4. [`endorsements`] persists and then sends this replica's signatures. A plan's quorum certificate is
 //!    ordered like a report, and a head's is served by the [`feed`].
 //! 5. [`oversight`] applies the measures that conduct and drills require of this replica, and measures its
@@ -18,12 +18,12 @@
 //! already reflected in the status. Invariant: journal records that must be durable go to the consensus task,
 //! which owns the journal, in the same request as the messages that depend on them.
 
+mod context;
 mod endorsements;
 mod events;
 mod feed;
 mod oversight;
 mod store;
-mod surroundings;
 #[cfg(test)]
 mod tests;
 mod windows;
@@ -31,29 +31,33 @@ mod windows;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-pub(crate) use self::surroundings::Surroundings;
+pub(crate) use self::context::ControlContext;
 use self::{
-    endorsements::{Endorsements, Leaving},
-    events::Events,
-    feed::Served,
+    endorsements::{ConsensusRequestSender, OutgoingBatch},
+    events::ReplicaEventEmitter,
+    feed::FeedPublisher,
     oversight::Oversight,
-    store::Store,
-    windows::Windows,
+    store::StoreHandle,
+    windows::WindowCloser,
 };
 use crate::{
-    board::Board, gate::Gate, metrics::Metrics, outside::Outside, published::Published,
-    tracing_cycle::CycleTimes,
+    external::ExternalState, gate::Gate, metrics::Metrics, publisher::StatePublisher,
+    status_builder::ReplicaStatusBuilder, tracing_cycle::CycleTimes,
 };
 use quorate_api::status::StatusSnapshot;
-use quorate_consensus::{Base, CommittedBlock, Snapshot, SnapshotId, StableCheckpoint, journal::TornTail};
+use quorate_consensus::{
+    CheckpointRecord, CommittedBlock, SnapshotId, StableCheckpoint, StateSnapshot, journal::TornTail,
+};
 use quorate_consensus_io::{
-    task::{ConsensusStatus, Event},
+    task::{ConsensusEvent, ConsensusStatus},
     transport::LinkSender,
 };
-use quorate_cycle::{Alarm, Cycle, Decided, Folded, Output, Reporting, Seal};
-use quorate_execute::feed::{Feed, Recalled};
-use quorate_knowledge::{fold::RestoreError, log::change::Change};
-use quorate_monitor::Closed;
+use quorate_cycle::{
+    Cycle, CycleAlarm, CycleOutput, CycleResult, FoldedBlock, ReportSchedule, SigningRecord,
+};
+use quorate_execute::feed::{Feed, RestoredDocuments};
+use quorate_knowledge::{fold::RestoreError, log::change::FoldChange};
+use quorate_monitor::WindowResult;
 use quorate_runtime::clock;
 use quorate_types::{Height, ReplicaIndex, WindowIndex};
 
@@ -62,17 +66,17 @@ const LOG_TARGET: &str = "quorate::replica::control";
 /// The data recovered at startup: the journal entries after the cycle's state, and the previously served
 /// documents from the database.
 #[derive(Debug, Default)]
-pub(crate) struct Remembered {
-    pub(crate) base: Option<Base>,
-    pub(crate) seals: Vec<Seal>,
+pub(crate) struct ControlRecoveryData {
+    pub(crate) base: Option<CheckpointRecord>,
+    pub(crate) seals: Vec<SigningRecord>,
     pub(crate) blocks: Vec<CommittedBlock>,
     pub(crate) torn: Option<TornTail>,
     /// The signing record of the previous epoch's last report, if the current epoch has just started.
-    pub(crate) reported: Option<Seal>,
-    pub(crate) served: Recalled,
+    pub(crate) reported: Option<SigningRecord>,
+    pub(crate) served: RestoredDocuments,
 }
 
-impl Remembered {
+impl ControlRecoveryData {
     /// Returns the newest committed height.
     pub(crate) fn height(&self) -> Height {
         let base = self.base.as_ref().map_or(Height::ZERO, |base| base.checkpoint.height());
@@ -82,7 +86,7 @@ impl Remembered {
 
 /// The reason why the control task exited.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum ControlExit {
     /// The task was asked to stop.
     Stopped,
     /// The epoch is over, and a quorum has certified its end.
@@ -93,26 +97,26 @@ pub(crate) enum Ended {
     Unreadable(Height, RestoreError),
 }
 
-pub(crate) struct Control {
+pub(crate) struct ControlTask {
     me: ReplicaIndex,
     cycle: Cycle,
     gate: Gate,
-    windows: Windows,
-    endorsements: Endorsements,
-    published: Published,
-    feed: Served,
+    windows: WindowCloser,
+    endorsements: ConsensusRequestSender,
+    published: StatePublisher,
+    feed: FeedPublisher,
     times: CycleTimes,
     metrics: Arc<Metrics>,
-    board: Board,
+    status_builder: ReplicaStatusBuilder,
     status: watch::Sender<StatusSnapshot>,
-    events: Events,
-    store: Store,
+    events: ReplicaEventEmitter,
+    store: StoreHandle,
     oversight: Oversight,
     /// The consensus status, sampled on each tick together with the peer links.
     consensus: watch::Receiver<ConsensusStatus>,
     links: LinkSender,
     /// External dependencies, shown in the status.
-    outside: Outside,
+    outside: ExternalState,
     /// Whether the journal is being replayed. Nothing is sent during replay, because it was sent before the
     /// restart.
     replaying: bool,
@@ -122,35 +126,35 @@ pub(crate) struct Control {
     ended: Option<Height>,
 }
 
-impl Control {
+impl ControlTask {
     /// Replays the recovered journal, then runs until it is stopped. `http` is the address to report in the
     /// ready event.
     pub(crate) async fn run(
         cycle: Cycle,
         feed: Feed,
-        around: Surroundings,
-        recovered: Remembered,
+        around: ControlContext,
+        recovered: ControlRecoveryData,
         http: String,
-    ) -> Ended {
-        let (mut control, mut inputs) = around.hand_out(cycle, feed);
+    ) -> ControlExit {
+        let (mut control, mut inputs) = around.into_control(cycle, feed);
         let height = recovered.height();
         control.replay(recovered).await;
         control.events.ready(http, height);
-        let beat = Reporting::beat(&control.cycle.state().genesis().parameters);
+        let beat = ReportSchedule::check_interval(&control.cycle.state().genesis().parameters);
         let mut beats = tokio::time::interval(Duration::from_millis(beat.as_millis()));
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 event = inputs.consensus.recv() => match event {
-                    Some(event) => if let Err(unreadable) = control.take(event).await { return unreadable },
-                    None => return Ended::ConsensusGone,
+                    Some(event) => if let Err(unreadable) = control.handle_consensus_event(event).await { return unreadable },
+                    None => return ControlExit::ConsensusGone,
                 },
                 Some(submission) = inputs.submissions.next() => control.endorsements.order(submission).await,
                 (window, closed) = control.windows.next() => control.report(window, closed),
-                _ = beats.tick() => control.beat().await,
-                () = stopped(&mut inputs.stop) => return Ended::Stopped,
+                _ = beats.tick() => control.tick().await,
+                () = wait_for_stop(&mut inputs.stop) => return ControlExit::Stopped,
             }
-            control.carry_out().await;
+            control.execute_outputs().await;
         }
     }
 
@@ -158,8 +162,8 @@ impl Control {
         target = LOG_TARGET,
         name = "replay", skip_all, fields(blocks = recovered.blocks.len())
     )]
-    async fn replay(&mut self, recovered: Remembered) {
-        let Remembered { base, seals, blocks, torn, served, reported } = recovered;
+    async fn replay(&mut self, recovered: ControlRecoveryData) {
+        let ControlRecoveryData { base, seals, blocks, torn, served, reported } = recovered;
         if let Some(torn) = torn {
             tracing::warn!(target: LOG_TARGET, ?torn, "truncated a partially written record at the end of the journal");
         }
@@ -169,16 +173,19 @@ impl Control {
         }
         let (parameters, now) = (self.cycle.state().genesis().parameters, clock::wall_clock());
         match &reported {
-            Some(Seal::Report { window, .. }) => self.windows.go_on_after(*window, parameters),
-            Some(Seal::Endorsed { .. } | Seal::Forgotten(_) | Seal::Conduct { .. }) | None => {
+            Some(SigningRecord::Report { window, .. }) => self.windows.continue_after(*window, parameters),
+            Some(
+                SigningRecord::Endorsed { .. } | SigningRecord::Forgotten(_) | SigningRecord::Conduct { .. },
+            )
+            | None => {
                 self.windows.resume_after(self.cycle.newest_report(), parameters, now);
             }
         }
         self.set_replaying(true);
-        self.restored();
-        self.feed.recall(served);
+        self.on_state_restored();
+        self.feed.restore_documents(served);
         if let Some(base) = &base {
-            self.store.begin_above(base.checkpoint.height());
+            self.store.restart_above(base.checkpoint.height());
         }
         for committed in blocks {
             self.commit(&committed).await;
@@ -188,7 +195,7 @@ impl Control {
             self.cycle.report_again(reported, now);
         }
         self.cycle.resubmit();
-        self.carry_out().await;
+        self.execute_outputs().await;
         self.publish();
     }
 
@@ -199,32 +206,37 @@ impl Control {
 
     /// Runs the periodic work: refreshes the status, closes windows whose grace period is over, then runs the
     /// cycle's timers.
-    async fn beat(&mut self) {
+    async fn tick(&mut self) {
         let now = clock::wall_clock();
         let (consensus, links) = (self.consensus.borrow().clone(), self.links.status());
         let store = self.store.progress();
         self.gate.observe(&consensus, &links, store.as_ref().map(|store| store.applied));
         let blockers = self.gate.blockers();
-        self.board.look(&consensus, &links, store, blockers, self.cycle.state(), now);
-        self.board.weigh(&self.outside, self.cycle.state(), now);
-        self.oversight.steer(&self.cycle, &links, &self.endorsements).await;
+        self.status_builder.poll_components(&consensus, &links, store, blockers, self.cycle.state(), now);
+        self.status_builder.update_dependencies(&self.outside, self.cycle.state(), now);
+        self.oversight.sync_precautions_and_faults(&self.cycle, &links, &self.endorsements).await;
         let vitals = self.oversight.measure(self.cycle.state(), &consensus, &links, now);
-        self.board.oversee(vitals, self.oversight.drill_report(), blockers, self.cycle.state());
+        self.status_builder.update_health(
+            vitals,
+            self.oversight.drill_report(),
+            blockers,
+            self.cycle.state(),
+        );
         self.windows.close_due(now).await;
         if self.gate.may_report() {
             self.cycle.tick(now);
         } else {
             self.cycle.pass(now);
         }
-        self.board.set_reported(self.cycle.newest_report());
+        self.status_builder.set_reported(self.cycle.newest_report());
         self.publish();
     }
 
     /// Reports a window that the monitor has closed.
-    fn report(&mut self, window: WindowIndex, closed: Option<Closed>) {
-        let Some(Closed { summary, unseen, .. }) = closed else { return };
-        self.board.sources(&self.windows.sources(), self.windows.catalog());
-        self.published.arrived(self.windows.unselected(), self.windows.catalog());
+    fn report(&mut self, window: WindowIndex, closed: Option<WindowResult>) {
+        let Some(WindowResult { summary, unseen, .. }) = closed else { return };
+        self.status_builder.update_sources(&self.windows.sources(), self.windows.catalog());
+        self.published.publish_ingested_series(self.windows.unselected(), self.windows.catalog());
         if !self.gate.may_report() {
             tracing::debug!(
                 target: LOG_TARGET,
@@ -237,32 +249,34 @@ impl Control {
         let now = clock::wall_clock();
         self.times.reported(window, now);
         if unseen.is_empty() {
-            self.board.set_whole(window);
+            self.status_builder.set_complete_window(window);
         }
-        self.cycle.testify(window, &self.consensus.borrow().observed);
+        self.cycle.submit_conduct_statement(window, &self.consensus.borrow().observed);
         self.cycle.report(window, summary, &unseen, now);
     }
 
     /// Handles an event from consensus.
-    async fn take(&mut self, event: Event) -> Result<(), Ended> {
+    async fn handle_consensus_event(&mut self, event: ConsensusEvent) -> Result<(), ControlExit> {
         match event {
-            Event::Committed(committed) => self.commit(&committed).await,
-            Event::Endorsement { from, endorsement } => {
+            ConsensusEvent::Committed(committed) => self.commit(&committed).await,
+            ConsensusEvent::Endorsement { from, endorsement } => {
                 if let Err(error) = self.cycle.receive(from, endorsement) {
-                    self.board.bad_signature(from, &error, clock::wall_clock());
-                    self.endorsements.refuse(from).await;
+                    self.status_builder.bad_signature(from, &error, clock::wall_clock());
+                    self.endorsements.report_invalid_endorsement(from).await;
                 }
             }
-            Event::Evidence(evidence) => self.cycle.accuse(*evidence),
-            Event::PeerConnected(peer) => self.endorsements.remind(peer, &self.cycle).await,
-            Event::Stable(stable) => {
+            ConsensusEvent::Evidence(evidence) => self.cycle.accuse(*evidence),
+            ConsensusEvent::PeerConnected(peer) => {
+                self.endorsements.resend_endorsements(peer, &self.cycle).await
+            }
+            ConsensusEvent::Stable(stable) => {
                 self.events.checkpoint(stable.height(), stable.checkpoint().state.root());
                 if self.ended == Some(stable.height()) {
-                    return Err(Ended::Epoch);
+                    return Err(ControlExit::Epoch);
                 }
             }
-            Event::Diverged { certified, own } => self.diverge(&certified, own),
-            Event::Installed { checkpoint, snapshot } => self.install(&checkpoint, &snapshot)?,
+            ConsensusEvent::Diverged { certified, own } => self.on_divergence(&certified, own),
+            ConsensusEvent::Installed { checkpoint, snapshot } => self.install(&checkpoint, &snapshot)?,
         }
         Ok(())
     }
@@ -275,39 +289,41 @@ impl Control {
         }
         let height = committed.block.height();
         self.cycle.commit(&committed.block);
-        self.carry_out().await;
+        self.execute_outputs().await;
         let interval = self.cycle.state().genesis().parameters.checkpoint_interval;
         self.ended = self.cycle.state().next_root().map(|_| height);
         if self.ended.is_some() || height.number().is_multiple_of(interval) {
             let ends = self.cycle.end_with(committed);
-            self.endorsements.name_state(height, &self.cycle, self.installed, ends).await;
+            self.endorsements.submit_checkpoint(height, &self.cycle, self.installed, ends).await;
         }
     }
 
     /// Executes the cycle's outputs in order.
-    async fn carry_out(&mut self) {
-        let mut leaving = Leaving::default();
+    async fn execute_outputs(&mut self) {
+        let mut leaving = OutgoingBatch::default();
         let (mut heads, mut advice) = (Vec::new(), Vec::new());
-        let mut changed = self.events.is_waiting();
+        let mut changed = self.events.has_buffered_events();
         while let Some(output) = self.cycle.poll_output() {
             changed = true;
             match output {
-                Output::Folded(folded) => self.folded(folded),
-                Output::Decided(decided) => self.decided(&decided),
-                Output::Seal(seal) => leaving.note(&seal),
-                Output::Endorse(endorsement) => leaving.endorse(endorsement),
-                Output::Submit(command) => leaving.submit(command),
-                Output::PlanCertified(plan) => {
+                CycleOutput::Folded(folded) => self.on_block_folded(folded),
+                CycleOutput::Decided(decided) => self.on_decision(&decided),
+                CycleOutput::Seal(seal) => leaving.add_signing_record(&seal),
+                CycleOutput::Endorse(endorsement) => leaving.endorse(endorsement),
+                CycleOutput::Submit(command) => leaving.submit(command),
+                CycleOutput::PlanCertified(plan) => {
                     self.times.certified(plan.document().seq, clock::wall_clock());
                     self.events.certified(&plan);
                 }
-                Output::HeadCertified(head) => heads.push(head),
-                Output::AdviceCertified { policy, advice: certified } => advice.push((policy, certified)),
-                Output::Alarm(alarm) => self.alarm(&alarm),
+                CycleOutput::HeadCertified(head) => heads.push(head),
+                CycleOutput::AdviceCertified { policy, advice: certified } => {
+                    advice.push((policy, certified))
+                }
+                CycleOutput::Alarm(alarm) => self.alarm(&alarm),
             }
         }
         if self.replaying {
-            leaving.keep_notes_only();
+            leaving.keep_records_only();
         }
         leaving
             .commands()
@@ -321,9 +337,9 @@ impl Control {
         }
         for head in heads {
             if !self.replaying {
-                self.store.head(&head);
+                self.store.push_head(&head);
             }
-            self.board.head(head.document());
+            self.status_builder.record_head(head.document());
             self.feed.head(*head);
         }
         advice.into_iter().for_each(|(policy, advice)| self.feed.advice(&policy, *advice));
@@ -333,61 +349,61 @@ impl Control {
     }
 
     /// Passes a block's changes to each component.
-    fn folded(&mut self, folded: Folded) {
+    fn on_block_folded(&mut self, folded: FoldedBlock) {
         let (now, state) = (clock::wall_clock(), self.cycle.state());
-        let Folded { block, changes, .. } = &folded;
-        self.published.changed(changes, state);
-        self.feed.changed(changes, state);
-        self.times.changed(changes, now);
+        let FoldedBlock { block, changes, .. } = &folded;
+        self.published.publish_changes(changes, state);
+        self.feed.apply_changes(changes, state);
+        self.times.record_changes(changes, now);
         let since_close = |cycle| self.times.since_close(cycle, now);
         for change in changes {
             self.metrics.changed(change);
-            if let Change::PlanLogged(plan) = change {
+            if let FoldChange::PlanLogged(plan) = change {
                 // Skip the latency metric while catching up, because the plan was logged by the other
                 // replicas long before.
                 if !self.replaying && !self.consensus.borrow().is_behind() {
                     self.metrics.plan_took(since_close(plan.document().seq));
                 }
-            } else if let Change::PoliciesChanged(change) = change {
+            } else if let FoldChange::PoliciesChanged(change) = change {
                 self.metrics.drop_removed(&change.targets, state.genesis());
-                self.windows.follow(state);
-                self.gate.retime(state.genesis());
-                self.board.retime(state.genesis());
+                self.windows.apply_policies(state);
+                self.gate.update_clock_tolerance(state.genesis());
+                self.status_builder.update_parameters(state.genesis());
             }
         }
         if !self.replaying {
-            self.oversight.folded(&folded, state, since_close, now);
+            self.oversight.on_block_folded(&folded, state, since_close, now);
         }
-        self.events.changed(changes, since_close);
-        self.board.folded(&folded, state);
-        self.show();
-        self.published.ordered(changes, block);
+        self.events.record_changes(changes, since_close);
+        self.status_builder.apply_block(&folded, state);
+        self.publish_status();
+        self.published.publish_outcomes(changes, block);
         if self.gate.may_store() {
-            self.store.folded(folded);
+            self.store.push_block(folded);
         } else {
             // The store folds these blocks itself, starting from a certified state.
-            self.store.begin_above(folded.block.height());
+            self.store.restart_above(folded.block.height());
         }
     }
 
     /// Passes the cycle's findings and plans to each component.
-    fn decided(&mut self, decided: &Decided) {
+    fn on_decision(&mut self, decided: &CycleResult) {
         self.times.decided(decided, clock::wall_clock());
-        self.board.decided(&decided.report, &self.cycle);
+        self.status_builder.update_blocked_policies(&decided.report, &self.cycle);
         if let Some(bundle) = &decided.bundle {
-            self.feed.bundle(bundle);
+            self.feed.add_bundle(bundle);
         }
-        self.events.decided(decided);
+        self.events.plans_derived(decided);
     }
 
-    fn alarm(&mut self, alarm: &Alarm) {
-        let by = self.board.alarm(alarm, self.me, clock::wall_clock());
+    fn alarm(&mut self, alarm: &CycleAlarm) {
+        let by = self.status_builder.raise_alarm(alarm, self.me, clock::wall_clock());
         self.events.alarm(&by, alarm);
     }
 
     /// Handles divergence from the certified state: raises an alarm and stops endorsing until that state is
     /// installed.
-    fn diverge(&mut self, certified: &StableCheckpoint, own: SnapshotId) {
+    fn on_divergence(&mut self, certified: &StableCheckpoint, own: SnapshotId) {
         let (height, certified) = (certified.height(), certified.checkpoint().state.root());
         let own = own.root();
         let detail = format!(
@@ -397,55 +413,59 @@ impl Control {
             target: LOG_TARGET, %height, %certified, %own, "this replica's state differs from the certified state"
         );
         self.gate.diverge(height);
-        self.board.diverged(detail.clone(), self.me, clock::wall_clock());
+        self.status_builder.raise_divergence_alarm(detail.clone(), self.me, clock::wall_clock());
         self.events.diverged(detail);
         self.publish();
     }
 
     /// Installs a certified state from peers or from the journal.
-    fn install(&mut self, checkpoint: &StableCheckpoint, snapshot: &Snapshot) -> Result<(), Ended> {
+    fn install(
+        &mut self,
+        checkpoint: &StableCheckpoint,
+        snapshot: &StateSnapshot,
+    ) -> Result<(), ControlExit> {
         let (height, state) = (checkpoint.height(), snapshot.id().root());
         if let Err(error) = self.cycle.install(&snapshot.to_bytes()) {
-            return Err(Ended::Unreadable(height, error));
+            return Err(ControlExit::Unreadable(height, error));
         }
         tracing::info!(target: LOG_TARGET, %height, %state, "installed a certified state");
         self.installed = height;
         self.gate.state_installed();
-        self.restored();
-        self.store.begin_above(height);
+        self.on_state_restored();
+        self.store.restart_above(height);
         self.events.installed(height, state);
         self.publish();
         Ok(())
     }
 
     /// Updates the API data and the status from a restored state.
-    fn restored(&mut self) {
+    fn on_state_restored(&mut self) {
         let state = self.cycle.state();
-        self.windows.follow(state);
-        self.gate.retime(state.genesis());
-        self.board.retime(state.genesis());
-        self.board.restored(state);
-        self.feed.restored(state);
-        self.published.state(state);
-        self.show();
-        self.published.passed_over(self.cycle.state());
+        self.windows.apply_policies(state);
+        self.gate.update_clock_tolerance(state.genesis());
+        self.status_builder.update_parameters(state.genesis());
+        self.status_builder.restore_from(state);
+        self.feed.restore_from(state);
+        self.published.publish_state(state);
+        self.publish_status();
+        self.published.publish_skipped_outcomes(self.cycle.state());
     }
 
     /// Updates which endorsements the cycle must withhold, then publishes the status.
     fn publish(&mut self) {
         self.cycle.withhold(self.gate.withheld());
-        self.show();
+        self.publish_status();
     }
 
     /// Publishes the status, then emits the buffered events.
-    fn show(&mut self) {
-        self.board.refused(self.published.refused());
-        self.status.send_if_modified(|shown| self.board.show(shown));
-        self.events.tell();
+    fn publish_status(&mut self) {
+        self.status_builder.update_rejections(self.published.refused());
+        self.status.send_if_modified(|shown| self.status_builder.publish_into(shown));
+        self.events.flush();
     }
 }
 
-async fn stopped(stop: &mut watch::Receiver<bool>) {
+async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     // A dropped sender also means stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }

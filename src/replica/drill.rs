@@ -17,40 +17,48 @@ use axum::{
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::watch;
 
-use crate::pace::{BEFORE_A_DRILL, PaceLog};
-use quorate_api::status::{DrillReport, Pace};
-use quorate_consensus_io::{task::Hindrance, transport::LinksStatus};
-use quorate_knowledge::conduct::{DrillRecord, Trouble};
+use crate::pace::{DRILL_BASELINE_PERIOD, PaceLog};
+use quorate_api::status::{DrillMeasurements, DrillReport};
+use quorate_consensus_io::{task::InjectedFaults, transport::LinksStatus};
+use quorate_knowledge::conduct::{DrillFault, DrillRecord};
 use quorate_types::{CommitteeSize, Millis, ReplicaIndex, UnixMillis};
 
 /// The margin added to silence timeouts. A peer sends a report in every window, so it counts as failed after
 /// two windows plus this margin without a frame.
-const SILENCE_BEYOND_WINDOWS: Millis = Millis::from_secs(3);
+const SILENCE_MARGIN: Millis = Millis::from_secs(3);
 
 /// The local state of a drill whose start this replica observed.
 #[derive(Debug)]
 pub(crate) struct LocalDrill {
     me: ReplicaIndex,
     record: DrillRecord,
-    began: UnixMillis,
+    started_at: UnixMillis,
     /// For each peer outside the drill, the number of frames received and the time of the last one, relative
     /// to the start of the drill.
-    heard: BTreeMap<ReplicaIndex, (u64, Millis)>,
+    peer_activity: BTreeMap<ReplicaIndex, (u64, Millis)>,
     /// The latest agreed time, and when it last changed, relative to the start of the drill.
     agreed: (Option<UnixMillis>, Millis),
     report: DrillReport,
 }
 
 impl LocalDrill {
-    pub(crate) fn begin(me: ReplicaIndex, record: DrillRecord, pace: &PaceLog, now: UnixMillis) -> Self {
-        let (before, during) = (pace.of(now.minus(BEFORE_A_DRILL)..now), Pace::default());
+    pub(crate) fn start(me: ReplicaIndex, record: DrillRecord, pace: &PaceLog, now: UnixMillis) -> Self {
+        let (before, during) =
+            (pace.summarize(now.minus(DRILL_BASELINE_PERIOD)..now), DrillMeasurements::default());
         let report = DrillReport { request: record.request, is_over: false, ended_for: None, before, during };
-        Self { me, record, began: now, heard: BTreeMap::new(), agreed: (None, Millis::ZERO), report }
+        Self {
+            me,
+            record,
+            started_at: now,
+            peer_activity: BTreeMap::new(),
+            agreed: (None, Millis::ZERO),
+            report,
+        }
     }
 
     /// Updates the measurements and checks whether the drill must end. `elapsed` is the monotonic time since
     /// its start. `ordered` is the drill that is running according to the log.
-    pub(crate) fn follow(
+    pub(crate) fn update(
         &mut self,
         elapsed: Millis,
         ordered: Option<&DrillRecord>,
@@ -63,11 +71,12 @@ impl LocalDrill {
         let DrillRecord { request, drill, .. } = &self.record;
         if drill.replicas.contains(&self.me) {
             for link in links.peers.iter().filter(|link| !drill.replicas.contains(&link.peer)) {
-                let (frames, last) = self.heard.entry(link.peer).or_insert((link.received_frames, elapsed));
+                let (frames, last) =
+                    self.peer_activity.entry(link.peer).or_insert((link.received_frames, elapsed));
                 if std::mem::replace(frames, link.received_frames) != link.received_frames {
                     *last = elapsed;
                 }
-                let is_silent = elapsed > last.plus(window.times(2)).plus(SILENCE_BEYOND_WINDOWS);
+                let is_silent = elapsed > last.plus(window.times(2)).plus(SILENCE_MARGIN);
                 if is_silent || link.sending_since.is_none() || link.receiving_since.is_none() {
                     self.report.ended_for = Some(format!("it lost contact with {}", link.peer));
                 }
@@ -75,41 +84,43 @@ impl LocalDrill {
             if agreed != self.agreed.0 {
                 self.agreed = (agreed, elapsed);
             }
-            if elapsed > self.agreed.1.plus(window.times(3)).plus(SILENCE_BEYOND_WINDOWS) {
+            if elapsed > self.agreed.1.plus(window.times(3)).plus(SILENCE_MARGIN) {
                 self.report.ended_for.get_or_insert_with(|| "windows stopped closing".to_owned());
             }
         }
         let is_ordered = ordered.is_some_and(|ordered| ordered.request == *request);
         self.report.is_over = !is_ordered || elapsed >= drill.lasts_ms || self.report.ended_for.is_some();
-        self.report.during = pace.of(self.began..self.began.plus(elapsed.min(drill.lasts_ms)));
+        self.report.during =
+            pace.summarize(self.started_at..self.started_at.plus(elapsed.min(drill.lasts_ms)));
     }
 
     /// Returns the fault that this replica is currently injecting.
-    pub(crate) fn trouble(&self) -> Option<&Trouble> {
+    pub(crate) fn active_fault(&self) -> Option<&DrillFault> {
         let drill = &self.record.drill;
         (!self.report.is_over && drill.replicas.contains(&self.me)).then_some(&drill.trouble)
     }
 
     /// Returns the faults to inject into consensus for the current drill.
-    pub(crate) fn hindrance(&self, size: CommitteeSize) -> Hindrance {
-        let (none, span) = (Hindrance::default(), |span: &Millis| Duration::from_millis(span.as_millis()));
-        match self.trouble() {
-            Some(Trouble::StopLeader {}) => Hindrance { withholds_proposals: true, ..none },
-            Some(Trouble::DelayLinks { by_ms }) => Hindrance { link_delay: span(by_ms), ..none },
-            Some(Trouble::CutLinks { peers }) => {
+    pub(crate) fn consensus_faults(&self, size: CommitteeSize) -> InjectedFaults {
+        let (none, span) =
+            (InjectedFaults::default(), |span: &Millis| Duration::from_millis(span.as_millis()));
+        match self.active_fault() {
+            Some(DrillFault::StopLeader {}) => InjectedFaults { withholds_proposals: true, ..none },
+            Some(DrillFault::DelayLinks { by_ms }) => InjectedFaults { link_delay: span(by_ms), ..none },
+            Some(DrillFault::CutLinks { peers }) => {
                 let is_cut = |peer: &ReplicaIndex| peers.is_empty() || peers.contains(peer);
                 // Keep receiving if no link to a replica outside the drill would remain. Otherwise the end of
                 // the drill would never arrive.
                 let is_deaf =
-                    size.places().any(|peer| !is_cut(&peer) && !self.record.drill.replicas.contains(&peer));
-                Hindrance {
-                    cut: size.places().filter(|peer| *peer != self.me && is_cut(peer)).collect(),
+                    size.indices().any(|peer| !is_cut(&peer) && !self.record.drill.replicas.contains(&peer));
+                InjectedFaults {
+                    cut: size.indices().filter(|peer| *peer != self.me && is_cut(peer)).collect(),
                     is_deaf,
                     ..none
                 }
             }
-            Some(Trouble::SlowDisk { by_ms }) => Hindrance { sync_delay: span(by_ms), ..none },
-            Some(Trouble::StopPostgres {} | Trouble::StopRelay {}) | None => none,
+            Some(DrillFault::SlowDisk { by_ms }) => InjectedFaults { sync_delay: span(by_ms), ..none },
+            Some(DrillFault::StopPostgres {} | DrillFault::StopRelay {}) | None => none,
         }
     }
 
@@ -120,9 +131,9 @@ impl LocalDrill {
 
 /// Wraps the ingest endpoint so that it returns 503 during a drill that stops the relay. A relay keeps
 /// rejected requests and resends them later.
-pub(crate) fn drilled(door: Router, trouble: watch::Receiver<Option<Trouble>>) -> Router {
-    door.route_layer(from_fn(move |request: Request, next: Next| {
-        let is_shut = matches!(*trouble.borrow(), Some(Trouble::StopRelay {}));
+pub(crate) fn reject_during_drill(endpoint: Router, failure: watch::Receiver<Option<DrillFault>>) -> Router {
+    endpoint.route_layer(from_fn(move |request: Request, next: Next| {
+        let is_shut = matches!(*failure.borrow(), Some(DrillFault::StopRelay {}));
         async move {
             if !is_shut {
                 return next.run(request).await;
@@ -139,23 +150,23 @@ mod tests {
     use super::LocalDrill;
     use crate::pace::PaceLog;
     use quorate_consensus_io::transport::{LinkStatus, LinksStatus};
-    use quorate_knowledge::conduct::{Drill, DrillRecord, Trouble};
+    use quorate_knowledge::conduct::{Drill, DrillFault, DrillRecord};
     use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
     /// Returns the number of seconds for which replica `me` injects a fault during a one-minute drill of r0.
-    fn seconds_of_trouble(
+    fn seconds_of_fault_injection(
         me: u16,
         (ordered_for, moves_for): (u64, u64),
         r2: impl Fn(u64) -> (bool, u64),
     ) -> usize {
         let drill = Drill {
             replicas: [ReplicaIndex::new(0)].into(),
-            trouble: Trouble::StopLeader {},
+            trouble: DrillFault::StopLeader {},
             lasts_ms: Millis::from_secs(60),
         };
         let record = DrillRecord { request: Digest::ZERO, drill, began_ms: UnixMillis::ZERO, end: None };
         let pace = PaceLog::default();
-        let mut local = LocalDrill::begin(ReplicaIndex::new(me), record.clone(), &pace, UnixMillis::ZERO);
+        let mut local = LocalDrill::start(ReplicaIndex::new(me), record.clone(), &pace, UnixMillis::ZERO);
         let troubled = (0..120).filter(|second| {
             let (is_up, received_frames) = r2(*second);
             let since = is_up.then_some(UnixMillis::ZERO);
@@ -167,39 +178,39 @@ mod tests {
             };
             let links = LinksStatus { peers: vec![link], ..LinksStatus::default() };
             let ordered = (*second < ordered_for).then_some(&record);
-            local.follow(
+            local.update(
                 Millis::from_secs(*second),
                 ordered,
                 (&links, Some(UnixMillis::new(moves_for.min(*second))), Millis::from_secs(10)),
                 &pace,
             );
-            local.trouble().is_some()
+            local.active_fault().is_some()
         });
         troubled.count()
     }
 
     #[test]
-    fn trouble_ends_for_good_with_its_time_with_its_order_and_with_a_failure() {
+    fn fault_injection_stops_permanently_on_timeout_cancellation_or_a_real_failure() {
         let well = |second| (true, second);
-        assert_eq!(seconds_of_trouble(0, (u64::MAX, 5), well), 39, "commits have stopped");
+        assert_eq!(seconds_of_fault_injection(0, (u64::MAX, 5), well), 39, "commits have stopped");
         assert_eq!(
-            seconds_of_trouble(0, (u64::MAX, u64::MAX), well),
+            seconds_of_fault_injection(0, (u64::MAX, u64::MAX), well),
             60,
             "the drill times out even if the log never ends it"
         );
         assert_eq!(
-            seconds_of_trouble(1, (u64::MAX, u64::MAX), well),
+            seconds_of_fault_injection(1, (u64::MAX, u64::MAX), well),
             0,
             "a replica outside the drill only measures"
         );
-        assert_eq!(seconds_of_trouble(0, (20, u64::MAX), well), 20);
+        assert_eq!(seconds_of_fault_injection(0, (20, u64::MAX), well), 20);
         assert_eq!(
-            seconds_of_trouble(0, (u64::MAX, u64::MAX), |second| (second != 7, second)),
+            seconds_of_fault_injection(0, (u64::MAX, u64::MAX), |second| (second != 7, second)),
             7,
             "a link was down"
         );
         assert_eq!(
-            seconds_of_trouble(0, (u64::MAX, u64::MAX), |second| (true, second.min(5))),
+            seconds_of_fault_injection(0, (u64::MAX, u64::MAX), |second| (true, second.min(5))),
             29,
             "a peer hangs"
         );

@@ -12,13 +12,17 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-use crate::{ReplicaError, control::Remembered, first_start::is_missing, storing::Former};
-use quorate_consensus::{Base, Config, HistoryError, Recovered, SnapshotId, ViewTimes};
-use quorate_consensus_io::{
-    task::{self, Opened, StartError},
-    transport::Past,
+use crate::{ReplicaError, control::ControlRecoveryData, first_start::is_missing, storing::PreviousEpoch};
+use quorate_consensus::{
+    CheckpointRecord, Config, HistoryOpenError, RecoveredHistory, SnapshotId, ViewTimes,
 };
-use quorate_cycle::{Cycle, CycleConfig, Ending, EpochChain, EpochProgress, Seal, Withheld};
+use quorate_consensus_io::{
+    task::{self, OpenedConsensus, StartError},
+    transport::PastEpochs,
+};
+use quorate_cycle::{
+    Cycle, CycleConfig, EpochChain, EpochEndProof, EpochProgress, SigningRecord, WithheldEndorsements,
+};
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_documents::{
     genesis::Genesis,
@@ -31,25 +35,25 @@ const LOG_TARGET: &str = "quorate::replica::epochs";
 
 /// The history of the cluster's epochs, as stored in a replica's data directory.
 #[derive(Clone, Debug)]
-pub struct Epochs {
-    folder: PathBuf,
+pub struct EpochHistory {
+    data_dir: PathBuf,
     pub(crate) chain: EpochChain,
 }
 
 /// The newest epoch's configuration, its opened journal and the data recovered from that journal.
-pub(crate) struct Entered {
-    pub(crate) seat: CycleConfig,
-    pub(crate) opened: Opened,
-    pub(crate) remembered: Remembered,
+pub(crate) struct EnteredEpoch {
+    pub(crate) cycle_config: CycleConfig,
+    pub(crate) opened: OpenedConsensus,
+    pub(crate) remembered: ControlRecoveryData,
 }
 
-impl Epochs {
+impl EpochHistory {
     /// Reads the epoch history from a replica's data directory, starting at the first root.
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if a file cannot be read or does not hold a valid ending of its epoch.
-    pub fn read(folder: &Path, first: VerifiedRoot) -> Result<Self, ReplicaError> {
-        let mut epochs = Self { folder: folder.to_owned(), chain: EpochChain::new(first) };
+    pub fn read(directory: &Path, first: VerifiedRoot) -> Result<Self, ReplicaError> {
+        let mut epochs = Self { data_dir: directory.to_owned(), chain: EpochChain::new(first) };
         loop {
             let path = epochs.ending_file();
             match fs::read(&path) {
@@ -72,17 +76,21 @@ impl Epochs {
     }
 
     /// Returns the epoch history that is served to peers still in an earlier epoch.
-    pub(crate) fn past(&self) -> Past {
+    pub(crate) fn past(&self) -> PastEpochs {
         let endings =
             self.chain.endings().iter().map(|(epoch, bytes)| (*epoch, Bytes::copy_from_slice(bytes)));
-        Past { endings: endings.collect(), members: self.chain.former_members() }
+        PastEpochs { endings: endings.collect(), members: self.chain.former_members() }
     }
 
     /// Durably records how the newest epoch ended. This must happen before any work in the next epoch.
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if the ending fails verification or cannot be written.
-    pub(crate) fn note(&mut self, ending: &[u8], progress: EpochProgress) -> Result<(), ReplicaError> {
+    pub(crate) fn record_ending(
+        &mut self,
+        ending: &[u8],
+        progress: EpochProgress,
+    ) -> Result<(), ReplicaError> {
         let (path, mut next) = (self.ending_file(), self.chain.clone());
         next.follow(ending, progress).map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
         replace_file(&path, ending).map_err(|error| ReplicaError::Unreadable { path, error })?;
@@ -91,14 +99,14 @@ impl Epochs {
     }
 
     fn ending_file(&self) -> PathBuf {
-        self.folder.join(format!("ended-{}", self.chain.epoch()))
+        self.data_dir.join(format!("ended-{}", self.chain.epoch()))
     }
 
     /// Returns the path of an epoch's journal directory.
     #[must_use]
     pub fn journal(&self, epoch: Epoch) -> PathBuf {
         let is_first = epoch == Epoch::new(1);
-        self.folder.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
+        self.data_dir.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
     }
 
     /// Enters the newest epoch by opening its journal. If the journal records the end of that epoch,
@@ -112,65 +120,66 @@ impl Epochs {
         genesis: &Genesis,
         key: &SecretKey,
         first_start: Option<Epoch>,
-    ) -> Result<Option<Entered>, ReplicaError> {
+    ) -> Result<Option<EnteredEpoch>, ReplicaError> {
         loop {
             let epoch = self.chain.epoch();
-            let seat = self.chain.seat(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
-            let folder = self.journal(epoch);
-            if first_start != Some(epoch) && is_missing(&folder) {
+            let cycle_config =
+                self.chain.cycle_config(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
+            let directory = self.journal(epoch);
+            if first_start != Some(epoch) && is_missing(&directory) {
                 return Ok(None);
             }
-            let (mut opened, mut remembered) = open_journal(core_config(&seat), &folder)?;
-            if seat.committee.origin().is_some() && remembered.base.is_none() {
+            let (mut opened, mut remembered) = open_journal(core_config(&cycle_config), &directory)?;
+            if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
                 drop(opened);
-                let reported = self.begin(&seat, genesis, key)?;
-                (opened, remembered) = open_journal(core_config(&seat), &folder)?;
+                let reported = self.init_journal(&cycle_config, genesis, key)?;
+                (opened, remembered) = open_journal(core_config(&cycle_config), &directory)?;
                 remembered.reported = reported;
             }
-            let Some(ending) = remembered.base.as_ref().and_then(Ending::of) else {
-                if seat.genesis.rules.suspects_before_view_changes() {
+            let Some(ending) = remembered.base.as_ref().and_then(EpochEndProof::of) else {
+                if cycle_config.genesis.rules.suspects_before_view_changes() {
                     opened.enable_suspicions();
                 }
                 // Under rules version 1, a peer may run a release that only supports version 1 formats, and
                 // this replica may be downgraded to one.
-                let opened = if seat.genesis.rules.allows_outlines_and_checksums() {
+                let opened = if cycle_config.genesis.rules.allows_outlines_and_checksums() {
                     opened
                 } else {
                     opened.keeping_formats_1()
                 };
-                return Ok(Some(Entered { seat, opened, remembered }));
+                return Ok(Some(EnteredEpoch { cycle_config, opened, remembered }));
             };
             drop(opened);
             let ending = borsh::to_vec(&ending).expect("writing to memory does not fail");
-            self.note(&ending, EpochProgress::default())?;
+            self.record_ending(&ending, EpochProgress::default())?;
         }
     }
 
     /// Initializes an epoch's journal with the final state of the previous epoch, if the previous journal has
     /// that state. Otherwise it is fetched from peers (rule CONS-E3). Returns the signing record of the last
     /// report.
-    fn begin(
+    fn init_journal(
         &self,
         seat: &CycleConfig,
         genesis: &Genesis,
         key: &SecretKey,
-    ) -> Result<Option<Seal>, ReplicaError> {
+    ) -> Result<Option<SigningRecord>, ReplicaError> {
         let epoch = seat.committee.epoch();
-        let before = epoch.previous().and_then(|before| self.chain.seat(before, genesis, key));
+        let before = epoch.previous().and_then(|before| self.chain.cycle_config(before, genesis, key));
         let Some(before) = before else { return Ok(None) };
-        let folder = self.journal(before.committee.epoch());
-        if !folder.exists() {
+        let directory = self.journal(before.committee.epoch());
+        if !directory.exists() {
             return Ok(None);
         }
-        let (_, remembered) = open_journal(core_config(&before), &folder)?;
+        let (_, remembered) = open_journal(core_config(&before), &directory)?;
         // An earlier report is only relevant if the window length is unchanged.
         let is_same = before.genesis.parameters.window == seat.genesis.parameters.window;
-        let is_report = |seal: &&Seal| is_same && matches!(seal, Seal::Report { .. });
+        let is_report = |seal: &&SigningRecord| is_same && matches!(seal, SigningRecord::Report { .. });
         let reported = remembered.seals.iter().rev().find(is_report).cloned();
         let Some(origin) = seat.committee.origin() else { return Ok(None) };
         let ended = state_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok();
         if let Some(state) = ended.filter(|state| state.id() == SnapshotId::of_origin(origin)) {
-            task::begin(core_config(seat), &self.journal(epoch), random_salt()?, state)?;
+            task::init_journal(core_config(seat), &self.journal(epoch), random_salt()?, state)?;
             self.remove_old(epoch);
         }
         Ok(reported)
@@ -178,15 +187,19 @@ impl Epochs {
 
     /// Returns a reader for the previous epoch, to backfill a database that lacks some of its blocks. Returns
     /// `None` if this replica did not take part in that epoch.
-    pub(crate) fn former(&self, genesis: &Genesis, key: &SecretKey) -> Result<Option<Former>, ReplicaError> {
+    pub(crate) fn previous_epoch(
+        &self,
+        genesis: &Genesis,
+        key: &SecretKey,
+    ) -> Result<Option<PreviousEpoch>, ReplicaError> {
         let newest = self.roots().newest().committee();
         let former = newest.epoch().previous().filter(|epoch| self.journal(*epoch).exists());
         let Some((epoch, origin)) = former.zip(newest.origin()) else { return Ok(None) };
-        let Some(config) = self.chain.seat(epoch, genesis, key) else { return Ok(None) };
-        let (core, folder, salt) = (core_config(&config), self.journal(epoch), random_salt()?);
+        let Some(config) = self.chain.cycle_config(epoch, genesis, key) else { return Ok(None) };
+        let (core, directory, salt) = (core_config(&config), self.journal(epoch), random_salt()?);
         let (journal, requests) = mpsc::channel(1);
-        tokio::task::spawn_blocking(move || task::read_past(&core, &folder, salt, requests));
-        Ok(Some(Former { config, last: origin.height, journal }))
+        tokio::task::spawn_blocking(move || task::serve_past_epoch_reads(&core, &directory, salt, requests));
+        Ok(Some(PreviousEpoch { config, last: origin.height, journal }))
     }
 
     /// Removes the journal from two epochs ago. The previous epoch's journal is kept so that the current
@@ -208,10 +221,10 @@ impl Epochs {
 pub(crate) fn state_at(
     height: Height,
     seat: CycleConfig,
-    remembered: &Remembered,
+    remembered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
-    let mut cycle = begin_cycle(seat, remembered.base.as_ref())?;
-    cycle.withhold(Withheld::Everything);
+    let mut cycle = restore_cycle(seat, remembered.base.as_ref())?;
+    cycle.withhold(WithheldEndorsements::Everything);
     for committed in remembered.blocks.iter().take_while(|committed| committed.block.height() <= height) {
         cycle.commit(&committed.block);
         while cycle.poll_output().is_some() {}
@@ -220,9 +233,12 @@ pub(crate) fn state_at(
 }
 
 /// Restores the control cycle from the journal's newest checkpoint.
-pub(crate) fn begin_cycle(seat: CycleConfig, base: Option<&Base>) -> Result<Cycle, ReplicaError> {
+pub(crate) fn restore_cycle(
+    seat: CycleConfig,
+    base: Option<&CheckpointRecord>,
+) -> Result<Cycle, ReplicaError> {
     let mut cycle = Cycle::new(seat).expect("the genesis was checked");
-    if let Some(Base { checkpoint, snapshot }) = base {
+    if let Some(CheckpointRecord { checkpoint, snapshot }) = base {
         let unreadable = |error| ReplicaError::Snapshot { height: checkpoint.height(), error };
         cycle.install(&snapshot.to_bytes()).map_err(unreadable)?;
     }
@@ -241,12 +257,17 @@ fn core_config(seat: &CycleConfig) -> Config {
 
 /// Opens a journal and reads the application's notes in it. A replica that cannot read what it signed must not
 /// sign anything else.
-fn open_journal(core: Config, folder: &Path) -> Result<(Opened, Remembered), ReplicaError> {
-    let (opened, Recovered { notes, base, blocks, torn }) = task::open(core, folder, random_salt()?)?;
+fn open_journal(
+    core: Config,
+    directory: &Path,
+) -> Result<(OpenedConsensus, ControlRecoveryData), ReplicaError> {
+    let (opened, RecoveredHistory { notes, base, blocks, torn }) =
+        task::open(core, directory, random_salt()?)?;
     let seals = notes.iter().map(|note| borsh::from_slice(note)).collect::<Result<_, _>>();
-    let unknown = |_| StartError::Journal { folder: folder.to_owned(), error: HistoryError::UnknownEntry };
+    let unknown =
+        |_| StartError::Journal { folder: directory.to_owned(), error: HistoryOpenError::UnknownEntry };
     let seals = seals.map_err(unknown)?;
-    Ok((opened, Remembered { base, seals, blocks, torn, ..Remembered::default() }))
+    Ok((opened, ControlRecoveryData { base, seals, blocks, torn, ..ControlRecoveryData::default() }))
 }
 
 fn random_salt() -> Result<Salt, ReplicaError> {

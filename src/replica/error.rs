@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::storing::StoreStartError;
-use quorate_api::entrance::EntranceError;
+use quorate_api::listener::ListenerSetupError;
 use quorate_config::{IncompleteTarget, key_file::KeyFileError};
 use quorate_consensus::journal::JournalError;
 use quorate_consensus_io::{task::StartError, transport::LinksError};
@@ -127,7 +127,7 @@ pub enum ReplicaError {
     Listen(#[from] server::ListenError),
     /// The listener's TLS certificate or tokens cannot be used.
     #[error(transparent)]
-    Entrance(#[from] EntranceError),
+    Entrance(#[from] ListenerSetupError),
     /// The journal failed at run time, so the replica must not sign anything else.
     #[error("the journal failed, so this replica stops: {0}")]
     Journal(#[from] JournalError),

@@ -5,10 +5,10 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-use quorate_consensus::certify::{Subject, SubjectKind};
-use quorate_cycle::Alarm;
-use quorate_documents::{finding::Symptom, genesis::some_names, plan::DesiredState, receipt::Outcome};
-use quorate_knowledge::{conduct::Fact, evidence::EvidenceKind};
+use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
+use quorate_cycle::CycleAlarm;
+use quorate_documents::{finding::Symptom, genesis::some_names, plan::DesiredState, receipt::ReceiptOutcome};
+use quorate_knowledge::{conduct::ConductFact, evidence::EvidenceKind};
 use quorate_types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex};
 
 /// An event emitted by a replica.
@@ -113,7 +113,7 @@ pub enum ReplicaEvent {
         /// The plan's sequence number.
         seq: CycleNumber,
         /// The outcome that the agent reported for the plan.
-        outcome: Outcome,
+        outcome: ReceiptOutcome,
         /// The target's state after the agent handled the plan.
         after: DesiredState,
     },
@@ -209,7 +209,7 @@ pub enum ReplicaEvent {
         /// The name of the replica that emitted the event.
         replica: String,
         /// The change in the conduct assessment.
-        fact: Fact,
+        fact: ConductFact,
     },
     /// The replica raised an alarm that needs an operator's attention.
     Alarm {
@@ -228,7 +228,7 @@ pub enum ReplicaEvent {
 /// window, and the bound that ends it afterwards. Without an observed value it is the longest allowed time without
 /// activity, in seconds: no samples for `absent`, and no increase for `inactive`.
 #[must_use]
-pub fn seen(observed: Option<&str>, against: Option<&str>) -> String {
+pub fn format_observation(observed: Option<&str>, against: Option<&str>) -> String {
     match (observed, against) {
         (Some(observed), Some(against)) => format!(": {observed}, compared with {against}"),
         (Some(observed), None) => format!(": {observed}"),
@@ -237,10 +237,10 @@ pub fn seen(observed: Option<&str>, against: Option<&str>) -> String {
     }
 }
 
-/// Formats a finding's numbers like [`seen`], and explains a `disputed` symptom.
+/// Formats a finding's numbers like [`format_observation`], and explains a `disputed` symptom.
 #[must_use]
 pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&str>) -> String {
-    let mut details = seen(observed, against);
+    let mut details = format_observation(observed, against);
     if symptom == Symptom::Disputed.as_str() {
         details.push_str(
             "; the range is too wide to decide (differing reports, a histogram bucket or lost samples)",
@@ -251,20 +251,20 @@ pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&s
 
 /// Returns a human-readable description of an alarm.
 #[must_use]
-pub(crate) fn describe(alarm: &Alarm) -> String {
-    let name = |subject: &Subject| match subject.kind {
+pub(crate) fn describe(alarm: &CycleAlarm) -> String {
+    let name = |subject: &EndorsementSubject| match subject.kind {
         SubjectKind::Plan => format!("plan {} for {}", subject.number, subject.of),
         SubjectKind::Head => format!("head {} of shard {}", subject.number, subject.of),
         SubjectKind::Advice => format!("advice {} of {}", subject.number, subject.of),
     };
     match alarm {
-        Alarm::Disagreement { subject, by, theirs, ours: Some(ours) } => {
+        CycleAlarm::Disagreement { subject, by, theirs, ours: Some(ours) } => {
             format!("{by} endorses {theirs} as {}; this replica derived {ours}", name(subject))
         }
-        Alarm::Disagreement { subject, by, theirs, ours: None } => {
+        CycleAlarm::Disagreement { subject, by, theirs, ours: None } => {
             format!("{by} endorses {theirs} as {}; this replica derived nothing", name(subject))
         }
-        Alarm::OwnContradiction { subject, endorsed, derived } => format!(
+        CycleAlarm::OwnContradiction { subject, endorsed, derived } => format!(
             "{} was previously endorsed as {endorsed} but is now derived as {derived}; refusing to \
              sign it again",
             name(subject)
@@ -272,13 +272,13 @@ pub(crate) fn describe(alarm: &Alarm) -> String {
     }
 }
 
-const fn outcome_name(outcome: &Outcome) -> &'static str {
+const fn outcome_name(outcome: &ReceiptOutcome) -> &'static str {
     match outcome {
-        Outcome::Applied {} => "applied",
-        Outcome::Noop {} => "nothing to do",
-        Outcome::Refused { .. } => "refused",
-        Outcome::Reverted {} => "reverted",
-        Outcome::Partial {} => "applied in part",
+        ReceiptOutcome::Applied {} => "applied",
+        ReceiptOutcome::Noop {} => "nothing to do",
+        ReceiptOutcome::Refused { .. } => "refused",
+        ReceiptOutcome::Reverted {} => "reverted",
+        ReceiptOutcome::Partial {} => "applied in part",
     }
 }
 

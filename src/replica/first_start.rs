@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 
 use crate::{Membership, ReplicaError};
 use quorate_config::ReplicaConfig;
-use quorate_consensus::journal::BEGUN_FILE;
-use quorate_consensus_io::transport::ask_whether_it_ran;
+use quorate_consensus::journal::JOURNAL_MARKER_FILE;
+use quorate_consensus_io::transport::peer_has_seen_key;
 use quorate_runtime::durable::replace_file;
 use quorate_types::{Epoch, PublicKey};
 
@@ -20,7 +20,8 @@ const STARTED_FILE: &str = "started";
 pub(crate) fn is_missing(journal: &Path) -> bool {
     match fs::read_dir(journal) {
         Ok(entries) => !entries.flatten().any(|entry| {
-            entry.file_name() == BEGUN_FILE || entry.path().extension().is_some_and(|it| it == "journal")
+            entry.file_name() == JOURNAL_MARKER_FILE
+                || entry.path().extension().is_some_and(|it| it == "journal")
         }),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
@@ -29,7 +30,7 @@ pub(crate) fn is_missing(journal: &Path) -> bool {
 /// Checks that the replica has not run in the newest epoch, whose journal is missing.
 pub(crate) async fn check(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
     check_record(config, member)?;
-    let Some(peers) = witnesses(config, member).await else { return Ok(()) };
+    let Some(peers) = peers_confirming_earlier_run(config, member).await else { return Ok(()) };
     // Record this locally, because the peers lose this information when they restart.
     record(&config.data_dir, member.epochs.chain.epoch(), member.key.public())?;
     Err(journal_missing(member, format!("its peers {}", peers.join(", "))))
@@ -37,7 +38,7 @@ pub(crate) async fn check(config: &ReplicaConfig, member: &Membership) -> Result
 
 /// Checks the same as [`check`], but only by the replica's own record of its starts.
 pub(crate) fn check_record(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
-    if started(&config.data_dir, member.key.public())? < member.epochs.chain.epoch() {
+    if last_started_epoch(&config.data_dir, member.key.public())? < member.epochs.chain.epoch() {
         return Ok(());
     }
     Err(journal_missing(member, format!("the file {}", config.data_dir.join(STARTED_FILE).display())))
@@ -50,7 +51,7 @@ fn journal_missing(member: &Membership, shown_by: String) -> ReplicaError {
 
 /// Records durably that the replica has run in this epoch.
 pub(crate) fn record(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Result<(), ReplicaError> {
-    if started(data_dir, key)? >= epoch {
+    if last_started_epoch(data_dir, key)? >= epoch {
         return Ok(());
     }
     let path = data_dir.join(STARTED_FILE);
@@ -61,7 +62,7 @@ pub(crate) fn record(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Result<()
 
 /// Returns the newest epoch in which this key has run, or epoch zero if the file is missing or belongs to
 /// another key.
-fn started(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
+fn last_started_epoch(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
     let path = data_dir.join(STARTED_FILE);
     let epoch = match fs::read_to_string(&path) {
         Ok(text) => match text.trim().split_once(' ').and_then(|(epoch, id)| Some((epoch.parse().ok()?, id)))
@@ -78,7 +79,7 @@ fn started(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
 
 /// Returns the peers that have seen this replica in the epoch, if there are enough to prove that it ran.
 /// Stops waiting once the remaining responses cannot change the result.
-async fn witnesses(config: &ReplicaConfig, member: &Membership) -> Option<Vec<String>> {
+async fn peers_confirming_earlier_run(config: &ReplicaConfig, member: &Membership) -> Option<Vec<String>> {
     let committee = member.root.committee();
     let (cluster, epoch) = (committee.cluster(), committee.epoch());
     let mut answers = JoinSet::new();
@@ -86,12 +87,12 @@ async fn witnesses(config: &ReplicaConfig, member: &Membership) -> Option<Vec<St
         let (key, secret) = (*key, member.key.clone());
         if peer != member.me {
             answers.spawn(async move {
-                let has_met = ask_whether_it_ran(cluster, epoch, &secret, (key, &address)).await;
+                let has_met = peer_has_seen_key(cluster, epoch, &secret, (key, &address)).await;
                 has_met.unwrap_or(false).then(|| peer.to_string())
             });
         }
     }
-    let (needed, mut witnesses) = (member.epochs.chain.witnesses_of_a_lost_journal(), Vec::new());
+    let (needed, mut witnesses) = (member.epochs.chain.peers_needed_to_prove_journal_loss(), Vec::new());
     while witnesses.len() < needed && witnesses.len() + answers.len() >= needed {
         witnesses.extend(answers.join_next().await?.ok().flatten());
     }

@@ -3,7 +3,7 @@
 //! Invariant: no decision depends on the status, which only displays the [`Blockers`] found here.
 
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
-use quorate_cycle::Withheld;
+use quorate_cycle::WithheldEndorsements;
 use quorate_documents::genesis::Genesis;
 use quorate_types::{Height, Millis};
 
@@ -37,7 +37,7 @@ impl Gate {
     }
 
     /// Adopts the clock tolerance of this genesis for the next [`Self::observe`].
-    pub(crate) fn retime(&mut self, genesis: &Genesis) {
+    pub(crate) fn update_clock_tolerance(&mut self, genesis: &Genesis) {
         self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
     }
 
@@ -89,13 +89,13 @@ impl Gate {
     }
 
     /// Returns what the cycle must not sign.
-    pub(crate) const fn withheld(&self) -> Withheld {
+    pub(crate) const fn withheld(&self) -> WithheldEndorsements {
         if self.blockers.is_silent || self.blockers.diverged.is_some() {
-            Withheld::Everything
+            WithheldEndorsements::Everything
         } else if self.blockers.holds_plans {
-            Withheld::Plans
+            WithheldEndorsements::Plans
         } else {
-            Withheld::Nothing
+            WithheldEndorsements::Nothing
         }
     }
 }
@@ -120,12 +120,12 @@ mod tests {
         task::ConsensusStatus,
         transport::{LinkStatus, LinksStatus},
     };
-    use quorate_cycle::Withheld;
+    use quorate_cycle::WithheldEndorsements;
     use quorate_types::{Height, Millis, ReplicaIndex, View};
 
     /// An input to a gate that tolerates 2 s of clock offset and 10 blocks of database lag.
     #[derive(Clone, Copy, Debug)]
-    enum Step {
+    enum GateInput {
         Healthy,
         ClockOff,
         JournalLost,
@@ -137,28 +137,28 @@ mod tests {
         Install,
     }
 
-    fn apply(gate: &mut Gate, step: Step) {
+    fn apply(gate: &mut Gate, step: GateInput) {
         let mut consensus = ConsensusStatus { height: Height::new(100), ..ConsensusStatus::default() };
         let (mut ahead, mut stored) = (0, None);
         match step {
-            Step::Healthy => {}
-            Step::ClockOff => ahead = 2_001,
-            Step::JournalLost => consensus.forgotten = Some(View::new(7)),
-            Step::KeyInUse => consensus.key_in_use = vec![ReplicaIndex::new(1)],
-            Step::Stored(height) => stored = Some(Height::new(height)),
-            Step::AwaitState => return gate.await_state(),
-            Step::Diverge => return gate.diverge(Height::new(64)),
-            Step::Install => return gate.state_installed(),
+            GateInput::Healthy => {}
+            GateInput::ClockOff => ahead = 2_001,
+            GateInput::JournalLost => consensus.forgotten = Some(View::new(7)),
+            GateInput::KeyInUse => consensus.key_in_use = vec![ReplicaIndex::new(1)],
+            GateInput::Stored(height) => stored = Some(Height::new(height)),
+            GateInput::AwaitState => return gate.await_state(),
+            GateInput::Diverge => return gate.diverge(Height::new(64)),
+            GateInput::Install => return gate.state_installed(),
         }
         gate.observe(&consensus, &links(&[Some(ahead); 3]), stored);
     }
 
     #[test]
     fn each_condition_blocks_only_what_it_makes_unsafe_until_it_clears() {
-        use Step::{AwaitState, ClockOff, Diverge, Healthy, Install, JournalLost, KeyInUse, Stored};
-        use Withheld::{Everything, Nothing, Plans};
+        use GateInput::{AwaitState, ClockOff, Diverge, Healthy, Install, JournalLost, KeyInUse, Stored};
+        use WithheldEndorsements::{Everything, Nothing, Plans};
         // The steps, whether the replica may then fold, report and store, and what it withholds.
-        let rows: &[(&[Step], [bool; 3], Withheld)] = &[
+        let rows: &[(&[GateInput], [bool; 3], WithheldEndorsements)] = &[
             (&[], [true, true, true], Nothing),
             (&[Healthy], [true, true, true], Nothing),
             (&[ClockOff], [true, false, true], Nothing),

@@ -20,7 +20,7 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 }
 
 #[cfg(test)]
-pub(crate) fn describe(document: &mut crate::api::Description) {
+pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     document
         .get("/livez", "Check whether the replica's core is running")
         .json::<Live>(200, "The replica is live")
@@ -76,21 +76,24 @@ mod tests {
         status::{NotReady, NotReadyReason, StatusSnapshot},
         testing::snapshot,
     };
-    use quorate_runtime::http::openapi_check::described;
+    use quorate_runtime::http::openapi_check::assert_matches_openapi;
 
-    async fn ask(status: &watch::Receiver<StatusSnapshot>, path: &str) -> (StatusCode, Value) {
+    async fn get_json(status: &watch::Receiver<StatusSnapshot>, path: &str) -> (StatusCode, Value) {
         let request = Request::get(path).body(Body::empty()).expect("a valid request");
         let response = router(status.clone()).oneshot(request).await.expect("a router does not fail");
-        let response = described("GET", path, response).await;
+        let response = assert_matches_openapi("GET", path, response).await;
         let code = response.status();
         let body = response.into_body().collect().await.expect("the body is in memory").to_bytes();
         (code, serde_json::from_slice(&body).expect("every answer is JSON"))
     }
 
     #[tokio::test]
-    async fn a_replica_is_ready_until_there_is_a_reason_against_it() {
+    async fn a_replica_is_ready_unless_its_status_has_a_not_ready_reason() {
         let (sender, status) = watch::channel(snapshot());
-        assert_eq!(ask(&status, "/readyz").await, (StatusCode::OK, json!({"ready": true, "reasons": []})));
+        assert_eq!(
+            get_json(&status, "/readyz").await,
+            (StatusCode::OK, json!({"ready": true, "reasons": []}))
+        );
         sender.send_modify(|status| {
             status.not_ready.push(NotReady {
                 reason: NotReadyReason::NoQuorum,
@@ -99,17 +102,17 @@ mod tests {
         });
         let reason = json!({"reason": "no_quorum", "detail": "2 of 3 replicas are linked"});
         assert_eq!(
-            ask(&status, "/readyz").await,
+            get_json(&status, "/readyz").await,
             (StatusCode::SERVICE_UNAVAILABLE, json!({"ready": false, "reasons": [reason]}))
         );
-        assert_eq!(ask(&status, "/livez").await, (StatusCode::OK, json!({"live": true})));
+        assert_eq!(get_json(&status, "/livez").await, (StatusCode::OK, json!({"live": true})));
     }
 
     #[tokio::test]
     async fn a_replica_without_its_core_is_neither_live_nor_ready() {
         let (sender, status) = watch::channel(snapshot());
         drop(sender);
-        assert_eq!(ask(&status, "/livez").await.0, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(ask(&status, "/readyz").await.0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(get_json(&status, "/livez").await.0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(get_json(&status, "/readyz").await.0, StatusCode::SERVICE_UNAVAILABLE);
     }
 }

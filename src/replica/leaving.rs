@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, fs, future::pending, time::Duration};
 use tokio::task::JoinSet;
 
-use crate::{Epochs, ReplicaError, membership::read_first_root};
+use crate::{EpochHistory, ReplicaError, membership::read_first_root};
 use quorate_config::{ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus_io::transport::{ask_how_it_ended, serve_endings};
 use quorate_runtime::{durable::replace_file, http::server};
@@ -19,10 +19,10 @@ const LOG_TARGET: &str = "quorate::replica::leaving";
 const LEFT_FILE: &str = "left";
 
 /// The interval at which each member of the next committee is polled.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The interval at which the members that have not started yet are logged.
-const PROGRESS: Duration = Duration::from_secs(30);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves the record of the epoch's end until the next committee no longer needs it. Call this after
 /// [`ReplicaError::Left`].
@@ -30,7 +30,7 @@ const PROGRESS: Duration = Duration::from_secs(30);
 /// # Errors
 /// Returns [`ReplicaError`] if a file cannot be read or written.
 pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
-    let epochs = Epochs::read(&config.data_dir, read_first_root(config)?)?;
+    let epochs = EpochHistory::read(&config.data_dir, read_first_root(config)?)?;
     let (path, epoch) = (config.data_dir.join(LEFT_FILE), format!("{}\n", epochs.chain.epoch()));
     if fs::read_to_string(&path).is_ok_and(|finished| finished == epoch) {
         return Ok(());
@@ -51,12 +51,12 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     };
     tokio::select! {
         error = serving => return Err(error.into()),
-        () = next_committee_has_started(&epochs, &key) => {}
+        () = wait_for_next_committee(&epochs, &key) => {}
     }
     replace_file(&path, epoch.as_bytes()).map_err(|error| ReplicaError::Unreadable { path, error })
 }
 
-async fn next_committee_has_started(epochs: &Epochs, secret: &SecretKey) {
+async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
     let next = epochs.roots().newest();
     let (cluster, epoch) = (next.committee().cluster(), next.committee().epoch());
     let ended = epoch.previous().unwrap_or(Epoch::ZERO);
@@ -67,13 +67,13 @@ async fn next_committee_has_started(epochs: &Epochs, secret: &SecretKey) {
         awaited.insert(name.clone());
         started.spawn(async move {
             while !matches!(ask_how_it_ended(cluster, ended, &secret, (key, &address)).await, Ok(Some(_))) {
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             name
         });
     }
     let spare = awaited.len() - epochs.chain.members_needed_to_leave();
-    let mut progress = tokio::time::interval(PROGRESS);
+    let mut progress = tokio::time::interval(PROGRESS_LOG_INTERVAL);
     while awaited.len() > spare {
         tokio::select! {
             Some(Ok(name)) = started.join_next() => drop(awaited.remove(&name)),

@@ -5,12 +5,12 @@
 //! replica that stops without being asked to reports the reason.
 
 pub mod api;
-mod board;
 mod control;
 mod drill;
 mod epochs;
 mod error;
 mod event;
+mod external;
 mod first_start;
 mod gate;
 pub mod health;
@@ -18,12 +18,12 @@ mod leaving;
 mod lineage_file;
 mod membership;
 pub mod metrics;
-mod outside;
 mod pace;
 mod preflight;
-mod published;
+mod publisher;
 mod running;
 pub mod status;
+mod status_builder;
 mod storing;
 mod tracing_cycle;
 mod trend;
@@ -31,15 +31,15 @@ mod vitals;
 
 use tokio::sync::{mpsc, watch};
 
-pub use epochs::Epochs;
+pub use epochs::EpochHistory;
 pub use error::ReplicaError;
-pub use event::{ReplicaEvent, finding_details, seen};
+pub use event::{ReplicaEvent, finding_details, format_observation};
 pub use leaving::hand_over;
-pub use membership::{Appointment, Membership, Participation};
+pub use membership::{Membership, Participation, PendingMember};
 pub use preflight::preflight;
 pub use storing::StoreStartError;
 
-use self::running::{Lasting, Over, Running};
+use self::running::{CrossEpochState, ExitReason, ReplicaTasks};
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
 use quorate_cycle::EndingError;
@@ -56,12 +56,12 @@ const EVENT_QUEUE: usize = 32_768;
 pub struct Replica {
     config: ReplicaConfig,
     member: Membership,
-    lasting: Lasting,
+    lasting: CrossEpochState,
     events: mpsc::Receiver<ReplicaEvent>,
     /// The replica's latest status.
     pub status: watch::Receiver<StatusSnapshot>,
     /// The tasks of the current epoch, or `None` once the replica has stopped by itself.
-    running: Option<Running>,
+    running: Option<ReplicaTasks>,
 }
 
 impl Replica {
@@ -74,9 +74,9 @@ impl Replica {
         mut member: Membership,
         tracer: CycleTracer,
     ) -> Result<Self, ReplicaError> {
-        let (told, events) = mpsc::channel(EVENT_QUEUE);
-        let mut lasting = Lasting::new(config, &member, tracer, told);
-        let running = Some(Running::start(config, &mut member, &mut lasting).await?);
+        let (reported, events) = mpsc::channel(EVENT_QUEUE);
+        let mut lasting = CrossEpochState::new(config, &member, tracer, reported);
+        let running = Some(ReplicaTasks::start(config, &mut member, &mut lasting).await?);
         let status = lasting.status.subscribe();
         Ok(Self { config: config.clone(), member, lasting, events, status, running })
     }
@@ -98,35 +98,38 @@ impl Replica {
                     continue;
                 }
                 () = &mut end => return Ok(None),
-                over = running.over() => over,
+                over = running.wait_for_exit() => over,
             };
             let entered = match over {
-                Over::Failed(error) => return Ok(Some(error)),
-                Over::Epoch(None) => self.enter_next().await,
-                Over::Epoch(Some(ending)) => match self.member.epochs.note(&ending, running.progress()) {
-                    Ok(()) => self.enter_next().await,
-                    Err(error @ ReplicaError::Ending { error: EndingError::NewerRules { .. }, .. }) => {
-                        Err(error)
-                    }
-                    Err(ReplicaError::Ending {
-                        error: error @ EndingError::WouldRollBack { .. }, ..
-                    }) => {
-                        // The peer presents the root again at each handshake, so raise the alarm only once.
-                        if running.recovery_alarm.set(error.to_string()).is_ok() {
-                            tracing::error!(target: LOG_TARGET, "{error}");
-                            let (replica, by) = (self.member.me.to_string(), "a peer".to_owned());
-                            tell(ReplicaEvent::Alarm { replica, by, detail: error.to_string() })?;
+                ExitReason::Failed(error) => return Ok(Some(error)),
+                ExitReason::Epoch(None) => self.enter_next_epoch().await,
+                ExitReason::Epoch(Some(ending)) => {
+                    match self.member.epochs.record_ending(&ending, running.progress()) {
+                        Ok(()) => self.enter_next_epoch().await,
+                        Err(error @ ReplicaError::Ending { error: EndingError::NewerRules { .. }, .. }) => {
+                            Err(error)
                         }
-                        Ok(())
+                        Err(ReplicaError::Ending {
+                            error: error @ EndingError::WouldRollBack { .. },
+                            ..
+                        }) => {
+                            // The peer presents the root again at each handshake, so raise the alarm only once.
+                            if running.recovery_alarm.set(error.to_string()).is_ok() {
+                                tracing::error!(target: LOG_TARGET, "{error}");
+                                let (replica, by) = (self.member.me.to_string(), "a peer".to_owned());
+                                tell(ReplicaEvent::Alarm { replica, by, detail: error.to_string() })?;
+                            }
+                            Ok(())
+                        }
+                        Err(error @ ReplicaError::Ending { .. }) => {
+                            tracing::warn!(
+                                target: LOG_TARGET, %error, "a peer claims a later epoch, but its proof is invalid"
+                            );
+                            Ok(())
+                        }
+                        Err(error) => Err(error),
                     }
-                    Err(error @ ReplicaError::Ending { .. }) => {
-                        tracing::warn!(
-                            target: LOG_TARGET, %error, "a peer claims a later epoch, but its proof is invalid"
-                        );
-                        Ok(())
-                    }
-                    Err(error) => Err(error),
-                },
+                }
             };
             if let Err(error) = entered {
                 return Ok(Some(error));
@@ -136,11 +139,11 @@ impl Replica {
     }
 
     /// Stops the tasks of the current epoch and starts those of the next.
-    async fn enter_next(&mut self) -> Result<(), ReplicaError> {
+    async fn enter_next_epoch(&mut self) -> Result<(), ReplicaError> {
         if let Some(running) = self.running.take() {
             running.stop().await;
         }
-        self.running = Some(Running::start(&self.config, &mut self.member, &mut self.lasting).await?);
+        self.running = Some(ReplicaTasks::start(&self.config, &mut self.member, &mut self.lasting).await?);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use std::{
 };
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use quorate_ingest::lineage::{Lineage, Saved};
+use quorate_ingest::lineage::{Lineage, SavePoint};
 use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 
 const LOG_TARGET: &str = "quorate::replica::lineage_file";
@@ -48,16 +48,16 @@ impl LineageFile {
 
     /// Saves the lineage now and then periodically. The caller holds the journal, so no other replica writes
     /// to this directory.
-    pub(crate) async fn keep(&mut self) {
+    pub(crate) async fn start_saving(&mut self) {
         if self.saving.is_some() {
             return;
         }
         let (lineage, path, (stop, mut stopped)) =
             (self.lineage.clone(), self.path.clone(), oneshot::channel());
-        let mut works = save(&lineage, &path, Saved::Running, true).await;
+        let mut works = save(&lineage, &path, SavePoint::Running, true).await;
         let task = tokio::spawn(async move {
             while tokio::time::timeout(SAVE_EVERY, &mut stopped).await.is_err() {
-                works = save(&lineage, &path, Saved::Running, works).await;
+                works = save(&lineage, &path, SavePoint::Running, works).await;
             }
         });
         self.saving = Some((stop, task));
@@ -69,13 +69,13 @@ impl LineageFile {
             drop(stop);
             // The result is irrelevant: the task has exited and can no longer write.
             drop(task.await);
-            save(&self.lineage, &self.path, Saved::Stopped, true).await;
+            save(&self.lineage, &self.path, SavePoint::Stopped, true).await;
         }
     }
 }
 
 /// Saves the lineage and returns whether that succeeded. Only the first of consecutive failures is logged.
-async fn save(lineage: &Lineage, path: &Path, saved: Saved, worked_before: bool) -> bool {
+async fn save(lineage: &Lineage, path: &Path, saved: SavePoint, worked_before: bool) -> bool {
     let (lineage, path) = (lineage.clone(), path.to_owned());
     let write = move || {
         let written = lineage.save(saved).map_or(Ok(()), |bytes| replace_private_file(&path, &bytes));

@@ -6,13 +6,13 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use crate::{
     ReplicaError,
-    epochs::{Entered, Epochs, state_at},
+    epochs::{EnteredEpoch, EpochHistory, state_at},
     first_start,
 };
-use quorate_config::{Completion, PolicyFile, ReplicaConfig, key_file::read_secret_key};
-use quorate_consensus::Closing;
+use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, key_file::read_secret_key};
+use quorate_consensus::ClosingStatement;
 use quorate_consensus_io::transport::ask_how_it_ended;
-use quorate_cycle::{EpochProgress, Role};
+use quorate_cycle::{EpochProgress, EpochRole};
 use quorate_documents::{
     genesis::Genesis,
     root::{Root, RootError, RootReplica, VerifiedRoot},
@@ -23,7 +23,7 @@ use quorate_types::{Envelope, Epoch, Height, PublicKey, ReplicaIndex, SecretKey,
 const LOG_TARGET: &str = "quorate::replica::membership";
 
 /// The interval at which a joining replica polls its peers until its first epoch starts.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The configuration that all replicas share, and this replica's identity in the committee.
 #[derive(Clone, Debug)]
@@ -37,15 +37,15 @@ pub struct Membership {
     /// This replica's key.
     pub key: SecretKey,
     /// The history of epochs up to the current one.
-    pub epochs: Epochs,
+    pub epochs: EpochHistory,
 }
 
 /// A replica that is waiting to join: it is listed in a root that is not yet known to have taken effect.
 #[derive(Debug)]
-pub struct Appointment {
+pub struct PendingMember {
     genesis: Genesis,
     key: SecretKey,
-    epochs: Epochs,
+    epochs: EpochHistory,
     /// The other replicas in that root. The root was supplied manually, so it is used only to find peers to
     /// query.
     others: Vec<(PublicKey, String)>,
@@ -57,7 +57,7 @@ pub enum Participation {
     /// The replica is a member of the current committee.
     Member(Box<Membership>),
     /// The replica becomes a member once its epoch starts.
-    Appointed(Box<Appointment>),
+    Appointed(Box<PendingMember>),
 }
 
 impl Participation {
@@ -78,23 +78,23 @@ impl Participation {
         let root = read_first_root(config)?;
         let path = config.genesis_file.clone();
         let genesis = PolicyFile::read(&path)?
-            .genesis(&Completion::default())
+            .genesis(&GenesisDefaults::default())
             .map_err(|error| ReplicaError::Incomplete { path: path.clone(), error })?;
         root.check_genesis(&genesis)
             .map_err(|error| ReplicaError::WrongGenesis { path: path.clone(), error })?;
         genesis.check().map_err(|error| ReplicaError::Genesis { path, error })?;
         let key = read_secret_key(&config.key_file)?;
-        let epochs = Epochs::read(&config.data_dir, root)?;
+        let epochs = EpochHistory::read(&config.data_dir, root)?;
         if let Some(member) = Membership::of(&epochs, &genesis, &key) {
             return Ok(Self::Member(Box::new(member)));
         }
-        if epochs.chain.role(&key.public()) == Role::Former {
+        if epochs.chain.role(&key.public()) == EpochRole::Former {
             return Err(ReplicaError::Left { epoch: epochs.roots().newest().committee().epoch() });
         }
         let not_named = || ReplicaError::NotAReplica { path: config.key_file.clone() };
         let path = config.next_root_file.clone().ok_or_else(not_named)?;
-        let others = others_in(&path, &key.public())?.ok_or_else(not_named)?;
-        Ok(Self::Appointed(Box::new(Appointment { genesis, key, epochs, others })))
+        let others = read_peers_from_root(&path, &key.public())?.ok_or_else(not_named)?;
+        Ok(Self::Appointed(Box::new(PendingMember { genesis, key, epochs, others })))
     }
 }
 
@@ -125,20 +125,20 @@ impl Membership {
     /// # Errors
     /// Returns [`ReplicaError`] if the journal cannot be used, `epoch` is not the newest epoch, or the record
     /// of what this replica signed in it is lost.
-    pub fn close(&mut self, epoch: Epoch) -> Result<Closing, ReplicaError> {
+    pub fn close(&mut self, epoch: Epoch) -> Result<ClosingStatement, ReplicaError> {
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
         let entered = self.open(None)?.ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
-        let Entered { seat, opened, remembered } = entered;
-        if seat.committee.epoch() != epoch {
+        let EnteredEpoch { cycle_config, opened, remembered } = entered;
+        if cycle_config.committee.epoch() != epoch {
             return Err(cannot("it is in a different epoch"));
         }
-        if seat.committee.origin().is_some() && remembered.base.is_none() {
+        if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
             return Err(cannot("it does not have the epoch's initial state"));
         }
         if opened.committed_height() == Height::ZERO {
             return Err(cannot("no block was committed in this epoch; create the cluster again"));
         }
-        let state = state_at(opened.committed_height(), seat, &remembered)?.snapshot_in_chunks();
+        let state = state_at(opened.committed_height(), cycle_config, &remembered)?.snapshot_in_chunks();
         let state = state.map_err(|_| cannot("its state is too large to transfer to other replicas"))?;
         let closing = opened.close(state.id())?;
         closing.ok_or_else(|| cannot("its journal was lost, so it has no record of what it signed"))
@@ -146,11 +146,15 @@ impl Membership {
 
     /// Enters the newest epoch recorded in this replica's journals. Creates the epoch's journal if this is
     /// the first start in it.
-    pub(crate) async fn enter(&mut self, config: &ReplicaConfig) -> Result<Entered, ReplicaError> {
+    pub(crate) async fn enter(&mut self, config: &ReplicaConfig) -> Result<EnteredEpoch, ReplicaError> {
         let mut checked = None;
         loop {
             if let Some(entered) = self.open(checked)? {
-                first_start::record(&config.data_dir, entered.seat.committee.epoch(), self.key.public())?;
+                first_start::record(
+                    &config.data_dir,
+                    entered.cycle_config.committee.epoch(),
+                    self.key.public(),
+                )?;
                 return Ok(entered);
             }
             first_start::check(config, self).await?;
@@ -158,27 +162,27 @@ impl Membership {
         }
     }
 
-    fn open(&mut self, first_start: Option<Epoch>) -> Result<Option<Entered>, ReplicaError> {
+    fn open(&mut self, first_start: Option<Epoch>) -> Result<Option<EnteredEpoch>, ReplicaError> {
         let entered = self.epochs.enter(&self.genesis, &self.key, first_start)?;
         let left = ReplicaError::Left { epoch: self.epochs.chain.epoch() };
         *self = Self::of(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
         Ok(entered)
     }
 
-    fn of(epochs: &Epochs, genesis: &Genesis, key: &SecretKey) -> Option<Self> {
+    fn of(epochs: &EpochHistory, genesis: &Genesis, key: &SecretKey) -> Option<Self> {
         let root = VerifiedRoot::clone(epochs.roots().newest());
-        let me = root.committee().place_of(&key.public())?;
+        let me = root.committee().index_of(&key.public())?;
         Some(Self { root, genesis: genesis.clone(), me, key: key.clone(), epochs: epochs.clone() })
     }
 }
 
-impl Appointment {
+impl PendingMember {
     /// Polls the peers for epoch endings until an epoch starts that includes this replica.
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if an ending cannot be written to disk.
-    pub async fn begins(mut self) -> Result<Membership, ReplicaError> {
-        let mut told = None;
+    pub async fn wait_for_epoch(mut self) -> Result<Membership, ReplicaError> {
+        let mut reported = None;
         loop {
             let mut is_news = false;
             for (key, address) in &self.others {
@@ -187,8 +191,8 @@ impl Appointment {
                 let answer = match ask_how_it_ended(cluster, epoch, &self.key, (*key, address)).await {
                     Ok(answer) => answer,
                     Err(error) => {
-                        if told.is_none() {
-                            told = Some(error.to_string());
+                        if reported.is_none() {
+                            reported = Some(error.to_string());
                             tracing::info!(
                                 target: LOG_TARGET,
                                 %error, "waiting for this replica's first epoch to start"
@@ -197,7 +201,7 @@ impl Appointment {
                         continue;
                     }
                 };
-                match answer.map(|ending| self.epochs.note(&ending, EpochProgress::default())) {
+                match answer.map(|ending| self.epochs.record_ending(&ending, EpochProgress::default())) {
                     Some(Ok(())) => is_news = true,
                     // This peer is faulty. Another peer will return the valid ending.
                     Some(Err(error @ ReplicaError::Ending { .. })) => {
@@ -211,7 +215,7 @@ impl Appointment {
                 }
             }
             if !is_news {
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -230,7 +234,10 @@ fn read(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {
 
 /// Returns the keys and addresses of the other replicas in a root file, or `None` if the root does not list
 /// this replica.
-fn others_in(path: &PathBuf, me: &PublicKey) -> Result<Option<Vec<(PublicKey, String)>>, ReplicaError> {
+fn read_peers_from_root(
+    path: &PathBuf,
+    me: &PublicKey,
+) -> Result<Option<Vec<(PublicKey, String)>>, ReplicaError> {
     let refused = |error: String| ReplicaError::Root { path: path.clone(), error: RootError::Body(error) };
     let envelope = Envelope::from_json(&read(path)?).map_err(|error| refused(error.to_string()))?;
     let root: Root =
@@ -241,4 +248,12 @@ fn others_in(path: &PathBuf, me: &PublicKey) -> Result<Option<Vec<(PublicKey, St
     let all: Vec<_> = root.replicas.iter().filter_map(member).collect();
     let others: Vec<_> = all.iter().filter(|(key, _)| key != me).cloned().collect();
     Ok((others.len() < all.len()).then_some(others))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PendingMember {
+    pub async fn begins(self) -> Result<Membership, ReplicaError> {
+        self.wait_for_epoch().await
+    }
 }

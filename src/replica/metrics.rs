@@ -35,30 +35,31 @@ use tokio::sync::watch;
 
 use crate::api::RefusedDocuments;
 use quorate_api::{
-    entrance::{EntranceMetrics, encode_expiries},
+    listener::{ListenerMetrics, encode_expiries},
     routes,
     status::{
-        AwaitedApprovals, NotReadyReason, RecordStatus, StatusSnapshot, StoreState, TargetStatus, Working,
+        AwaitedApprovals, NotReadyReason, RecordStatus, ServiceLevel, StatusSnapshot, StoreState,
+        TargetStatus,
     },
 };
 use quorate_consensus_io::task::ConsensusStatus;
 use quorate_documents::{finding::Symptom, genesis::Genesis, head::Mode, policy::TargetKind};
-use quorate_ingest::{door::DoorCounters, task::MonitorCounters};
-use quorate_knowledge::log::change::{Change, Effect};
-use quorate_runtime::edges::encode_edges;
+use quorate_ingest::{endpoint::EndpointCounters, task::MonitorCounters};
+use quorate_knowledge::log::change::{FoldChange, PlanEffect};
+use quorate_runtime::dependencies::encode_dependency_metrics;
 use quorate_types::{Millis, TargetId};
 
 /// Histogram buckets in seconds, ranging from a cycle in a fast replay to a cycle that waits for its
 /// deadline.
-const SECONDS: [f64; 11] = [0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
+const PLAN_LATENCY_BUCKETS: [f64; 11] = [0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct By {
+struct KindLabel {
     kind: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Of {
+struct TargetLabel {
     target: String,
 }
 
@@ -67,10 +68,10 @@ const OUTCOMES: [&str; 5] = ["applied", "noop", "refused", "reverted", "partial"
 
 /// Creates a counter family with each kind initialized to zero, so that the first increment is visible as an
 /// increase.
-fn at_zero<const KINDS: usize>(kinds: [&'static str; KINDS]) -> Family<By, Counter> {
+fn zeroed_counters<const KINDS: usize>(kinds: [&'static str; KINDS]) -> Family<KindLabel, Counter> {
     let family = Family::default();
     for kind in kinds {
-        drop(family.get_or_create(&By { kind }));
+        drop(family.get_or_create(&KindLabel { kind }));
     }
     family
 }
@@ -78,25 +79,25 @@ fn at_zero<const KINDS: usize>(kinds: [&'static str; KINDS]) -> Family<By, Count
 /// The replica's counters; tasks share one behind an [`Arc`].
 #[derive(Debug)]
 pub struct Metrics {
-    windows_closed: Family<By, Counter>,
+    windows_closed: Family<KindLabel, Counter>,
     window_gaps: Counter,
-    findings: Family<By, Counter>,
+    findings: Family<KindLabel, Counter>,
     plans_logged: Counter,
-    plans_refused: Family<By, Counter>,
+    plans_refused: Family<KindLabel, Counter>,
     heads_derived: Counter,
-    receipts_logged: Family<By, Counter>,
-    receipts_refused: Family<By, Counter>,
-    receipts_lost: Family<Of, Gauge>,
-    plan_effects: Family<By, Counter>,
-    advice_scored: Family<By, Counter>,
-    reports_refused: Family<By, Counter>,
-    operator_requests_logged: Family<By, Counter>,
-    operator_requests_refused: Family<By, Counter>,
-    evidence: Family<By, Counter>,
-    evidence_refused: Family<By, Counter>,
-    conduct_facts: Family<By, Counter>,
-    target_facts: Family<By, Counter>,
-    roots_refused: Family<By, Counter>,
+    receipts_logged: Family<KindLabel, Counter>,
+    receipts_refused: Family<KindLabel, Counter>,
+    receipts_lost: Family<TargetLabel, Gauge>,
+    plan_effects: Family<KindLabel, Counter>,
+    advice_scored: Family<KindLabel, Counter>,
+    reports_refused: Family<KindLabel, Counter>,
+    operator_requests_logged: Family<KindLabel, Counter>,
+    operator_requests_refused: Family<KindLabel, Counter>,
+    evidence: Family<KindLabel, Counter>,
+    evidence_refused: Family<KindLabel, Counter>,
+    conduct_facts: Family<KindLabel, Counter>,
+    target_facts: Family<KindLabel, Counter>,
+    roots_refused: Family<KindLabel, Counter>,
     malformed_commands: Counter,
     plan_seconds: Histogram,
 }
@@ -108,14 +109,14 @@ impl Metrics {
         Self {
             windows_closed: Family::default(),
             window_gaps: Counter::default(),
-            findings: at_zero(Symptom::ALL.map(Symptom::as_str)),
+            findings: zeroed_counters(Symptom::ALL.map(Symptom::as_str)),
             plans_logged: Counter::default(),
             plans_refused: Family::default(),
             heads_derived: Counter::default(),
-            receipts_logged: at_zero(OUTCOMES),
+            receipts_logged: zeroed_counters(OUTCOMES),
             receipts_refused: Family::default(),
             receipts_lost: Family::default(),
-            plan_effects: at_zero(Effect::ALL.map(Effect::as_str)),
+            plan_effects: zeroed_counters(PlanEffect::ALL.map(PlanEffect::as_str)),
             advice_scored: Family::default(),
             reports_refused: Family::default(),
             operator_requests_logged: Family::default(),
@@ -126,7 +127,7 @@ impl Metrics {
             target_facts: Family::default(),
             roots_refused: Family::default(),
             malformed_commands: Counter::default(),
-            plan_seconds: Histogram::new(SECONDS),
+            plan_seconds: Histogram::new(PLAN_LATENCY_BUCKETS),
         }
     }
 
@@ -134,54 +135,54 @@ impl Metrics {
     pub(crate) fn drop_removed(&self, changed: &[TargetId], genesis: &Genesis) {
         let is_removed = |id: &&TargetId| genesis.target(id).is_none_or(|it| it.kind == TargetKind::Removed);
         for target in changed.iter().filter(is_removed) {
-            self.receipts_lost.remove(&Of { target: target.as_str().to_owned() });
+            self.receipts_lost.remove(&TargetLabel { target: target.as_str().to_owned() });
         }
     }
 
     /// Updates the counters for a change made by a committed command.
-    pub fn changed(&self, change: &Change) {
-        let count = |family: &Family<By, Counter>, kind| {
-            family.get_or_create(&By { kind }).inc();
+    pub fn changed(&self, change: &FoldChange) {
+        let count = |family: &Family<KindLabel, Counter>, kind| {
+            family.get_or_create(&KindLabel { kind }).inc();
         };
         match change {
             // The requests that caused these changes are counted instead.
-            Change::TimeMoved(_) | Change::PoliciesChanged(_) => {}
-            Change::WindowClosed(window) => count(&self.windows_closed, window.finality.as_str()),
-            Change::Gap { .. } => {
+            FoldChange::TimeMoved(_) | FoldChange::PoliciesChanged(_) => {}
+            FoldChange::WindowClosed(window) => count(&self.windows_closed, window.finality.as_str()),
+            FoldChange::Gap { .. } => {
                 self.window_gaps.inc();
             }
-            Change::Found { finding, .. } => count(&self.findings, finding.symptom.as_str()),
-            Change::PlanLogged(_) => {
+            FoldChange::Found { finding, .. } => count(&self.findings, finding.symptom.as_str()),
+            FoldChange::PlanLogged(_) => {
                 self.plans_logged.inc();
             }
-            Change::PlanRefused { why, .. } => count(&self.plans_refused, why.as_str()),
-            Change::HeadDerived(_) => {
+            FoldChange::PlanRefused { why, .. } => count(&self.plans_refused, why.as_str()),
+            FoldChange::HeadDerived(_) => {
                 self.heads_derived.inc();
             }
-            Change::ReceiptLogged { receipt, .. } => {
+            FoldChange::ReceiptLogged { receipt, .. } => {
                 count(&self.receipts_logged, receipt.outcome.as_str());
-                let target = Of { target: receipt.target.as_str().to_owned() };
+                let target = TargetLabel { target: receipt.target.as_str().to_owned() };
                 let lost = i64::try_from(receipt.lost_receipts).unwrap_or(i64::MAX);
                 self.receipts_lost.get_or_create(&target).set(lost);
             }
-            Change::ReceiptRefused { why, .. } => count(&self.receipts_refused, why.as_str()),
-            Change::EffectSettled { effect, .. } => count(&self.plan_effects, effect.as_str()),
-            Change::AdviceScored { regret, .. } => count(&self.advice_scored, regret.as_str()),
-            Change::ReportRefused { why, .. } => count(&self.reports_refused, why.as_str()),
-            Change::OperatorRequestLogged { request, .. } => {
+            FoldChange::ReceiptRefused { why, .. } => count(&self.receipts_refused, why.as_str()),
+            FoldChange::EffectSettled { effect, .. } => count(&self.plan_effects, effect.as_str()),
+            FoldChange::AdviceScored { regret, .. } => count(&self.advice_scored, regret.as_str()),
+            FoldChange::ReportRefused { why, .. } => count(&self.reports_refused, why.as_str()),
+            FoldChange::OperatorRequestLogged { request, .. } => {
                 count(&self.operator_requests_logged, request.request().request.kind());
             }
-            Change::OperatorRequestRefused { why, .. } => {
+            FoldChange::OperatorRequestRefused { why, .. } => {
                 count(&self.operator_requests_refused, why.as_str());
             }
-            Change::EvidenceLogged(evidence) => count(&self.evidence, evidence.kind().as_str()),
-            Change::EvidenceRefused { why, .. } => count(&self.evidence_refused, why.as_str()),
-            Change::Conduct(fact) => count(&self.conduct_facts, fact.kind()),
-            Change::Target { fact, .. } => count(&self.target_facts, (&**fact).into()),
-            Change::RootRefused(why) => count(&self.roots_refused, why.as_str()),
+            FoldChange::EvidenceLogged(evidence) => count(&self.evidence, evidence.kind().as_str()),
+            FoldChange::EvidenceRefused { why, .. } => count(&self.evidence_refused, why.as_str()),
+            FoldChange::Conduct(fact) => count(&self.conduct_facts, fact.kind()),
+            FoldChange::Target { fact, .. } => count(&self.target_facts, (&**fact).into()),
+            FoldChange::RootRefused(why) => count(&self.roots_refused, why.as_str()),
             // The epoch's number is in the status.
-            Change::EpochEnded(_) => {}
-            Change::Malformed => {
+            FoldChange::EpochEnded(_) => {}
+            FoldChange::Malformed => {
                 self.malformed_commands.inc();
             }
         }
@@ -193,7 +194,7 @@ impl Metrics {
     }
 
     /// Returns the counter families that have a `kind` label, each with its metric name and help text.
-    const fn by_kind(&self) -> [(&'static str, &'static str, &Family<By, Counter>); 15] {
+    const fn by_kind(&self) -> [(&'static str, &'static str, &Family<KindLabel, Counter>); 15] {
         [
             ("windows_closed", "Windows closed, by finality", &self.windows_closed),
             (
@@ -278,7 +279,7 @@ fn seconds(took: Millis) -> f64 {
 
 /// The sources of the metrics that are read at scrape time.
 #[derive(Clone, Debug)]
-pub struct Sources {
+pub struct MetricSources {
     /// The replica's status.
     pub status: watch::Receiver<StatusSnapshot>,
     /// The status of the consensus task.
@@ -286,23 +287,23 @@ pub struct Sources {
     /// The monitor's counters.
     pub monitor: Arc<MonitorCounters>,
     /// The HTTP listener's metrics.
-    pub entrance: EntranceMetrics,
+    pub entrance: ListenerMetrics,
     /// The ingest endpoint's response counters.
-    pub door: Arc<DoorCounters>,
+    pub door: Arc<EndpointCounters>,
     /// The counts of refused documents.
     pub refused: RefusedDocuments,
     /// The journal's directory, used to report disk usage.
     pub journal: PathBuf,
 }
 
-impl Collector for Sources {
+impl Collector for MetricSources {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         self.encode_counters(&mut encoder)?;
         self.encode_gauges(&mut encoder)
     }
 }
 
-impl Sources {
+impl MetricSources {
     fn encode_counters(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let consensus = self.consensus.borrow().clone();
         let mut counter = |name: &str, help: &str, value: u64| {
@@ -506,7 +507,7 @@ impl Sources {
             let labels = [("state", state.as_str())];
             ConstGauge::new(u64::from(status.store.state == state)).encode(states.encode_family(&labels)?)?;
         }
-        encode_works(encoder, &status)?;
+        encode_health(encoder, &status)?;
         encode_expiries(encoder, &status.expires)?;
         encode_disk(encoder, &self.journal)?;
         encode_targets(encoder, &status)?;
@@ -547,8 +548,8 @@ fn encode_peers(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) ->
 }
 
 /// Encodes the size and free space of the journal's disk. Encodes nothing if `statvfs` fails.
-fn encode_disk(encoder: &mut DescriptorEncoder<'_>, folder: &Path) -> Result<(), std::fmt::Error> {
-    let Ok(disk) = rustix::fs::statvfs(folder) else { return Ok(()) };
+fn encode_disk(encoder: &mut DescriptorEncoder<'_>, directory: &Path) -> Result<(), std::fmt::Error> {
+    let Ok(disk) = rustix::fs::statvfs(directory) else { return Ok(()) };
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     for (name, help, value) in [
         ("disk_available_bytes", "Free space on the journal's disk", bytes(disk.f_bavail)),
@@ -561,10 +562,13 @@ fn encode_disk(encoder: &mut DescriptorEncoder<'_>, folder: &Path) -> Result<(),
 
 /// Encodes the overall service level, the not-ready reasons and the state of the replica's external
 /// dependencies.
-fn encode_works(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> Result<(), std::fmt::Error> {
+fn encode_health(
+    encoder: &mut DescriptorEncoder<'_>,
+    status: &StatusSnapshot,
+) -> Result<(), std::fmt::Error> {
     let help = "1 for the replica's current service level";
     let mut works = encoder.encode_descriptor("works", help, None, MetricType::Gauge)?;
-    for word in Working::ALL {
+    for word in ServiceLevel::ALL {
         let labels = [("word", word.as_str())];
         ConstGauge::new(u64::from(status.works == word)).encode(works.encode_family(&labels)?)?;
     }
@@ -575,7 +579,7 @@ fn encode_works(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) ->
         let holds = status.not_ready.iter().any(|given| given.reason == reason);
         ConstGauge::new(u64::from(holds)).encode(reasons.encode_family(&labels)?)?;
     }
-    encode_edges(encoder, &status.edges)
+    encode_dependency_metrics(encoder, &status.edges)
 }
 
 /// Encodes, for each target, whether its newest plan may be applied, how many approvals it still needs, and
@@ -629,10 +633,10 @@ fn encode_policies(
         ConstGauge::new(1_u64).encode(symptoms.encode_family(&labels)?)?;
     }
     let help = "1 for each policy that is blocked until an operator intervenes, by cause";
-    let mut hindered = encoder.encode_descriptor("policy_hindered", help, None, MetricType::Gauge)?;
+    let mut blocked = encoder.encode_descriptor("policy_hindered", help, None, MetricType::Gauge)?;
     for policy in &status.hindered {
         let labels = [("policy", policy.policy.as_str()), ("by", policy.by.as_str())];
-        ConstGauge::new(1_u64).encode(hindered.encode_family(&labels)?)?;
+        ConstGauge::new(1_u64).encode(blocked.encode_family(&labels)?)?;
     }
     let help = "Evaluated plans in a policy's track record, by their effect on its symptom";
     let mut judged = encoder.encode_descriptor("policy_plans_judged", help, None, MetricType::Gauge)?;
@@ -648,25 +652,25 @@ fn encode_policies(
 }
 
 /// Returns the router for `GET /metrics`.
-pub fn router(metrics: &Metrics, sources: Sources) -> Router {
+pub fn router(metrics: &Metrics, sources: MetricSources) -> Router {
     let mut registry = Registry::with_prefix("quorate");
     metrics.register(&mut registry);
     registry.register_collector(Box::new(sources.entrance.clone()));
     registry.register_collector(Box::new(sources));
-    Router::new().route(routes::METRICS, get(answer)).with_state(Arc::new(registry))
+    Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry))
 }
 
 #[cfg(test)]
-pub(crate) fn describe(document: &mut crate::api::Description) {
+pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     let text = serde_json::json!({"application/openmetrics-text": {"schema": {"type": "string"}}});
-    document.get("/metrics", "Metrics for Prometheus").answers(
+    document.get("/metrics", "Metrics for Prometheus").response(
         200,
         "The metrics listed in docs/metrics.md",
         text,
     );
 }
 
-async fn answer(State(registry): State<Arc<Registry>>) -> Response {
+async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
     let mut body = String::new();
     match text::encode(&mut body, &registry) {
         Ok(()) => {

@@ -9,24 +9,24 @@ use std::{
 };
 
 use crate::trend::median;
-use quorate_api::status::Pace;
+use quorate_api::status::DrillMeasurements;
 use quorate_consensus::{Block, Command};
 use quorate_knowledge::conduct::LONGEST_DRILL;
 use quorate_types::{Digest, Millis, UnixMillis};
 
 /// The length of the baseline period before a drill.
-pub(crate) const BEFORE_A_DRILL: Millis = Millis::from_secs(300);
+pub(crate) const DRILL_BASELINE_PERIOD: Millis = Millis::from_secs(300);
 
 /// The retention of one-second buckets: the longest drill, its baseline period, and a second such period for
 /// reporting the drill's end.
-const KEPT: Millis = LONGEST_DRILL.plus(BEFORE_A_DRILL.times(2));
+const RETENTION: Millis = LONGEST_DRILL.plus(DRILL_BASELINE_PERIOD.times(2));
 
 /// The maximum number of latency samples of each kind per second, and of local commands that are timed at
 /// once.
-const MAX_TIMES: usize = 64;
+const MAX_SAMPLES: usize = 64;
 
 #[derive(Debug, Default)]
-struct Second {
+struct SecondBucket {
     commands: u64,
     commits: Vec<Millis>,
     cycles: Vec<Millis>,
@@ -37,7 +37,7 @@ struct Second {
 
 #[derive(Debug, Default)]
 pub(crate) struct PaceLog {
-    seconds: BTreeMap<u64, Second>,
+    seconds: BTreeMap<u64, SecondBucket>,
     /// Commands submitted by this replica and not yet committed, oldest first.
     submitted: VecDeque<(Digest, UnixMillis)>,
 }
@@ -45,8 +45,8 @@ pub(crate) struct PaceLog {
 impl PaceLog {
     pub(crate) fn submitted(&mut self, command: &Command, now: UnixMillis) {
         // Expire old entries: a command committed below an installed checkpoint is never delivered here.
-        self.submitted.retain(|(_, at)| now.since(*at) < KEPT);
-        if self.submitted.len() < MAX_TIMES {
+        self.submitted.retain(|(_, at)| now.since(*at) < RETENTION);
+        if self.submitted.len() < MAX_SAMPLES {
             self.submitted.push_back((command.digest(), now));
         }
     }
@@ -57,27 +57,27 @@ impl PaceLog {
         for command in commands {
             let place = self.submitted.iter().position(|(digest, _)| *digest == command.digest());
             if let Some((_, at)) = place.and_then(|place| self.submitted.remove(place)) {
-                keep(&mut self.second(now).commits, now.since(at));
+                push_sample(&mut self.second(now).commits, now.since(at));
             }
         }
     }
 
     pub(crate) fn cycle_ran(&mut self, since_close: Millis, now: UnixMillis) {
-        keep(&mut self.second(now).cycles, since_close);
+        push_sample(&mut self.second(now).cycles, since_close);
     }
 
     pub(crate) fn plan_logged(&mut self, since_close: Millis, now: UnixMillis) {
         let second = self.second(now);
         second.plans += 1;
-        keep(&mut second.plan_times, since_close);
+        push_sample(&mut second.plan_times, since_close);
     }
 
     pub(crate) fn plan_lost(&mut self, now: UnixMillis) {
         self.second(now).plans_lost += 1;
     }
 
-    fn second(&mut self, now: UnixMillis) -> &mut Second {
-        let kept = second_of(now.minus(KEPT))..=second_of(now);
+    fn second(&mut self, now: UnixMillis) -> &mut SecondBucket {
+        let kept = second_of(now.minus(RETENTION))..=second_of(now);
         if !self.seconds.contains_key(kept.end()) {
             self.seconds.retain(|second, _| kept.contains(second));
         }
@@ -91,13 +91,13 @@ impl PaceLog {
 
     /// Returns throughput and latency over the whole seconds of a period, limited to the part in which this
     /// replica was running.
-    pub(crate) fn of(&self, span: Range<UnixMillis>) -> Pace {
+    pub(crate) fn summarize(&self, span: Range<UnixMillis>) -> DrillMeasurements {
         let first = self.seconds.keys().next().map_or(u64::MAX, |first| second_of(span.start).max(*first));
         let end = second_of(span.end).max(first);
         let seconds = || self.seconds.range(first..end).map(|(_, second)| second);
         let mut commits: Vec<Millis> = seconds().flat_map(|second| &second.commits).copied().collect();
         commits.sort_unstable();
-        Pace {
+        DrillMeasurements {
             seconds: end - first,
             commands: seconds().map(|second| second.commands).sum(),
             commit_p99_ms: commits.get(commits.len() * 99 / 100).copied(),
@@ -113,8 +113,8 @@ const fn second_of(time: UnixMillis) -> u64 {
     time.as_millis() / 1_000
 }
 
-fn keep(times: &mut Vec<Millis>, time: Millis) {
-    if times.len() < MAX_TIMES {
+fn push_sample(times: &mut Vec<Millis>, time: Millis) {
+    if times.len() < MAX_SAMPLES {
         times.push(time);
     }
 }

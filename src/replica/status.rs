@@ -22,14 +22,14 @@ use quorate_types::TargetId;
 /// Returns the router for `GET /v1/status` and its subroutes.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
     Router::new()
-        .route(routes::STATUS, get(answer))
+        .route(routes::STATUS, get(serve_status))
         .route(routes::STATUS_SUMMARY, get(summary))
         .route(routes::STATUS_TARGETS, get(targets))
         .with_state(status)
 }
 
 #[cfg(test)]
-pub(crate) fn describe(document: &mut crate::api::Description) {
+pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     document
         .get("/v1/status", "The replica's state")
         .json::<StatusSnapshot>(200, "The status as reported by this replica");
@@ -38,12 +38,12 @@ pub(crate) fn describe(document: &mut crate::api::Description) {
         .json::<StatusSnapshot>(200, "`targets`, `findings` and `hindered` are empty");
     document
         .get("/v1/status/targets", "The status of the targets, in pages")
-        .query::<Parameters>()
+        .query::<TargetPageQuery>()
         .json::<TargetPage>(200, "One page")
-        .refuses(&[(400, "A parameter is unknown or malformed")]);
+        .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
-async fn answer(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
+async fn serve_status(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
     Json(status.borrow().clone())
 }
 
@@ -54,7 +54,7 @@ async fn summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct TargetPageQuery {
     /// Return only targets whose names sort after this one. Pass the `next` value of the previous page.
     after: Option<String>,
     /// Only the targets with these names, separated by commas. Unknown names are ignored.
@@ -63,9 +63,9 @@ struct Parameters {
 
 async fn targets(
     State(status): State<watch::Receiver<StatusSnapshot>>,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<TargetPageQuery>, QueryRejection>,
 ) -> Result<Json<TargetPage>, ApiError> {
-    let Query(Parameters { after, names }) = query?;
+    let Query(TargetPageQuery { after, names }) = query?;
     let after =
         after.map(TargetId::new).transpose().map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let names: Option<BTreeSet<&str>> = names.as_ref().map(|names| names.split(',').collect());
@@ -99,7 +99,7 @@ mod tests {
         testing::snapshot,
     };
     use quorate_documents::fixtures::verified_root;
-    use quorate_knowledge::operator_request::{All, Selection};
+    use quorate_knowledge::operator_request::{AllTargets, TargetSelection};
     use quorate_runtime::http::client::HttpClient;
     use quorate_types::{Digest, Height, TargetId};
 
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_operator_reads_a_fleet_without_any_response_that_holds_all_of_it() {
+    async fn an_operator_client_reads_a_large_fleet_in_pages() {
         let mut status = snapshot();
         let name = |number: usize| TargetId::new(format!("dag/{number}")).expect("a valid name");
         let (row, count) = (status.targets[0].clone(), 4 * PAGE_TARGETS + 1);
@@ -139,15 +139,16 @@ mod tests {
 
         let (counter, _) = client.counter_and_time(Digest::ZERO, &root, |_, _| {}).await.expect("it answers");
         assert_eq!(counter, 7);
-        for (selection, expected) in
-            [(Selection::All(All::All), count), (Selection::These((0..40).map(name).collect()), 40)]
-        {
-            let in_force = client.in_force(&selection, &root, |_, _| {}).await.expect("it answers");
+        for (selection, expected) in [
+            (TargetSelection::All(AllTargets::All), count),
+            (TargetSelection::These((0..40).map(name).collect()), 40),
+        ] {
+            let in_force = client.active_stops(&selection, &root, |_, _| {}).await.expect("it answers");
             assert_eq!(in_force.stops.len(), expected);
         }
         assert_eq!(client.agents(&root, |_, _| {}).await.expect("it answers").len(), count);
-        assert_eq!(client.awaiting(&root, |_, _| {}).await.expect("it answers"), []);
-        assert_eq!(client.surroundings(&root, |_, _| {}).await.unheard.len(), count);
+        assert_eq!(client.awaiting_plans(&root, |_, _| {}).await.expect("it answers"), []);
+        assert_eq!(client.topology(&root, |_, _| {}).await.unheard.len(), count);
         client.conduct_summary(&root, |_| true, |_, _| {}).await.expect("it answers");
     }
 }

@@ -5,26 +5,26 @@
 
 use std::collections::BTreeMap;
 
-use quorate_cycle::Decided;
+use quorate_cycle::CycleResult;
 use quorate_knowledge::{
-    log::change::{Change, ClosedWindow},
+    log::change::{FoldChange, MergedWindow},
     windows::snapshot::Finality,
 };
-use quorate_runtime::telemetry::{CycleTracer, Stage, system_time};
+use quorate_runtime::telemetry::{CycleStage, CycleTracer, system_time};
 use quorate_types::{CycleNumber, Digest, Millis, UnixMillis, WindowIndex};
 
 /// The number of windows and cycles to track. Plans are logged within a few cycles.
-const REMEMBERED: usize = 64;
+const MAX_TRACKED_CYCLES: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
-struct Reported {
+struct ReportTimes {
     from: UnixMillis,
     close: UnixMillis,
     sent: UnixMillis,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Closed {
+struct StageTimes {
     close: UnixMillis,
     folded: UnixMillis,
     decided: Option<UnixMillis>,
@@ -35,8 +35,8 @@ pub(crate) struct CycleTimes {
     cluster: Digest,
     window: Millis,
     tracer: CycleTracer,
-    reported: BTreeMap<WindowIndex, Reported>,
-    closed: BTreeMap<CycleNumber, Closed>,
+    reported: BTreeMap<WindowIndex, ReportTimes>,
+    closed: BTreeMap<CycleNumber, StageTimes>,
 }
 
 impl CycleTimes {
@@ -46,28 +46,28 @@ impl CycleTimes {
 
     pub(crate) fn reported(&mut self, window: WindowIndex, sent: UnixMillis) {
         let (from, close) = (window.start(self.window), window.close(self.window));
-        self.reported.insert(window, Reported { from, close, sent });
-        if self.reported.len() > REMEMBERED {
+        self.reported.insert(window, ReportTimes { from, close, sent });
+        if self.reported.len() > MAX_TRACKED_CYCLES {
             self.reported.pop_first();
         }
     }
 
     /// Records the times of the window closings and logged plans among a block's changes.
-    pub(crate) fn changed(&mut self, changes: &[Change], now: UnixMillis) {
+    pub(crate) fn record_changes(&mut self, changes: &[FoldChange], now: UnixMillis) {
         for change in changes {
-            if let Change::WindowClosed(closed) = change {
+            if let FoldChange::WindowClosed(closed) = change {
                 self.closed(closed, now);
-            } else if let Change::PlanLogged(plan) = change {
+            } else if let FoldChange::PlanLogged(plan) = change {
                 self.logged(plan.document().seq, now);
             }
         }
     }
 
-    fn closed(&mut self, closed: &ClosedWindow, now: UnixMillis) {
+    fn closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
         let close = closed.window.close(self.window);
-        let times = Closed { close, folded: now, decided: None, certified: None };
+        let times = StageTimes { close, folded: now, decided: None, certified: None };
         self.closed.insert(closed.cycle, times);
-        if self.closed.len() > REMEMBERED {
+        if self.closed.len() > MAX_TRACKED_CYCLES {
             self.closed.pop_first();
         }
         if !self.tracer.is_on() {
@@ -76,28 +76,28 @@ impl CycleTimes {
         let observed = self.reported.get(&closed.window).copied();
         let began = observed.map_or(close, |observed| observed.from);
         let confirmed = closed.finality == Finality::Confirmed;
-        let mut stage = Stage::new("observe", system_time(began), system_time(now))
+        let mut stage = CycleStage::new("observe", system_time(began), system_time(now))
             .with("quorate.cycle", integer(closed.cycle.number()))
             .with("quorate.window", integer(closed.window.index()))
             .with("quorate.reports", integer(closed.reporters.len() as u64))
             .with("quorate.series", integer(closed.series.len() as u64))
             .with("quorate.confirmed", confirmed);
-        if let Some(Reported { from, close, sent }) = observed {
+        if let Some(ReportTimes { from, close, sent }) = observed {
             stage = stage
-                .part(Stage::new("window", system_time(from), system_time(close)))
-                .part(Stage::new("report", system_time(close), system_time(sent)))
-                .part(Stage::new("agree", system_time(sent), system_time(now)));
+                .part(CycleStage::new("window", system_time(from), system_time(close)))
+                .part(CycleStage::new("report", system_time(close), system_time(sent)))
+                .part(CycleStage::new("agree", system_time(sent), system_time(now)));
         }
         self.tracer.record(self.cluster, closed.cycle, stage);
     }
 
-    pub(crate) fn decided(&mut self, decided: &Decided, now: UnixMillis) {
+    pub(crate) fn decided(&mut self, decided: &CycleResult, now: UnixMillis) {
         let Some(times) = self.closed.get_mut(&decided.cycle) else { return };
         times.decided = Some(now);
         if !self.tracer.is_on() {
             return;
         }
-        let stage = Stage::new("decide", system_time(times.folded), system_time(now))
+        let stage = CycleStage::new("decide", system_time(times.folded), system_time(now))
             .with("quorate.cycle", integer(decided.cycle.number()))
             .with("quorate.findings", integer(decided.findings.len() as u64))
             .with("quorate.plans", integer(decided.plans.len() as u64));
@@ -109,7 +109,7 @@ impl CycleTimes {
         let derived = times.decided.unwrap_or(times.folded);
         times.certified = Some(now);
         if self.tracer.is_on() {
-            let stage = Stage::new("certify", system_time(derived), system_time(now))
+            let stage = CycleStage::new("certify", system_time(derived), system_time(now))
                 .with("quorate.cycle", integer(cycle.number()));
             self.tracer.record(self.cluster, cycle, stage);
         }
@@ -124,7 +124,7 @@ impl CycleTimes {
         let Some(times) = self.closed.get(&cycle) else { return };
         if self.tracer.is_on() {
             let began = times.certified.or(times.decided).unwrap_or(times.folded);
-            let stage = Stage::new("log", system_time(began), system_time(now))
+            let stage = CycleStage::new("log", system_time(began), system_time(now))
                 .with("quorate.cycle", integer(cycle.number()));
             self.tracer.record(self.cluster, cycle, stage);
         }

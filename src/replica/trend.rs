@@ -8,25 +8,25 @@ use std::collections::VecDeque;
 use quorate_types::{Millis, UnixMillis};
 
 /// The number of most recent samples that determine the current value.
-const NEWEST: usize = 6;
+const RECENT_SAMPLES: usize = 6;
 
 /// The maximum number of historical samples. When it is exceeded, every second sample is dropped and the
 /// sampling rate is halved.
-const PAST: usize = 128;
+const MAX_HISTORY_SAMPLES: usize = 128;
 
 /// The maximum age of historical samples. Older data is a poor predictor of the next week.
-const LONGEST_PAST: Millis = Millis::from_secs(2 * 86_400);
+const MAX_HISTORY_AGE: Millis = Millis::from_secs(2 * 86_400);
 
 /// The minimum number of historical samples needed to estimate a slope. A replica's first minutes are not
 /// typical.
-const LEAST_FOR_A_SLOPE: usize = 60;
+const MIN_SAMPLES_FOR_SLOPE: usize = 60;
 
-type Sample = (UnixMillis, i64);
+type TrendSample = (UnixMillis, i64);
 
 #[derive(Debug, Default)]
 pub(crate) struct Trend {
     newest: VecDeque<i64>,
-    past: VecDeque<Sample>,
+    past: VecDeque<TrendSample>,
     /// The minimum time between two historical samples.
     spacing: Millis,
 }
@@ -34,33 +34,33 @@ pub(crate) struct Trend {
 impl Trend {
     pub(crate) fn add(&mut self, now: UnixMillis, value: i64) {
         self.newest.push_back(value);
-        self.newest.drain(..self.newest.len().saturating_sub(NEWEST));
+        self.newest.drain(..self.newest.len().saturating_sub(RECENT_SAMPLES));
         // A clock that was set back leaves samples in the future.
-        self.past.retain(|(at, _)| *at <= now && now.since(*at) <= LONGEST_PAST);
+        self.past.retain(|(at, _)| *at <= now && now.since(*at) <= MAX_HISTORY_AGE);
         if self.past.back().is_none_or(|(last, _)| now.since(*last) >= self.spacing) {
             self.past.push_back((now, value));
         }
-        if self.past.len() > PAST {
+        if self.past.len() > MAX_HISTORY_SAMPLES {
             self.past = self.past.iter().copied().step_by(2).collect();
             self.spacing = Millis::new(now.since(self.past[0].0).as_millis() / self.past.len() as u64);
         }
     }
 
-    pub(crate) fn now(&self) -> Option<i64> {
+    pub(crate) fn current(&self) -> Option<i64> {
         median(self.newest.iter().copied())
     }
 
     /// Returns the baseline: the median of the older half of the history. Returns `None` while that half
     /// overlaps the most recent samples.
-    pub(crate) fn usual(&self) -> Option<i64> {
+    pub(crate) fn baseline(&self) -> Option<i64> {
         let older = self.past.iter().take(self.past.len() / 2);
-        median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * NEWEST)
+        median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * RECENT_SAMPLES)
     }
 
     /// Estimates when the value will reach `limit` at its current rate. Returns `None` unless it moved
     /// towards the limit by at least half of `least` in each half of the history.
-    pub(crate) fn reaches(&self, limit: i64, least: i64) -> Option<UnixMillis> {
-        if self.past.len() < LEAST_FOR_A_SLOPE {
+    pub(crate) fn predict_crossing(&self, limit: i64, least: i64) -> Option<UnixMillis> {
+        if self.past.len() < MIN_SAMPLES_FOR_SLOPE {
             return None;
         }
         let third = self.past.len() / 3;
@@ -89,7 +89,7 @@ pub(crate) fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T
 
 #[cfg(test)]
 mod tests {
-    use super::{PAST, Trend};
+    use super::{MAX_HISTORY_SAMPLES, Trend};
     use quorate_types::UnixMillis;
 
     const HOUR: i64 = 360;
@@ -99,13 +99,14 @@ mod tests {
         let mut trend = Trend::default();
         (0..hours * HOUR)
             .for_each(|step| trend.add(UnixMillis::new(step.unsigned_abs() * 10_000), value(step)));
-        assert!(trend.past.len() <= PAST);
+        assert!(trend.past.len() <= MAX_HISTORY_SAMPLES);
         trend
     }
 
     #[test]
-    fn a_limit_is_foreseen_from_a_slope_and_not_from_a_step_or_a_saw_tooth() {
-        let hour_of = |trend: Trend| trend.reaches(0, 100).map(|at| (at.as_millis() + 1_800_000) / 3_600_000);
+    fn a_crossing_is_predicted_from_a_slope_but_not_from_a_step_or_a_sawtooth() {
+        let hour_of =
+            |trend: Trend| trend.predict_crossing(0, 100).map(|at| (at.as_millis() + 1_800_000) / 3_600_000);
         assert_eq!(hour_of(trend(6, |step| 100 * HOUR - step)), Some(100));
         assert_eq!(
             hour_of(trend(72, |step| 100 * HOUR - step)),
@@ -118,10 +119,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_stays_while_the_newest_samples_change() {
+    fn the_baseline_is_stable_when_recent_samples_change() {
         let slower = trend(2, |step| if step < 2 * HOUR - 4 { 3 } else { 40 });
-        assert_eq!((slower.usual(), slower.now()), (Some(3), Some(40)));
+        assert_eq!((slower.baseline(), slower.current()), (Some(3), Some(40)));
         let spike = trend(2, |step| if step < 2 * HOUR - 2 { 3 } else { 900 });
-        assert_eq!((spike.usual(), spike.now()), (Some(3), Some(3)));
+        assert_eq!((spike.baseline(), spike.current()), (Some(3), Some(3)));
     }
 }

@@ -16,22 +16,22 @@ use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc};
 const SLOWER_BY_US: i64 = 25_000;
 
 /// How far in advance operators are warned that a limit will be reached. It is longer than a week's holiday.
-const WARNS_AHEAD: Millis = Millis::from_secs(14 * 86_400);
+const WARNING_LEAD_TIME: Millis = Millis::from_secs(14 * 86_400);
 
 /// The minimum change in clock offset that counts as drift, in microseconds. Pings measure the offset only to
 /// within half a round trip.
-const DRIFTS_BY_US: i64 = 100_000;
+const MIN_DRIFT_US: i64 = 100_000;
 
 /// The minimum loss of free space that counts as a filling disk. It exceeds the variation of an idle
 /// journal's size between checkpoints.
-const FILLS_BY_BYTES: i64 = 64 * 1024 * 1024;
+const MIN_DISK_GROWTH_BYTES: i64 = 64 * 1024 * 1024;
 
 /// The inputs from which one window's vitals are computed.
-pub(crate) struct Measured<'a> {
+pub(crate) struct VitalInputs<'a> {
     pub(crate) consensus: &'a ConsensusStatus,
     pub(crate) links: &'a LinksStatus,
     pub(crate) commit_time: Option<Millis>,
-    pub(crate) disk_room: Option<u64>,
+    pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) clock_tolerance: Millis,
 }
 
@@ -44,21 +44,24 @@ pub(crate) struct Vitals {
 
 impl Vitals {
     /// Records one window's measurements and returns the current vitals.
-    pub(crate) fn measure(&mut self, measured: &Measured<'_>, now: UnixMillis) -> Vec<Vital> {
+    pub(crate) fn measure(&mut self, measured: &VitalInputs<'_>, now: UnixMillis) -> Vec<Vital> {
         let before = std::mem::replace(&mut self.before, measured.consensus.clone());
         for (kind, peer, value) in samples(measured, &before) {
             self.trends.entry((kind, peer)).or_default().add(now, value);
         }
         let vital = |((kind, peer), trend): (&(VitalKind, Option<ReplicaIndex>), &Trend)| {
             let warning = warning(*kind, *peer, trend, measured.clock_tolerance, now);
-            Some(Vital { kind: *kind, peer: *peer, now: trend.now()?, usual: trend.usual(), warning })
+            Some(Vital { kind: *kind, peer: *peer, now: trend.current()?, usual: trend.baseline(), warning })
         };
         self.trends.iter().filter_map(vital).collect()
     }
 }
 
-fn samples(measured: &Measured<'_>, before: &ConsensusStatus) -> Vec<(VitalKind, Option<ReplicaIndex>, i64)> {
-    let Measured { consensus, links, commit_time, disk_room, .. } = measured;
+fn samples(
+    measured: &VitalInputs<'_>,
+    before: &ConsensusStatus,
+) -> Vec<(VitalKind, Option<ReplicaIndex>, i64)> {
+    let VitalInputs { consensus, links, commit_time, disk_free_bytes, .. } = measured;
     let mean = |took: Duration, times: u64| i64::try_from(took.as_micros().checked_div(times.into())?).ok();
     let flushes = mean(
         consensus.sync_time.saturating_sub(before.sync_time),
@@ -74,7 +77,7 @@ fn samples(measured: &Measured<'_>, before: &ConsensusStatus) -> Vec<(VitalKind,
         ),
         (VitalKind::FlushTime, None, flushes),
         (VitalKind::ClockOffset, None, offset.map(|ahead| ahead.saturating_mul(-1_000))),
-        (VitalKind::DiskRoom, None, disk_room.and_then(|room| i64::try_from(room).ok())),
+        (VitalKind::DiskRoom, None, disk_free_bytes.and_then(|capacity| i64::try_from(capacity).ok())),
     ];
     for link in &links.peers {
         let rise = |counter| {
@@ -98,9 +101,9 @@ fn warning(
     tolerance: Millis,
     now: UnixMillis,
 ) -> Option<String> {
-    let soon = |at: UnixMillis| (at.since(now) <= WARNS_AHEAD).then(|| on_day(at.max(now)));
+    let soon = |at: UnixMillis| (at.since(now) <= WARNING_LEAD_TIME).then(|| format_day(at.max(now)));
     let slower = |what: String| {
-        let (now, usual) = (trend.now()?, trend.usual()?);
+        let (now, usual) = (trend.current()?, trend.baseline()?);
         let is_slower = now > usual.saturating_mul(2) && now > usual.saturating_add(SLOWER_BY_US);
         is_slower.then(|| format!("{what} {} ms, usually {} ms", now / 1_000, usual / 1_000))
     };
@@ -111,25 +114,26 @@ fn warning(
         VitalKind::VoteDelay => slower(format!("{peer} has slowed down: its votes are behind by")),
         VitalKind::FlushTime => slower("the journal's disk has slowed down: a flush takes".to_owned()),
         VitalKind::ClockOffset => {
-            let limit = i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.now()?.signum();
-            let at = trend.reaches(limit, DRIFTS_BY_US).filter(|_| limit != 0)?;
+            let limit = i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.current()?.signum();
+            let at = trend.predict_crossing(limit, MIN_DRIFT_US).filter(|_| limit != 0)?;
             Some(format!(
                 "the clock drifts: it is {} ms off, and reports will stop on {}",
-                trend.now()? / 1_000,
+                trend.current()? / 1_000,
                 soon(at)?
             ))
         }
-        VitalKind::DiskRoom => {
-            Some(format!("the journal's disk will be full on {}", soon(trend.reaches(0, FILLS_BY_BYTES)?)?))
-        }
+        VitalKind::DiskRoom => Some(format!(
+            "the journal's disk will be full on {}",
+            soon(trend.predict_crossing(0, MIN_DISK_GROWTH_BYTES)?)?
+        )),
     }
 }
 
 /// Formats a date with its weekday, to help operators plan.
-fn on_day(at: UnixMillis) -> String {
-    const FROM_1970: [&str; 7] =
+fn format_day(at: UnixMillis) -> String {
+    const WEEKDAYS_FROM_UNIX_EPOCH: [&str; 7] =
         ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
-    let name = FROM_1970[(at.as_millis() / 86_400_000 % 7) as usize];
+    let name = WEEKDAYS_FROM_UNIX_EPOCH[(at.as_millis() / 86_400_000 % 7) as usize];
     format!("{name}, {}", Utc(at).rfc_3339().get(..10).unwrap_or_default())
 }
 
@@ -137,7 +141,7 @@ fn on_day(at: UnixMillis) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::{Measured, Vitals};
+    use super::{VitalInputs, Vitals};
     use quorate_consensus_io::{
         task::ConsensusStatus,
         transport::{LinkStatus, LinksStatus},
@@ -145,7 +149,7 @@ mod tests {
     use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis};
 
     /// Friday, 2027-01-01.
-    const BEGIN: u64 = 1_798_761_600_000;
+    const START_MS: u64 = 1_798_761_600_000;
 
     /// Simulates six hours of healthy or degrading measurements and returns the final warnings.
     fn warnings(goes_wrong: bool) -> Vec<String> {
@@ -169,20 +173,20 @@ mod tests {
                 LinkStatus { round_trip, clock_ahead_ms, ..LinkStatus::new(peer, "r:1") }
             };
             let links = LinksStatus { peers: (1..4).map(link).collect(), ..LinksStatus::default() };
-            let measured = Measured {
+            let measured = VitalInputs {
                 consensus: &consensus,
                 links: &links,
                 commit_time: Some(Millis::new(20)),
-                disk_room: Some(38_000_000_000 - u64::from(worn) * 1_000_000),
+                disk_free_bytes: Some(38_000_000_000 - u64::from(worn) * 1_000_000),
                 clock_tolerance: Millis::from_secs(5),
             };
-            shown = vitals.measure(&measured, UnixMillis::new(BEGIN + u64::from(window) * 10_000));
+            shown = vitals.measure(&measured, UnixMillis::new(START_MS + u64::from(window) * 10_000));
         }
         shown.into_iter().filter_map(|vital| vital.warning).collect()
     }
 
     #[test]
-    fn what_slows_down_drifts_or_fills_is_told_before_it_fails() {
+    fn slowdowns_clock_drift_and_a_filling_disk_raise_early_warnings() {
         assert_eq!(warnings(false), [""; 0]);
         let expected = [
             "r2 has slowed down: its votes are behind by 120 ms, usually 3 ms",

@@ -3,14 +3,14 @@
 //! columns count characters.
 
 mod duration;
-pub use duration::{SpanText, parse_span};
+pub use duration::{DurationText, parse_span};
 
 use std::fmt;
 use strsim::levenshtein;
 
 /// A line and column in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct FilePosition {
     /// The line number, starting at 1.
     pub line: usize,
     /// The column in characters, starting at 1.
@@ -21,7 +21,7 @@ pub struct Place {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
     file: String,
-    place: Option<Place>,
+    place: Option<FilePosition>,
     message: String,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, place, message } = self;
         match place {
-            Some(Place { line, column }) => write!(f, "{file}:{line}:{column}: {message}"),
+            Some(FilePosition { line, column }) => write!(f, "{file}:{line}:{column}: {message}"),
             None => write!(f, "{file}: {message}"),
         }
     }
@@ -44,7 +44,7 @@ impl ConfigError {
 
     /// Returns the error's position in the file, if it has one.
     #[must_use]
-    pub const fn place(&self) -> Option<Place> {
+    pub const fn position(&self) -> Option<FilePosition> {
         self.place
     }
 
@@ -57,19 +57,19 @@ impl ConfigError {
 
 /// A file's name and text, used to create errors that point to a position in it.
 #[derive(Clone, Copy, Debug)]
-pub struct Source<'a> {
+pub struct ConfigText<'a> {
     /// The name to show in errors.
     pub file: &'a str,
     /// The file's full text.
     pub text: &'a str,
 }
 
-impl Source<'_> {
+impl ConfigText<'_> {
     /// Creates an error at a byte range of the text.
     pub fn error(&self, span: std::ops::Range<usize>, message: impl Into<String>) -> ConfigError {
         ConfigError {
             file: self.file.to_owned(),
-            place: Some(self.place(span.start)),
+            place: Some(self.position_of(span.start)),
             message: message.into(),
         }
     }
@@ -77,7 +77,7 @@ impl Source<'_> {
     /// Parses the text as TOML into `T`.
     pub fn parse<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigError> {
         toml::from_str(self.text).map_err(|error| {
-            let message = with_nearest(error.message());
+            let message = with_suggestion(error.message());
             match error.span() {
                 Some(span) => self.error(span, message),
                 None => ConfigError::of_file(self.file, message),
@@ -85,19 +85,22 @@ impl Source<'_> {
         })
     }
 
-    fn place(&self, byte: usize) -> Place {
+    fn position_of(&self, byte: usize) -> FilePosition {
         // A span may start at the end of the text. An offset inside a character would be a parser bug, but
         // must not cause a panic.
         let before = self.text.get(..byte).unwrap_or(self.text);
         let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-        Place { line: before.matches('\n').count() + 1, column: before[line_start..].chars().count() + 1 }
+        FilePosition {
+            line: before.matches('\n').count() + 1,
+            column: before[line_start..].chars().count() + 1,
+        }
     }
 }
 
 /// Replaces serde's message for an unknown name with a suggestion, if a known name is close. In "unknown
 /// field `x`, expected one of `a`, `b`", the first name in backticks is the unknown one and the rest are the
 /// known ones.
-fn with_nearest(message: &str) -> String {
+fn with_suggestion(message: &str) -> String {
     let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
     let unknown = message.starts_with("unknown field") || message.starts_with("unknown variant");
     match quoted.split_first() {
@@ -126,12 +129,21 @@ pub fn did_you_mean<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> St
     nearest(wrong, known).map_or_else(String::new, |near| format!("; did you mean {near}?"))
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConfigError {
+    #[must_use]
+    pub const fn place(&self) -> Option<FilePosition> {
+        self.position()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Place, Source, levenshtein, nearest};
+    use super::{ConfigText, FilePosition, levenshtein, nearest};
 
     #[test]
-    fn distances_count_single_changes() {
+    fn the_edit_distance_counts_single_character_changes() {
         let rows = [("", "", 0), ("above", "abov", 1), ("until", "untli", 2), ("", "abc", 3), ("é", "e", 1)];
         for (from, to, distance) in rows {
             assert_eq!(levenshtein(from, to), distance, "{from} {to}");
@@ -139,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_near_name_is_offered() {
+    fn only_a_similar_name_is_suggested() {
         let known = || ["cooldown", "expiry", "risk"].into_iter();
         assert_eq!(nearest("cooldwon", known()), Some("cooldown"));
         assert_eq!(nearest("exipry", known()), Some("expiry"));
@@ -148,11 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn a_place_counts_characters() {
-        let source = Source { file: "f", text: "a = \"é\" # é\nb = 1" };
-        assert_eq!(source.place(0), Place { line: 1, column: 1 });
-        assert_eq!(source.place(source.text.find('b').expect("it is there")), Place { line: 2, column: 1 });
-        assert_eq!(source.place(source.text.len()), Place { line: 2, column: 6 });
-        assert_eq!(source.place(1_000), Place { line: 2, column: 6 });
+    fn columns_count_characters_not_bytes() {
+        let source = ConfigText { file: "f", text: "a = \"é\" # é\nb = 1" };
+        assert_eq!(source.position_of(0), FilePosition { line: 1, column: 1 });
+        assert_eq!(
+            source.position_of(source.text.find('b').expect("it is there")),
+            FilePosition { line: 2, column: 1 }
+        );
+        assert_eq!(source.position_of(source.text.len()), FilePosition { line: 2, column: 6 });
+        assert_eq!(source.position_of(1_000), FilePosition { line: 2, column: 6 });
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 /// The read permissions of a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readers {
+pub enum ReadPermission {
     /// Readable by all users that the process's umask allows.
     All,
     /// Readable only by the file's owner.
@@ -26,9 +26,9 @@ pub enum Readers {
 /// Returns the operating system's error. Unless only the final directory sync failed, the old contents are
 /// still in place.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = write_beside(path, bytes, Readers::All)?;
+    let temporary = write_temporary_file(path, bytes, ReadPermission::All)?;
     std::fs::rename(&temporary, path)?;
-    flush_folder_of(path)
+    sync_parent_directory(path)
 }
 
 /// Works like [`replace_file`], but makes the file readable only by its owner.
@@ -37,9 +37,9 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Returns the operating system's error. Unless only the final directory sync failed, the old contents are
 /// still in place.
 pub fn replace_private_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = write_beside(path, bytes, Readers::Owner)?;
+    let temporary = write_temporary_file(path, bytes, ReadPermission::Owner)?;
     std::fs::rename(&temporary, path)?;
-    flush_folder_of(path)
+    sync_parent_directory(path)
 }
 
 /// Atomically creates a new file.
@@ -47,26 +47,26 @@ pub fn replace_private_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 /// Returns [`io::ErrorKind::AlreadyExists`] if the file exists, and leaves it unchanged. Otherwise returns
 /// the operating system's error.
-pub fn create_file(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<()> {
-    let temporary = write_beside(path, bytes, readers)?;
+pub fn create_file(path: &Path, bytes: &[u8], readers: ReadPermission) -> io::Result<()> {
+    let temporary = write_temporary_file(path, bytes, readers)?;
     // Unlike a rename, a hard link never replaces an existing file.
     let linked = std::fs::hard_link(&temporary, path);
     std::fs::remove_file(&temporary)?;
     linked?;
-    flush_folder_of(path)
+    sync_parent_directory(path)
 }
 
 /// Writes and syncs a temporary file next to `path`, and returns its path.
-fn write_beside(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<PathBuf> {
+fn write_temporary_file(path: &Path, bytes: &[u8], readers: ReadPermission) -> io::Result<PathBuf> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
     let mode = match readers {
-        Readers::All => 0o666,
-        Readers::Owner => 0o600,
+        ReadPermission::All => 0o666,
+        ReadPermission::Owner => 0o600,
     };
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-    if readers == Readers::Owner {
+    if readers == ReadPermission::Owner {
         // A temporary file left by an earlier attempt may have different permissions.
         file.set_permissions(std::fs::Permissions::from_mode(mode))?;
     }
@@ -75,49 +75,50 @@ fn write_beside(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<PathB
     Ok(temporary)
 }
 
-fn flush_folder_of(path: &Path) -> io::Result<()> {
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+fn sync_parent_directory(path: &Path) -> io::Result<()> {
+    let directory = match path.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => directory,
         Some(_) | None => Path::new("."),
     };
-    File::open(folder)?.sync_all()
+    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Readers, create_file, replace_file, replace_private_file};
+    use super::{ReadPermission, create_file, replace_file, replace_private_file};
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_file_is_made_replaced_and_leaves_nothing_beside_it() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("state");
+    fn creating_and_replacing_a_file_leaves_no_temporary_file() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("state");
         for bytes in [b"first".as_slice(), b"second, longer", b""] {
             replace_file(&path, bytes).expect("the directory is writable");
             assert_eq!(std::fs::read(&path).expect("it was written"), bytes);
         }
-        assert_eq!(std::fs::read_dir(folder.path()).expect("it is a directory").count(), 1);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("it is a directory").count(), 1);
     }
 
     #[test]
     fn the_old_content_stays_when_the_new_cannot_be_written() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("state");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("state");
         replace_file(&path, b"old").expect("the directory is writable");
-        std::fs::create_dir(folder.path().join("state.new")).expect("the directory is writable");
+        std::fs::create_dir(directory.path().join("state.new")).expect("the directory is writable");
         assert!(replace_file(&path, b"new").is_err());
         assert_eq!(std::fs::read(&path).expect("it was written"), b"old");
     }
 
     #[test]
-    fn a_private_file_is_its_owners_alone_and_is_never_made_twice() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("secret");
+    fn a_private_file_is_owner_only_and_cannot_be_created_twice() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("secret");
         let mode = || path.metadata().expect("it is there").permissions().mode() & 0o777;
-        std::fs::write(folder.path().join("secret.new"), "cut off").expect("the directory is writable");
-        create_file(&path, b"first", Readers::Owner).expect("the file does not exist yet");
+        std::fs::write(directory.path().join("secret.new"), "cut off").expect("the directory is writable");
+        create_file(&path, b"first", ReadPermission::Owner).expect("the file does not exist yet");
         assert_eq!(mode(), 0o600);
-        let again = create_file(&path, b"second", Readers::Owner).expect_err("the file already exists");
+        let again =
+            create_file(&path, b"second", ReadPermission::Owner).expect_err("the file already exists");
         assert_eq!(again.kind(), std::io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read(&path).expect("it was written"), b"first");
         replace_private_file(&path, b"third").expect("the directory is writable");
@@ -125,6 +126,6 @@ mod tests {
             (std::fs::read(&path).expect("it was written").as_slice(), mode()),
             (&b"third"[..], 0o600)
         );
-        assert_eq!(std::fs::read_dir(folder.path()).expect("it is a directory").count(), 1);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("it is a directory").count(), 1);
     }
 }

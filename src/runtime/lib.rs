@@ -4,11 +4,11 @@
 //! Invariant: only this crate reads the wall clock.
 
 pub mod causes;
+pub mod circuit_breaker;
 pub mod clock;
 pub mod config_file;
+pub mod dependencies;
 pub mod durable;
-pub mod edge;
-pub mod edges;
 pub mod http;
 pub mod lifecycle;
 pub mod secret_file;

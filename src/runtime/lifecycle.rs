@@ -26,11 +26,11 @@ pub const END_WITH_PARENT: &str = "QUORATE_END_WITH_PARENT";
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The exit code after a forced exit, which counts as a failure.
-const AT_ONCE: i32 = 1;
+const FORCED_EXIT_CODE: i32 = 1;
 
 /// The number of shutdown requests that the process has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Asked {
+pub enum ShutdownRequests {
     /// No shutdown has been requested.
     Never,
     /// One request: shut down gracefully.
@@ -42,9 +42,9 @@ pub enum Asked {
 /// Starts counting shutdown requests: SIGINT, SIGTERM and, if [`END_WITH_PARENT`] is set, the closing of
 /// standard input.
 #[must_use]
-pub fn end_requests() -> watch::Receiver<Asked> {
-    let (requests, asked) = watch::channel(Asked::Never);
-    let parent = parent_ended();
+pub fn shutdown_requests() -> watch::Receiver<ShutdownRequests> {
+    let (requests, asked) = watch::channel(ShutdownRequests::Never);
+    let parent = watch_parent_exit();
     // If a handler cannot be installed, the default action terminates the process, which also honours the
     // request.
     let signals = (signal(SignalKind::interrupt()).ok(), signal(SignalKind::terminate()).ok());
@@ -52,7 +52,7 @@ pub fn end_requests() -> watch::Receiver<Asked> {
     let mut hangups = reload_requests();
     tokio::spawn(async move {
         loop {
-            asked_to_reload(&mut hangups).await;
+            wait_for_reload_request(&mut hangups).await;
             tracing::info!(
                 target: LOG_TARGET,
                 "received SIGHUP: certificates and tokens are reloaded automatically within a second \
@@ -62,21 +62,21 @@ pub fn end_requests() -> watch::Receiver<Asked> {
     });
     tokio::spawn(async move {
         let by_signal = tokio::select! {
-            () = next(&mut interrupt) => true,
-            () = next(&mut terminate) => true,
-            () = wait_for(parent) => false,
+            () = next_signal(&mut interrupt) => true,
+            () = next_signal(&mut terminate) => true,
+            () = wait_for_parent_exit(parent) => false,
         };
-        requests.send_replace(Asked::Once);
-        tell_supervisor(NotifyState::Stopping);
+        requests.send_replace(ShutdownRequests::Once);
+        notify_supervisor(NotifyState::Stopping);
         // The signal that stopped the parent, such as Ctrl-C in a shared terminal, usually reaches this
         // process too. Count the signal and the parent's exit as one request, in either order.
         for _ in 0..if by_signal { 1 } else { 2 } {
             tokio::select! {
-                () = next(&mut interrupt) => {}
-                () = next(&mut terminate) => {}
+                () = next_signal(&mut interrupt) => {}
+                () = next_signal(&mut terminate) => {}
             }
         }
-        requests.send_replace(Asked::Twice);
+        requests.send_replace(ShutdownRequests::Twice);
         // Keep the sender alive, so that receivers do not see a closed channel.
         std::future::pending::<()>().await;
     });
@@ -85,11 +85,11 @@ pub fn end_requests() -> watch::Receiver<Asked> {
 
 /// Notifies the supervisor, such as systemd, that this process is ready, so that dependent services can
 /// start.
-pub fn tell_ready() {
-    tell_supervisor(NotifyState::Ready);
+pub fn notify_ready() {
+    notify_supervisor(NotifyState::Ready);
 }
 
-fn tell_supervisor(state: NotifyState<'_>) {
+fn notify_supervisor(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(
             target: LOG_TARGET, %error, "cannot send this process's state to the supervisor; check NOTIFY_SOCKET"
@@ -99,8 +99,8 @@ fn tell_supervisor(state: NotifyState<'_>) {
 
 /// Waits for the next SIGHUP, which supervisors send to request a reload. A closing terminal also sends
 /// SIGHUP to stop the process, so the signal keeps its default action when running in a terminal.
-pub async fn asked_to_reload(hangups: &mut Option<Signal>) {
-    next(hangups).await;
+pub async fn wait_for_reload_request(hangups: &mut Option<Signal>) {
+    next_signal(hangups).await;
 }
 
 /// Installs a SIGHUP handler, so that the signal no longer terminates the process. Returns `None` when
@@ -111,24 +111,24 @@ pub fn reload_requests() -> Option<Signal> {
 }
 
 /// Waits for the first shutdown request. A second request exits the process immediately.
-pub async fn asked_to_end() {
-    let mut asked = end_requests();
-    until(&mut asked, Asked::Once).await;
+pub async fn wait_for_shutdown_request() {
+    let mut asked = shutdown_requests();
+    wait_for_request_count(&mut asked, ShutdownRequests::Once).await;
     tokio::spawn(async move {
-        until(&mut asked, Asked::Twice).await;
-        exit(AT_ONCE);
+        wait_for_request_count(&mut asked, ShutdownRequests::Twice).await;
+        exit(FORCED_EXIT_CODE);
     });
 }
 
 /// Waits until at least `times` shutdown requests have been received.
-pub async fn until(asked: &mut watch::Receiver<Asked>, times: Asked) {
+pub async fn wait_for_request_count(asked: &mut watch::Receiver<ShutdownRequests>, times: ShutdownRequests) {
     if asked.wait_for(|asked| *asked >= times).await.is_err() {
         // The runtime is shutting down and will cancel this task.
         std::future::pending::<()>().await;
     }
 }
 
-async fn next(signal: &mut Option<Signal>) {
+async fn next_signal(signal: &mut Option<Signal>) {
     match signal {
         Some(signal) => {
             signal.recv().await;
@@ -137,7 +137,7 @@ async fn next(signal: &mut Option<Signal>) {
     }
 }
 
-async fn wait_for(parent: Option<watch::Receiver<bool>>) {
+async fn wait_for_parent_exit(parent: Option<watch::Receiver<bool>>) {
     if let Some(mut parent) = parent
         && parent.wait_for(|ended| *ended).await.is_ok()
     {
@@ -148,7 +148,7 @@ async fn wait_for(parent: Option<watch::Receiver<bool>>) {
 
 /// Starts watching for the parent process to exit, if [`END_WITH_PARENT`] is set. This process then exits
 /// within a bounded time after its parent, regardless of what it is doing.
-pub fn parent_ended() -> Option<watch::Receiver<bool>> {
+pub fn watch_parent_exit() -> Option<watch::Receiver<bool>> {
     static PARENT: OnceLock<Option<watch::Receiver<bool>>> = OnceLock::new();
     let watched = PARENT.get_or_init(|| {
         std::env::var_os(END_WITH_PARENT)?;
@@ -165,7 +165,7 @@ pub fn parent_ended() -> Option<watch::Receiver<bool>> {
             }
             ended.send_replace(true);
             std::thread::sleep(ORPHAN_TIMEOUT);
-            exit(AT_ONCE);
+            exit(FORCED_EXIT_CODE);
         });
         Some(parent)
     });

@@ -44,17 +44,17 @@ pub fn open_secret(path: &Path) -> Result<File, SecretFileError> {
     let unreadable = |source| SecretFileError::Unreadable { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
     let is_for_everybody = file.metadata().map_err(unreadable)?.mode() & 0o007 != 0;
-    if is_for_everybody && !is_out_of_reach(path).map_err(unreadable)? {
+    if is_for_everybody && !is_unreachable_by_others(path).map_err(unreadable)? {
         return Err(SecretFileError::Exposed(path.to_owned()));
     }
     Ok(file)
 }
 
 /// Returns whether other users cannot reach a world-readable file.
-fn is_out_of_reach(path: &Path) -> io::Result<bool> {
+fn is_unreachable_by_others(path: &Path) -> io::Result<bool> {
     let path = path.canonicalize()?;
-    for folder in path.ancestors().skip(1) {
-        if fs::metadata(folder)?.mode() & 0o001 == 0 {
+    for directory in path.ancestors().skip(1) {
+        if fs::metadata(directory)?.mode() & 0o001 == 0 {
             return Ok(true);
         }
     }
@@ -114,9 +114,9 @@ mod tests {
     use super::{SecretFileError, is_mounted_as_secret, open_secret};
 
     #[test]
-    fn everybody_may_read_a_secret_only_where_nobody_else_gets_to_it() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("key");
+    fn a_world_readable_secret_is_accepted_only_if_other_users_cannot_reach_it() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("key");
         fs::write(&path, "secret").expect("the directory is writable");
         let mode = |path: &Path, mode| {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the file");
@@ -133,23 +133,23 @@ mod tests {
             (0o750, 0o444, true),
             (0o700, 0o644, true),
         ];
-        for (of_folder, of_file, is_kept) in rows {
-            mode(folder.path(), of_folder);
+        for (of_directory, of_file, is_kept) in rows {
+            mode(directory.path(), of_directory);
             mode(&path, of_file);
             let opened = open_secret(&path);
-            assert_eq!(opened.is_ok(), is_kept, "{of_folder:o} {of_file:o}: {opened:?}");
+            assert_eq!(opened.is_ok(), is_kept, "{of_directory:o} {of_file:o}: {opened:?}");
         }
-        mode(folder.path(), 0o755);
+        mode(directory.path(), 0o755);
         let refused = open_secret(&path).expect_err("the file is world-readable").to_string();
         assert!(refused.contains("chmod 600") && refused.contains("`defaultMode`"), "{refused}");
-        let missing = open_secret(&folder.path().join("none"));
+        let missing = open_secret(&directory.path().join("none"));
         assert!(matches!(missing, Err(SecretFileError::Unreadable { .. })), "{missing:?}");
     }
 
     /// The mount table covers Docker Swarm, Docker Compose and Kubernetes secrets, and the mounts of an
     /// ordinary machine.
     #[test]
-    fn the_mounts_of_secrets_are_known_from_others() {
+    fn secret_mounts_are_distinguished_from_other_mounts() {
         let mounts = br"822 721 0:131 / / rw,relatime master:220 - overlay overlay rw,lowerdir=/a:/b
 830 822 0:140 / /run/secrets/swarm\040key ro,relatime - tmpfs tmpfs ro
 831 822 254:1 /home/ops/key.txt /run/secrets/compose ro,relatime - ext4 /dev/vda1 rw,discard

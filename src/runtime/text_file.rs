@@ -41,7 +41,7 @@ mod tests {
     use super::read_from;
 
     #[test]
-    fn a_mark_names_the_encoding_and_other_bytes_are_refused_with_the_cause() {
+    fn a_byte_order_mark_selects_the_encoding_and_invalid_text_is_rejected() {
         let units = || "\u{feff}clé\r\n".encode_utf16();
         let saved = [
             "clé\r\n".into(),

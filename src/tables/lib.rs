@@ -36,13 +36,13 @@ use std::{
 
 use csv::StringRecord;
 
-use number::Number;
+use number::ParsedNumber;
 use quorate_types::UnixMillis;
-use text::Records;
-use time::Date;
+use text::CsvRecords;
+use time::ParsedDate;
 
 /// The accepted names of the time column, ignoring case, whitespace and punctuation.
-const TIMES: [&str; 5] = ["timestamp", "time", "date", "datetime", "ts"];
+const TIME_COLUMN_NAMES: [&str; 5] = ["timestamp", "time", "date", "datetime", "ts"];
 
 /// The maximum number of title rows above the header. This is more than programs write in practice.
 const MAX_TITLE_ROWS: usize = 100;
@@ -64,59 +64,59 @@ pub struct TableError {
 
 /// A text table whose header and separator have been detected.
 #[derive(Debug)]
-pub struct Table<'t> {
+pub struct CsvTable<'t> {
     text: Cow<'t, str>,
     separator: u8,
-    header: Header,
+    header: CsvHeader,
     /// The decimal marks that the unambiguous numbers of each column use, by column index.
     decimal_marks: RefCell<BTreeMap<usize, BTreeSet<char>>>,
     is_day_first: OnceCell<Option<bool>>,
-    has_day_numbers: OnceCell<bool>,
+    has_serial_dates: OnceCell<bool>,
 }
 
 /// The column names of a table and the position of its first data row.
 #[derive(Debug)]
-struct Header {
+struct CsvHeader {
     line: u64,
     /// The number of rows to skip before the first data row.
     rows: usize,
     names: Vec<String>,
     time: usize,
     /// The index of the time-of-day column, if date and time are in separate columns.
-    clock: Option<usize>,
-    is_written: bool,
+    time_of_day: Option<usize>,
+    is_in_file: bool,
 }
 
-impl Header {
+impl CsvHeader {
     /// Interprets a row as a header. Returns `None` if it names no time column.
-    fn of(record: &text::Record, rows: usize) -> Option<Self> {
-        let names = names(record);
-        let plain: Vec<String> = names.iter().map(|name| plain(name)).collect();
+    fn from_record(record: &text::CsvRecord, rows: usize) -> Option<Self> {
+        let names = column_names(record);
+        let plain: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
         let place = |name: &str| plain.iter().position(|column| column == name);
-        let first = plain.iter().position(|name| TIMES.contains(&name.as_str()))?;
-        let (time, clock) = match (place("date"), place("time")) {
-            (Some(date), Some(clock)) if first == date.min(clock) => (date, Some(clock)),
+        let first = plain.iter().position(|name| TIME_COLUMN_NAMES.contains(&name.as_str()))?;
+        let (time, time_of_day) = match (place("date"), place("time")) {
+            (Some(date), Some(time_of_day)) if first == date.min(time_of_day) => (date, Some(time_of_day)),
             _ => (first, None),
         };
-        Some(Self { line: record.line, rows, names, time, clock, is_written: true })
+        Some(Self { line: record.line, rows, names, time, time_of_day, is_in_file: true })
     }
 
     fn column(&self, name: &str) -> Option<usize> {
         let exact = self.names.iter().position(|column| column.eq_ignore_ascii_case(name));
-        exact.or_else(|| self.names.iter().position(|column| plain(column) == plain(name)))
+        exact.or_else(|| self.names.iter().position(|column| normalize_name(column) == normalize_name(name)))
     }
 
     /// Returns the timestamp text of a row, joining the date and time columns if they are separate.
-    fn time_of<'r>(&self, cells: &'r StringRecord) -> Cow<'r, str> {
+    fn time_text<'r>(&self, cells: &'r StringRecord) -> Cow<'r, str> {
         let time = cells.get(self.time).unwrap_or_default();
-        match self.clock.and_then(|column| cells.get(column)) {
-            Some(clock) if time::is_clock(clock) => format!("{time} {clock}").into(),
+        match self.time_of_day.and_then(|column| cells.get(column)) {
+            Some(clock) if time::is_time_of_day(clock) => format!("{time} {clock}").into(),
             Some(_) | None => time.into(),
         }
     }
 }
 
-impl<'t> Table<'t> {
+impl<'t> CsvTable<'t> {
     /// Finds the header that contains the `wanted` columns. `unnamed` gives the column names for a table
     /// without a header. If it is empty, a header is required.
     ///
@@ -125,10 +125,11 @@ impl<'t> Table<'t> {
     pub fn parse(bytes: &'t [u8], wanted: &[&str], unnamed: &[&str]) -> Result<Self, TableError> {
         let (text, named) = text::decode(bytes)?;
         let separators = named.as_ref().map_or(SEPARATORS.as_slice(), std::slice::from_ref);
-        let found = header_with(&text, separators, wanted).or_else(|| header_above_time(&text, separators));
+        let found = find_header_with_columns(&text, separators, wanted)
+            .or_else(|| find_header_above_time(&text, separators));
         let (separator, header) = match found {
             Some(found) => found,
-            None => first_row(&text, named, unnamed)?,
+            None => fallback_header(&text, named, unnamed)?,
         };
         Ok(Self {
             text,
@@ -136,14 +137,14 @@ impl<'t> Table<'t> {
             header,
             decimal_marks: RefCell::default(),
             is_day_first: OnceCell::new(),
-            has_day_numbers: OnceCell::new(),
+            has_serial_dates: OnceCell::new(),
         })
     }
 
     /// Returns whether the table has a header row.
     #[must_use]
     pub const fn is_named(&self) -> bool {
-        self.header.is_written
+        self.header.is_in_file
     }
 
     /// Returns the line number of the header.
@@ -165,17 +166,17 @@ impl<'t> Table<'t> {
     }
 
     /// Returns the indexes of all named columns other than the date and time columns.
-    pub fn others(&self) -> impl Iterator<Item = usize> {
-        let Header { names, time, clock, .. } = &self.header;
-        let is_other = |column: &usize| *column != *time && Some(*column) != *clock;
+    pub fn value_columns(&self) -> impl Iterator<Item = usize> {
+        let CsvHeader { names, time, time_of_day, .. } = &self.header;
+        let is_other = |column: &usize| *column != *time && Some(*column) != *time_of_day;
         (0..names.len()).filter(is_other).filter(|column| !names[*column].is_empty())
     }
 
     /// Returns the data rows below the header.
-    pub fn rows(&self) -> impl Iterator<Item = Result<Row<'_>, TableError>> {
-        self.records().map(|text::Record { line, cells, is_open }| {
-            let row = Row { table: self, line, cells };
-            if is_open {
+    pub fn rows(&self) -> impl Iterator<Item = Result<CsvRow<'_>, TableError>> {
+        self.records().map(|text::CsvRecord { line, cells, has_unclosed_quote }| {
+            let row = CsvRow { table: self, line, cells };
+            if has_unclosed_quote {
                 return Err(row.refuse(None, "a quoted cell starts here but has no closing quote"));
             }
             let most = self.header.names.len();
@@ -193,8 +194,8 @@ impl<'t> Table<'t> {
         })
     }
 
-    fn records(&self) -> impl Iterator<Item = text::Record> {
-        Records::of(&self.text, self.separator).skip(self.header.rows)
+    fn records(&self) -> impl Iterator<Item = text::CsvRecord> {
+        CsvRecords::new(&self.text, self.separator).skip(self.header.rows)
     }
 
     /// Returns the column's decimal mark, to resolve an ambiguous number whose only separator is `mark`
@@ -202,7 +203,7 @@ impl<'t> Table<'t> {
     fn decimal_mark(&self, column: usize, mark: char) -> Option<char> {
         let mut known = self.decimal_marks.borrow_mut();
         let marks = known.entry(column).or_insert_with(|| {
-            let shown = |record: text::Record| number::read(record.cells.get(column)?)?.decimal_mark();
+            let shown = |record: text::CsvRecord| number::parse(record.cells.get(column)?)?.decimal_mark();
             self.records().filter_map(shown).collect()
         });
         match marks.len() {
@@ -216,24 +217,26 @@ impl<'t> Table<'t> {
     /// conflict (TABLE-T1).
     fn is_day_first(&self) -> Option<bool> {
         *self.is_day_first.get_or_init(|| {
-            let shown = |record: text::Record| match time::read_date(&self.header.time_of(&record.cells))? {
-                Date::DayFirst(_) => Some(true),
-                Date::MonthFirst(_) => Some(false),
-                Date::Sure(_) | Date::Either { .. } => None,
-            };
+            let shown =
+                |record: text::CsvRecord| match time::parse_date(&self.header.time_text(&record.cells))? {
+                    ParsedDate::DayFirst(_) => Some(true),
+                    ParsedDate::MonthFirst(_) => Some(false),
+                    ParsedDate::Unambiguous(_) | ParsedDate::Ambiguous { .. } => None,
+                };
             let shown: BTreeSet<bool> = self.records().filter_map(shown).collect();
             if shown.len() == 1 { shown.first().copied() } else { None }
         })
     }
 
     /// Returns whether all times could be spreadsheet serial dates (TABLE-T2).
-    fn has_day_numbers(&self) -> bool {
-        *self.has_day_numbers.get_or_init(|| {
+    fn has_serial_dates(&self) -> bool {
+        *self.has_serial_dates.get_or_init(|| {
             self.records().all(|record| {
-                match number::read(record.cells.get(self.header.time).unwrap_or_default()) {
-                    Some(Number::Sure { digits, .. } | Number::Either { whole: digits, .. }) => {
-                        time::is_day_number(&digits)
-                    }
+                match number::parse(record.cells.get(self.header.time).unwrap_or_default()) {
+                    Some(
+                        ParsedNumber::Unambiguous { digits, .. }
+                        | ParsedNumber::Ambiguous { whole: digits, .. },
+                    ) => time::is_serial_date(&digits),
                     None => false,
                 }
             })
@@ -243,12 +246,12 @@ impl<'t> Table<'t> {
 
 /// Normalizes a column name such as `_time`, `Date/Time` or `date_time` by lowercasing it and removing
 /// punctuation.
-fn plain(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase()).collect()
 }
 
 /// Returns the column names in a header row, without the trailing empty cells that spreadsheets may write.
-fn names(record: &text::Record) -> Vec<String> {
+fn column_names(record: &text::CsvRecord) -> Vec<String> {
     let mut names: Vec<String> = record.cells.iter().map(str::to_owned).collect();
     while names.last().is_some_and(String::is_empty) {
         names.pop();
@@ -257,39 +260,43 @@ fn names(record: &text::Record) -> Vec<String> {
 }
 
 /// Finds a header that contains every wanted column (TABLE-H1).
-fn header_with(text: &str, separators: &[u8], wanted: &[&str]) -> Option<(u8, Header)> {
+fn find_header_with_columns(text: &str, separators: &[u8], wanted: &[&str]) -> Option<(u8, CsvHeader)> {
     if wanted.is_empty() {
         return None;
     }
     separators.iter().find_map(|separator| {
-        let rows = Records::of(text, *separator).take(MAX_TITLE_ROWS).zip(1..);
-        rows.filter_map(|(record, rows)| Header::of(&record, rows))
+        let rows = CsvRecords::new(text, *separator).take(MAX_TITLE_ROWS).zip(1..);
+        rows.filter_map(|(record, rows)| CsvHeader::from_record(&record, rows))
             .find(|header| wanted.iter().all(|name| header.column(name).is_some()))
             .map(|header| (*separator, header))
     })
 }
 
 /// Finds a header that is followed by a row with a time (TABLE-H1).
-fn header_above_time(text: &str, separators: &[u8]) -> Option<(u8, Header)> {
+fn find_header_above_time(text: &str, separators: &[u8]) -> Option<(u8, CsvHeader)> {
     separators.iter().find_map(|separator| {
-        let below = Records::of(text, *separator).skip(1);
-        let rows = Records::of(text, *separator).take(MAX_TITLE_ROWS).zip(1..);
+        let below = CsvRecords::new(text, *separator).skip(1);
+        let rows = CsvRecords::new(text, *separator).take(MAX_TITLE_ROWS).zip(1..);
         rows.zip(below)
-            .filter_map(|((record, rows), below)| Some((Header::of(&record, rows)?, below)))
-            .find(|(header, below)| time::is_time(&header.time_of(&below.cells)))
+            .filter_map(|((record, rows), below)| Some((CsvHeader::from_record(&record, rows)?, below)))
+            .find(|(header, below)| time::is_time(&header.time_text(&below.cells)))
             .map(|(header, _)| (*separator, header))
     })
 }
 
 /// Uses the first row as the header, or the default column names if that row holds data (TABLE-H3).
-fn first_row(text: &str, separator: Option<u8>, unnamed: &[&str]) -> Result<(u8, Header), TableError> {
+fn fallback_header(
+    text: &str,
+    separator: Option<u8>,
+    unnamed: &[&str],
+) -> Result<(u8, CsvHeader), TableError> {
     let error = |line, why| TableError { line, column: None, why };
     let first_line = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let separator = separator.unwrap_or_else(|| {
         let stands = |separator: &&u8| first_line.as_bytes().contains(separator);
         SEPARATORS.iter().rev().find(stands).copied().unwrap_or(b',')
     });
-    let Some(first) = Records::of(text, separator).next() else {
+    let Some(first) = CsvRecords::new(text, separator).next() else {
         return Err(error(1, "there are no rows".to_owned()));
     };
     if unnamed.is_empty() {
@@ -300,22 +307,25 @@ fn first_row(text: &str, separator: Option<u8>, unnamed: &[&str]) -> Result<(u8,
         );
         return Err(error(first.line, why));
     }
-    let is_written = !time::is_time(first.cells.get(0).unwrap_or_default());
-    let names =
-        if is_written { names(&first) } else { unnamed.iter().map(|name| (*name).to_owned()).collect() };
-    let rows = usize::from(is_written);
-    Ok((separator, Header { line: first.line, rows, names, time: 0, clock: None, is_written }))
+    let is_in_file = !time::is_time(first.cells.get(0).unwrap_or_default());
+    let names = if is_in_file {
+        column_names(&first)
+    } else {
+        unnamed.iter().map(|name| (*name).to_owned()).collect()
+    };
+    let rows = usize::from(is_in_file);
+    Ok((separator, CsvHeader { line: first.line, rows, names, time: 0, time_of_day: None, is_in_file }))
 }
 
 /// A data row of a table.
 #[derive(Debug)]
-pub struct Row<'t> {
-    table: &'t Table<'t>,
+pub struct CsvRow<'t> {
+    table: &'t CsvTable<'t>,
     line: u64,
     cells: StringRecord,
 }
 
-impl Row<'_> {
+impl CsvRow<'_> {
     /// Returns the line number of the row, starting at 1.
     #[must_use]
     pub const fn line(&self) -> u64 {
@@ -350,32 +360,34 @@ impl Row<'_> {
         if number::is_missing(text) {
             return Ok(None);
         }
-        let number = number::read(text).ok_or_else(|| {
+        let number = number::parse(text).ok_or_else(|| {
             let why = format!(
                 "{:?} is not a number, such as 12.5 or -3e-4; leave the cell empty if there is no value",
-                shown(text)
+                excerpt(text)
             );
             self.refuse(Some(column), why)
         })?;
-        self.settle(column, text, number).map(Some)
+        self.resolve_number(column, text, number).map(Some)
     }
 
     /// Resolves an ambiguous number by the decimal mark that its column uses.
-    fn settle(&self, column: usize, text: &str, number: Number) -> Result<String, TableError> {
+    fn resolve_number(&self, column: usize, text: &str, number: ParsedNumber) -> Result<String, TableError> {
         match number {
-            Number::Sure { digits, .. } => Ok(digits),
-            Number::Either { mark, whole, fraction } => match self.table.decimal_mark(column, mark) {
-                Some(decimal) if decimal == mark => Ok(fraction),
-                Some(_) => Ok(whole),
-                // Suggest four digits after the mark, which can only be read as a fraction.
-                None => Err(self.refuse(
-                    Some(column),
-                    format!(
-                        "{text:?} may be {whole} or {fraction}; write {whole}, or {fraction}0 with four \
+            ParsedNumber::Unambiguous { digits, .. } => Ok(digits),
+            ParsedNumber::Ambiguous { mark, whole, fraction } => {
+                match self.table.decimal_mark(column, mark) {
+                    Some(decimal) if decimal == mark => Ok(fraction),
+                    Some(_) => Ok(whole),
+                    // Suggest four digits after the mark, which can only be read as a fraction.
+                    None => Err(self.refuse(
+                        Some(column),
+                        format!(
+                            "{text:?} may be {whole} or {fraction}; write {whole}, or {fraction}0 with four \
                          decimal places"
-                    ),
-                )),
-            },
+                        ),
+                    )),
+                }
+            }
         }
     }
 
@@ -384,22 +396,24 @@ impl Row<'_> {
     /// # Errors
     /// Returns [`TableError`] if the time is missing, invalid or ambiguous.
     pub fn time(&self) -> Result<(Cow<'_, str>, UnixMillis), TableError> {
-        let Table { header, .. } = self.table;
-        let written = header.time_of(&self.cells);
+        let CsvTable { header, .. } = self.table;
+        let written = header.time_text(&self.cells);
         let refuse = |why: String| self.refuse(Some(header.time), why);
-        let at = if let Some(number) = number::read(&written) {
-            let digits = self.settle(header.time, &written, number)?;
-            if time::is_day_number(&digits) && self.table.has_day_numbers() {
+        let at = if let Some(number) = number::parse(&written) {
+            let digits = self.resolve_number(header.time, &written, number)?;
+            if time::is_serial_date(&digits) && self.table.has_serial_dates() {
                 return Err(refuse(format!(
                     "{written:?} may be a spreadsheet's serial date or a number of seconds; write \
                      dates, such as 2026-12-01 14:30:00"
                 )));
             }
-            time::since_1970(&digits)
+            time::parse_unix_timestamp(&digits)
         } else {
-            match time::read_date(&written) {
-                Some(Date::Sure(at) | Date::DayFirst(at) | Date::MonthFirst(at)) => Some(at),
-                Some(Date::Either { day_first, month_first }) => match self.table.is_day_first() {
+            match time::parse_date(&written) {
+                Some(ParsedDate::Unambiguous(at) | ParsedDate::DayFirst(at) | ParsedDate::MonthFirst(at)) => {
+                    Some(at)
+                }
+                Some(ParsedDate::Ambiguous { day_first, month_first }) => match self.table.is_day_first() {
                     Some(true) => Some(day_first.at),
                     Some(false) => Some(month_first.at),
                     None => {
@@ -416,7 +430,7 @@ impl Row<'_> {
             refuse(format!(
                 "{:?} is not a time; write a date such as 2026-12-01 14:30:00, optionally with a UTC \
                  offset, or the seconds or milliseconds since 1970",
-                shown(&written)
+                excerpt(&written)
             ))
         })?;
         Ok((written, at))
@@ -424,8 +438,16 @@ impl Row<'_> {
 }
 
 /// Truncates invalid input to 40 characters for an error message.
-fn shown(text: &str) -> String {
+fn excerpt(text: &str) -> String {
     text.chars().take(40).collect()
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<'t> CsvTable<'t> {
+    pub fn others(&self) -> impl Iterator<Item = usize> {
+        self.value_columns()
+    }
 }
 
 #[cfg(test)]

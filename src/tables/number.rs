@@ -6,19 +6,19 @@
 
 /// The possible interpretations of a number's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Number {
+pub(crate) enum ParsedNumber {
     /// A number with one interpretation, normalized to use a decimal point. `decimal` is the decimal mark
     /// that the text implies, if any.
-    Sure { digits: String, decimal: Option<char> },
+    Unambiguous { digits: String, decimal: Option<char> },
     /// A number with three digits after its only separator, which is either a grouped integer or a fraction.
-    Either { mark: char, whole: String, fraction: String },
+    Ambiguous { mark: char, whole: String, fraction: String },
 }
 
-impl Number {
+impl ParsedNumber {
     pub(crate) const fn decimal_mark(&self) -> Option<char> {
         match self {
-            Self::Sure { decimal, .. } => *decimal,
-            Self::Either { .. } => None,
+            Self::Unambiguous { decimal, .. } => *decimal,
+            Self::Ambiguous { .. } => None,
         }
     }
 }
@@ -29,7 +29,7 @@ pub(crate) fn is_missing(text: &str) -> bool {
 }
 
 /// Parses a number. Returns `None` if the text is not a number.
-pub(crate) fn read(text: &str) -> Option<Number> {
+pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
     let (sign, unsigned) = match text.strip_prefix(['-', '\u{2212}']) {
         Some(unsigned) => ("-", unsigned),
         None => ("", text.strip_prefix('+').unwrap_or(text)),
@@ -40,22 +40,23 @@ pub(crate) fn read(text: &str) -> Option<Number> {
     if !is_power || !number.bytes().any(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let sure =
-        |digits: String, decimal| Some(Number::Sure { digits: format!("{sign}{digits}{exponent}"), decimal });
-    let Some(last) = number.rfind(['.', ',']) else { return sure(ungrouped(number)?, None) };
+    let sure = |digits: String, decimal| {
+        Some(ParsedNumber::Unambiguous { digits: format!("{sign}{digits}{exponent}"), decimal })
+    };
+    let Some(last) = number.rfind(['.', ',']) else { return sure(strip_grouping(number)?, None) };
     let (whole, fraction) = (&number[..last], &number[last + 1..]);
     let (mark, other) = if number[last..].starts_with('.') { ('.', ',') } else { (',', '.') };
     if whole.contains(mark) {
-        return sure(ungrouped(number)?, Some(other));
+        return sure(strip_grouping(number)?, Some(other));
     }
-    let digits = if whole.is_empty() { String::new() } else { ungrouped(whole)? };
+    let digits = if whole.is_empty() { String::new() } else { strip_grouping(whole)? };
     if !fraction.is_empty() && !is_digits(fraction) || fraction.is_empty() && mark == ',' {
         return None;
     }
     let is_group = fraction.len() == 3 && (1..=3).contains(&whole.len()) && !whole.starts_with('0');
     if is_group && exponent.is_empty() {
         let (whole, fraction) = (format!("{sign}{digits}{fraction}"), format!("{sign}{digits}.{fraction}"));
-        return Some(Number::Either { mark, whole, fraction });
+        return Some(ParsedNumber::Ambiguous { mark, whole, fraction });
     }
     sure(format!("{digits}.{fraction}"), Some(mark))
 }
@@ -66,7 +67,7 @@ fn is_digits(text: &str) -> bool {
 
 /// Removes the digit grouping from an integer. All groups must use the same separator. The last group has
 /// three digits, and the middle ones have three or, in Indian notation, two.
-fn ungrouped(text: &str) -> Option<String> {
+fn strip_grouping(text: &str) -> Option<String> {
     let Some(mark) = text.chars().find(|c| !c.is_ascii_digit()) else { return Some(text.to_owned()) };
     if !matches!(mark, ',' | '.' | '\'' | '\u{2019}' | ' ' | '\u{a0}' | '\u{2009}' | '\u{202f}') {
         return None;

@@ -1,15 +1,15 @@
 //! Tests that the common formats of a table all parse to the same samples, and that ambiguous input is
 //! rejected.
 
-use super::{Table, TableError};
+use super::{CsvTable, TableError};
 
 /// The times and values of a table's rows.
-type Samples = Vec<(u64, Option<f64>)>;
+type ParsedRows = Vec<(u64, Option<f64>)>;
 
-fn samples(bytes: &[u8]) -> Result<Samples, TableError> {
-    let table = Table::parse(bytes, &["value"], &[])?;
+fn parse_samples(bytes: &[u8]) -> Result<ParsedRows, TableError> {
+    let table = CsvTable::parse(bytes, &["value"], &[])?;
     let column = table.column("value").expect("the header has the wanted column");
-    let sample = |row: Result<super::Row<'_>, TableError>| {
+    let sample = |row: Result<super::CsvRow<'_>, TableError>| {
         let row = row?;
         let value = row.number(column)?.map(|number| number.parse().expect("the normalized number parses"));
         Ok((row.time()?.1.as_millis(), value))
@@ -18,7 +18,7 @@ fn samples(bytes: &[u8]) -> Result<Samples, TableError> {
 }
 
 /// A test sample, split into the parts from which each format is built.
-struct Sample {
+struct SampleParts {
     /// The day of the month in April 2024.
     day: u32,
     hour: u32,
@@ -28,14 +28,14 @@ struct Sample {
     hundredths: u32,
 }
 
-const SAMPLES: [Sample; 4] = [
-    Sample { day: 2, hour: 9, minute: 5, thousands: 0, units: 28, hundredths: 70 },
-    Sample { day: 3, hour: 0, minute: 0, thousands: 1, units: 990, hundredths: 0 },
-    Sample { day: 13, hour: 13, minute: 30, thousands: 12, units: 345, hundredths: 25 },
-    Sample { day: 13, hour: 23, minute: 59, thousands: 1, units: 7, hundredths: 5 },
+const SAMPLES: [SampleParts; 4] = [
+    SampleParts { day: 2, hour: 9, minute: 5, thousands: 0, units: 28, hundredths: 70 },
+    SampleParts { day: 3, hour: 0, minute: 0, thousands: 1, units: 990, hundredths: 0 },
+    SampleParts { day: 13, hour: 13, minute: 30, thousands: 12, units: 345, hundredths: 25 },
+    SampleParts { day: 13, hour: 23, minute: 59, thousands: 1, units: 7, hundredths: 5 },
 ];
 
-impl Sample {
+impl SampleParts {
     /// Returns the sample's time in seconds since 1970.
     fn seconds(&self) -> u64 {
         // 1 April 2024 is day 19,814 since 1970.
@@ -84,7 +84,7 @@ impl Sample {
 }
 
 /// The number formats: a group separator and a decimal mark.
-const NUMBERS: [(&str, char); 8] = [
+const NUMBER_FORMATS: [(&str, char); 8] = [
     ("", '.'),
     (",", '.'),
     ("'", '.'),
@@ -96,7 +96,7 @@ const NUMBERS: [(&str, char); 8] = [
 ];
 
 /// Formats a row, quoting the cells that need it.
-fn row(cells: &[&str], separator: char) -> String {
+fn format_row(cells: &[&str], separator: char) -> String {
     let quoted = |cell: &&str| {
         if cell.contains([separator, '"']) {
             format!("\"{}\"", cell.replace('"', "\"\""))
@@ -109,8 +109,8 @@ fn row(cells: &[&str], separator: char) -> String {
 
 /// Returns the same table in each layout that programs produce.
 fn layouts(header: &[&str], rows: &[Vec<&str>], separator: char) -> Vec<(&'static str, String)> {
-    let body: Vec<String> = rows.iter().map(|cells| row(cells, separator)).collect();
-    let (header, all) = (row(header, separator), body.concat());
+    let body: Vec<String> = rows.iter().map(|cells| format_row(cells, separator)).collect();
+    let (header, all) = (format_row(header, separator), body.concat());
     let blank = separator.to_string().repeat(2) + "\n";
     vec![
         ("plain", format!("{header}{all}")),
@@ -122,7 +122,7 @@ fn layouts(header: &[&str], rows: &[Vec<&str>], separator: char) -> Vec<(&'stati
 }
 
 /// Returns the same text in each encoding and with each kind of line ending.
-fn stored(text: &str) -> Vec<(&'static str, Vec<u8>)> {
+fn encodings(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let utf16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(bytes).collect()
     };
@@ -144,14 +144,14 @@ fn stored(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn every_ordinary_form_of_a_table_says_the_same() {
-    let expected: Samples = SAMPLES
+fn every_common_table_format_parses_to_the_same_samples() {
+    let expected: ParsedRows = SAMPLES
         .iter()
         .map(|sample| (sample.seconds() * 1000, Some(f64::from(sample.hundredths()) / 100.0)))
         .collect();
     let forms = SAMPLES[0].times().len();
     let mut tables = 0;
-    for (group, decimal) in NUMBERS {
+    for (group, decimal) in NUMBER_FORMATS {
         for form in 0..forms {
             let times: Vec<_> = SAMPLES.iter().map(|sample| sample.times().swap_remove(form)).collect();
             let numbers: Vec<_> = SAMPLES.iter().map(|sample| sample.number(group, decimal)).collect();
@@ -163,12 +163,12 @@ fn every_ordinary_form_of_a_table_says_the_same() {
                 // thousands of tables.
                 let layouts = layouts(&["Value", "host", "Time"], &rows, separator);
                 let (layout, text) = &layouts[tables % layouts.len()];
-                let stored = stored(text);
+                let stored = encodings(text);
                 let (storage, bytes) = &stored[tables / layouts.len() % stored.len()];
                 tables += 1;
                 let form = times[0].0;
                 assert_eq!(
-                    samples(bytes).as_ref(),
+                    parse_samples(bytes).as_ref(),
                     Ok(&expected),
                     "{storage}, {layout}, {form}, numbers as 1{group}234{decimal}5:\n{text}"
                 );
@@ -213,7 +213,7 @@ fn times_have_zones_and_fractions() {
         ("", None),
     ];
     for (text, millis) in rows {
-        let read = samples(format!("timestamp,value\n\"{text}\",1\n").as_bytes());
+        let read = parse_samples(format!("timestamp,value\n\"{text}\",1\n").as_bytes());
         assert_eq!(read.ok().map(|samples| samples[0].0), millis, "{text}");
     }
 }
@@ -244,12 +244,12 @@ fn numbers_have_signs_groups_and_exponents() {
         ("high", None),
     ];
     for (text, value) in rows {
-        let read = samples(format!("timestamp,value\n1,\"{text}\"\n").as_bytes());
+        let read = parse_samples(format!("timestamp,value\n1,\"{text}\"\n").as_bytes());
         assert_eq!(read.ok().map(|samples| samples[0].1), value.map(Some), "{text}");
     }
     for text in ["", "NaN", "null", "N/A"] {
         assert_eq!(
-            samples(format!("timestamp,value\n1,{text}\n").as_bytes()),
+            parse_samples(format!("timestamp,value\n1,{text}\n").as_bytes()),
             Ok(vec![(1000, None)]),
             "{text}"
         );
@@ -259,7 +259,7 @@ fn numbers_have_signs_groups_and_exponents() {
 /// Other cells in a column can resolve an ambiguous cell. Each row has a table and the expected sample from
 /// its last row.
 #[test]
-fn a_column_shows_what_its_cells_mean() {
+fn other_cells_in_a_column_resolve_an_ambiguous_cell() {
     let day = |day: u64| 1_711_929_600_000 + (day - 1) * 86_400_000;
     let rows = [
         ("time;value\n1;28,7\n2;1.990", (2000, 1990.0)),
@@ -274,13 +274,13 @@ fn a_column_shows_what_its_cells_mean() {
         ("time;value\n36600;1\n54800;1", (54_800_000, 1.0)),
     ];
     for (text, (at, value)) in rows {
-        let samples = samples(text.as_bytes()).expect(text);
+        let samples = parse_samples(text.as_bytes()).expect(text);
         assert_eq!(samples.last(), Some(&(at, Some(value))), "{text}");
     }
 }
 
 #[test]
-fn what_has_two_meanings_or_none_is_refused_with_its_line_and_what_to_write() {
+fn ambiguous_or_invalid_input_is_rejected_with_its_line_and_a_fix() {
     let rows: [(&[u8], &str, &str); 18] = [
         (b"", "line 1: there are no rows", ""),
         (b"\n\ntime,load\nx,1", "line 3: no header row found", "`timestamp,value`"),
@@ -314,7 +314,7 @@ fn what_has_two_meanings_or_none_is_refused_with_its_line_and_what_to_write() {
         (b"sep=|\ntime|value\n1|x", "line 3, column value: \"x\" is not a number", "empty"),
     ];
     for (bytes, expected, advice) in rows {
-        let told = samples(bytes).expect_err(expected).to_string();
-        assert!(told.starts_with(expected) && told.contains(advice), "{told}");
+        let reported = parse_samples(bytes).expect_err(expected).to_string();
+        assert!(reported.starts_with(expected) && reported.contains(advice), "{reported}");
     }
 }

@@ -11,11 +11,11 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use crate::TableError;
 
 /// The magic bytes of a zip archive, which is the format of spreadsheet workbooks.
-const ARCHIVE: &[u8] = b"PK\x03\x04";
+const ZIP_MAGIC: &[u8] = b"PK\x03\x04";
 
 /// Decodes the bytes. Returns the text, and the separator if the first line is a `sep=` line.
 pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableError> {
-    if bytes.starts_with(ARCHIVE) {
+    if bytes.starts_with(ZIP_MAGIC) {
         let why = "the file is a workbook or a zip archive; save the sheet as CSV".to_owned();
         return Err(TableError { line: 1, column: None, why });
     }
@@ -49,32 +49,32 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
 
 /// A row of raw cells, with its line number.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct CsvRecord {
     pub(crate) line: u64,
     /// The cells, trimmed of surrounding whitespace.
     pub(crate) cells: StringRecord,
     /// Whether an unclosed quote made one cell extend to the end of the file.
-    pub(crate) is_open: bool,
+    pub(crate) has_unclosed_quote: bool,
 }
 
 /// An iterator over the non-empty rows of a text.
-pub(crate) struct Records<'t> {
+pub(crate) struct CsvRecords<'t> {
     text: &'t str,
     reader: Reader<&'t [u8]>,
 }
 
-impl<'t> Records<'t> {
-    pub(crate) fn of(text: &'t str, separator: u8) -> Self {
+impl<'t> CsvRecords<'t> {
+    pub(crate) fn new(text: &'t str, separator: u8) -> Self {
         let mut builder = ReaderBuilder::new();
         builder.delimiter(separator).has_headers(false).flexible(true).trim(Trim::All);
         Self { text, reader: builder.from_reader(text.as_bytes()) }
     }
 }
 
-impl Iterator for Records<'_> {
-    type Item = Record;
+impl Iterator for CsvRecords<'_> {
+    type Item = CsvRecord;
 
-    fn next(&mut self) -> Option<Record> {
+    fn next(&mut self) -> Option<CsvRecord> {
         loop {
             let position = self.reader.position().clone();
             let mut cells = StringRecord::new();
@@ -92,8 +92,9 @@ impl Iterator for Records<'_> {
             // The reader's position is the end of the previous row, so add the empty lines in between.
             let skipped = rest[..rest.len() - row.len()].matches('\n').count() as u64;
             let is_last = offset(self.reader.position().byte()) == self.text.len();
-            let is_open = is_last && row.trim_end().contains('\n') && row.matches('"').count() % 2 == 1;
-            return Some(Record { line: position.line() + skipped, cells, is_open });
+            let has_unclosed_quote =
+                is_last && row.trim_end().contains('\n') && row.matches('"').count() % 2 == 1;
+            return Some(CsvRecord { line: position.line() + skipped, cells, has_unclosed_quote });
         }
     }
 }

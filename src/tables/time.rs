@@ -10,26 +10,26 @@ use quorate_types::UnixMillis;
 
 /// The possible interpretations of a date's text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Date {
+pub(crate) enum ParsedDate {
     /// The date has only one interpretation.
-    Sure(UnixMillis),
+    Unambiguous(UnixMillis),
     /// The day comes first, because the first number is greater than 12.
     DayFirst(UnixMillis),
     /// The month comes first, because the second number is greater than 12.
     MonthFirst(UnixMillis),
     /// Either the day or the month may come first.
-    Either { day_first: Moment, month_first: Moment },
+    Ambiguous { day_first: DateInterpretation, month_first: DateInterpretation },
 }
 
 /// One interpretation of a date: its timestamp and its calendar date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct DateInterpretation {
     pub(crate) at: UnixMillis,
     pub(crate) date: civil::Date,
 }
 
 /// The unambiguous date formats, keyed by the first non-digit character. The key `0` means any letter.
-const DATES: [(char, &[&str]); 5] = [
+const DATE_FORMATS: [(char, &[&str]); 5] = [
     ('-', &["%Y-%m-%d", "%d-%b-%Y"]),
     ('/', &["%Y/%m/%d", "%d/%b/%Y"]),
     // In dates with dots, the day always comes before the month, unless the year is first.
@@ -39,30 +39,31 @@ const DATES: [(char, &[&str]); 5] = [
 ];
 
 /// The ambiguous date formats: the separator, the day-first format and the month-first format.
-const DAY_AND_MONTH: [(char, &str, &str); 2] = [('/', "%d/%m/%Y", "%m/%d/%Y"), ('-', "%d-%m-%Y", "%m-%d-%Y")];
+const AMBIGUOUS_DATE_FORMATS: [(char, &str, &str); 2] =
+    [('/', "%d/%m/%Y", "%m/%d/%Y"), ('-', "%d-%m-%Y", "%m-%d-%Y")];
 
 /// The time-of-day formats. Any text after a match must be a UTC offset, so `1:30 PM` is not parsed as 1:30.
-const CLOCKS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
+const TIME_OF_DAY_FORMATS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
 
 /// Parses a date in or after 1970, with an optional time of day and UTC offset.
-pub(crate) fn read_date(text: &str) -> Option<Date> {
+pub(crate) fn parse_date(text: &str) -> Option<ParsedDate> {
     let mark = text.chars().find(|c| !c.is_ascii_digit())?;
     let mark = if mark.is_alphabetic() { '0' } else { mark };
-    let (_, forms) = DATES.iter().find(|(first, _)| *first == mark)?;
-    if let Some(moment) = forms.iter().find_map(|form| read_as(form, text)) {
-        return Some(Date::Sure(moment.at));
+    let (_, forms) = DATE_FORMATS.iter().find(|(first, _)| *first == mark)?;
+    if let Some(moment) = forms.iter().find_map(|form| parse_with_format(form, text)) {
+        return Some(ParsedDate::Unambiguous(moment.at));
     }
-    let (_, day_first, month_first) = DAY_AND_MONTH.iter().find(|(first, ..)| *first == mark)?;
-    match (read_as(day_first, text), read_as(month_first, text)) {
-        (Some(one), Some(other)) if one == other => Some(Date::Sure(one.at)),
-        (Some(day_first), Some(month_first)) => Some(Date::Either { day_first, month_first }),
-        (Some(moment), None) => Some(Date::DayFirst(moment.at)),
-        (None, Some(moment)) => Some(Date::MonthFirst(moment.at)),
+    let (_, day_first, month_first) = AMBIGUOUS_DATE_FORMATS.iter().find(|(first, ..)| *first == mark)?;
+    match (parse_with_format(day_first, text), parse_with_format(month_first, text)) {
+        (Some(one), Some(other)) if one == other => Some(ParsedDate::Unambiguous(one.at)),
+        (Some(day_first), Some(month_first)) => Some(ParsedDate::Ambiguous { day_first, month_first }),
+        (Some(moment), None) => Some(ParsedDate::DayFirst(moment.at)),
+        (None, Some(moment)) => Some(ParsedDate::MonthFirst(moment.at)),
         (None, None) => None,
     }
 }
 
-fn read_as(form: &str, text: &str) -> Option<Moment> {
+fn parse_with_format(form: &str, text: &str) -> Option<DateInterpretation> {
     let (date, end) = BrokenDownTime::parse_prefix(form, text).ok()?;
     let date = date.to_date().ok()?;
     let rest = text.get(end..)?;
@@ -70,23 +71,23 @@ fn read_as(form: &str, text: &str) -> Option<Moment> {
         (civil::Time::midnight(), Offset::UTC)
     } else {
         let clock = rest.strip_prefix(',').unwrap_or(rest).strip_prefix([' ', 'T', 't'])?;
-        read_clock(clock)?
+        parse_time_of_day(clock)?
     };
     let at = offset.to_timestamp(date.to_datetime(time)).ok()?.as_millisecond();
-    Some(Moment { at: UnixMillis::new(u64::try_from(at).ok()?), date })
+    Some(DateInterpretation { at: UnixMillis::new(u64::try_from(at).ok()?), date })
 }
 
 /// Parses a time of day and the UTC offset that follows it.
-fn read_clock(text: &str) -> Option<(civil::Time, Offset)> {
+fn parse_time_of_day(text: &str) -> Option<(civil::Time, Offset)> {
     // Some programs write a decimal comma, and a narrow space before AM or PM.
     let text = text.replace(',', ".").replace(['\u{a0}', '\u{202f}'], " ");
-    CLOCKS.iter().find_map(|form| {
+    TIME_OF_DAY_FORMATS.iter().find_map(|form| {
         let (clock, end) = BrokenDownTime::parse_prefix(form, &text).ok()?;
-        Some((clock.to_time().ok()?, read_offset(text.get(end..)?.trim_start())?))
+        Some((clock.to_time().ok()?, parse_offset(text.get(end..)?.trim_start())?))
     })
 }
 
-fn read_offset(text: &str) -> Option<Offset> {
+fn parse_offset(text: &str) -> Option<Offset> {
     if ["", "z", "utc", "gmt"].iter().any(|utc| text.eq_ignore_ascii_case(utc)) {
         return Some(Offset::UTC);
     }
@@ -94,18 +95,18 @@ fn read_offset(text: &str) -> Option<Offset> {
 }
 
 /// Returns whether the text is a time of day without a date.
-pub(crate) fn is_clock(text: &str) -> bool {
-    read_clock(text).is_some()
+pub(crate) fn is_time_of_day(text: &str) -> bool {
+    parse_time_of_day(text).is_some()
 }
 
 /// Returns whether the text is a number or a date, and so could be a time.
 pub(crate) fn is_time(text: &str) -> bool {
-    crate::number::read(text).is_some() || read_date(text).is_some()
+    crate::number::parse(text).is_some() || parse_date(text).is_some()
 }
 
 /// Parses a normalized number as a Unix timestamp. The number of digits selects seconds, milliseconds,
 /// microseconds or nanoseconds.
-pub(crate) fn since_1970(number: &str) -> Option<UnixMillis> {
+pub(crate) fn parse_unix_timestamp(number: &str) -> Option<UnixMillis> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     if !whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
         return None;
@@ -113,7 +114,7 @@ pub(crate) fn since_1970(number: &str) -> Option<UnixMillis> {
     let count: u64 = whole.parse().ok()?;
     let millis = match whole.len() {
         // A number such as 20261201 is a date, not a timestamp in 1970.
-        8 if read_as("%Y%m%d", whole).is_some() => return None,
+        8 if parse_with_format("%Y%m%d", whole).is_some() => return None,
         1..=11 => count * 1000 + format!("{fraction:0<3}").get(..3)?.parse::<u64>().ok()?,
         13 => count,
         16 => count / 1000,
@@ -124,7 +125,7 @@ pub(crate) fn since_1970(number: &str) -> Option<UnixMillis> {
 }
 
 /// Returns whether a number could be a spreadsheet serial date in the years 2000 to 2050.
-pub(crate) fn is_day_number(number: &str) -> bool {
+pub(crate) fn is_serial_date(number: &str) -> bool {
     let whole = number.split('.').next().unwrap_or_default();
     whole.parse().is_ok_and(|day: u32| (36_526..54_789).contains(&day))
 }

@@ -23,12 +23,12 @@ pub struct Committee {
     size: CommitteeSize,
     members: Vec<PublicKey>,
     protocol: Protocol,
-    origin: Option<Origin>,
+    origin: Option<EpochOrigin>,
 }
 
 /// The starting point of an epoch after the first: the final state of the previous epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize)]
-pub struct Origin {
+pub struct EpochOrigin {
     /// The last block height of the previous epoch.
     pub height: Height,
     /// The offset added to that state's height and cycle number, so that the numbers of lost blocks and plans
@@ -58,10 +58,10 @@ pub enum CommitteeError {
     },
 }
 
-impl Origin {
+impl EpochOrigin {
     /// Returns the height of the epoch's genesis block.
     #[must_use]
-    pub const fn begins_at(&self) -> Height {
+    pub const fn start_height(&self) -> Height {
         Height::new(self.height.number().saturating_add(self.leap))
     }
 }
@@ -93,20 +93,20 @@ impl Committee {
 
     /// Sets the committee's consensus protocol.
     #[must_use]
-    pub fn agreeing_by(self, protocol: Protocol) -> Self {
+    pub fn with_protocol(self, protocol: Protocol) -> Self {
         Self { protocol, ..self }
     }
 
     /// Sets the state from which the committee's epoch starts.
     #[must_use]
-    pub fn beginning_at(self, origin: Origin) -> Self {
+    pub fn with_origin(self, origin: EpochOrigin) -> Self {
         Self { origin: Some(origin), ..self }
     }
 
     /// Returns the state from which the epoch starts. Returns `None` for the first epoch, and if the origin
     /// was not set because the caller does not need it.
     #[must_use]
-    pub const fn origin(&self) -> Option<&Origin> {
+    pub const fn origin(&self) -> Option<&EpochOrigin> {
         self.origin.as_ref()
     }
 
@@ -162,13 +162,13 @@ impl Committee {
 
     /// Returns the index of the replica with this public key.
     #[must_use]
-    pub fn place_of(&self, key: &PublicKey) -> Option<ReplicaIndex> {
+    pub fn index_of(&self, key: &PublicKey) -> Option<ReplicaIndex> {
         self.iter().find(|(_, member)| *member == key).map(|(place, _)| place)
     }
 
     /// Returns the index of the replica with this key ID.
     #[must_use]
-    pub fn place_of_id(&self, id: KeyId) -> Option<ReplicaIndex> {
+    pub fn index_of_key_id(&self, id: KeyId) -> Option<ReplicaIndex> {
         self.iter().find(|(_, member)| member.id() == id).map(|(place, _)| place)
     }
 
@@ -183,13 +183,46 @@ impl Committee {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EpochOrigin {
+    #[must_use]
+    pub const fn begins_at(&self) -> Height {
+        self.start_height()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Committee {
+    #[must_use]
+    pub fn agreeing_by(self, protocol: Protocol) -> Self {
+        self.with_protocol(protocol)
+    }
+
+    #[must_use]
+    pub fn beginning_at(self, origin: EpochOrigin) -> Self {
+        self.with_origin(origin)
+    }
+
+    #[must_use]
+    pub fn place_of(&self, key: &PublicKey) -> Option<ReplicaIndex> {
+        self.index_of(key)
+    }
+
+    #[must_use]
+    pub fn place_of_id(&self, id: KeyId) -> Option<ReplicaIndex> {
+        self.index_of_key_id(id)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Committee, CommitteeError};
     use crate::{Digest, Epoch, ReplicaIndex, SecretKey};
 
     #[test]
-    fn a_key_has_one_place() {
+    fn duplicate_keys_are_rejected() {
         let key = |seed| SecretKey::from_seed(&[seed; 32]).public();
         let committee = Committee::new(Digest::ZERO, Epoch::new(1), vec![key(1), key(2), key(1)]);
         let (first, second) = (ReplicaIndex::new(0), ReplicaIndex::new(2));
@@ -197,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_found_where_it_stands() {
+    fn every_key_maps_to_its_index() {
         let key = |seed| SecretKey::from_seed(&[seed; 32]).public();
         let committee = Committee::new(Digest::ZERO, Epoch::new(1), vec![key(1), key(2), key(3), key(4)]);
         let committee = committee.expect("four keys");
@@ -206,9 +239,9 @@ mod tests {
         assert!(committee.iter().map(|(place, _)| place).eq(places));
         for (place, member) in committee.iter() {
             assert_eq!(committee.key(place), Some(member));
-            assert_eq!(committee.place_of(member), Some(place));
-            assert_eq!(committee.place_of_id(member.id()), Some(place));
+            assert_eq!(committee.index_of(member), Some(place));
+            assert_eq!(committee.index_of_key_id(member.id()), Some(place));
         }
-        assert_eq!((committee.place_of(&key(5)), committee.place_of_id(key(5).id())), (None, None));
+        assert_eq!((committee.index_of(&key(5)), committee.index_of_key_id(key(5).id())), (None, None));
     }
 }

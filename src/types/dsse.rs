@@ -86,7 +86,7 @@ pub enum EnvelopeError {
 
 /// The result of verifying an envelope: its exact body and its signers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Signed {
+pub struct VerifiedPayload {
     /// The exact bytes that were signed.
     pub body: Vec<u8>,
     /// The IDs of the signing keys, in ascending order.
@@ -96,7 +96,7 @@ pub struct Signed {
 /// An error from converting an envelope's JSON fields into an [`Envelope`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct WireError(String);
+struct WireEnvelopeError(String);
 
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -136,7 +136,7 @@ impl Envelope {
     /// # Errors
     /// Returns [`EnvelopeError::TooLarge`] or [`EnvelopeError::Malformed`].
     pub fn from_json(bytes: &[u8]) -> Result<Self, EnvelopeError> {
-        limit(bytes.len(), MAX_ENVELOPE_BYTES)?;
+        check_size(bytes.len(), MAX_ENVELOPE_BYTES)?;
         from_strict_json(bytes).map_err(|error| EnvelopeError::Malformed(error.to_string()))
     }
 
@@ -179,7 +179,7 @@ impl Envelope {
         document_type: &str,
         keys: impl IntoIterator<Item = &'a PublicKey>,
         threshold: usize,
-    ) -> Result<Signed, EnvelopeError> {
+    ) -> Result<VerifiedPayload, EnvelopeError> {
         if self.document_type != document_type {
             return Err(EnvelopeError::WrongType {
                 got: self.document_type.clone(),
@@ -200,25 +200,27 @@ impl Envelope {
         if signers.len() < needed {
             return Err(EnvelopeError::TooFewSignatures { got: signers.len(), needed });
         }
-        Ok(Signed { body: self.body.clone(), signers: signers.into_iter().collect() })
+        Ok(VerifiedPayload { body: self.body.clone(), signers: signers.into_iter().collect() })
     }
 }
 
 impl TryFrom<WireEnvelope> for Envelope {
-    type Error = WireError;
+    type Error = WireEnvelopeError;
 
-    fn try_from(wire: WireEnvelope) -> Result<Self, WireError> {
+    fn try_from(wire: WireEnvelope) -> Result<Self, WireEnvelopeError> {
         wire.decode(MAX_DOCUMENT_BYTES)
     }
 }
 
 impl WireEnvelope {
-    fn decode(self, most_bytes: usize) -> Result<Envelope, WireError> {
+    fn decode(self, most_bytes: usize) -> Result<Envelope, WireEnvelopeError> {
         let body = decode_base64("payload", &self.payload)?;
-        limit(body.len(), most_bytes).map_err(|error| WireError(error.to_string()))?;
+        check_size(body.len(), most_bytes).map_err(|error| WireEnvelopeError(error.to_string()))?;
         let signatures: Vec<_> = self.signatures.iter().map(decode_signature).collect::<Result<_, _>>()?;
         if !signatures.is_sorted_by(|(earlier, _), (later, _)| earlier < later) {
-            return Err(WireError("the signatures must be sorted by key ID, without duplicates".to_owned()));
+            return Err(WireEnvelopeError(
+                "the signatures must be sorted by key ID, without duplicates".to_owned(),
+            ));
         }
         Ok(Envelope { document_type: self.payload_type, body, signatures })
     }
@@ -239,21 +241,21 @@ impl From<Envelope> for WireEnvelope {
     }
 }
 
-fn limit(got: usize, most: usize) -> Result<(), EnvelopeError> {
+fn check_size(got: usize, most: usize) -> Result<(), EnvelopeError> {
     if got > most { Err(EnvelopeError::TooLarge { got, most }) } else { Ok(()) }
 }
 
-fn decode_base64(field: &str, text: &str) -> Result<Vec<u8>, WireError> {
+fn decode_base64(field: &str, text: &str) -> Result<Vec<u8>, WireEnvelopeError> {
     base64::engine::general_purpose::STANDARD
         .decode(text)
-        .map_err(|error| WireError(format!("{field}: {error}")))
+        .map_err(|error| WireEnvelopeError(format!("{field}: {error}")))
 }
 
-fn decode_signature(wire: &WireSignature) -> Result<(KeyId, Signature), WireError> {
-    let key = wire.keyid.parse().map_err(|error| WireError(format!("keyid: {error}")))?;
+fn decode_signature(wire: &WireSignature) -> Result<(KeyId, Signature), WireEnvelopeError> {
+    let key = wire.keyid.parse().map_err(|error| WireEnvelopeError(format!("keyid: {error}")))?;
     let bytes: [u8; 64] = decode_base64("sig", &wire.sig)?
         .try_into()
-        .map_err(|_| WireError("sig: a signature must be 64 bytes long".to_owned()))?;
+        .map_err(|_| WireEnvelopeError("sig: a signature must be 64 bytes long".to_owned()))?;
     Ok((key, Signature::from_bytes(bytes)))
 }
 

@@ -116,7 +116,7 @@ impl ReplicaIndex {
 
     /// Returns the index as a `u16`.
     #[must_use]
-    pub const fn place(self) -> u16 {
+    pub const fn as_u16(self) -> u16 {
         self.0
     }
 
@@ -294,5 +294,14 @@ impl TargetId {
     pub fn file_name(&self) -> String {
         let name = self.0.replace('/', "+");
         name.strip_prefix('.').map_or_else(|| name.clone(), |rest| format!("={rest}"))
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplicaIndex {
+    #[must_use]
+    pub const fn place(self) -> u16 {
+        self.as_u16()
     }
 }

@@ -183,7 +183,7 @@ mod tests {
     use super::{KeyError, PublicKey, SecretKey, Signature};
 
     #[test]
-    fn a_signature_holds_for_its_bytes_and_no_others() {
+    fn a_signature_verifies_only_for_the_signed_bytes() {
         let key = SecretKey::from_seed(&[7; 32]);
         let signature = key.sign(b"statement");
         assert!(key.public().verify(b"statement", &signature).is_ok());
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_in_a_second_encoding_is_refused() {
+    fn a_non_canonical_key_is_rejected() {
         // y = 2^255 - 19 + 1, a non-canonical encoding of the point with y = 1.
         let mut bytes = [0xff; 32];
         bytes[0] = 0xee;

@@ -17,18 +17,18 @@ mod quantity;
 mod quorum;
 mod sensitivity;
 mod short_name;
+#[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
+mod signature_cache;
 mod signed_statement;
 mod statement;
 mod strict_json;
 mod time;
 mod utc;
-#[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
-mod verified;
 
-pub use committee::{Committee, CommitteeError, MAX_REPLICAS, Origin};
+pub use committee::{Committee, CommitteeError, EpochOrigin, MAX_REPLICAS};
 pub use conduct_counts::{ConductCounter, ConductCounts};
 pub use digest::{Digest, Hasher, ParseDigestError};
-pub use dsse::{Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, Signed, pae};
+pub use dsse::{Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, VerifiedPayload, pae};
 pub use ids::{
     CycleNumber, Epoch, HeadNumber, Height, InvalidName, InvalidReplicaName, ReplicaIndex, Shard, SourceId,
     TargetId, View,
@@ -41,7 +41,7 @@ pub use quorum::{CommitteeSize, CommitteeSizeError};
 pub use sensitivity::Sensitivity;
 pub use short_name::{InvalidShortName, ShortName};
 pub use signed_statement::{Evidence, MAX_CERTIFICATES_BYTES, SignedStatement};
-pub use statement::{Domain, Statement, StatementKind, statement_bytes};
+pub use statement::{Domain, ParsedStatement, StatementKind, statement_bytes};
 pub use strict_json::{StrictJsonError, from_strict_json};
-pub use time::{Millis, SPAN_UNITS, UnixMillis, WindowIndex, span_text};
+pub use time::{DURATION_UNITS, Millis, UnixMillis, WindowIndex, format_duration};
 pub use utc::Utc;

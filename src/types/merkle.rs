@@ -49,7 +49,7 @@ impl MerkleTree {
         // of twice the size.
         for _ in 0..self.size.trailing_ones() {
             if let Some(left) = self.subtrees.pop() {
-                root = node(&left, &root);
+                root = node_hash(&left, &root);
             }
         }
         self.subtrees.push(root);
@@ -60,7 +60,7 @@ impl MerkleTree {
     #[must_use]
     pub fn root(&self) -> Digest {
         let from_the_right = self.subtrees.iter().rev().copied();
-        from_the_right.reduce(|right, left| node(&left, &right)).unwrap_or_else(|| Digest::of(&[]))
+        from_the_right.reduce(|right, left| node_hash(&left, &right)).unwrap_or_else(|| Digest::of(&[]))
     }
 }
 
@@ -97,14 +97,14 @@ impl InclusionProof {
                 return false;
             }
             if place % 2 == 1 || place == last {
-                hash = node(beside, &hash);
+                hash = node_hash(beside, &hash);
                 if place % 2 == 0 {
                     // This is the rightmost node, so skip the levels at which it has no sibling.
                     let skipped = place.trailing_zeros();
                     (place, last) = (place >> skipped, last >> skipped);
                 }
             } else {
-                hash = node(&hash, beside);
+                hash = node_hash(&hash, beside);
             }
             (place, last) = (place / 2, last / 2);
         }
@@ -130,7 +130,7 @@ impl ProofTree {
         while level.len() > 1 {
             let pairs = level.chunks(2).filter_map(|pair| {
                 let nodes = pair.iter().copied();
-                nodes.reduce(|left, right| node(&left, &right))
+                nodes.reduce(|left, right| node_hash(&left, &right))
             });
             let above = pairs.collect();
             levels.push(std::mem::replace(&mut level, above));
@@ -163,7 +163,7 @@ impl BorshDeserialize for InclusionProof {
     }
 }
 
-fn node(left: &Digest, right: &Digest) -> Digest {
+fn node_hash(left: &Digest, right: &Digest) -> Digest {
     hash(NODE, &[left.as_bytes(), right.as_bytes()])
 }
 
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_root_is_the_merkle_tree_hash_of_the_definition() {
+    fn the_root_matches_the_rfc_9162_definition() {
         let items = items();
         let mut tree = MerkleTree::default();
         for size in 0..items.len() {
@@ -213,13 +213,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_list_has_the_hash_of_nothing() {
+    fn an_empty_tree_has_the_hash_of_the_empty_string() {
         let root = MerkleTree::default().root().to_string();
         assert_eq!(root, "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
     }
 
     #[test]
-    fn each_item_is_proven_at_its_own_place_and_at_no_other() {
+    fn a_proof_verifies_only_at_its_own_index() {
         let items = items();
         for size in 1..items.len() {
             let leaves: Vec<Digest> = items[..size].iter().map(|item| leaf_hash(item)).collect();
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_of_another_item_root_length_or_path_proves_nothing() {
+    fn a_proof_fails_with_a_wrong_item_root_size_or_path() {
         let items = items();
         let leaves: Vec<Digest> = items[..7].iter().map(|item| leaf_hash(item)).collect();
         let root = merkle_tree_hash(&items[..7]);

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn text_and_value_agree() {
+    fn decimals_round_trip_and_invalid_text_is_rejected() {
         for text in ["0", "1", "-1", "0.5", "-0.25", "123.000000001"] {
             assert_eq!(text.parse::<Quantity>().map(|q| q.to_string()), Ok(text.to_owned()));
         }

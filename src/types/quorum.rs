@@ -49,7 +49,7 @@ impl CommitteeSize {
     }
 
     /// Iterates over all replica indices, in order.
-    pub fn places(self) -> impl Iterator<Item = ReplicaIndex> + Clone {
+    pub fn indices(self) -> impl Iterator<Item = ReplicaIndex> + Clone {
         (0..self.0).map(ReplicaIndex::new)
     }
 
@@ -89,6 +89,14 @@ impl CommitteeSize {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CommitteeSize {
+    pub fn places(self) -> impl Iterator<Item = ReplicaIndex> + Clone {
+        self.indices()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::CommitteeSize;
@@ -115,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_committee_has_at_least_one_replica_and_a_bound() {
+    fn a_committee_has_1_to_100_replicas() {
         assert!(CommitteeSize::new(0).is_err());
         assert!(CommitteeSize::new(100).is_ok());
         assert!(CommitteeSize::new(101).is_err());

@@ -94,7 +94,7 @@ mod tests {
     use super::ShortName;
 
     #[test]
-    fn a_short_name_is_its_text_in_every_form() {
+    fn a_short_name_encodes_like_a_string() {
         let longest = "a".repeat(64);
         for text in ["v11", "a", "eu-west/1:2_3.4", longest.as_str()] {
             let name = ShortName::new(text).expect(text);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_empty_long_or_has_other_characters_is_refused() {
+    fn empty_long_and_invalid_names_are_rejected() {
         let long = "a".repeat(65);
         for text in ["", long.as_str(), "two words", "v11\0", "é", "\"", "a\n"] {
             assert!(ShortName::new(text).is_err(), "{text:?}");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_ordered_as_texts() {
+    fn names_sort_like_strings() {
         let mut texts = ["v2", "v11", "v1", "b", "a:", "a", "a-"];
         let mut names = texts.map(|text| ShortName::new(text).expect(text));
         texts.sort_unstable();

@@ -93,7 +93,7 @@ pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec
 
 /// A statement parsed from its signed bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Statement<'a> {
+pub struct ParsedStatement<'a> {
     /// The kind of statement.
     pub kind: StatementKind,
     /// The cluster, epoch and protocol that the statement was signed for.
@@ -102,7 +102,7 @@ pub struct Statement<'a> {
     pub body: &'a [u8],
 }
 
-impl<'a> Statement<'a> {
+impl<'a> ParsedStatement<'a> {
     /// Parses the output of [`statement_bytes`]. Returns `None` for any other input.
     #[must_use]
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
@@ -123,20 +123,20 @@ impl<'a> Statement<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Domain, Statement, StatementKind, statement_bytes};
+    use super::{Domain, ParsedStatement, StatementKind, statement_bytes};
     use crate::{Digest, Epoch};
 
     #[test]
-    fn a_statement_reads_back_and_no_other_bytes_do() {
+    fn a_statement_round_trips_and_malformed_bytes_are_rejected() {
         let domain = Domain { cluster: Digest::of(b"cluster"), epoch: Epoch::new(3), protocol: 1 };
         let bytes = statement_bytes(StatementKind::Vote, &domain, b"body");
-        let read = Statement::read(&bytes).expect("it is a statement");
+        let read = ParsedStatement::read(&bytes).expect("it is a statement");
         assert_eq!((read.kind, read.domain, read.body), (StatementKind::Vote, domain, &b"body"[..]));
         for length in 0..bytes.len() {
-            assert_eq!(Statement::read(&bytes[..length]), None, "cut after {length} bytes");
+            assert_eq!(ParsedStatement::read(&bytes[..length]), None, "cut after {length} bytes");
         }
         let longer = [&bytes[..], b"."].concat();
-        assert_eq!(Statement::read(&longer), None, "bytes after the body");
+        assert_eq!(ParsedStatement::read(&longer), None, "bytes after the body");
         for number in 0..=u8::MAX {
             let kind = StatementKind::numbered(number);
             assert!(kind.is_none_or(|kind| kind as u8 == number), "kind {number}");

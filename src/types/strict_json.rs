@@ -25,7 +25,7 @@ pub struct StrictJsonError(String);
 /// an array instead of an object, and for trailing data.
 pub fn from_strict_json<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, StrictJsonError> {
     let refused = |error: serde_json::Error| StrictJsonError(error.to_string());
-    let Plain(read) = serde_json::from_slice(bytes).map_err(refused)?;
+    let StrictJsonValue(read) = serde_json::from_slice(bytes).map_err(refused)?;
     let value = T::deserialize(&read).map_err(refused)?;
     let understood = serde_json::to_value(&value).map_err(refused)?;
     if understood == read {
@@ -36,18 +36,18 @@ pub fn from_strict_json<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result
 }
 
 /// A JSON value that contains only integers, strings, arrays and objects without duplicate keys.
-struct Plain(Value);
+struct StrictJsonValue(Value);
 
-impl<'de> Deserialize<'de> for Plain {
+impl<'de> Deserialize<'de> for StrictJsonValue {
     fn deserialize<D: de::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(PlainVisitor).map(Self)
+        deserializer.deserialize_any(StrictJsonVisitor).map(Self)
     }
 }
 
-struct PlainVisitor;
+struct StrictJsonVisitor;
 
 // A visitor rejects every type that it has no method for: here booleans, floats and null.
-impl<'de> de::Visitor<'de> for PlainVisitor {
+impl<'de> de::Visitor<'de> for StrictJsonVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -68,7 +68,7 @@ impl<'de> de::Visitor<'de> for PlainVisitor {
 
     fn visit_seq<A: de::SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(Plain(item)) = items.next_element()? {
+        while let Some(StrictJsonValue(item)) = items.next_element()? {
             list.push(item);
         }
         Ok(list.into())
@@ -76,7 +76,7 @@ impl<'de> de::Visitor<'de> for PlainVisitor {
 
     fn visit_map<A: de::MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
         let mut object = Map::new();
-        while let Some((name, Plain(value))) = fields.next_entry::<String, Plain>()? {
+        while let Some((name, StrictJsonValue(value))) = fields.next_entry::<String, StrictJsonValue>()? {
             if object.contains_key(&name) {
                 return Err(de::Error::custom(format_args!("duplicate field {name:?}")));
             }
@@ -92,27 +92,30 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Sample {
+    struct StrictTestDocument {
         number: u64,
-        state: State,
+        state: StrictTestState,
     }
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     #[serde(tag = "kind", rename_all = "snake_case")]
-    enum State {
+    enum StrictTestState {
         Level { of: i32 },
         Off {},
     }
 
     #[test]
-    fn order_and_space_are_free() {
+    fn field_order_and_whitespace_are_ignored() {
         let read =
             from_strict_json(br#" {"state": {"of":-3, "kind":"level"}, "number": 18446744073709551615} "#);
-        assert_eq!(read, Ok(Sample { number: u64::MAX, state: State::Level { of: -3 } }));
+        assert_eq!(
+            read,
+            Ok(StrictTestDocument { number: u64::MAX, state: StrictTestState::Level { of: -3 } })
+        );
     }
 
     #[test]
-    fn every_lax_form_is_refused() {
+    fn non_strict_json_is_rejected() {
         let cases = [
             ("a float", r#"{"number":1.0,"state":{"kind":"off"}}"#),
             ("an exponent", r#"{"number":1e2,"state":{"kind":"off"}}"#),
@@ -137,13 +140,15 @@ mod tests {
             ("bytes that are not UTF-8", "{\"number\":1,\"state\":{\"kind\":\"\u{0}\"}}"),
         ];
         for (what, text) in cases {
-            assert!(from_strict_json::<Sample>(text.as_bytes()).is_err(), "{what}: {text}");
+            assert!(from_strict_json::<StrictTestDocument>(text.as_bytes()).is_err(), "{what}: {text}");
         }
-        assert!(from_strict_json::<Sample>(b"{\"number\":1,\"state\":{\"kind\":\"\xff\"}}").is_err());
+        assert!(
+            from_strict_json::<StrictTestDocument>(b"{\"number\":1,\"state\":{\"kind\":\"\xff\"}}").is_err()
+        );
     }
 
     #[test]
-    fn deep_nesting_is_an_error_and_no_overflow() {
-        assert!(from_strict_json::<Sample>("[".repeat(60_000).as_bytes()).is_err());
+    fn deep_nesting_fails_without_a_stack_overflow() {
+        assert!(from_strict_json::<StrictTestDocument>("[".repeat(60_000).as_bytes()).is_err());
     }
 }

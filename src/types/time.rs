@@ -130,14 +130,14 @@ impl Millis {
 }
 
 /// The duration units and their lengths in milliseconds, largest first.
-pub const SPAN_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+pub const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
 /// Formats a duration in the largest unit that gives a whole number, such as `90s` or `2m`.
 #[must_use]
-pub fn span_text(span: Millis) -> String {
+pub fn format_duration(span: Millis) -> String {
     let millis = span.as_millis();
     let fits = |(_, size): &(&str, u64)| millis != 0 && millis.is_multiple_of(*size);
-    let (unit, size) = SPAN_UNITS.into_iter().find(fits).unwrap_or(("ms", 1));
+    let (unit, size) = DURATION_UNITS.into_iter().find(fits).unwrap_or(("ms", 1));
     format!("{}{unit}", millis / size)
 }
 

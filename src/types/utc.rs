@@ -40,7 +40,7 @@ mod tests {
     use crate::UnixMillis;
 
     #[test]
-    fn points_in_time_are_civil_dates() {
+    fn timestamps_are_formatted_as_utc_dates() {
         for (millis, text) in [
             (0, "1970-01-01 00:00:00.000 UTC"),
             (951_782_400_000, "2000-02-29 00:00:00.000 UTC"),

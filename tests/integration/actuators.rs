@@ -13,9 +13,9 @@ use std::{
     process::{Child, Stdio},
 };
 
-use crate::harness::cluster::{Cluster, Options, REPLICAS, TARGET, quorate};
+use crate::harness::cluster::{DevTestCluster, Options, REPLICAS, TARGET, quorate};
 use axum::http::StatusCode;
-use quorate_config::founding::Layout;
+use quorate_config::bootstrap::Layout;
 use quorate_runtime::lifecycle::END_WITH_PARENT;
 use quorate_types::TargetId;
 use recorded::{PASSWORD, RecordedAirflow, USER};
@@ -25,17 +25,18 @@ use serde_json::{Value, json};
 const BACKLOG: i64 = 30;
 
 /// An agent process that is killed on drop.
-struct Agent(Child);
+struct AirflowAgentProcess(Child);
 
-impl Agent {
+impl AirflowAgentProcess {
     /// Starts an agent for the cluster's target, acting on the Airflow pool `extract_pool`.
-    fn start(cluster: &Cluster, airflow: &RecordedAirflow) -> Self {
-        let layout = Layout::of(cluster.folder().to_owned());
+    fn start(cluster: &DevTestCluster, airflow: &RecordedAirflow) -> Self {
+        let layout = Layout::of(cluster.directory().to_owned());
         let target = TargetId::new(TARGET).expect("a valid name");
-        let password = cluster.folder().join("airflow-password");
+        let password = cluster.directory().join("airflow-password");
         fs::write(&password, PASSWORD).expect("the directory is writable");
         fs::set_permissions(&password, Permissions::from_mode(0o600)).expect("the test has write access");
-        let log = |name: &str| File::create(cluster.folder().join(name)).expect("the directory is writable");
+        let log =
+            |name: &str| File::create(cluster.directory().join(name)).expect("the directory is writable");
         let mut command = quorate();
         command.args(["-o", "jsonl", "agent", "run", "--target", TARGET, "--stale-after", "10"]);
         for place in 0..REPLICAS {
@@ -59,7 +60,7 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for AirflowAgentProcess {
     fn drop(&mut self) {
         // Ignore errors: the process may have exited already.
         let _ = self.0.kill();
@@ -68,31 +69,33 @@ impl Drop for Agent {
 }
 
 /// Waits for the agent's first event of type `event` that matches the predicate.
-fn told(cluster: &Cluster, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_agent_event(cluster: &DevTestCluster, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
     cluster.eventually(&format!("{event} of the agent"), || {
-        let text = fs::read_to_string(cluster.folder().join("agent.jsonl")).unwrap_or_default();
+        let text = fs::read_to_string(cluster.directory().join("agent.jsonl")).unwrap_or_default();
         // The last line may be half written.
         let mut all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        all.find(|told| told["event"] == event && is_it(told))
+        all.find(|reported| reported["event"] == event && is_it(reported))
     })
 }
 
 #[test]
-fn a_refusal_of_airflow_changes_nothing_and_the_next_plan_changes_the_pool() {
+fn a_change_rejected_by_airflow_has_no_effect_and_the_next_plan_changes_the_pool() {
     let runtime = tokio::runtime::Runtime::new().expect("threads can be started");
     let airflow = runtime.block_on(RecordedAirflow::start());
-    let cluster = Cluster::start(&Options { no_agents: true, ..Options::default() });
-    let _agent = Agent::start(&cluster, &airflow);
-    told(&cluster, "started", |_| true);
+    let cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
+    let _agent = AirflowAgentProcess::start(&cluster, &airflow);
+    wait_for_agent_event(&cluster, "started", |_| true);
     let engine = cluster.engine();
-    cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
+    cluster.wait_for_event("r0", "window_final", |reported| {
+        reported["series"] != 0 && reported["reports"] == REPLICAS
+    });
 
     airflow.engine().refuses_changes = Some(StatusCode::FORBIDDEN);
-    engine.wait_for_slots(BACKLOG);
-    let refused = cluster.told("r0", "receipt_logged", |receipt| {
+    engine.set_backlog(BACKLOG);
+    let refused = cluster.wait_for_event("r0", "receipt_logged", |receipt| {
         receipt["outcome"] == json!({ "kind": "refused", "why": "target_failed" })
     });
-    let failed = told(&cluster, "target_failed", |failed| failed["seq"] == refused["seq"]);
+    let failed = wait_for_agent_event(&cluster, "target_failed", |failed| failed["seq"] == refused["seq"]);
     let error = failed["error"].as_str().expect("the event has an error message");
     assert!(error.contains("cannot set pool extract_pool of Airflow to 6 slots"), "{error}");
     assert!(error.contains("403 Forbidden") && error.contains("next:"), "{error}");
@@ -101,12 +104,12 @@ fn a_refusal_of_airflow_changes_nothing_and_the_next_plan_changes_the_pool() {
     // Expire the token as well. The agent must log in again automatically.
     airflow.engine().refuses_changes = None;
     airflow.engine().token = "token-2".to_owned();
-    let applied = cluster.told("r0", "receipt_logged", |receipt| {
+    let applied = cluster.wait_for_event("r0", "receipt_logged", |receipt| {
         receipt["seq"].as_u64() > refused["seq"].as_u64() && receipt["outcome"]["kind"] == "applied"
     });
     assert_eq!(airflow.engine().slots["extract_pool"], 6);
-    let read_back = told(&cluster, "read_back", |read| read["seq"] == applied["seq"]);
+    let read_back = wait_for_agent_event(&cluster, "read_back", |read| read["seq"] == applied["seq"]);
     assert_eq!(read_back["state"], json!({ "kind": "slots", "slots": 6 }));
-    let text = fs::read_to_string(cluster.folder().join("agent.log")).unwrap_or_default();
+    let text = fs::read_to_string(cluster.directory().join("agent.log")).unwrap_or_default();
     assert!(!text.contains("token-") && !text.contains(PASSWORD), "{text}");
 }

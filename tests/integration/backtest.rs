@@ -28,7 +28,7 @@ fn lines(output: &Output) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
 }
 
-fn complaint(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -36,7 +36,7 @@ const DRAIN: &str = "examples/plants/drain.toml";
 
 /// Returns a plant command that answers each request with a tank level of 500, and runs the Python statement
 /// `fourth` before its fourth response.
-fn talks(fourth: &str) -> String {
+fn scripted_plant(fourth: &str) -> String {
     format!(
         r#"python3 -c '
 import json, sys
@@ -51,10 +51,10 @@ for number, line in enumerate(sys.stdin, 1):
 }
 
 #[test]
-fn a_plant_in_another_language_is_driven_to_its_end_and_twice_the_same() {
+fn a_python_plant_runs_to_completion_deterministically() {
     let run = || backtest(DRAIN, "python3 examples/plants/drain.py", &[]);
     let (one, other) = (run(), run());
-    assert_eq!(one.status.code(), Some(0), "{}", complaint(&one));
+    assert_eq!(one.status.code(), Some(0), "{}", stderr_text(&one));
     assert_eq!(String::from_utf8_lossy(&one.stdout), String::from_utf8_lossy(&other.stdout));
     let lines = lines(&one);
     let (end, plans) = lines.split_last().expect("the backtest prints a summary");
@@ -67,39 +67,40 @@ fn a_plant_in_another_language_is_driven_to_its_end_and_twice_the_same() {
 
 /// Runs the example policy `name` against the plant that it was written for, with metrics once a minute.
 /// Asserts that its plans set the `expected` states, in order.
-fn sets(name: &str, expected: &[&str]) {
+fn assert_planned_states(name: &str, expected: &[&str]) {
     let policy = format!("examples/policies/{name}.toml");
     let run = backtest(&policy, &format!("python3 examples/plants/services.py {name}"), &[]);
-    assert_eq!(run.status.code(), Some(0), "{}", complaint(&run));
+    assert_eq!(run.status.code(), Some(0), "{}", stderr_text(&run));
     let lines = lines(&run);
     let state = |plan: &Value| {
-        let said = ["slots", "value", "choice", "policy", "kind"].iter().find_map(|key| plan["to"].get(key));
-        said.map(|said| said.as_str().map_or_else(|| said.to_string(), str::to_owned))
+        let output =
+            ["slots", "value", "choice", "policy", "kind"].iter().find_map(|key| plan["to"].get(key));
+        output.map(|output| output.as_str().map_or_else(|| output.to_string(), str::to_owned))
     };
     let set: Vec<String> = lines.iter().filter(|line| line["event"] == "plan").filter_map(state).collect();
     assert_eq!(set, expected, "{name}");
 }
 
 #[test]
-fn a_source_that_turns_clients_away_is_asked_as_often_as_it_bears() {
-    sets("fragile-source", &["45", "30", "34", "19", "23", "27"]);
+fn the_request_rate_adapts_to_a_source_that_rejects_clients() {
+    assert_planned_states("fragile-source", &["45", "30", "34", "19", "23", "27"]);
 }
 
 #[test]
-fn a_dag_that_keeps_failing_is_paused_and_a_silent_engine_told_once() {
-    sets("failing-dag", &["paused", "nightly-load-was-paused"]);
-    sets("silent-engine", &["scheduler-silent"]);
+fn a_dag_that_keeps_failing_is_paused_and_a_silent_engine_is_reported_once() {
+    assert_planned_states("failing-dag", &["paused", "nightly-load-was-paused"]);
+    assert_planned_states("silent-engine", &["scheduler-silent"]);
 }
 
 #[test]
-fn a_service_gets_workers_at_once_and_gives_them_back_after_a_calm() {
+fn a_service_scales_up_immediately_and_scales_down_after_a_quiet_period() {
     let back = ["25", "23", "21", "19", "17", "15", "13", "11", "9", "7"];
-    sets("service", &[&["7", "27", "short", "full"], &back[..]].concat());
+    assert_planned_states("service", &[&["7", "27", "short", "full"], &back[..]].concat());
 }
 
 /// Each row has the statement that replaces the plant's fourth line, and the expected error message.
 #[test]
-fn a_plant_that_fails_ends_it_with_its_last_state_and_the_reason() {
+fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
     let rows = [
         ("sys.exit(3)", "the plant ended before its line 4 (exit status: 3)"),
         ("print(\"hello\", flush=True)", "the plant's line 4, column 1: expected value"),
@@ -114,8 +115,8 @@ fn a_plant_that_fails_ends_it_with_its_last_state_and_the_reason() {
         ("print(\"[\" * (5 << 20), flush=True)", "the plant's line 4 is longer than 4194304 bytes"),
     ];
     for (fourth, expected) in rows {
-        let output = backtest(DRAIN, &talks(fourth), &["--time-out", "10m"]);
-        let complaint = complaint(&output);
+        let output = backtest(DRAIN, &scripted_plant(fourth), &["--time-out", "10m"]);
+        let complaint = stderr_text(&output);
         assert_eq!(output.status.code(), Some(1), "{fourth}: {complaint}");
         assert!(complaint.contains(expected), "{fourth} is reported: {complaint}");
         let lines = lines(&output);
@@ -132,15 +133,15 @@ fn a_plant_that_fails_ends_it_with_its_last_state_and_the_reason() {
 
 /// The plant never prints anything, so the result does not depend on machine load.
 #[test]
-fn a_plant_that_says_nothing_is_waited_for_as_long_as_it_was_told() {
+fn a_silent_plant_fails_after_the_configured_timeout() {
     let output = backtest(DRAIN, "sleep 600", &["--time-out", "50ms"]);
-    let complaint = complaint(&output);
+    let complaint = stderr_text(&output);
     assert_eq!(output.status.code(), Some(1), "{complaint}");
     assert!(complaint.contains("the plant gave no line 1 within 50 ms (--timeout)"), "{complaint}");
 }
 
 #[test]
-fn settings_that_do_not_fit_are_refused_before_anything_runs() {
+fn invalid_settings_are_rejected_before_anything_runs() {
     let rows: [(&[&str], i32, &str); 4] = [
         (&["--step", "3s"], 78, "a step of 3000 ms does not divide the window of 10000 ms"),
         (&["--step", "3"], 2, "a span has a number and a unit"),
@@ -149,17 +150,17 @@ fn settings_that_do_not_fit_are_refused_before_anything_runs() {
     ];
     for (more, code, expected) in rows {
         let output = backtest(DRAIN, "cat", more);
-        assert_eq!(output.status.code(), Some(code), "{more:?}: {}", complaint(&output));
-        assert!(complaint(&output).contains(expected), "{more:?}: {}", complaint(&output));
+        assert_eq!(output.status.code(), Some(code), "{more:?}: {}", stderr_text(&output));
+        assert!(stderr_text(&output).contains(expected), "{more:?}: {}", stderr_text(&output));
     }
 }
 
 /// One policy watches a series that the plant never emits. Another watches a series that is emitted once a
 /// minute and is eventually read.
 #[test]
-fn each_policy_without_a_plan_is_told_with_its_newest_reason() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = folder.path().join("policy.toml");
+fn each_policy_without_a_plan_is_listed_with_its_latest_reason() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().join("policy.toml");
     let drain = std::fs::read_to_string(root().join(DRAIN)).expect("it is there");
     let watch = |name: &str, series: &str| {
         format!(
@@ -178,7 +179,7 @@ for number, line in enumerate(sys.stdin, 1):
     print(json.dumps({"v": 1, "now_ms": now_ms, "samples": samples, "done": number == 80}), flush=True)
 '"#;
     let output = backtest(path.to_str().expect("it is text"), plant, &[]);
-    assert_eq!(output.status.code(), Some(0), "{}", complaint(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", stderr_text(&output));
     let lines = lines(&output);
     let idle = lines.last().expect("the backtest prints a summary")["without_a_plan"].as_array().cloned();
     let idle = idle.expect("no policy planned");
@@ -188,9 +189,9 @@ for number, line in enumerate(sys.stdin, 1):
 }
 
 #[test]
-fn a_plant_that_reads_nothing_is_ended_with_all_that_it_started() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let number = folder.path().join("number");
+fn a_plant_that_ignores_its_input_is_killed_with_its_child_processes() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let number = directory.path().join("number");
     let plant = format!(
         r#"sleep 600 & echo $! > {}; exec python3 -c '
 now_ms = 1800000000000
@@ -201,7 +202,7 @@ while True:
         number.display()
     );
     let output = backtest(DRAIN, &plant, &["--time-out", "10m"]);
-    assert!(complaint(&output).contains("does not read its standard input"), "{}", complaint(&output));
+    assert!(stderr_text(&output).contains("does not read its standard input"), "{}", stderr_text(&output));
     let number = std::fs::read_to_string(number).expect("the shell wrote it");
     let state = || std::fs::read_to_string(format!("/proc/{}/stat", number.trim())).unwrap_or_default();
     // A killed process takes a moment to exit, and longer on a loaded machine.
@@ -211,8 +212,8 @@ while True:
 }
 
 #[test]
-fn a_last_answer_without_an_end_of_line_counts() {
+fn a_final_response_without_a_newline_is_accepted() {
     let answer = r#"{"v":1,"now_ms":1800000001000,"samples":[],"done":true}"#;
     let output = backtest(DRAIN, &format!("printf '%s' '{answer}'"), &[]);
-    assert_eq!(output.status.code(), Some(0), "{}", complaint(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", stderr_text(&output));
 }

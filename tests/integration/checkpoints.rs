@@ -10,8 +10,8 @@ use std::process::Command;
 
 use crate::harness::postgres::fresh_database;
 use crate::harness::{
-    founded::{Cluster, INTERVAL, REPLICAS},
-    telemetry::Engine,
+    manual_cluster::{CHECKPOINT_INTERVAL, ManualCluster, REPLICAS},
+    telemetry::MockTelemetryEngine,
 };
 use quorate_api::status::{NotReadyReason, StoreState};
 use quorate_types::Height;
@@ -27,16 +27,15 @@ const BACKLOG: i64 = 30;
 const SEGMENTS: usize = 6;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_was_never_there_joins_a_pruned_cluster_with_nothing_on_its_disk_and_in_its_database()
-{
+async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() {
     let (first, last) = (fresh_database().await, fresh_database().await);
-    let mut cluster = Cluster::found(&[Some(first.clone()), None, None, Some(last)]);
+    let mut cluster = ManualCluster::create(&[Some(first.clone()), None, None, Some(last)]);
     (0..3).for_each(|place| cluster.start(place));
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(BACKLOG);
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG);
     let plan = cluster.eventually("a logged plan", || cluster.newest_plan(0));
-    engine.wait_for_slots(0);
-    cluster.checkpoints(0, 4);
+    engine.set_backlog(0);
+    cluster.wait_for_checkpoints(0, 4);
     for place in 0..3 {
         cluster.eventually("the first segment to be gone", || {
             cluster
@@ -54,11 +53,11 @@ async fn a_replica_that_was_never_there_joins_a_pruned_cluster_with_nothing_on_i
     let served = cluster.eventually("a plan at r3", || cluster.newest_plan(3));
     assert_eq!(served, plan, "r3 serves the plan that was logged before it joined");
     cluster.eventually("r3's reports to count", || {
-        let all = |told: &Value| told["reports"] == REPLICAS;
+        let all = |reported: &Value| reported["reports"] == REPLICAS;
         cluster.events(0, "window_final").into_iter().find(all)
     });
-    cluster.agree_above(3, 0, height);
-    engine.wait_for_slots(2 * BACKLOG);
+    cluster.wait_for_agreement_above(3, 0, height);
+    engine.set_backlog(2 * BACKLOG);
     cluster.eventually("r3's signature under a plan or head that r3 serves", || cluster.status(3)?.head);
     let stored = cluster.eventually("r3's database to follow", || {
         let store = cluster.status(3)?.store;
@@ -77,7 +76,7 @@ async fn a_replica_that_was_never_there_joins_a_pruned_cluster_with_nothing_on_i
     // Follow the documented restore procedure while the replica runs. Its journal no longer reaches back to
     // the first block. Everything in the backup must be restored, and of the later blocks only those pruned
     // from the journal may be missing.
-    let backup = cluster.folder.path().join("r0.dump");
+    let backup = cluster.directory.path().join("r0.dump");
     run("pg_dump", &["--format=custom", "--file", &backup.to_string_lossy(), &first]);
     recreate(&first).await;
     run("pg_restore", &["--exit-on-error", "--dbname", &first, &backup.to_string_lossy()]);
@@ -118,19 +117,19 @@ async fn recreate(url: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_was_away_for_many_checkpoints_catches_up_under_load_and_journals_stay_small() {
+async fn a_replica_that_was_down_for_many_checkpoints_catches_up_under_load_and_journals_stay_small() {
     let (first, second) = (fresh_database().await, fresh_database().await);
-    let mut cluster = Cluster::found(&[Some(first), None, None, None]);
+    let mut cluster = ManualCluster::create(&[Some(first), None, None, None]);
     (0..REPLICAS).for_each(|place| cluster.start(place));
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(1);
-    cluster.checkpoints(2, 1);
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(1);
+    cluster.wait_for_checkpoints(2, 1);
     cluster.kill(2);
-    let left_at = cluster.checkpoints(0, 6);
+    let left_at = cluster.wait_for_checkpoints(0, 6);
 
     cluster.start(2);
     cluster.eventually("r2 to install a certified state", || cluster.events(2, "installed").last().cloned());
-    cluster.agree_above(2, 0, left_at);
+    cluster.wait_for_agreement_above(2, 0, left_at);
     cluster.eventually("r2 to be ready", || cluster.status(2)?.is_ready().then_some(()));
 
     // An empty database is filled from the remaining journal entries and reports the gap. The extent of the
@@ -140,14 +139,14 @@ async fn a_replica_that_was_away_for_many_checkpoints_catches_up_under_load_and_
     cluster.start(0);
     let store = cluster.eventually("r0's empty database to follow", || {
         let store = cluster.status(0)?.store;
-        (store.gap.is_some() && store.lag_heights < INTERVAL).then_some(store)
+        (store.gap.is_some() && store.lag_heights < CHECKPOINT_INTERVAL).then_some(store)
     });
     assert!(
         store.gap.is_some_and(|gap| gap.first <= gap.last && gap.last < store.applied_height),
         "{store:?}"
     );
 
-    cluster.checkpoints(1, 6);
+    cluster.wait_for_checkpoints(1, 6);
     for place in 0..REPLICAS {
         let segments = cluster.segments(place);
         assert!(segments.len() <= SEGMENTS, "r{place}: {segments:?}");

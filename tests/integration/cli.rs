@@ -15,16 +15,16 @@ fn quorate(arguments: &[&str]) -> Command {
 }
 
 fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
-    told(quorate(arguments).output().expect("the binary starts"))
+    decode_output(quorate(arguments).output().expect("the binary starts"))
 }
 
-fn told(output: Output) -> (Option<i32>, String, String) {
+fn decode_output(output: Output) -> (Option<i32>, String, String) {
     let text = |bytes| String::from_utf8(bytes).expect("it writes UTF-8");
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
 #[test]
-fn help_and_version_are_no_mistakes() {
+fn help_and_version_exit_successfully() {
     for arguments in [["--help"].as_slice(), &["--version"], &["config", "--help"], &["help", "config"]] {
         let (code, stdout, stderr) = run(arguments);
         assert_eq!((code, stderr.as_str()), (Some(0), ""), "{arguments:?}");
@@ -80,7 +80,7 @@ fn the_hazards_of_a_real_airflow_are_found() {
 }
 
 #[test]
-fn every_table_that_a_trial_damaged_is_found_and_at_most_one_other() {
+fn every_table_damaged_in_a_trial_is_found_with_at_most_one_false_positive() {
     let damaged: std::collections::BTreeMap<String, bool> =
         serde_json::from_str(include_str!("../../examples/lineage/airflow-trials.damaged.json"))
             .expect("it is JSON");
@@ -92,11 +92,11 @@ fn every_table_that_a_trial_damaged_is_found_and_at_most_one_other() {
 }
 
 #[test]
-fn events_are_read_from_folders_and_documents_and_past_bad_lines() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = folder.path().to_str().expect("it is UTF-8");
+fn events_are_read_from_directories_and_json_documents_and_bad_lines_are_skipped() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().to_str().expect("it is UTF-8");
     let write = |name: &str, text: String| {
-        std::fs::write(folder.path().join(name), text).expect("the test has write access")
+        std::fs::write(directory.path().join(name), text).expect("the test has write access")
     };
     write("a", "DELETE FROM people".to_owned());
     let (code, _, stderr) = run(&["hazards", "--in", path]);
@@ -122,8 +122,8 @@ fn events_are_read_from_folders_and_documents_and_past_bad_lines() {
 
 #[test]
 fn a_recorded_series_is_scored_row_by_row() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (input, out) = (folder.path().join("in.csv"), folder.path().join("out.csv"));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (input, out) = (directory.path().join("in.csv"), directory.path().join("out.csv"));
     let value = |row: u32| if row == 700 { 500 } else { row * 7 % 50 };
     let rows: String =
         (0..1000).map(|row| format!("{},{}\n", 1_700_000_000 + 300 * row, value(row))).collect();
@@ -146,9 +146,9 @@ fn a_recorded_series_is_scored_row_by_row() {
 }
 
 #[test]
-fn a_folder_of_recordings_is_scored_the_same_by_any_number_of_threads() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = |name: &str| folder.path().join(name).to_str().expect("it is UTF-8").to_owned();
+fn a_directory_of_recordings_is_scored_the_same_by_any_number_of_threads() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name).to_str().expect("it is UTF-8").to_owned();
     std::fs::create_dir(path("in")).expect("the test has write access");
     for series in 0..5_u32 {
         let value = |row: u32| if row == 400 + series { 900 } else { row * (series + 3) % 50 };
@@ -188,16 +188,16 @@ fn a_folder_of_recordings_is_scored_the_same_by_any_number_of_threads() {
 /// Several paths refer to standard output, and two handles to the same file would overwrite each other's
 /// data.
 #[test]
-fn a_result_on_standard_output_is_whole_under_each_of_its_names() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (input, out) = (folder.path().join("in.csv"), folder.path().join("out.csv"));
+fn output_is_intact_for_every_path_that_refers_to_stdout() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (input, out) = (directory.path().join("in.csv"), directory.path().join("out.csv"));
     std::fs::write(&input, "Zeit;x\nTime;Load\n13.04.2024 08:00;28,7\n13.04.2024 08:10;1.990,5\n")
         .expect("the test has write access");
     let path = |path: &Path| path.to_str().expect("it is UTF-8").to_owned();
     for name in ["-", "/dev/stdout", "/proc/self/fd/1", &path(&out)] {
         let stdout = File::create(&out).expect("the test has write access");
         let output = quorate(&["analyze", "--in", &path(&input), "--out", name]).stdout(stdout).output();
-        let (code, _, stderr) = told(output.expect("the binary starts"));
+        let (code, _, stderr) = decode_output(output.expect("the binary starts"));
         assert_eq!((code, stderr.as_str()), (Some(0), ""), "{name}");
         let table = std::fs::read_to_string(&out).expect("it was written");
         let expected = "timestamp,anomaly_score,finding\n13.04.2024 08:00,0,\n13.04.2024 08:10,0,\n";
@@ -206,7 +206,7 @@ fn a_result_on_standard_output_is_whole_under_each_of_its_names() {
 }
 
 #[test]
-fn a_broken_configuration_is_one_line_with_its_own_exit_code() {
+fn a_configuration_error_prints_one_line_and_has_a_distinct_exit_code() {
     let (code, stdout, stderr) = run(&["config", "check", "no-such-file.toml"]);
     assert_eq!((code, stdout.as_str()), (Some(78), ""));
     assert!(stderr.starts_with("quorate: ") && stderr.contains("no-such-file.toml"), "{stderr}");
@@ -215,10 +215,10 @@ fn a_broken_configuration_is_one_line_with_its_own_exit_code() {
 
 #[test]
 fn every_policy_file_of_the_examples_is_correct() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    let listed = folder.join("policies").read_dir().expect("the directory exists");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
+    let listed = directory.join("policies").read_dir().expect("the directory exists");
     let mut files: Vec<_> = listed.map(|entry| entry.expect("it can be listed").path()).collect();
-    files.push(folder.join("airflow/policy.toml"));
+    files.push(directory.join("airflow/policy.toml"));
     assert!(files.len() > 5, "{files:?}");
     for file in files {
         let (code, stdout, stderr) = run(&["config", "check", file.to_str().expect("its name is UTF-8")]);
@@ -227,21 +227,21 @@ fn every_policy_file_of_the_examples_is_correct() {
 }
 
 #[test]
-fn a_reader_that_has_left_ends_the_command_quietly() {
+fn a_broken_pipe_makes_the_command_exit_silently() {
     for arguments in [["config", "example"].as_slice(), &["--help"]] {
         let (reader, writer) = io::pipe().expect("a pipe can be made");
         drop(reader);
         let output = quorate(arguments).stdout(writer).output().expect("the binary starts");
-        let (code, _, stderr) = told(output);
+        let (code, _, stderr) = decode_output(output);
         assert_eq!((code, stderr.as_str()), (Some(0), ""), "{arguments:?}");
     }
 }
 
 #[test]
-fn a_full_disk_is_a_failure_that_is_told() {
+fn a_full_disk_is_reported_as_an_error() {
     let full = File::options().write(true).open("/dev/full").expect("/dev/full exists");
     let output = quorate(&["config", "example"]).stdout(full).output().expect("the binary starts");
-    let (code, _, stderr) = told(output);
+    let (code, _, stderr) = decode_output(output);
     assert_eq!(code, Some(1));
     assert!(stderr.contains("cannot write to standard output"), "{stderr}");
 }
@@ -291,7 +291,8 @@ fn policy_check_only_warns_if_the_replicas_of_the_environment_are_down() {
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     drop(listener);
     let check = ["policy", "check", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/races.toml")];
-    let (code, out, _) = told(quorate(&check).env("QUORATE_REPLICAS", &url).output().expect("it starts"));
+    let (code, out, _) =
+        decode_output(quorate(&check).env("QUORATE_REPLICAS", &url).output().expect("it starts"));
     assert!(code == Some(0) && out.contains("no replica in QUORATE_REPLICAS responded"), "{out}");
     assert_eq!(run(&[&check[..], &["--replica", &url]].concat()).0, Some(1));
 }

@@ -12,31 +12,31 @@ use std::{
 
 use crate::harness::{
     adversaries,
-    cluster::{Cluster, Options, REPLICAS, quorate},
+    cluster::{DevTestCluster, Options, REPLICAS, quorate},
     http,
     processes::{self, Signal},
 };
 use quorate_api::status::VitalKind;
-use quorate_config::{ReplicaConfig, ReplicaFlags, founding::Layout};
-use quorate_knowledge::conduct::{Overview, Pattern, Response};
+use quorate_config::{ReplicaConfig, ReplicaFlags, bootstrap::Layout};
+use quorate_knowledge::conduct::{ConductOverview, ConductPattern, ConductResponse};
 use quorate_types::{Protocol, ReplicaIndex};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
 
-fn start() -> Cluster {
-    let cluster = Cluster::start(&Options { no_agents: true, ..Options::default() });
-    cluster.told("r0", "window_final", |told| told["reports"] == REPLICAS);
+fn start() -> DevTestCluster {
+    let cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
+    cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     cluster
 }
 
-fn run(cluster: &Cluster, operator: Option<usize>, words: &str) -> Output {
+fn run(cluster: &DevTestCluster, operator: Option<usize>, words: &str) -> Output {
     cluster.command(operator, &Vec::from_iter(words.split(' '))).output().expect("the command runs")
 }
 
 /// Runs a command that contacts no replica.
-fn offline(cluster: &Cluster, words: &str) -> Output {
+fn offline(cluster: &DevTestCluster, words: &str) -> Output {
     quorate()
-        .current_dir(cluster.folder())
+        .current_dir(cluster.directory())
         .args(["-o", "jsonl"])
         .args(words.split(' '))
         .output()
@@ -44,7 +44,7 @@ fn offline(cluster: &Cluster, words: &str) -> Output {
 }
 
 /// Asserts the command's exit code and returns its last line of output as JSON.
-fn told(output: &Output, code: i32) -> Value {
+fn last_json_line(output: &Output, code: i32) -> Value {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     serde_json::from_str(String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or("null"))
         .expect("the output is JSON")
@@ -52,18 +52,22 @@ fn told(output: &Output, code: i32) -> Value {
 
 /// Runs the command as one operator after another until it has enough signatures. Returns the number of
 /// signers.
-fn carry(cluster: &Cluster, words: &str) -> usize {
+fn sign_until_approved(cluster: &DevTestCluster, words: &str) -> usize {
     1 + (0..REPLICAS)
-        .position(|operator| told(&run(cluster, Some(operator), words), 0)["missing"] == 0)
+        .position(|operator| last_json_line(&run(cluster, Some(operator), words), 0)["missing"] == 0)
         .expect("the signatures of all operators suffice")
 }
 
-fn conduct(cluster: &Cluster, what: &str, holds: impl Fn(&Overview) -> bool) -> Overview {
+fn conduct(
+    cluster: &DevTestCluster,
+    what: &str,
+    holds: impl Fn(&ConductOverview) -> bool,
+) -> ConductOverview {
     cluster.eventually(what, || cluster.status(0)?.conduct.filter(&holds))
 }
 
 /// Returns the entries of a replica's conduct case that are stored in r0's database.
-fn stored_case(cluster: &Cluster, replica: i32) -> Option<Vec<String>> {
+fn stored_case(cluster: &DevTestCluster, replica: i32) -> Option<Vec<String>> {
     let flags = ReplicaFlags { config: Some(cluster.replica_file(0)), ..ReplicaFlags::default() };
     let url = ReplicaConfig::resolve(flags).expect("the replica runs with it").database?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -81,72 +85,75 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
     let mut adversary = Command::new(adversaries::program());
     let mut cluster = start();
     assert_eq!(
-        carry(&cluster, "replica set --respond on --quarantine 1d"),
+        sign_until_approved(&cluster, "replica set --respond on --quarantine 1d"),
         3,
         "the threshold equals the root's owner threshold"
     );
     cluster.kill(&[3]);
     adversary.arg("double-voter").arg("--config").arg(cluster.replica_file(3));
-    cluster.put_in_place(3, adversary);
-    let overview =
-        conduct(&cluster, "a quarantine", |it| it.replicas[3].responses.contains(&Response::Quarantine));
+    cluster.replace_replica(3, adversary);
+    let overview = conduct(&cluster, "a quarantine", |it| {
+        it.replicas[3].responses.contains(&ConductResponse::Quarantine)
+    });
     assert!(overview.replicas[3].standing <= 40 && overview.replicas[..3].iter().all(|it| it.standing >= 60));
     assert_eq!(
-        told(&run(&cluster, None, "replica list"), 3)["replicas"][0]["replica"],
+        last_json_line(&run(&cluster, None, "replica list"), 3)["replicas"][0]["replica"],
         "r3",
         "it is ranked first"
     );
-    cluster.told("r1", "conduct", |told| {
-        told["fact"]["response"] == "quarantine" && told["fact"]["in_force"] == true
+    cluster.wait_for_event("r1", "conduct", |reported| {
+        reported["fact"]["response"] == "quarantine" && reported["fact"]["in_force"] == true
     });
-    let is_told = |accounts: &Vec<String>| {
+    let is_reported = |accounts: &Vec<String>| {
         accounts.iter().any(|it| it.starts_with("response to r3: quarantine, for double_vote"))
     };
-    let accounts = cluster.eventually("the case in Postgres", || stored_case(&cluster, 3).filter(is_told));
+    let accounts =
+        cluster.eventually("the case in Postgres", || stored_case(&cluster, 3).filter(is_reported));
     assert!(accounts.iter().any(|account| account.starts_with("double_vote, view")), "{accounts:?}");
 
-    let shown = told(&run(&cluster, None, "replica show r3 --out case.json"), 0);
+    let shown = last_json_line(&run(&cluster, None, "replica show r3 --out case.json"), 0);
     assert_eq!(shown["summary"]["offences"][0]["kind"], "double_vote");
-    assert_eq!(told(&offline(&cluster, "replica verify case.json --root root.json"), 0), shown);
-    let mut changed = fs::read(cluster.folder().join("case.json")).expect("it was written");
+    assert_eq!(last_json_line(&offline(&cluster, "replica verify case.json --root root.json"), 0), shown);
+    let mut changed = fs::read(cluster.directory().join("case.json")).expect("it was written");
     let middle = changed.len() / 2;
     changed[middle] ^= 1;
-    fs::write(cluster.folder().join("case.json"), changed).expect("the directory is writable");
-    told(&offline(&cluster, "replica verify case.json --root root.json"), 4);
-    told(&run(&cluster, None, "replica show r4"), 2);
-    let proposal = told(&run(&cluster, None, "cluster remove next.toml r3"), 0);
+    fs::write(cluster.directory().join("case.json"), changed).expect("the directory is writable");
+    last_json_line(&offline(&cluster, "replica verify case.json --root root.json"), 4);
+    last_json_line(&run(&cluster, None, "replica show r4"), 2);
+    let proposal = last_json_line(&run(&cluster, None, "cluster remove next.toml r3"), 0);
     assert_eq!(proposal["after"]["replicas"].as_array().map(Vec::len), Some(3));
 
     // A restart must preserve the conduct totals. Lower totals would count against r2.
     cluster.kill(&[2, 3]);
     cluster.restart(2);
     let cycle = cluster.status(0).expect("the replica is running").cycle.number();
-    cluster.told("r0", "window_final", |told| {
-        told["confirmed"] == true && told["cycle"].as_u64() > Some(cycle + 3)
+    cluster.wait_for_event("r0", "window_final", |reported| {
+        reported["confirmed"] == true && reported["cycle"].as_u64() > Some(cycle + 3)
     });
-    carry(&cluster, "replica lift r3");
-    conduct(&cluster, "the lift", |it| !it.replicas[3].responses.contains(&Response::Quarantine));
-    let false_statements =
-        |told: &Value| told["fact"]["noted"]["pattern"] == Pattern::FalseStatements.to_string();
+    sign_until_approved(&cluster, "replica lift r3");
+    conduct(&cluster, "the lift", |it| !it.replicas[3].responses.contains(&ConductResponse::Quarantine));
+    let false_statements = |reported: &Value| {
+        reported["fact"]["noted"]["pattern"] == ConductPattern::FalseStatements.to_string()
+    };
     assert!(!cluster.events("r0", "conduct").iter().any(false_statements));
 }
 
 /// Returns the value of one of r1's conduct counters, as confirmed by f + 1 of its peers.
-fn counted(cluster: &Cluster, counter: &str) -> u64 {
-    told(&run(cluster, None, "replica show r1"), 0)["merged"][counter].as_u64().unwrap_or(0)
+fn merged_counter(cluster: &DevTestCluster, counter: &str) -> u64 {
+    last_json_line(&run(cluster, None, "replica show r1"), 0)["merged"][counter].as_u64().unwrap_or(0)
 }
 
-fn spawn_drill(cluster: &Cluster, words: &str) -> Child {
+fn spawn_drill(cluster: &DevTestCluster, words: &str) -> Child {
     let mut command = cluster.command(Some(1), &Vec::from_iter(words.split(' ')));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts")
 }
 
 /// Runs a drill on r1 until the injected fault is observable, and returns the running command. Retries if the
 /// drill is refused or aborted because of a slow replica.
-fn drill_until(cluster: &Cluster, trouble: &str, shows: impl Fn() -> bool) -> Child {
-    let words = format!("drill {trouble} r1 --for 5m");
+fn drill_until(cluster: &DevTestCluster, failure: &str, shows: impl Fn() -> bool) -> Child {
+    let words = format!("drill {failure} r1 --for 5m");
     let mut drill = spawn_drill(cluster, &words);
-    cluster.eventually(trouble, || {
+    cluster.eventually(failure, || {
         if drill.try_wait().expect("the child process can be awaited").is_some() {
             drill = spawn_drill(cluster, &words);
         }
@@ -157,24 +164,24 @@ fn drill_until(cluster: &Cluster, trouble: &str, shows: impl Fn() -> bool) -> Ch
 }
 
 #[test]
-fn each_drill_causes_its_trouble_and_ends_with_a_report() {
+fn each_drill_injects_its_fault_and_produces_a_report() {
     let mut cluster = start();
     let engine = cluster.engine();
     let refused = run(&cluster, Some(0), "drill stop-leader r1");
-    told(&refused, 4);
+    last_json_line(&refused, 4);
     let report = cluster.eventually("a drill to run to completion", || {
         Some(run(&cluster, Some(1), "drill stop-leader r1 --for 3s")).filter(|output| output.status.success())
     });
-    let report = told(&report, 0);
+    let report = last_json_line(&report, 0);
     assert_eq!(report["end"]["why"], "completed");
     assert!(report["measured"]["r0"]["during"]["seconds"].as_u64() >= Some(2), "{report}");
-    assert!(counted(&cluster, "proposals_withheld") > 0);
+    assert!(merged_counter(&cluster, "proposals_withheld") > 0);
 
     let vital = |place, kind, peer: Option<u16>| {
         let mut vitals = cluster.status(place)?.vitals.into_iter();
         Some(vitals.find(|vital| (vital.kind, vital.peer) == (kind, peer.map(ReplicaIndex::new)))?.now)
     };
-    let troubles: [(&str, &dyn Fn() -> bool); 5] = [
+    let failures: [(&str, &dyn Fn() -> bool); 5] = [
         ("stop-relay", &|| {
             http::post(cluster.http(1), "/v1/samples", b"{}").is_some_and(|(code, _)| code == 503)
         }),
@@ -187,11 +194,11 @@ fn each_drill_causes_its_trouble_and_ends_with_a_report() {
             cluster
                 .status(0)
                 .and_then(|it| it.conduct)
-                .is_some_and(|it| it.reach.troubles() == ["bad link between r1 and r2"])
+                .is_some_and(|it| it.reach.problems() == ["bad link between r1 and r2"])
         }),
     ];
-    for (trouble, shows) in troubles {
-        let drill = drill_until(&cluster, trouble, shows);
+    for (failure, shows) in failures {
+        let drill = drill_until(&cluster, failure, shows);
         processes::signal(drill.id(), Signal::INT);
         drill.wait_with_output().expect("the child process can be awaited");
         cluster.eventually("the injected fault to clear", || {
@@ -202,39 +209,49 @@ fn each_drill_causes_its_trouble_and_ends_with_a_report() {
     // r1 detects that the drill was stopped, even while partitioned from all peers.
     let drill = drill_until(&cluster, "cut-links", || true);
     run(&cluster, Some(2), "drill end");
-    told(&drill.wait_with_output().expect("the child process can be awaited"), 3);
+    last_json_line(&drill.wait_with_output().expect("the child process can be awaited"), 3);
     cluster.eventually("the cut to end", || cluster.status(1)?.drill?.is_over.then_some(()));
 
     // With r1 partitioned and r3 down, no quorum is left to stop the drill.
     let drill = drill_until(&cluster, "cut-links", || true);
     cluster.kill(&[3]);
-    let report = told(&drill.wait_with_output().expect("the child process can be awaited"), 3);
+    let report = last_json_line(&drill.wait_with_output().expect("the child process can be awaited"), 3);
     assert_eq!(report["end"]["why"], "failure", "{report}");
     drop(engine);
 }
 
 /// Proposes, signs and submits a standby root.
-fn stand_by(cluster: &Cluster, protocol: &str, after: &str, propose: impl Fn(&str) -> Output) {
-    let proposal =
-        told(&propose(&format!("cluster propose {protocol}.toml --protocol {protocol} --standby")), 0);
+fn submit_standby_root(
+    cluster: &DevTestCluster,
+    protocol: &str,
+    after: &str,
+    propose: impl Fn(&str) -> Output,
+) {
+    let proposal = last_json_line(
+        &propose(&format!("cluster propose {protocol}.toml --protocol {protocol} --standby")),
+        0,
+    );
     let fingerprint = proposal["fingerprint"].as_str().expect("it has one").replace(' ', "");
     for owner in 0..3 {
-        let key = Layout::of(cluster.folder().to_owned()).owner_key(owner);
+        let key = Layout::of(cluster.directory().to_owned()).owner_key(owner);
         let flags = format!(
             "--after {after} --owner-key {} --root {protocol}.json --fingerprint {fingerprint}",
             key.display()
         );
-        told(&offline(cluster, &format!("cluster sign {protocol}.toml {flags}")), 0);
+        last_json_line(&offline(cluster, &format!("cluster sign {protocol}.toml {flags}")), 0);
     }
-    assert_eq!(told(&run(cluster, None, &format!("cluster submit {protocol}.json")), 0)["event"], "standby");
+    assert_eq!(
+        last_json_line(&run(cluster, None, &format!("cluster submit {protocol}.json")), 0)["event"],
+        "standby"
+    );
 }
 
 #[test]
-fn the_protocol_follows_the_threat_level_where_the_owners_have_signed_in_advance() {
+fn the_protocol_follows_the_threat_level_if_the_owners_signed_standby_roots() {
     let mut cluster = start();
-    carry(&cluster, "replica set --switch off --switch-pause 10s");
-    stand_by(&cluster, "pbft", "root.json", |words| run(&cluster, None, words));
-    stand_by(&cluster, "hotstuff-2", "pbft.json", |words| {
+    sign_until_approved(&cluster, "replica set --switch off --switch-pause 10s");
+    submit_standby_root(&cluster, "pbft", "root.json", |words| run(&cluster, None, words));
+    submit_standby_root(&cluster, "hotstuff-2", "pbft.json", |words| {
         offline(&cluster, &format!("{words} --after pbft.json"))
     });
     cluster.kill(&[3]);

@@ -7,23 +7,23 @@
 
 use std::{path::Path, sync::Arc};
 
-use quorate_config::{Completion, PolicyFile};
+use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate, certify::Endorsement};
-use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_documents::{
     finding::Symptom,
     genesis::Genesis,
     observation::AttributeValue,
     plan::{DesiredState, PLAN_TYPE, Plan},
-    policy::Mode,
+    policy::PolicyMode,
     root::Operators,
     rules::Rules,
 };
 use quorate_ingest::{
-    otlp::{Rename, decode, rewrite},
+    otlp::{Renamer, decode, rewrite},
     recording::{self, RecordedRequest},
 };
-use quorate_knowledge::log::{change::Change, command::EncodedCommand};
+use quorate_knowledge::log::{change::FoldChange, command::EncodedCommand};
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{
     Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey, SourceId, TargetId, UnixMillis,
@@ -44,13 +44,13 @@ struct Decisions {
 }
 
 impl Decisions {
-    fn closes_of(&self, symptom: Symptom) -> Vec<u64> {
+    fn finding_times(&self, symptom: Symptom) -> Vec<u64> {
         let found = self.findings.iter().filter(|(_, found, _)| *found == symptom);
         found.map(|(_, _, close)| *close).collect()
     }
 
     /// Returns the decisions without any names: their times, state transitions and reasons.
-    fn nameless(&self) -> impl PartialEq + std::fmt::Debug + use<> {
+    fn without_names(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let plans: Vec<_> = self
             .plans
             .iter()
@@ -61,23 +61,23 @@ impl Decisions {
 }
 
 /// The posted batches with their arrival times, in Unix milliseconds.
-struct Telemetry {
+struct RecordedTelemetry {
     first: UnixMillis,
     arrivals: Vec<(UnixMillis, Batch)>,
 }
 
-fn recorded() -> Vec<RecordedRequest> {
-    recorded_in("examples/airflow-incident.otlp.gz")
+fn incident_recording() -> Vec<RecordedRequest> {
+    read_recording("examples/airflow-incident.otlp.gz")
 }
 
-fn recorded_in(file: &str) -> Vec<RecordedRequest> {
+fn read_recording(file: &str) -> Vec<RecordedRequest> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
     let mut requests = recording::read(&file).expect("the recording is in the repository");
     requests.retain(RecordedRequest::is_metrics);
     requests
 }
 
-fn telemetry(requests: &[RecordedRequest]) -> Telemetry {
+fn telemetry(requests: &[RecordedRequest]) -> RecordedTelemetry {
     let batches: Vec<(u64, Batch)> = requests
         .iter()
         .map(|request| {
@@ -89,7 +89,7 @@ fn telemetry(requests: &[RecordedRequest]) -> Telemetry {
     let newest = batch.points().map(|point| point.sample.time.to_millis()).max();
     let first = newest.expect("the first request has points").minus(Millis::new(*received_at_ms));
     let arrivals = batches.into_iter().map(|(at, batch)| (first.plus(Millis::new(at)), batch)).collect();
-    Telemetry { first, arrivals }
+    RecordedTelemetry { first, arrivals }
 }
 
 /// Returns the genesis for the demo policy.
@@ -100,7 +100,7 @@ fn genesis() -> Genesis {
 fn genesis_of(text: &str) -> Genesis {
     let file = PolicyFile::parse("policy.toml", text).expect("the example is valid");
     let agent = SecretKey::from_seed(&[77; 32]).public();
-    let completion = Completion {
+    let completion = GenesisDefaults {
         rules: Rules::NEWEST,
         agents: file.targets().map(|target| (target.clone(), agent)).collect(),
         owner: Some("owner-0".to_owned()),
@@ -109,9 +109,9 @@ fn genesis_of(text: &str) -> Genesis {
 }
 
 /// A small random number generator (SplitMix64), so that a seed always yields the same arrival order.
-struct Random(u64);
+struct ShuffleRng(u64);
 
-impl Random {
+impl ShuffleRng {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
@@ -128,15 +128,15 @@ impl Random {
 }
 
 /// The order in which inputs reach each replica and the log: as recorded, or shuffled with a seed.
-enum Order {
+enum DeliveryOrder {
     AsRecorded,
-    Shuffled(Random),
+    Shuffled(ShuffleRng),
 }
 
-impl Order {
+impl DeliveryOrder {
     /// Shuffles the points of these batches and splits them into new batches, unless the order is as
     /// recorded.
-    fn of_arrivals(&mut self, batches: &[&Batch]) -> Vec<Batch> {
+    fn reorder_batches(&mut self, batches: &[&Batch]) -> Vec<Batch> {
         let Self::Shuffled(random) = self else {
             return batches.iter().copied().cloned().collect();
         };
@@ -156,7 +156,7 @@ impl Order {
     }
 
     /// Shuffles the commands and splits them into blocks, unless the order is as recorded.
-    fn of_commands(&mut self, mut commands: Vec<EncodedCommand>) -> Vec<Vec<EncodedCommand>> {
+    fn reorder_commands(&mut self, mut commands: Vec<EncodedCommand>) -> Vec<Vec<EncodedCommand>> {
         let Self::Shuffled(random) = self else {
             return vec![commands];
         };
@@ -173,7 +173,7 @@ impl Order {
 }
 
 /// Four in-process replicas that share one log, which the test orders.
-struct Cluster {
+struct InProcessCluster {
     cycles: Vec<Cycle>,
     monitors: Vec<Monitor>,
     tip: QuorumCertificate,
@@ -182,11 +182,11 @@ struct Cluster {
     /// The decisions of each replica.
     decisions: Vec<Decisions>,
     first: UnixMillis,
-    order: Order,
+    order: DeliveryOrder,
 }
 
-impl Cluster {
-    fn new(genesis: &Genesis, first: UnixMillis, order: Order) -> Self {
+impl InProcessCluster {
+    fn new(genesis: &Genesis, first: UnixMillis, order: DeliveryOrder) -> Self {
         let keys: Vec<SecretKey> = (1..=4).map(|seed| SecretKey::from_seed(&[seed; 32])).collect();
         let members = keys.iter().map(SecretKey::public).collect();
         let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("four keys");
@@ -219,9 +219,9 @@ impl Cluster {
 
     /// Makes every replica ingest the batches, close the window and report it. Then processes all resulting
     /// commands.
-    fn window(&mut self, window: WindowIndex, arrived: &[&Batch], now: UnixMillis) {
+    fn process_window(&mut self, window: WindowIndex, arrived: &[&Batch], now: UnixMillis) {
         for place in 0..self.cycles.len() {
-            for batch in self.order.of_arrivals(arrived) {
+            for batch in self.order.reorder_batches(arrived) {
                 self.monitors[place].ingest(&batch, now);
             }
             let closed = self.monitors[place].close(window).expect("windows are closed in order");
@@ -252,7 +252,7 @@ impl Cluster {
                     self.cycles[place].receive(from, endorsement.clone()).expect("replicas are honest");
                 }
             }
-            for commands in self.order.of_commands(commands) {
+            for commands in self.order.reorder_commands(commands) {
                 self.commit(commands);
             }
         }
@@ -274,29 +274,29 @@ impl Cluster {
         for ((cycle, decisions), place) in self.cycles.iter_mut().zip(&mut self.decisions).zip(0..) {
             while let Some(output) = cycle.poll_output() {
                 match output {
-                    Output::Submit(command) => self.submitted.push(command),
-                    Output::Endorse(endorsement) => {
+                    CycleOutput::Submit(command) => self.submitted.push(command),
+                    CycleOutput::Endorse(endorsement) => {
                         self.endorsements.push((ReplicaIndex::new(place), endorsement));
                     }
-                    Output::Folded(folded) => {
+                    CycleOutput::Folded(folded) => {
                         for change in folded.changes {
-                            note(decisions, change, cycle.state().genesis(), self.first);
+                            record_change(decisions, change, cycle.state().genesis(), self.first);
                         }
                     }
-                    Output::Alarm(alarm) => panic!("honest replicas raise no alarm: {alarm:?}"),
-                    Output::Decided(decided) => decisions.bundles.extend(decided.bundle),
-                    Output::Seal(_)
-                    | Output::PlanCertified(_)
-                    | Output::AdviceCertified { .. }
-                    | Output::HeadCertified(_) => {}
+                    CycleOutput::Alarm(alarm) => panic!("honest replicas raise no alarm: {alarm:?}"),
+                    CycleOutput::Decided(decided) => decisions.bundles.extend(decided.bundle),
+                    CycleOutput::Seal(_)
+                    | CycleOutput::PlanCertified(_)
+                    | CycleOutput::AdviceCertified { .. }
+                    | CycleOutput::HeadCertified(_) => {}
                 }
             }
         }
     }
 }
 
-fn note(decisions: &mut Decisions, change: Change, genesis: &Genesis, first: UnixMillis) {
-    if let Change::Found { finding, .. } = &change {
+fn record_change(decisions: &mut Decisions, change: FoldChange, genesis: &Genesis, first: UnixMillis) {
+    if let FoldChange::Found { finding, .. } = &change {
         let place = finding.policy.as_ref().map(|name| {
             let named = genesis.policies.iter().position(|policy| policy.name == *name);
             named.expect("findings name policies of the genesis")
@@ -304,16 +304,16 @@ fn note(decisions: &mut Decisions, change: Change, genesis: &Genesis, first: Uni
         let close = finding.window.close(genesis.parameters.window).since(first).as_millis();
         decisions.findings.push((place, finding.symptom, close));
     }
-    if let Change::PlanLogged(certified) = change {
+    if let FoldChange::PlanLogged(certified) = change {
         let plan = certified.document().clone();
         decisions.plans.push((plan.issued_at.since(first).as_millis(), plan));
     }
 }
 
 /// Runs four replicas over the telemetry, asserts that they agree, and returns their decisions.
-fn decide(telemetry: &Telemetry, genesis: &Genesis, order: Order) -> Decisions {
+fn decide(telemetry: &RecordedTelemetry, genesis: &Genesis, order: DeliveryOrder) -> Decisions {
     let parameters = &genesis.parameters;
-    let mut cluster = Cluster::new(genesis, telemetry.first, order);
+    let mut cluster = InProcessCluster::new(genesis, telemetry.first, order);
     let (last, _) = telemetry.arrivals.last().expect("the recording is not empty");
     let mut window = WindowIndex::containing(telemetry.first, parameters.window);
     let mut arrivals = telemetry.arrivals.as_slice();
@@ -321,7 +321,7 @@ fn decide(telemetry: &Telemetry, genesis: &Genesis, order: Order) -> Decisions {
         let report_at = window.close(parameters.window).plus(parameters.grace);
         let (arrived, later) = arrivals.split_at(arrivals.partition_point(|(at, _)| *at < report_at));
         let arrived: Vec<&Batch> = arrived.iter().map(|(_, batch)| batch).collect();
-        cluster.window(window, &arrived, report_at);
+        cluster.process_window(window, &arrived, report_at);
         (arrivals, window) = (later, window.next());
     }
     let mut decisions = cluster.decisions.into_iter();
@@ -335,8 +335,8 @@ const fn slots(slots: u32) -> DesiredState {
 }
 
 #[test]
-fn the_incident_raises_the_pool_once_and_the_silent_scheduler_is_only_found() {
-    let decisions = decide(&telemetry(&recorded()), &genesis(), Order::AsRecorded);
+fn the_incident_grows_the_pool_once_and_the_silent_scheduler_only_yields_findings() {
+    let decisions = decide(&telemetry(&incident_recording()), &genesis(), DeliveryOrder::AsRecorded);
     let [(issued_at, plan)] = decisions.plans.as_slice() else {
         panic!("one plan, not {:?}", decisions.plans);
     };
@@ -344,7 +344,7 @@ fn the_incident_raises_the_pool_once_and_the_silent_scheduler_is_only_found() {
     assert_eq!(plan.target.as_str(), "airflow/extract_pool");
     assert_eq!((plan.preconditions.state, plan.desired, plan.rollback), (slots(3), slots(6), slots(3)));
 
-    let silent = decisions.closes_of(Symptom::Absence);
+    let silent = decisions.finding_times(Symptom::Absence);
     let (incident, end): (Vec<u64>, Vec<u64>) = silent.into_iter().partition(|close| *close < 1_000_000);
     let (first, last) = incident.first().zip(incident.last()).expect("the scheduler was silent");
     assert!(
@@ -361,22 +361,22 @@ fn the_incident_raises_the_pool_once_and_the_silent_scheduler_is_only_found() {
     );
     assert!(incident.len() >= 3, "findings repeat throughout the outage: {incident:?}");
 
-    let backlog = decisions.closes_of(Symptom::Threshold);
+    let backlog = decisions.finding_times(Symptom::Threshold);
     assert!(backlog.iter().all(|close| (309_100..530_000).contains(close)), "one incident: {backlog:?}");
     for symptom in [Symptom::Disputed, Symptom::Unconfirmed, Symptom::Gap] {
-        assert_eq!(decisions.closes_of(symptom), Vec::<u64>::new(), "{symptom:?}");
+        assert_eq!(decisions.finding_times(symptom), Vec::<u64>::new(), "{symptom:?}");
     }
 }
 
 /// Runs `quorate plan` in a directory that contains only these files, with no network, database or
 /// configuration.
 fn quorate_plan(files: &[(&str, &[u8])], arguments: &[&str]) -> std::process::Output {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     for (name, bytes) in files {
-        std::fs::write(folder.path().join(name), bytes).expect("the directory is writable");
+        std::fs::write(directory.path().join(name), bytes).expect("the directory is writable");
     }
     let mut quorate = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
-    quorate.env_clear().current_dir(folder.path()).arg("plan").args(arguments);
+    quorate.env_clear().current_dir(directory.path()).arg("plan").args(arguments);
     quorate.output().expect("the program is built")
 }
 
@@ -393,8 +393,8 @@ fn activities_that_wait_get_more_workers() {
     let text = include_str!("../../examples/policies/temporal.toml");
     let genesis =
         genesis_of(&text.replace("for = \"30s\"", "for = \"0s\"").replace("for = \"1m\"", "for = \"0s\""));
-    let telemetry = telemetry(&recorded_in("tests/data/temporal-cumulative.otlp.gz"));
-    let decisions = decide(&telemetry, &genesis, Order::AsRecorded);
+    let telemetry = telemetry(&read_recording("tests/data/temporal-cumulative.otlp.gz"));
+    let decisions = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     let plans: Vec<_> =
         decisions.plans.iter().map(|(_, plan)| (plan.target.as_str(), plan.desired)).collect();
     assert_eq!(plans, [("temporal/ingest-workers", slots(4))], "{:?}", decisions.findings);
@@ -402,7 +402,7 @@ fn activities_that_wait_get_more_workers() {
 }
 
 #[test]
-fn every_plan_is_computed_again_and_explained_from_its_bundle_in_an_empty_folder() {
+fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() {
     // Allow a plan in every window, so that there are several.
     let mut genesis = genesis();
     for target in &mut genesis.targets {
@@ -415,9 +415,9 @@ fn every_plan_is_computed_again_and_explained_from_its_bundle_in_an_empty_folder
     let acting = genesis.policies.iter().find(|policy| policy.name == "extract-backlog");
     let mut on_trial = acting.expect("it is there").clone();
     on_trial.name = "on-trial".to_owned();
-    on_trial.action.as_mut().expect("the policy has an action").controls.mode = Mode::Shadow;
+    on_trial.action.as_mut().expect("the policy has an action").controls.mode = PolicyMode::Shadow;
     genesis.policies.insert(0, on_trial);
-    let decisions = decide(&telemetry(&recorded()), &genesis, Order::AsRecorded);
+    let decisions = decide(&telemetry(&incident_recording()), &genesis, DeliveryOrder::AsRecorded);
     assert!(!decisions.plans.is_empty());
     for (_, plan) in &decisions.plans {
         let bundle = decisions.bundles.iter().find(|bundle| Digest::of(bundle) == plan.evidence);
@@ -426,28 +426,28 @@ fn every_plan_is_computed_again_and_explained_from_its_bundle_in_an_empty_folder
         let files = [("bundle", &bundle[..]), ("plan.json", &envelope)];
         let replayed = quorate_plan(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(replayed.status.code(), Some(0), "{replayed:?}");
-        let said = String::from_utf8_lossy(&replayed.stdout).into_owned();
-        assert!(said.contains(&Digest::of(&plan.to_bytes()).to_string()), "{said}");
-        assert!(said.contains("the plan has exactly these bytes"), "{said}");
+        let output = String::from_utf8_lossy(&replayed.stdout).into_owned();
+        assert!(output.contains(&Digest::of(&plan.to_bytes()).to_string()), "{output}");
+        assert!(output.contains("the plan has exactly these bytes"), "{output}");
         let explained = quorate_plan(&files, &["explain", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(explained.status.code(), Some(0), "{explained:?}");
-        let said = String::from_utf8_lossy(&explained.stdout).into_owned();
-        assert!(said.contains(", the plan that is served") && !said.contains("NOT"), "{said}");
+        let output = String::from_utf8_lossy(&explained.stdout).into_owned();
+        assert!(output.contains(", the plan that is served") && !output.contains("NOT"), "{output}");
 
         let forged =
             self::envelope(&Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() });
         let files = [("bundle", &bundle[..]), ("plan.json", &forged)];
         let refused = quorate_plan(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(refused.status.code(), Some(4), "{refused:?}");
-        let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(said.contains("the plan has expires_at"), "{said}");
+        let output = String::from_utf8_lossy(&refused.stderr).into_owned();
+        assert!(output.contains("the plan has expires_at"), "{output}");
     }
     let (_, first) = &decisions.plans[0];
     let bundle = decisions.bundles.iter().find(|bundle| Digest::of(bundle) == first.evidence);
     let bundle = bundle.expect("its evidence is kept");
     let explained = quorate_plan(&[("bundle", bundle)], &["explain", "--bundle", "bundle"]);
     assert_eq!(explained.status.code(), Some(0), "{explained:?}");
-    let said = String::from_utf8_lossy(&explained.stdout).into_owned();
+    let output = String::from_utf8_lossy(&explained.stdout).into_owned();
     for words in [
         "confirmed by a quorum",
         "reported   r0 r1 r2 r3",
@@ -457,7 +457,7 @@ fn every_plan_is_computed_again_and_explained_from_its_bundle_in_an_empty_folder
         "limits     2 to 12 slots, at most 3 a plan",
         "checker    breaks no invariant",
     ] {
-        assert!(said.contains(words), "{words:?} is not in\n{said}");
+        assert!(output.contains(words), "{words:?} is not in\n{output}");
     }
     let damaged = [&bundle[..bundle.len() - 1], &[7, 7]].concat();
     let refused = quorate_plan(&[("bundle", &damaged)], &["explain", "--bundle", "bundle"]);
@@ -470,11 +470,11 @@ fn every_plan_is_computed_again_and_explained_from_its_bundle_in_an_empty_folder
 
 #[test]
 fn the_order_and_batching_of_arrivals_change_no_plan_byte() {
-    let (telemetry, genesis) = (telemetry(&recorded()), genesis());
-    let as_recorded = decide(&telemetry, &genesis, Order::AsRecorded);
+    let (telemetry, genesis) = (telemetry(&incident_recording()), genesis());
+    let as_recorded = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     assert_eq!(as_recorded.plans.len(), 1);
     for seed in 1..=2 {
-        let shuffled = decide(&telemetry, &genesis, Order::Shuffled(Random(seed)));
+        let shuffled = decide(&telemetry, &genesis, DeliveryOrder::Shuffled(ShuffleRng(seed)));
         let bytes = |decisions: &Decisions| -> Vec<Vec<u8>> {
             decisions.plans.iter().map(|(_, plan)| plan.to_bytes()).collect()
         };
@@ -490,7 +490,7 @@ fn renamed(name: &str) -> String {
 
 fn renamed_requests(requests: &[RecordedRequest], later: Millis) -> Vec<RecordedRequest> {
     let shift_ns = later.as_millis() * 1_000_000;
-    let names = Rename { metric: &renamed, attribute: &|_, value| renamed(value) };
+    let names = Renamer { metric: &renamed, attribute: &|_, value| renamed(value) };
     let rename = |request: &RecordedRequest| {
         let (kind, encoding) = (request.content_type.as_deref(), request.content_encoding.as_deref());
         let body = rewrite(&request.body, kind, encoding, &|time| time + shift_ns, &names);
@@ -530,26 +530,26 @@ fn renamed_genesis(mut genesis: Genesis) -> Genesis {
 
 #[test]
 fn a_copy_with_other_names_at_another_time_gives_the_same_decisions() {
-    let (requests, genesis) = (recorded(), genesis());
-    let original = decide(&telemetry(&requests), &genesis, Order::AsRecorded);
+    let (requests, genesis) = (incident_recording(), genesis());
+    let original = decide(&telemetry(&requests), &genesis, DeliveryOrder::AsRecorded);
     let other_names = renamed_genesis(genesis.clone());
 
     let whole_windows = genesis.parameters.window.times(123_456);
     let copy = telemetry(&renamed_requests(&requests, whole_windows));
-    let of_copy = decide(&copy, &other_names, Order::AsRecorded);
-    assert_eq!(of_copy.nameless(), original.nameless());
+    let of_copy = decide(&copy, &other_names, DeliveryOrder::AsRecorded);
+    assert_eq!(of_copy.without_names(), original.without_names());
     assert_eq!(of_copy.plans[0].1.target.as_str(), renamed("airflow/extract_pool"));
 
     // The window boundaries are now shifted, so decisions may move by at most one window.
     for odd in [1_700, 8_800] {
         let copy = telemetry(&renamed_requests(&requests, whole_windows.plus(Millis::new(odd))));
-        let of_copy = decide(&copy, &other_names, Order::AsRecorded);
+        let of_copy = decide(&copy, &other_names, DeliveryOrder::AsRecorded);
         let [(issued_at, plan)] = of_copy.plans.as_slice() else {
             panic!("one plan, not {:?}", of_copy.plans);
         };
         assert!((309_100..329_100).contains(issued_at), "shifted by {odd} ms: at {issued_at} ms");
         assert_eq!((plan.preconditions.state, plan.desired), (slots(3), slots(6)));
-        let silent = of_copy.closes_of(Symptom::Absence);
+        let silent = of_copy.finding_times(Symptom::Absence);
         let silent: Vec<_> = silent.into_iter().filter(|close| *close < 1_000_000).collect();
         assert!(silent.iter().all(|close| (815_000..=875_000).contains(close)), "{silent:?}");
         assert!(silent.len() >= 3, "{silent:?}");

@@ -14,7 +14,10 @@ use std::{
 };
 
 use crate::harness::{
-    cluster::{AGENT, Cluster, Options, READY, folder, port_flags, quorate, spawn_dev, turn},
+    cluster::{
+        AGENT, DevTestCluster, Options, READY, acquire_cluster_permit, port_flags, quorate, spawn_dev,
+        temp_directory,
+    },
     poll,
     processes::{self, Signal},
 };
@@ -31,23 +34,29 @@ fn flags(words: &[&str]) -> Vec<String> {
 }
 
 /// Runs a cluster of the given size through a full control cycle, from the first window to the receipt.
-fn goes_all_the_way(replicas: usize) {
+fn assert_full_control_cycle(replicas: usize) {
     let size = CommitteeSize::new(replicas).expect("a valid committee size");
-    let mut cluster = Cluster::start(&Options { replicas: Some(replicas), ..Options::default() });
+    let mut cluster = DevTestCluster::start(&Options { replicas: Some(replicas), ..Options::default() });
     let engine = cluster.engine();
-    cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == replicas);
-    engine.wait_for_slots(BACKLOG);
-    let logged = cluster.told("r0", "plan_logged", |_| true);
+    cluster.wait_for_event("r0", "window_final", |reported| {
+        reported["series"] != 0 && reported["reports"] == replicas
+    });
+    engine.set_backlog(BACKLOG);
+    let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     let signers = logged["signers"].as_array().expect("the signers are listed");
     assert!(signers.len() >= size.quorum(), "{signers:?} of {replicas}");
-    cluster.told(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
+    cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
     let last = format!("r{}", replicas - 1);
-    cluster.told(&last, "receipt_logged", |receipt| {
+    cluster.wait_for_event(&last, "receipt_logged", |receipt| {
         receipt["seq"] == logged["cycle"] && receipt["outcome"]["kind"] == "applied"
     });
     drop(engine);
-    cluster.end();
-    assert_eq!(processes::naming(cluster.folder()), Vec::<String>::new(), "nothing is left");
+    cluster.shut_down();
+    assert_eq!(
+        processes::command_lines_mentioning(cluster.directory()),
+        Vec::<String>::new(),
+        "nothing is left"
+    );
 }
 
 /// This is the largest committee that `quorate dev` starts. It saturates two CPU cores, so the test only
@@ -57,28 +66,33 @@ fn thirteen_replicas_start_and_agree() {
     let more = flags(&["--no-agents"]);
     // One engine posts to each replica in turn, which on a busy machine takes longer than a short window.
     let speed = Some("4");
-    let mut cluster = Cluster::start(&Options { replicas: Some(13), speed, more, ..Options::default() });
+    let mut cluster =
+        DevTestCluster::start(&Options { replicas: Some(13), speed, more, ..Options::default() });
     let engine = cluster.engine();
-    cluster.told("r12", "window_final", |told| told["series"] != 0);
+    cluster.wait_for_event("r12", "window_final", |reported| reported["series"] != 0);
     drop(engine);
-    cluster.end();
-    assert_eq!(processes::naming(cluster.folder()), Vec::<String>::new(), "nothing is left");
+    cluster.shut_down();
+    assert_eq!(
+        processes::command_lines_mentioning(cluster.directory()),
+        Vec::<String>::new(),
+        "nothing is left"
+    );
 }
 
 #[test]
-fn one_replica_alone_goes_all_the_way() {
-    goes_all_the_way(1);
+fn a_single_replica_completes_a_control_cycle() {
+    assert_full_control_cycle(1);
 }
 
 #[test]
-fn seven_replicas_go_all_the_way() {
-    goes_all_the_way(7);
+fn seven_replicas_complete_a_control_cycle() {
+    assert_full_control_cycle(7);
 }
 
 /// A deterministic pseudorandom number generator (SplitMix64).
-struct Draw(u64);
+struct KillDelayRng(u64);
 
-impl Draw {
+impl KillDelayRng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -88,8 +102,8 @@ impl Draw {
 }
 
 /// Returns the PID of the directory's private Postgres, read from `postmaster.pid`.
-fn postmaster(folder: &Path) -> Option<u32> {
-    let text = fs::read_to_string(folder.join("postgres/cluster/postmaster.pid")).ok()?;
+fn postmaster(directory: &Path) -> Option<u32> {
+    let text = fs::read_to_string(directory.join("postgres/cluster/postmaster.pid")).ok()?;
     text.lines().next()?.trim().parse().ok()
 }
 
@@ -105,21 +119,22 @@ enum Victim {
 }
 
 /// Sends SIGKILL to a process of the cluster, and then to `quorate dev` itself.
-fn kill(folder: &Path, dev: &mut std::process::Child, victim: Victim) {
+fn kill(directory: &Path, dev: &mut std::process::Child, victim: Victim) {
     let named = |name: &str| {
-        let ready: serde_json::Value = serde_json::from_slice(&fs::read(folder.join(READY)).ok()?).ok()?;
+        let ready: serde_json::Value = serde_json::from_slice(&fs::read(directory.join(READY)).ok()?).ok()?;
         u32::try_from(ready["processes"][name].as_u64()?).ok()
     };
     let pid = match victim {
         Victim::Starting | Victim::Dev => None,
         Victim::Replica => named("r1"),
         Victim::Agent => named(AGENT),
-        Victim::Postgres => postmaster(folder),
+        Victim::Postgres => postmaster(directory),
     };
     if let Some(pid) = pid {
         processes::signal(pid, Signal::KILL);
-        let told = || fs::read_to_string(folder.join("dev.out")).unwrap_or_default().contains(" ended (");
-        assert!(poll(|| told().then_some(())).is_some(), "the exit of {victim:?} was not reported");
+        let reported =
+            || fs::read_to_string(directory.join("dev.out")).unwrap_or_default().contains(" ended (");
+        assert!(poll(|| reported().then_some(())).is_some(), "the exit of {victim:?} was not reported");
         assert!(
             dev.try_wait().expect("the child process can be awaited").is_none(),
             "the other processes keep running without {victim:?}"
@@ -130,40 +145,40 @@ fn kill(folder: &Path, dev: &mut std::process::Child, victim: Victim) {
 }
 
 #[test]
-fn killed_ten_times_at_any_moment_a_cluster_is_still_itself() {
+fn a_cluster_keeps_its_identity_across_ten_random_kills() {
     use Victim::{Agent, Dev, Postgres, Replica, Starting};
-    let (turn, folder) = (turn(), folder());
-    let mut draw = Draw(7);
+    let (turn, directory) = (acquire_cluster_permit(), temp_directory());
+    let mut draw = KillDelayRng(7);
     let mut arguments = flags(&["--speed", "20", "--replicas", "4"]);
     arguments.extend(port_flags(4));
     let mut first_root = None;
     let victims = [Starting, Starting, Starting, Starting, Dev, Replica, Starting, Postgres, Agent, Dev];
     for victim in victims {
-        let _ = fs::remove_file(folder.path().join(READY));
-        let mut dev = spawn_dev(folder.path(), &arguments);
+        let _ = fs::remove_file(directory.path().join(READY));
+        let mut dev = spawn_dev(directory.path(), &arguments);
         if victim != Starting {
-            let is_ready = || folder.path().join(READY).exists().then_some(());
-            assert!(poll(is_ready).is_some(), "{}", text(folder.path(), "dev.err"));
+            let is_ready = || directory.path().join(READY).exists().then_some(());
+            assert!(poll(is_ready).is_some(), "{}", text(directory.path(), "dev.err"));
         }
         // Kill after a random delay.
         std::thread::sleep(Duration::from_millis(draw.below(2_500)));
         let ended = dev.try_wait().expect("the child process can be awaited");
-        assert!(ended.is_none(), "{victim:?}: {}", text(folder.path(), "dev.err"));
-        kill(folder.path(), &mut dev, victim);
-        let root = fs::read(folder.path().join("root.json")).ok();
+        assert!(ended.is_none(), "{victim:?}: {}", text(directory.path(), "dev.err"));
+        kill(directory.path(), &mut dev, victim);
+        let root = fs::read(directory.path().join("root.json")).ok();
         assert!(first_root.is_none() || first_root == root, "{victim:?}: the root has changed");
         first_root = root;
     }
 
-    let mut cluster = Cluster::start_in(turn, folder, 4, &[]);
+    let mut cluster = DevTestCluster::start_in(turn, directory, 4, &[]);
     let engine = cluster.engine();
-    engine.wait_for_slots(BACKLOG);
+    engine.set_backlog(BACKLOG);
     let root = VerifiedRoot::first(&first_root.expect("the cluster was created")).expect("the root is valid");
-    cluster.told(AGENT, "applied", |_| true);
+    cluster.wait_for_event(AGENT, "applied", |_| true);
     let before = cluster.status(0).expect("the replica is running");
     assert_eq!(before.cluster, root.committee().cluster());
-    processes::signal(cluster.dev(), Signal::KILL);
-    cluster.ended();
+    processes::signal(cluster.dev_pid(), Signal::KILL);
+    cluster.wait_for_exit();
     cluster.resume();
     cluster.eventually("heights to advance at every replica", || {
         let goes_on = |place| {
@@ -174,16 +189,16 @@ fn killed_ten_times_at_any_moment_a_cluster_is_still_itself() {
     });
     drop(engine);
     let applied = cluster.events(AGENT, "applied");
-    let distinct: BTreeSet<u64> = applied.iter().filter_map(|told| told["seq"].as_u64()).collect();
+    let distinct: BTreeSet<u64> = applied.iter().filter_map(|reported| reported["seq"].as_u64()).collect();
     assert_eq!(applied.len(), distinct.len(), "a plan was applied twice: {applied:?}");
-    cluster.end();
+    cluster.shut_down();
 }
 
 #[test]
-fn what_an_earlier_start_left_behind_stops_no_later_one() {
-    let (turn, folder) = (turn(), folder());
+fn leftover_files_do_not_block_a_later_start() {
+    let (turn, directory) = (acquire_cluster_permit(), temp_directory());
     let write = |name: &str, text: &str, mode: u32| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().expect("the path has a parent directory"))
             .expect("the test has write access");
         fs::write(&path, text).expect("the test has write access");
@@ -195,24 +210,24 @@ fn what_an_earlier_start_left_behind_stops_no_later_one() {
     write("replicas/r0/replica.key", &"07".repeat(32), 0o600);
     write("owners/owner-0.key.new", "0707", 0o600);
     write("lock", "what a dead process wrote", 0o644);
-    fs::create_dir_all(folder.path().join("postgres/cluster.unfinished/base"))
+    fs::create_dir_all(directory.path().join("postgres/cluster.unfinished/base"))
         .expect("the test has write access");
-    fs::set_permissions(folder.path().join("postgres"), Permissions::from_mode(0o711))
+    fs::set_permissions(directory.path().join("postgres"), Permissions::from_mode(0o711))
         .expect("the test has write access");
 
     let mut arguments = flags(&["--replicas", "1", "--no-agents"]);
     arguments.extend(port_flags(1));
-    let mut cluster = Cluster::start_in(turn, folder, 1, &arguments);
+    let mut cluster = DevTestCluster::start_in(turn, directory, 1, &arguments);
     let root = VerifiedRoot::first(cluster.text("root.json").as_bytes()).expect("the root is valid");
-    assert_eq!(root.committee().place_of(&key.public()).map(ReplicaIndex::place), Some(0));
+    assert_eq!(root.committee().index_of(&key.public()).map(ReplicaIndex::as_u16), Some(0));
 
     // Leave stale Postgres lock files whose PID now belongs to another process.
-    processes::signal(cluster.dev(), Signal::KILL);
-    cluster.ended();
-    let pid_file = cluster.folder().join("postgres/cluster/postmaster.pid");
+    processes::signal(cluster.dev_pid(), Signal::KILL);
+    cluster.wait_for_exit();
+    let pid_file = cluster.directory().join("postgres/cluster/postmaster.pid");
     cluster.eventually("Postgres to end", || (!pid_file.exists()).then_some(()));
     for left in ["postgres/cluster/postmaster.pid", "postgres/socket/.s.PGSQL.5432.lock"] {
-        let path = cluster.folder().join(left);
+        let path = cluster.directory().join(left);
         fs::create_dir_all(path.parent().expect("the path has a parent directory"))
             .expect("the test has write access");
         fs::write(&path, format!("{}\n", std::process::id())).expect("the test has write access");
@@ -223,36 +238,38 @@ fn what_an_earlier_start_left_behind_stops_no_later_one() {
     // immediately.
     let all = cluster.processes();
     processes::signal(cluster.replica_process(0), Signal::STOP);
-    processes::signal(cluster.dev(), Signal::INT);
+    processes::signal(cluster.dev_pid(), Signal::INT);
     cluster.eventually("the shutdown to start", || {
         cluster.text("dev.out").contains("stopping replicas").then_some(())
     });
-    processes::signal(cluster.dev(), Signal::INT);
-    assert_eq!(cluster.ended().code(), Some(1));
+    processes::signal(cluster.dev_pid(), Signal::INT);
+    assert_eq!(cluster.wait_for_exit().code(), Some(1));
     assert!(cluster.text("dev.err").contains("quorate: ended at once"), "{}", cluster.text("dev.err"));
-    cluster.eventually("all processes to end", || all.iter().all(|pid| !processes::runs(*pid)).then_some(()));
+    cluster.eventually("all processes to end", || {
+        all.iter().all(|pid| !processes::is_running(*pid)).then_some(())
+    });
 }
 
-fn text(folder: &Path, name: &str) -> String {
-    fs::read_to_string(folder.join(name)).unwrap_or_default()
+fn text(directory: &Path, name: &str) -> String {
+    fs::read_to_string(directory.join(name)).unwrap_or_default()
 }
 
 /// Runs a `quorate dev` that is expected to fail, and returns its exit code and standard error. It needs no
 /// cluster permit.
-fn refused(folder: &Path, arguments: &[String]) -> (Option<i32>, String) {
+fn run_failing_dev(directory: &Path, arguments: &[String]) -> (Option<i32>, String) {
     let output: Output =
-        quorate().args(["dev", "--data-dir"]).arg(folder).args(arguments).output().expect("it starts");
+        quorate().args(["dev", "--data-dir"]).arg(directory).args(arguments).output().expect("it starts");
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 /// An edit to a file's text. It returns `None` to delete the file.
-type Change<'a> = &'a dyn Fn(&str) -> Option<String>;
+type FileEdit<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[test]
-fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
+fn a_modified_data_directory_is_rejected_with_a_suggested_fix() {
     let options = Options { replicas: Some(1), more: flags(&["--no-agents"]), ..Options::default() };
-    let mut cluster = Cluster::start(&options);
-    cluster.end();
+    let mut cluster = DevTestCluster::start(&options);
+    cluster.shut_down();
     let other_key = format!("{}\n", "09".repeat(32));
     let version = |text: &str| text.replace("\"version\": 2", "\"version\": 1");
     // Move the relay's port too, because it would clash with a port of the second replica.
@@ -262,7 +279,7 @@ fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
         plan.to_string()
     };
     let window = |text: &str| text.replace("longest_hold", "series_limit = 9\nlongest_hold");
-    let rows: &[(&str, Change<'_>, &str)] = &[
+    let rows: &[(&str, FileEdit<'_>, &str)] = &[
         ("dev.json", &|text| Some(version(text)), "(folder version 1); this is quorate"),
         ("dev.json", &|_| None, "that `quorate dev` did not found (no dev.json)"),
         ("dev.json", &|text| Some(text[..20].to_owned()), "dev.json: damaged: "),
@@ -279,16 +296,19 @@ fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
         ("replicas/r0/replica.key", &|_| None, "replica.key: No such file"),
     ];
     for (name, change, words) in rows {
-        let path = cluster.folder().join(name);
+        let path = cluster.directory().join(name);
         let before = fs::read_to_string(&path).expect("it is there");
         match change(&before) {
             Some(after) => fs::write(&path, after).expect("the test has write access"),
             None => fs::remove_file(&path).expect("the test has write access"),
         }
-        let (code, told) = refused(cluster.folder(), &[]);
+        let (code, reported) = run_failing_dev(cluster.directory(), &[]);
         let expected = if *words == "genesis.toml:" { 78 } else { 4 };
-        assert_eq!(code, Some(expected), "{name}: {told}");
-        assert!(told.starts_with("quorate: ") && told.contains(words), "{name}: {words:?} is not in {told}");
+        assert_eq!(code, Some(expected), "{name}: {reported}");
+        assert!(
+            reported.starts_with("quorate: ") && reported.contains(words),
+            "{name}: {words:?} is not in {reported}"
+        );
         fs::write(&path, before).expect("the test has write access");
         if name.ends_with(".key") {
             fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("the test has write access");
@@ -299,17 +319,21 @@ fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
         (["--speed", "3"], "founded with --speed 20, not 3; leave the flag out"),
         (["--policy", "my.toml"], "founded with --policy the default policies, not "),
     ] {
-        let (code, told) = refused(cluster.folder(), &flags(&more));
-        assert_eq!((code, told.contains(words)), (Some(2), true), "{told}");
+        let (code, reported) = run_failing_dev(cluster.directory(), &flags(&more));
+        assert_eq!((code, reported.contains(words)), (Some(2), true), "{reported}");
     }
-    assert_eq!(processes::naming(cluster.folder()), Vec::<String>::new(), "nothing was started");
+    assert_eq!(
+        processes::command_lines_mentioning(cluster.directory()),
+        Vec::<String>::new(),
+        "nothing was started"
+    );
     // All files are restored, so the cluster starts again.
     cluster.resume();
-    cluster.end();
+    cluster.shut_down();
 }
 
 #[test]
-fn databases_of_ones_own_are_made_kept_and_not_shared() {
+fn external_databases_are_created_reused_and_never_shared() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime can be created");
     let server = runtime.block_on(PrivatePostgres::temporary()).expect("a private Postgres starts");
@@ -320,7 +344,7 @@ fn databases_of_ones_own_are_made_kept_and_not_shared() {
     });
     let template = format!("{}&password=sesame", admin.replace("/postgres?", "/quorate_{replica}?"));
     let more = flags(&["--no-agents", "--database-url", &template]);
-    let mut cluster = Cluster::start(&Options { replicas: Some(2), more, ..Options::default() });
+    let mut cluster = DevTestCluster::start(&Options { replicas: Some(2), more, ..Options::default() });
     let rows = || {
         runtime.block_on(async {
             let url = server.url("quorate_r1");
@@ -331,13 +355,13 @@ fn databases_of_ones_own_are_made_kept_and_not_shared() {
     };
     let before = cluster
         .eventually("blocks in the second replica's database", || Some(rows()).filter(|rows| *rows > 0));
-    cluster.end();
-    assert!(!cluster.folder().join("postgres").exists(), "no private server was made");
+    cluster.shut_down();
+    assert!(!cluster.directory().join("postgres").exists(), "no private server was made");
 
     cluster.resume();
     cluster.eventually("more blocks after a start without the flag", || (rows() > before).then_some(()));
-    cluster.end();
-    let kept = cluster.folder().join("replicas/r1/database.url");
+    cluster.shut_down();
+    let kept = cluster.directory().join("replicas/r1/database.url");
     let mode = kept.metadata().expect("it is kept").permissions().mode() & 0o777;
     assert_eq!(mode, 0o600, "the URL holds a password");
     let shown =
@@ -346,7 +370,7 @@ fn databases_of_ones_own_are_made_kept_and_not_shared() {
         assert!(!cluster.text(name).contains("sesame"), "{name} holds the password");
     }
 
-    let other = folder();
+    let other = temp_directory();
     let poor = template.replace("user=quorate", "user=poor").replace("quorate_{", "poor_{");
     let nobody = template.replace("user=quorate", "user=ghost");
     let rows: [(&str, i32, &str); 8] = [
@@ -375,9 +399,10 @@ fn databases_of_ones_own_are_made_kept_and_not_shared() {
     for (url, expected, words) in rows {
         let mut arguments = flags(&["--replicas", "2"]);
         arguments.extend(ports.clone());
-        let (code, told) = refused(other.path(), &[arguments, flags(&["--database-url", url])].concat());
-        assert_eq!(code, Some(expected), "{told}");
-        assert!(told.contains(words) && !told.contains("sesame"), "{words:?} is not in {told}");
+        let (code, reported) =
+            run_failing_dev(other.path(), &[arguments, flags(&["--database-url", url])].concat());
+        assert_eq!(code, Some(expected), "{reported}");
+        assert!(reported.contains(words) && !reported.contains("sesame"), "{words:?} is not in {reported}");
     }
     runtime.block_on(server.stop()).expect("it stops");
 }

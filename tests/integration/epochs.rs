@@ -3,8 +3,8 @@
 //!
 //! Invariant: tests wait for conditions, never for a fixed time.
 
-mod bad_days;
 mod drafts;
+mod failures;
 mod readers;
 
 use std::{
@@ -19,12 +19,13 @@ use std::{
 use crate::harness::postgres::fresh_database;
 use crate::harness::{
     cluster::{self, AGENT, Options, TARGET, free_ports, quorate},
-    founded::{Cluster, REPLICAS, asking, at, guide},
-    http, poll,
-    telemetry::Engine,
+    http,
+    manual_cluster::{ManualCluster, REPLICAS, guide_commands, run_in, run_with_replicas},
+    poll,
+    telemetry::MockTelemetryEngine,
 };
 use quorate_api::status::NotReadyReason;
-use quorate_config::founding::Layout;
+use quorate_config::bootstrap::Layout;
 use quorate_documents::{head::Mode, rules::Rules};
 use quorate_types::{Epoch, Height, Protocol};
 use serde_json::Value;
@@ -34,16 +35,16 @@ use sqlx::{Connection as _, PgConnection};
 const BACKLOG: i64 = 30;
 
 /// The files of one epoch change: the draft, the previous root and the next root.
-struct Change {
+struct EpochChangeFiles {
     draft: PathBuf,
     before: PathBuf,
     next: PathBuf,
 }
 
-impl Change {
+impl EpochChangeFiles {
     /// Returns the file paths for the change to `epoch`.
-    fn to(cluster: &Cluster, epoch: u64) -> Self {
-        let file = |name: String| cluster.folder.path().join(name);
+    fn for_epoch(cluster: &ManualCluster, epoch: u64) -> Self {
+        let file = |name: String| cluster.directory.path().join(name);
         let before = if epoch == 2 { "root.json".to_owned() } else { format!("root-{}.json", epoch - 1) };
         Self {
             draft: file(format!("next-{epoch}.toml")),
@@ -53,7 +54,7 @@ impl Change {
     }
 
     /// Substitutes this change's file names into a command from the deployment guide.
-    fn typed(&self, command: &str) -> String {
+    fn substitute_paths(&self, command: &str) -> String {
         let name = |file: &PathBuf| file.file_name().expect("it has a name").to_string_lossy().into_owned();
         let command =
             command.replace("next.toml", &name(&self.draft)).replace("root-2.json", &name(&self.next));
@@ -61,106 +62,115 @@ impl Change {
     }
 
     /// Runs a command from the deployment guide in one party's directory.
-    fn at(&self, cluster: &Cluster, place: usize, command: &str) -> String {
+    fn run_as_party(&self, cluster: &ManualCluster, place: usize, command: &str) -> String {
         let shared = [&self.draft, &self.before, &self.next];
-        asking(&cluster.http[..REPLICAS - 1], &cluster.layout.replica(place), &shared, &self.typed(command))
+        run_with_replicas(
+            &cluster.http[..REPLICAS - 1],
+            &cluster.layout.replica(place),
+            &shared,
+            &self.substitute_paths(command),
+        )
     }
 
     /// Has three owners check the fingerprint and sign the root, and one of them submit it.
-    fn sign_and_submit(&self, cluster: &Cluster) {
-        let said = self.at(cluster, 0, "cluster propose next.toml");
-        let fingerprint =
-            said.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
-        let commands = guide("7. The next root", &[("FINGERPRINT", &fingerprint.replace(' ', ""))]);
-        (0..3).for_each(|place| drop(self.at(cluster, place, &commands[0])));
-        self.at(cluster, 1, &commands[1]);
+    fn sign_and_submit(&self, cluster: &ManualCluster) {
+        let output = self.run_as_party(cluster, 0, "cluster propose next.toml");
+        let fingerprint = output
+            .lines()
+            .last()
+            .and_then(|line| line.split_once(": "))
+            .expect("the fingerprint is printed")
+            .1;
+        let commands = guide_commands("7. The next root", &[("FINGERPRINT", &fingerprint.replace(' ', ""))]);
+        (0..3).for_each(|place| drop(self.run_as_party(cluster, place, &commands[0])));
+        self.run_as_party(cluster, 1, &commands[1]);
     }
 }
 
 /// Sets up a new replica's directory as the deployment guide describes, and starts the replica.
-fn start_new(cluster: &mut Cluster, change: &Change, place: usize) {
+fn start_new(cluster: &mut ManualCluster, change: &EpochChangeFiles, place: usize) {
     let (home, http) = (cluster.layout.replica(place), cluster.http[place]);
     fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml"))
         .expect("the test has write access");
-    let root = cluster.folder.path().join("root.json");
-    let join = change.typed(&guide("8. Start it", &[])[0]);
-    at(&home, &[&root, &change.next], &format!("{join} --http {http}"));
+    let root = cluster.directory.path().join("root.json");
+    let join = change.substitute_paths(&guide_commands("8. Start it", &[])[0]);
+    run_in(&home, &[&root, &change.next], &format!("{join} --http {http}"));
     cluster.start(place);
 }
 
-fn epoch(cluster: &Cluster, place: usize, epoch: u64) {
+fn wait_for_epoch(cluster: &ManualCluster, place: usize, epoch: u64) {
     cluster.eventually(&format!("epoch {epoch} at r{place}"), || {
         cluster.status(place).filter(|status| status.epoch == Epoch::new(epoch) && status.is_ready())
     });
 }
 
 #[test]
-fn four_parties_found_a_cluster_without_another_ones_secret_and_change_who_takes_part() {
-    let mut cluster = Cluster::found_by_parties();
+fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membership() {
+    let mut cluster = ManualCluster::create_by_parties();
     (0..REPLICAS).for_each(|place| cluster.start(place));
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(BACKLOG);
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG);
     let plan = cluster.eventually("a certified plan", || cluster.newest_plan(3));
     cluster.eventually("the same plan at the first replica", || {
         cluster.newest_plan(0).filter(|other| *other == plan)
     });
-    engine.wait_for_slots(0);
+    engine.set_backlog(0);
 
     // The first party adds a replica.
     let port = free_ports(6);
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let change = Change::to(&cluster, 2);
-    change.at(&cluster, 1, &guide("5. Proposal", &[])[0]);
+    let change = EpochChangeFiles::for_epoch(&cluster, 2);
+    change.run_as_party(&cluster, 1, &guide_commands("5. Proposal", &[])[0]);
     let (home, peer) = (cluster.layout.replica(4), address(port).to_string());
     fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(address(port + 1));
     cluster.running.push(None);
-    for command in guide("6. A new replica", &[("acme", "p0"), ("10.0.0.5:7100", &peer)]) {
-        at(&home, &[&change.draft], &change.typed(&command));
+    for command in guide_commands("6. A new replica", &[("acme", "p0"), ("10.0.0.5:7100", &peer)]) {
+        run_in(&home, &[&change.draft], &change.substitute_paths(&command));
     }
     change.sign_and_submit(&cluster);
     start_new(&mut cluster, &change, 4);
-    (0..5).for_each(|place| epoch(&cluster, place, 2));
+    (0..5).for_each(|place| wait_for_epoch(&cluster, place, 2));
     let served = cluster.eventually("a plan at r4", || cluster.newest_plan(4));
     cluster.eventually("the others to serve it", || cluster.newest_plan(0).filter(|other| *other == served));
 
     // The last party's machine is lost and is replaced by a new one.
     cluster.kill(3);
-    let change = Change::to(&cluster, 3);
+    let change = EpochChangeFiles::for_epoch(&cluster, 3);
     let (home, peer) = (cluster.layout.replica(5), address(port + 2).to_string());
     fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(address(port + 3));
     cluster.running.push(None);
-    let commands = guide("9. A lost machine", &[("10.0.0.9:7100", &peer)]);
-    at(&home, &[], &commands[0]);
-    asking(&cluster.http[..3], &home, &[&change.draft], &change.typed(&commands[1]));
+    let commands = guide_commands("9. A lost machine", &[("10.0.0.9:7100", &peer)]);
+    run_in(&home, &[], &commands[0]);
+    run_with_replicas(&cluster.http[..3], &home, &[&change.draft], &change.substitute_paths(&commands[1]));
     change.sign_and_submit(&cluster);
     start_new(&mut cluster, &change, 5);
-    [0, 1, 2, 4, 5].into_iter().for_each(|place| epoch(&cluster, place, 3));
+    [0, 1, 2, 4, 5].into_iter().for_each(|place| wait_for_epoch(&cluster, place, 3));
     assert_eq!(cluster.status(5).expect("the replica is running").replica, "r3");
 
     // The replica that was down detects by itself that it has been removed.
     cluster.start_without_waiting(3);
-    let ended = poll(|| cluster.ended(3)).expect("the replica exits by itself");
+    let ended = poll(|| cluster.exit_status(3)).expect("the replica exits by itself");
     assert!(ended.success(), "{ended}");
-    engine.wait_for_slots(2 * BACKLOG);
+    engine.set_backlog(2 * BACKLOG);
     let newest = cluster
         .eventually("a plan of the newest epoch", || cluster.newest_plan(5).filter(|newer| *newer != served));
-    go_on_after_a_lost_quorum(&mut cluster, port + 4);
-    let engine = Engine::start([0, 1, 4, 6].map(|place| cluster.http[place]).to_vec());
-    engine.wait_for_slots(3 * BACKLOG);
+    recover_from_lost_quorum(&mut cluster, port + 4);
+    let engine = MockTelemetryEngine::start([0, 1, 4, 6].map(|place| cluster.http[place]).to_vec());
+    engine.set_backlog(3 * BACKLOG);
     cluster.eventually("a plan after the loss", || cluster.newest_plan(1).filter(|newer| *newer != newest));
 }
 
 /// Recovers after two of five machines are lost for good, which leaves fewer than the quorum of four. One of
 /// them is replaced.
-fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
+fn recover_from_lost_quorum(cluster: &mut ManualCluster, port: u16) {
     [2, 5].into_iter().for_each(|place| cluster.kill(place));
-    let change = Change::to(cluster, 4);
-    let close = guide("10. A lost quorum", &[]).remove(0);
+    let change = EpochChangeFiles::for_epoch(cluster, 4);
+    let close = guide_commands("10. A lost quorum", &[]).remove(0);
     for place in [0, 1, 4] {
         cluster.kill(place);
-        at(&cluster.layout.replica(place), &[&change.draft], &change.typed(&close));
+        run_in(&cluster.layout.replica(place), &[&change.draft], &change.substitute_paths(&close));
         cluster.start(place);
         cluster.eventually("the replica to report the closed epoch", || {
             let reasons = cluster.status(place)?.not_ready;
@@ -171,56 +181,58 @@ fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
     fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(SocketAddr::from(([127, 0, 0, 1], port + 1)));
     cluster.running.push(None);
-    let commands = guide("9. A lost machine", &[("10.0.0.9:7100", &peer), ("r3", "r2")]);
-    at(&home, &[], &commands[0]);
-    asking(&cluster.http[..2], &home, &[&change.draft], &change.typed(&commands[1]));
+    let commands = guide_commands("9. A lost machine", &[("10.0.0.9:7100", &peer), ("r3", "r2")]);
+    run_in(&home, &[], &commands[0]);
+    run_with_replicas(&cluster.http[..2], &home, &[&change.draft], &change.substitute_paths(&commands[1]));
     change.sign_and_submit(cluster);
     start_new(cluster, &change, 6);
-    [0, 1, 4, 6].into_iter().for_each(|place| epoch(cluster, place, 4));
+    [0, 1, 4, 6].into_iter().for_each(|place| wait_for_epoch(cluster, place, 4));
 
     // The lost blocks may have contained a stop request, so targets are held until their owner resumes them.
     let status = cluster.status(6).expect("the replica is running");
     assert!(status.cycle.number() > 1 << 32, "{}", status.cycle);
     assert!(status.targets.iter().all(|target| target.mode == Mode::Hold), "{:?}", status.targets);
-    let root = cluster.folder.path().join("root.json");
+    let root = cluster.directory.path().join("root.json");
     let resume = format!("resume --target {TARGET} --operator-key operator.key --root root.json");
-    asking(&cluster.http[..2], &cluster.layout.replica(1), &[&root], &resume);
+    run_with_replicas(&cluster.http[..2], &cluster.layout.replica(1), &[&root], &resume);
 }
 
 /// Starts four replicas without databases, under load.
-fn running() -> (Cluster, Engine) {
-    let mut cluster = Cluster::found(&[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+fn start_loaded_cluster() -> (ManualCluster, MockTelemetryEngine) {
+    let mut cluster = ManualCluster::create(&[const { None }; REPLICAS]);
+    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(BACKLOG);
-    cluster.checkpoints(0, 1);
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG);
+    cluster.wait_for_checkpoints(0, 1);
     (cluster, engine)
 }
 
 /// Moves all four replicas to this epoch, and waits until they are in it.
-fn move_to(cluster: &Cluster, next: u64, protocol: &str) {
-    let change = Change::to(cluster, next);
-    let propose = change.typed(&format!("cluster propose next.toml --protocol {protocol}"));
-    asking(&cluster.http, cluster.folder.path(), &[], &propose);
-    assert!(submit_the_same(cluster, &change).wait().expect("the child process can be awaited").success());
-    (0..REPLICAS).for_each(|place| epoch(cluster, place, next));
+fn move_to(cluster: &ManualCluster, next: u64, protocol: &str) {
+    let change = EpochChangeFiles::for_epoch(cluster, next);
+    let propose = change.substitute_paths(&format!("cluster propose next.toml --protocol {protocol}"));
+    run_with_replicas(&cluster.http, cluster.directory.path(), &[], &propose);
+    assert!(
+        submit_unchanged_root(cluster, &change).wait().expect("the child process can be awaited").success()
+    );
+    (0..REPLICAS).for_each(|place| wait_for_epoch(cluster, place, next));
 }
 
 /// Has the owners sign an unchanged root and submit it. Returns the submitting process.
-fn submit_the_same(cluster: &Cluster, change: &Change) -> Child {
+fn submit_unchanged_root(cluster: &ManualCluster, change: &EpochChangeFiles) -> Child {
     submit_to(&cluster.http, cluster, change)
 }
 
 /// Has the owners sign the current draft and submit it to the replicas at `http`. Returns the submitting
 /// process.
-fn submit_to(http: &[SocketAddr], cluster: &Cluster, change: &Change) -> Child {
-    let home = cluster.folder.path();
-    let run = |command: &str| asking(http, home, &[], &change.typed(command));
-    let said = run("cluster propose next.toml");
+fn submit_to(http: &[SocketAddr], cluster: &ManualCluster, change: &EpochChangeFiles) -> Child {
+    let home = cluster.directory.path();
+    let run = |command: &str| run_with_replicas(http, home, &[], &change.substitute_paths(command));
+    let output = run("cluster propose next.toml");
     let fingerprint =
-        said.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
+        output.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
     for place in 0..3 {
         let (key, fingerprint) = (cluster.layout.owner_key(place), fingerprint.replace(' ', ""));
         run(&format!(
@@ -235,21 +247,21 @@ fn submit_to(http: &[SocketAddr], cluster: &Cluster, change: &Change) -> Child {
 }
 
 #[test]
-fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
+fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
     let switches = env::var("QUORATE_SWITCHES").map_or(3, |count| count.parse().expect("it is a number"));
     // The first epoch change also upgrades the rules.
-    let mut cluster = Cluster::found_by(Rules::One, &[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+    let mut cluster = ManualCluster::create_with_rules(Rules::One, &[const { None }; REPLICAS]);
+    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(BACKLOG);
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG);
     for (switch, next) in (0..switches).zip(2..) {
-        let change = Change::to(&cluster, next);
+        let change = EpochChangeFiles::for_epoch(&cluster, next);
         let protocol = Protocol::ALL[(switch + 1) % Protocol::ALL.len()].name();
-        let propose = change.typed(&format!("cluster propose next.toml --protocol {protocol}"));
-        asking(&cluster.http, cluster.folder.path(), &[], &propose);
-        let mut submit = submit_the_same(&cluster, &change);
+        let propose = change.substitute_paths(&format!("cluster propose next.toml --protocol {protocol}"));
+        run_with_replicas(&cluster.http, cluster.directory.path(), &[], &propose);
+        let mut submit = submit_unchanged_root(&cluster, &change);
         // Kill at a different, arbitrary moment in each round.
         thread::sleep(Duration::from_millis(next * 97 % 600));
         let victims = (0..REPLICAS).cycle().skip(switch % REPLICAS).take(1 + switch % REPLICAS);
@@ -257,29 +269,31 @@ fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
         victims.iter().for_each(|place| cluster.kill(*place));
         victims.iter().for_each(|place| cluster.start_without_waiting(*place));
         let _ended = submit.wait().expect("the child process can be awaited");
-        let again = change.typed("cluster submit root-2.json");
+        let again = change.substitute_paths("cluster submit root-2.json");
         cluster.eventually("a restarted replica to respond", || cluster.status(victims[0]));
-        asking(&cluster.http, cluster.folder.path(), &[], &again);
-        (0..REPLICAS).for_each(|place| epoch(&cluster, place, next));
-        let shown = asking(&cluster.http, cluster.folder.path(), &[], "cluster show");
+        run_with_replicas(&cluster.http, cluster.directory.path(), &[], &again);
+        (0..REPLICAS).for_each(|place| wait_for_epoch(&cluster, place, next));
+        let shown = run_with_replicas(&cluster.http, cluster.directory.path(), &[], "cluster show");
         assert!(shown.contains(&format!("agree by {protocol}")), "{shown}");
     }
     let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 2);
-    let above = cluster.checkpoints(0, 1);
-    (1..REPLICAS).for_each(|place| cluster.agree_above(0, place, above));
+    let above = cluster.wait_for_checkpoints(0, 1);
+    (1..REPLICAS).for_each(|place| cluster.wait_for_agreement_above(0, place, above));
 }
 
 #[test]
-fn a_cluster_moves_to_rules_3_only_on_request_and_past_old_agents_only_by_force() {
-    let mut cluster = Cluster::found_by(Rules::Two, &[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
+    let mut cluster = ManualCluster::create_with_rules(Rules::Two, &[const { None }; REPLICAS]);
+    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(BACKLOG);
-    let change = Change::to(&cluster, 2);
-    let run = |command: &str| asking(&cluster.http, cluster.folder.path(), &[], &change.typed(command));
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG);
+    let change = EpochChangeFiles::for_epoch(&cluster, 2);
+    let run = |command: &str| {
+        run_with_replicas(&cluster.http, cluster.directory.path(), &[], &change.substitute_paths(command))
+    };
     let kept = run("cluster propose next.toml");
     assert!(kept.contains("by rules 2") && kept.contains("--rules 3"), "{kept}");
     let moved = run("cluster propose next.toml --rules 3");
@@ -290,46 +304,53 @@ fn a_cluster_moves_to_rules_3_only_on_request_and_past_old_agents_only_by_force(
         http::get(*address, "/v1/heads?shard=0&after=0&wait=0").expect("the replica is running");
     }
     assert_eq!(
-        submit_the_same(&cluster, &change).wait().expect("the child process can be awaited").code(),
+        submit_unchanged_root(&cluster, &change).wait().expect("the child process can be awaited").code(),
         Some(4)
     );
     run("cluster submit root-2.json --force");
-    (0..REPLICAS).for_each(|place| epoch(&cluster, place, 2));
+    (0..REPLICAS).for_each(|place| wait_for_epoch(&cluster, place, 2));
     let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwards() {
+async fn a_database_blocked_during_an_epoch_change_misses_no_blocks() {
     let database = fresh_database().await;
-    let mut cluster = Cluster::found(&[Some(database.clone()), None, None, None]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+    let mut cluster = ManualCluster::create(&[Some(database.clone()), None, None, None]);
+    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
     let follows = |above: Height| {
         let store = cluster.status(0)?.store;
         (store.applied_height > above).then_some(store)
     };
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(BACKLOG);
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG);
     cluster.eventually("the database to follow", || follows(Height::new(4)));
 
     let mut connection = PgConnection::connect(&database).await.expect("the server answers");
     let mut locked = connection.begin().await.expect("the server answers");
     sqlx::raw_sql("LOCK TABLE block_headers").execute(&mut *locked).await.expect("the table is there");
     // The new epoch changes the window length.
-    let change = Change::to(&cluster, 2);
-    asking(&cluster.http, cluster.folder.path(), &[], &change.typed("cluster propose next.toml"));
+    let change = EpochChangeFiles::for_epoch(&cluster, 2);
+    run_with_replicas(
+        &cluster.http,
+        cluster.directory.path(),
+        &[],
+        &change.substitute_paths("cluster propose next.toml"),
+    );
     let draft = fs::read_to_string(&change.draft).expect("it was written");
     fs::write(&change.draft, format!("window = \"1s\"\nseries_limit = 500\n{draft}"))
         .expect("the test has write access");
-    assert!(submit_the_same(&cluster, &change).wait().expect("the child process can be awaited").success());
-    epoch(&cluster, 0, 2);
+    assert!(
+        submit_unchanged_root(&cluster, &change).wait().expect("the child process can be awaited").success()
+    );
+    wait_for_epoch(&cluster, 0, 2);
     cluster.eventually("windows of a second", || {
         let closed = cluster.events(0, "window_final").pop()?;
         (closed["close_ms"].as_u64()? == (closed["window"].as_u64()? + 1) * 1000).then_some(())
     });
-    let shown = asking(&cluster.http, cluster.folder.path(), &[], "policy show");
+    let shown = run_with_replicas(&cluster.http, cluster.directory.path(), &[], "policy show");
     assert!(shown.contains("series_limit = 500"), "{shown}");
     let ended = cluster.status(0).expect("the replica is running").height;
     locked.rollback().await.expect("the server answers");
@@ -342,15 +363,15 @@ async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
+async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
     let database = fresh_database().await;
-    let mut cluster = Cluster::found(&[Some(database.clone()), None, None, None]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+    let mut cluster = ManualCluster::create(&[Some(database.clone()), None, None, None]);
+    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
-    let engine = Engine::start(cluster.http.clone());
-    engine.wait_for_slots(BACKLOG);
-    let follows = |cluster: &Cluster, above: Height| {
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG);
+    let follows = |cluster: &ManualCluster, above: Height| {
         let store = cluster.status(0)?.store;
         (store.applied_height > above && store.failure.is_none()).then_some(store)
     };
@@ -358,10 +379,10 @@ async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
 
     // Two of the four replicas are lost for good. The other two form a new committee.
     (0..REPLICAS).for_each(|place| cluster.kill(place));
-    let change = Change::to(&cluster, 2);
+    let change = EpochChangeFiles::for_epoch(&cluster, 2);
     for place in 0..2 {
         let close = "cluster close next-2.toml --epoch 1 --config replica.toml";
-        at(&cluster.layout.replica(place), &[&change.draft], close);
+        run_in(&cluster.layout.replica(place), &[&change.draft], close);
         cluster.start(place);
     }
     let draft = fs::read_to_string(&change.draft).expect("it was written");
@@ -378,7 +399,7 @@ async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
             .expect("the child process can be awaited")
             .success()
     );
-    (0..2).for_each(|place| epoch(&cluster, place, 2));
+    (0..2).for_each(|place| wait_for_epoch(&cluster, place, 2));
     let store = cluster.eventually("the database to resume", || follows(&cluster, Height::new(1 << 32)));
     let gap = store.gap.expect("heights were skipped");
 
@@ -389,19 +410,19 @@ async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
 }
 
 #[test]
-fn agents_databases_and_windows_go_on_in_the_next_epoch() {
+fn agents_databases_and_windows_continue_in_the_next_epoch() {
     // Every window must be confirmed. At the usual speed its deadline is 1.5 s, which a busy machine can miss.
-    let cluster = cluster::Cluster::start(&Options { speed: Some("5"), ..Options::default() });
+    let cluster = cluster::DevTestCluster::start(&Options { speed: Some("5"), ..Options::default() });
     let engine = cluster.engine();
-    engine.wait_for_slots(BACKLOG);
-    let first = cluster.told(AGENT, "applied", |_| true);
+    engine.set_backlog(BACKLOG);
+    let first = cluster.wait_for_event(AGENT, "applied", |_| true);
 
     // Renew the root with the same replicas and a later expiry.
-    let (layout, home) = (Layout::of(cluster.folder().to_owned()), cluster.folder().to_owned());
+    let (layout, home) = (Layout::of(cluster.directory().to_owned()), cluster.directory().to_owned());
     let http: Vec<SocketAddr> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
-    let run = |command: &str| asking(&http, &home, &[], command);
-    let said = run("cluster propose next.toml");
-    let fingerprint = said
+    let run = |command: &str| run_with_replicas(&http, &home, &[], command);
+    let output = run("cluster propose next.toml");
+    let fingerprint = output
         .lines()
         .last()
         .and_then(|line| line.split_once(": "))
@@ -417,10 +438,11 @@ fn agents_databases_and_windows_go_on_in_the_next_epoch() {
         ));
     }
     run("cluster submit root-2.json");
-    cluster.told(AGENT, "next_epoch", |told| told["epoch"] == 2);
-    engine.wait_for_slots(0);
-    engine.wait_for_slots(3 * BACKLOG);
-    let applied = cluster.told(AGENT, "applied", |told| told["seq"].as_u64() > first["seq"].as_u64());
+    cluster.wait_for_event(AGENT, "next_epoch", |reported| reported["epoch"] == 2);
+    engine.set_backlog(0);
+    engine.set_backlog(3 * BACKLOG);
+    let applied =
+        cluster.wait_for_event(AGENT, "applied", |reported| reported["seq"].as_u64() > first["seq"].as_u64());
     let cycle = applied["seq"].as_u64().expect("it is a number");
     for place in 0..REPLICAS {
         let status = cluster.eventually("the database to follow", || {
@@ -435,6 +457,6 @@ fn agents_databases_and_windows_go_on_in_the_next_epoch() {
     }
     // Any window that was interrupted by the epoch change must have been reported again.
     let windows = cluster.events("r0", "window_final");
-    let unconfirmed: Vec<&Value> = windows.iter().filter(|told| told["confirmed"] == false).collect();
+    let unconfirmed: Vec<&Value> = windows.iter().filter(|reported| reported["confirmed"] == false).collect();
     assert!(unconfirmed.is_empty(), "{unconfirmed:#?}");
 }

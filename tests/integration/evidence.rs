@@ -11,28 +11,29 @@ use std::{
 
 use crate::harness::{
     adversaries,
-    cluster::{Cluster, Options, REPLICAS, quorate},
+    cluster::{DevTestCluster, Options, REPLICAS, quorate},
     http,
 };
 use quorate_api::status::EvidenceStatus;
-use quorate_config::{ReplicaConfig, ReplicaFlags, founding::Layout};
+use quorate_config::{ReplicaConfig, ReplicaFlags, bootstrap::Layout};
 use quorate_knowledge::evidence::EvidenceKind;
 use sqlx::{Connection as _, PgConnection};
 
 #[test]
-fn a_replica_that_votes_twice_is_proven_everywhere_and_its_proof_verifies_offline() {
+fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
     let mut adversary = Command::new(adversaries::program());
-    let mut cluster = Cluster::start(&Options { no_agents: true, ..Options::default() });
+    let mut cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
     let engine = cluster.engine();
-    cluster.told("r0", "window_final", |told| told["reports"] == REPLICAS);
+    cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     // First restart an honest replica, which must not produce evidence.
     cluster.kill(&[2]);
     cluster.restart(2);
     cluster.kill(&[3]);
     adversary.arg("double-voter").arg("--config").arg(cluster.replica_file(3));
-    cluster.put_in_place(3, adversary);
+    cluster.replace_replica(3, adversary);
 
-    let proven = (0..3).map(|place| cluster.eventually("evidence in the status", || first(&cluster, place)));
+    let proven = (0..3)
+        .map(|place| cluster.eventually("evidence in the status", || first_double_vote(&cluster, place)));
     let proven: Vec<EvidenceStatus> = proven.collect();
     for proof in &proven {
         assert_eq!((proof.replica.as_str(), proof.kind), ("r3", EvidenceKind::DoubleVote));
@@ -41,7 +42,9 @@ fn a_replica_that_votes_twice_is_proven_everywhere_and_its_proof_verifies_offlin
     let all = cluster.status(0).expect("the replica is running").evidence;
     assert!(all.iter().all(|proof| proof.replica == "r3"), "no other replica is accused: {all:?}");
     let digest = proven[0].digest.to_string();
-    cluster.told("r1", "evidence", |told| told["digest"] == digest.as_str() && told["offender"] == "r3");
+    cluster.wait_for_event("r1", "evidence", |reported| {
+        reported["digest"] == digest.as_str() && reported["offender"] == "r3"
+    });
     let metrics = http::get(cluster.http(0), "/metrics").expect("the server responds");
     let metrics = String::from_utf8(metrics).expect("it is text");
     let counted =
@@ -52,43 +55,43 @@ fn a_replica_that_votes_twice_is_proven_everywhere_and_its_proof_verifies_offlin
     assert!(String::from_utf8_lossy(&listed.stdout).contains(&digest), "{listed:?}");
     let shown = evidence(&cluster, &["show", &digest, "--replica", &format!("http://{}", cluster.http(1))]);
     assert_eq!(shown.status.code(), Some(0), "{shown:?}");
-    let stored = cluster.eventually("the proof in Postgres", || stored(&cluster, 0, &digest));
+    let stored = cluster.eventually("the proof in Postgres", || stored_evidence(&cluster, 0, &digest));
     assert_eq!(stored, shown.stdout, "the document is the same wherever it is kept");
     drop(engine);
-    cluster.end_replicas();
+    cluster.stop_replicas();
 
-    let file = cluster.folder().join("evidence.json");
-    assert_eq!(verified(&cluster, &file, &stored), Some(0));
+    let file = cluster.directory().join("evidence.json");
+    assert_eq!(verify_offline(&cluster, &file, &stored), Some(0));
     for at in [1, stored.len() / 3, stored.len() / 2, stored.len() - 2] {
         let mut changed = stored.clone();
         changed[at] ^= 1;
-        assert_eq!(verified(&cluster, &file, &changed), Some(4), "byte {at} was changed");
+        assert_eq!(verify_offline(&cluster, &file, &changed), Some(4), "byte {at} was changed");
     }
 }
 
 /// Returns the first double-vote evidence in a replica's status.
-fn first(cluster: &Cluster, place: usize) -> Option<EvidenceStatus> {
+fn first_double_vote(cluster: &DevTestCluster, place: usize) -> Option<EvidenceStatus> {
     let proofs = cluster.status(place)?.evidence;
     proofs.into_iter().find(|proof| proof.kind == EvidenceKind::DoubleVote)
 }
 
 /// Runs a subcommand of `quorate evidence`.
-fn evidence(cluster: &Cluster, words: &[&str]) -> Output {
+fn evidence(cluster: &DevTestCluster, words: &[&str]) -> Output {
     let mut command = quorate();
-    command.current_dir(cluster.folder()).arg("evidence").args(words);
+    command.current_dir(cluster.directory()).arg("evidence").args(words);
     command.output().expect("the command runs")
 }
 
 /// Verifies the document offline and returns the exit code.
-fn verified(cluster: &Cluster, file: &Path, document: &[u8]) -> Option<i32> {
+fn verify_offline(cluster: &DevTestCluster, file: &Path, document: &[u8]) -> Option<i32> {
     fs::write(file, document).expect("the directory is writable");
-    let root = Layout::of(cluster.folder().to_owned()).root();
+    let root = Layout::of(cluster.directory().to_owned()).root();
     let words = ["verify", &file.display().to_string(), "--root", &root.display().to_string()];
     evidence(cluster, &words).status.code()
 }
 
 /// Returns the evidence document stored in a replica's database.
-fn stored(cluster: &Cluster, place: usize, digest: &str) -> Option<Vec<u8>> {
+fn stored_evidence(cluster: &DevTestCluster, place: usize, digest: &str) -> Option<Vec<u8>> {
     let flags = ReplicaFlags { config: Some(cluster.replica_file(place)), ..ReplicaFlags::default() };
     let config = ReplicaConfig::resolve(flags).expect("the replica runs with it");
     let url = config.database.expect("the cluster has databases");

@@ -11,10 +11,12 @@ use std::{
 
 use crate::harness::{
     adversaries,
-    cluster::{AGENT, Cluster, Options, REPLICAS, folder, free_ports, quorate, turn},
+    cluster::{
+        AGENT, DevTestCluster, Options, REPLICAS, acquire_cluster_permit, free_ports, quorate, temp_directory,
+    },
     journal,
     processes::{self, Signal},
-    traces::Collector,
+    traces::MockTraceCollector,
 };
 use quorate_api::status::AlarmKind;
 use quorate_runtime::telemetry::trace_id;
@@ -28,27 +30,29 @@ const BACKLOG: i64 = 30;
 const GROWING: i64 = 15;
 
 /// Waits until the cluster closes a window with telemetry reported by all replicas.
-fn observe(cluster: &Cluster) {
-    cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
+fn wait_for_telemetry(cluster: &DevTestCluster) {
+    cluster.wait_for_event("r0", "window_final", |reported| {
+        reported["series"] != 0 && reported["reports"] == REPLICAS
+    });
 }
 
-fn signers(told: &Value) -> Vec<&str> {
-    told["signers"].as_array().expect("the signers are listed").iter().filter_map(Value::as_str).collect()
+fn signers(reported: &Value) -> Vec<&str> {
+    reported["signers"].as_array().expect("the signers are listed").iter().filter_map(Value::as_str).collect()
 }
 
 #[test]
 fn a_replica_killed_in_the_middle_of_an_incident_stops_nothing_and_catches_up() {
-    let mut cluster = Cluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&Options::default());
     let engine = cluster.engine();
-    observe(&cluster);
-    engine.wait_for_slots(GROWING);
+    wait_for_telemetry(&cluster);
+    engine.set_backlog(GROWING);
     cluster.kill(&[3]);
-    engine.wait_for_slots(BACKLOG);
+    engine.set_backlog(BACKLOG);
 
-    let logged = cluster.told("r0", "plan_logged", |_| true);
+    let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     assert_eq!(signers(&logged), ["r0", "r1", "r2"], "the dead replica signed nothing");
-    cluster.told(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
-    cluster.told("r0", "receipt_logged", |receipt| {
+    cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
+    cluster.wait_for_event("r0", "receipt_logged", |receipt| {
         receipt["seq"] == logged["cycle"] && receipt["outcome"]["kind"] == "applied"
     });
 
@@ -70,7 +74,7 @@ fn a_replica_killed_in_the_middle_of_an_incident_stops_nothing_and_catches_up() 
 }
 
 #[test]
-fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until_heads_flow_again() {
+fn without_a_quorum_nothing_is_certified_and_the_agent_rolls_back_until_heads_resume() {
     // Allow plans within seconds of each other, and roll them back when heads are stale.
     let policy = vec![
         (r#"on_stale = "hold""#, r#"on_stale = "rollback""#),
@@ -78,12 +82,12 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
         ("plans_per_hour = 6", "plans_per_hour = 600"),
     ];
-    let mut cluster = Cluster::start(&Options { policy, ..Options::default() });
+    let mut cluster = DevTestCluster::start(&Options { policy, ..Options::default() });
     let engine = cluster.engine();
-    observe(&cluster);
-    engine.wait_for_slots(BACKLOG);
-    cluster.told(AGENT, "applied", |_| true);
-    engine.wait_for_slots(0);
+    wait_for_telemetry(&cluster);
+    engine.set_backlog(BACKLOG);
+    cluster.wait_for_event(AGENT, "applied", |_| true);
+    engine.set_backlog(0);
     cluster.eventually("the backlog to be gone from a window", || {
         let plans = cluster.plans(0)?;
         // A plan that arrived while the previous one was being applied may request the current state.
@@ -95,16 +99,16 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until
     });
 
     cluster.kill(&[2, 3]);
-    engine.wait_for_slots(BACKLOG);
-    cluster.told(AGENT, "idle", |idle| {
+    engine.set_backlog(BACKLOG);
+    cluster.wait_for_event(AGENT, "idle", |idle| {
         idle["why"].as_str().is_some_and(|why| why.starts_with("heads are stale"))
     });
-    cluster.told(AGENT, "taken_back", |_| true);
-    let stands = |cluster: &Cluster| {
-        let told =
+    cluster.wait_for_event(AGENT, "taken_back", |_| true);
+    let stands = |cluster: &DevTestCluster| {
+        let reported =
             ["window_final", "plan_certified", "plan_logged"].map(|kind| cluster.events("r0", kind).len());
         let status = cluster.status(0).expect("the replica is running");
-        (told, status.height, status.head, status.agreed_time_ms)
+        (reported, status.height, status.head, status.agreed_time_ms)
     };
     let (before, view) = (stands(&cluster), cluster.status(0).expect("the replica is running").view);
     assert!(
@@ -116,17 +120,17 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until
         view,
         "no view ends without a quorum"
     );
-    assert!(cluster.takes_telemetry(0), "telemetry is accepted even without consensus");
+    assert!(cluster.accepts_telemetry(0), "telemetry is accepted even without consensus");
     assert_eq!(stands(&cluster), before);
     let newest = cluster.plans(0).expect("the server responds").last().expect("one was applied").0;
     let applied = cluster.events(AGENT, "applied").len();
 
     cluster.restart(2);
     cluster.restart(3);
-    cluster.told("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(newest));
+    cluster.wait_for_event("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(newest));
     cluster.eventually("the agent to apply a plan again", || {
         let again = cluster.events(AGENT, "applied").into_iter().skip(applied);
-        again.filter_map(|told| told["seq"].as_u64()).find(|seq| *seq > newest)
+        again.filter_map(|reported| reported["seq"].as_u64()).find(|seq| *seq > newest)
     });
     cluster.eventually("heads to flow again", || {
         (cluster.status(0)?.head?.number > before.2?.number).then_some(())
@@ -134,13 +138,13 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until
 }
 
 #[test]
-fn all_killed_at_once_contradict_nothing_that_they_signed_and_change_no_plan() {
+fn killing_all_replicas_at_once_causes_no_equivocation_and_changes_no_plan() {
     let all: Vec<usize> = (0..REPLICAS).collect();
-    let mut cluster = Cluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&Options::default());
     let engine = cluster.engine();
-    observe(&cluster);
-    engine.wait_for_slots(BACKLOG);
-    cluster.told("r0", "plan_derived", |_| true);
+    wait_for_telemetry(&cluster);
+    engine.set_backlog(BACKLOG);
+    cluster.wait_for_event("r0", "plan_derived", |_| true);
     cluster.kill(&all);
     all.iter().for_each(|place| cluster.restart(*place));
     let logged = cluster.eventually("a logged plan at every replica", || {
@@ -159,7 +163,7 @@ fn all_killed_at_once_contradict_nothing_that_they_signed_and_change_no_plan() {
         assert!(after.starts_with(before), "r{place} served {before:?}, and then {after:?}");
     }
     drop(engine);
-    cluster.end_replicas();
+    cluster.stop_replicas();
     for place in all {
         let signed = journal::check(&cluster.replica_file(place));
         assert!(signed.votes > 0 && signed.reports > 0 && signed.endorsements > 0, "r{place}: {signed:?}");
@@ -167,30 +171,30 @@ fn all_killed_at_once_contradict_nothing_that_they_signed_and_change_no_plan() {
 }
 
 #[test]
-fn a_forger_changes_neither_what_is_observed_nor_what_is_applied_and_is_named() {
+fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() {
     let mut forger = Command::new(adversaries::program());
-    let mut cluster = Cluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&Options::default());
     let engine = cluster.engine();
-    observe(&cluster);
+    wait_for_telemetry(&cluster);
     cluster.kill(&[3]);
     forger.arg("forger").arg("--config").arg(cluster.replica_file(3));
-    cluster.put_in_place(3, forger);
+    cluster.replace_replica(3, forger);
     let closed = cluster.events("r0", "window_final").len();
     cluster.eventually("windows that the forger reported on", || {
         let later = cluster.events("r0", "window_final").into_iter().skip(closed);
-        (later.filter(|told| told["reports"] == REPLICAS).count() >= 5).then_some(())
+        (later.filter(|reported| reported["reports"] == REPLICAS).count() >= 5).then_some(())
     });
     for place in 0..3 {
         let derived = cluster.events(&format!("r{place}"), "plan_derived");
         assert!(derived.is_empty(), "a backlog reported by only one replica yields no plan: {derived:?}");
     }
 
-    engine.wait_for_slots(BACKLOG);
-    let logged = cluster.told("r0", "plan_logged", |_| true);
+    engine.set_backlog(BACKLOG);
+    let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     assert_eq!(signers(&logged), ["r0", "r1", "r2"], "the forger is not among the signers");
-    let of_logged = |told: &Value| told["cycle"] == logged["cycle"];
-    let derived = cluster.told("r0", "plan_derived", of_logged);
-    let applied = cluster.told(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
+    let of_logged = |reported: &Value| reported["cycle"] == logged["cycle"];
+    let derived = cluster.wait_for_event("r0", "plan_derived", of_logged);
+    let applied = cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
     assert_eq!((&derived["digest"], &applied["state"]), (&logged["digest"], &derived["to"]));
     for place in 0..3 {
         cluster.eventually("an alarm that names the forger", || {
@@ -207,13 +211,13 @@ fn a_forger_changes_neither_what_is_observed_nor_what_is_applied_and_is_named() 
 
 #[test]
 fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
-    let collector = Collector::start();
+    let collector = MockTraceCollector::start();
     let options = Options { otlp_traces: Some(collector.url()), ..Options::default() };
-    let mut cluster = Cluster::start(&options);
+    let mut cluster = DevTestCluster::start(&options);
     let engine = cluster.engine();
-    observe(&cluster);
-    engine.wait_for_slots(BACKLOG);
-    let applied = cluster.told(AGENT, "applied", |_| true);
+    wait_for_telemetry(&cluster);
+    engine.set_backlog(BACKLOG);
+    let applied = cluster.wait_for_event(AGENT, "applied", |_| true);
     let status = cluster.status(0).expect("the replica is running");
     let seq = CycleNumber::new(applied["seq"].as_u64().expect("a plan has a number"));
     let trace = trace_id(status.cluster, seq).to_bytes();
@@ -228,26 +232,30 @@ fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
     });
     // Processes flush their remaining spans on exit. After that, every parent span must have been received.
     drop(engine);
-    processes::signal(cluster.dev(), Signal::INT);
-    assert_eq!(cluster.ended().code(), Some(0));
+    processes::signal(cluster.dev_pid(), Signal::INT);
+    assert_eq!(cluster.wait_for_exit().code(), Some(0));
     assert_eq!((collector.orphans(), collector.malformed()), (vec![], 0));
 }
 
 #[test]
-fn an_interrupted_cluster_ends_whole_and_a_second_start_resumes_it() {
-    let mut cluster = Cluster::start(&Options::default());
+fn sigint_stops_the_whole_cluster_and_a_second_start_resumes_it() {
+    let mut cluster = DevTestCluster::start(&Options::default());
     let engine = cluster.engine();
-    observe(&cluster);
+    wait_for_telemetry(&cluster);
     let before = cluster.status(0).expect("the replica is running");
 
-    let second = quorate().arg("dev").arg("--data-dir").arg(cluster.folder()).output().expect("it starts");
-    assert_told(&second, 1, "another `quorate dev` runs there");
+    let second = quorate().arg("dev").arg("--data-dir").arg(cluster.directory()).output().expect("it starts");
+    assert_failed_with(&second, 1, "another `quorate dev` runs there");
 
     let all = cluster.processes();
-    processes::signal(cluster.dev(), Signal::INT);
-    assert_eq!(cluster.ended().code(), Some(0));
-    let left: Vec<_> = all.into_iter().filter(|pid| processes::runs(*pid)).collect();
-    assert_eq!((left, processes::naming(cluster.folder())), (vec![], vec![]), "nothing is left");
+    processes::signal(cluster.dev_pid(), Signal::INT);
+    assert_eq!(cluster.wait_for_exit().code(), Some(0));
+    let left: Vec<_> = all.into_iter().filter(|pid| processes::is_running(*pid)).collect();
+    assert_eq!(
+        (left, processes::command_lines_mentioning(cluster.directory())),
+        (vec![], vec![]),
+        "nothing is left"
+    );
 
     cluster.resume();
     cluster.eventually("new blocks after the second start", || {
@@ -260,43 +268,47 @@ fn an_interrupted_cluster_ends_whole_and_a_second_start_resumes_it() {
 
 #[test]
 fn no_process_outlives_a_parent_that_was_killed() {
-    let mut cluster = Cluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&Options::default());
     let all = cluster.processes();
-    processes::signal(cluster.dev(), Signal::KILL);
-    assert_eq!(cluster.ended().code(), None);
+    processes::signal(cluster.dev_pid(), Signal::KILL);
+    assert_eq!(cluster.wait_for_exit().code(), None);
     cluster.eventually("all processes to end", || {
-        let none =
-            all.iter().all(|pid| !processes::runs(*pid)) && processes::naming(cluster.folder()).is_empty();
+        let none = all.iter().all(|pid| !processes::is_running(*pid))
+            && processes::command_lines_mentioning(cluster.directory()).is_empty();
         none.then_some(())
     });
 }
 
 #[test]
-fn what_keeps_a_cluster_from_starting_is_one_clear_line() {
-    let _turn = turn();
-    let folder = folder();
+fn each_startup_failure_prints_one_clear_line() {
+    let _turn = acquire_cluster_permit();
+    let directory = temp_directory();
     let base_port = free_ports(9);
     let listener = TcpListener::bind(("127.0.0.1", base_port + 1)).expect("the port is free");
-    let broken = folder.path().join("broken.toml");
+    let broken = directory.path().join("broken.toml");
     fs::write(&broken, "[[target]]\nid = 7\n").expect("the directory is writable");
     let dev = |name: &str, more: &[&str]| {
         let mut command = quorate();
-        command.arg("dev").arg("--data-dir").arg(folder.path().join(name));
+        command.arg("dev").arg("--data-dir").arg(directory.path().join(name));
         command.args(["--base-port", &base_port.to_string(), "--otlp-port", &(base_port + 8).to_string()]);
         command.args(more).output().expect("it starts")
     };
-    assert_told(&dev("taken", &[]), 1, &format!("127.0.0.1:{} is taken", base_port + 1));
+    assert_failed_with(&dev("taken", &[]), 1, &format!("127.0.0.1:{} is taken", base_port + 1));
     drop(listener);
-    assert_told(&dev("flag", &["--replicas", "many"]), 2, "many");
-    assert_told(&dev("speed", &["--speed", "0"]), 2, "--speed");
-    assert_told(&dev("broken", &["--policy", &broken.display().to_string()]), 78, "broken.toml");
-    assert_eq!(processes::naming(folder.path()), Vec::<String>::new(), "nothing is left");
+    assert_failed_with(&dev("flag", &["--replicas", "many"]), 2, "many");
+    assert_failed_with(&dev("speed", &["--speed", "0"]), 2, "--speed");
+    assert_failed_with(&dev("broken", &["--policy", &broken.display().to_string()]), 78, "broken.toml");
+    assert_eq!(
+        processes::command_lines_mentioning(directory.path()),
+        Vec::<String>::new(),
+        "nothing is left"
+    );
 }
 
 /// Asserts that the command exited with `code` and that exactly one line of standard error contains `why`.
-fn assert_told(output: &Output, code: i32, why: &str) {
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{told}");
-    let lines: Vec<&str> = told.lines().filter(|line| line.contains(why)).collect();
-    assert_eq!(lines.len(), 1, "{told}");
+fn assert_failed_with(output: &Output, code: i32, why: &str) {
+    let reported = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{reported}");
+    let lines: Vec<&str> = reported.lines().filter(|line| line.contains(why)).collect();
+    assert_eq!(lines.len(), 1, "{reported}");
 }

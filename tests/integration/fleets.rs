@@ -8,9 +8,9 @@
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 
 use crate::harness::{
-    cluster::{folder, quorate},
-    founded::{Cluster, INTERVAL, asking},
+    cluster::{quorate, temp_directory},
     http,
+    manual_cluster::{CHECKPOINT_INTERVAL, ManualCluster, run_with_replicas},
 };
 use axum::{
     Json, Router,
@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 const EXAMPLE: &str = include_str!("../../examples/policies/fleet.toml");
 
-type Asked = Query<BTreeMap<String, String>>;
+type QueryParameters = Query<BTreeMap<String, String>>;
 
 async fn serve(router: Router) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
@@ -40,7 +40,7 @@ fn dag(number: usize) -> String {
 /// Starts a mock Airflow with these DAGs, and returns the arguments to discover them. The mock returns
 /// shorter pages than requested.
 async fn airflow(dags: Range<usize>) -> String {
-    let page = move |Query(asked): Asked| async move {
+    let page = move |Query(asked): QueryParameters| async move {
         let one = |number| json!({"dag_id": dag(number), "is_paused": false, "is_stale": false, "has_import_errors": false});
         let page: Vec<Value> =
             dags.clone().skip(asked["offset"].parse().expect("a number")).take(70).map(one).collect();
@@ -59,20 +59,24 @@ fn discover(home: &Path, arguments: &str, code: i32, words: &str) -> String {
     let before = read();
     let done = quorate().current_dir(home).args(["targets", "discover"]).args(arguments.split(' ')).output();
     let done = done.expect("the binary starts");
-    let said = String::from_utf8([done.stdout, done.stderr].concat()).expect("it is text");
-    assert!(done.status.code() == Some(code) && said.contains(words), "{arguments}: {}: {said}", done.status);
+    let output = String::from_utf8([done.stdout, done.stderr].concat()).expect("it is text");
+    assert!(
+        done.status.code() == Some(code) && output.contains(words),
+        "{arguments}: {}: {output}",
+        done.status
+    );
     assert_eq!(read() != before, code == 0 && arguments.contains("--write"), "{arguments}");
     read()
 }
 
 #[track_caller]
-fn says(said: &str, words: &str) {
-    assert!(said.contains(words), "no {words:?} in {said}");
+fn assert_contains(output: &str, words: &str) {
+    assert!(output.contains(words), "no {words:?} in {output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_engine_is_listed_to_its_end_and_nothing_is_written_on_a_doubtful_answer() {
-    let deployments = |headers: HeaderMap, Query(asked): Asked| async move {
+async fn discovery_reads_all_pages_and_writes_nothing_after_a_suspicious_response() {
+    let deployments = |headers: HeaderMap, Query(asked): QueryParameters| async move {
         let login = headers["authorization"].to_str().expect("it is text").to_owned();
         let (name, next) = if asked["continue"] == "a+/=" { ("second", "") } else { ("first", "a+/=") };
         let item = json!({"metadata": {"namespace": "data", "name": name}, "spec": {"replicas": 0}});
@@ -102,7 +106,7 @@ async fn each_engine_is_listed_to_its_end_and_nothing_is_written_on_a_doubtful_a
         .route("/broken/graphql", post(Json(json!({"data": limits(json!([])), "errors": ["no database"]}))))
         .route("/empty/graphql", post(Json(json!({"data": limits(json!([]))}))))
         .route("/api/v2/dags", get(Json(json!({"dags": [], "total_entries": 3}))));
-    let (url, home) = (serve(engines).await, folder());
+    let (url, home) = (serve(engines).await, temp_directory());
     fs::write(home.path().join("policy.toml"), EXAMPLE).expect("the test has write access");
     replace_private_file(&home.path().join("token"), b"sesame\n").expect("the test has write access");
     let rows = [
@@ -129,7 +133,7 @@ async fn each_engine_is_listed_to_its_end_and_nothing_is_written_on_a_doubtful_a
 }
 
 /// Has three owners sign an unchanged root, and submits it.
-fn begin_next_epoch(cluster: &Cluster, run: impl Fn(&str) -> String) {
+fn start_next_epoch(cluster: &ManualCluster, run: impl Fn(&str) -> String) {
     run("cluster propose next.toml --root root.json");
     let proposed = run("cluster propose next.toml --root root.json");
     let fingerprint =
@@ -142,20 +146,23 @@ fn begin_next_epoch(cluster: &Cluster, run: impl Fn(&str) -> String) {
 }
 
 /// Posts telemetry that reports three failed runs for each of these DAGs.
-fn fail(cluster: &Cluster, dags: &[&String]) {
+fn post_failed_runs(cluster: &ManualCluster, dags: &[&String]) {
     let sample = |dag| {
         let attributes = json!({"dag_id": dag, "run_type": "scheduled"});
         json!({"name": "airflow.dagrun.duration.failed", "kind": "increase", "value": 3, "at_ms": wall_clock(), "attributes": attributes})
     };
     let body =
         json!({"source": "airflow", "samples": dags.iter().map(sample).collect::<Vec<_>>()}).to_string();
-    cluster.http.iter().for_each(|door| http::post_in_haste(*door, "/v1/samples", body.as_bytes()));
+    cluster
+        .http
+        .iter()
+        .for_each(|endpoint| http::post_best_effort(*endpoint, "/v1/samples", body.as_bytes()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dozen_lines_serve_a_fleet_from_its_founding_into_the_next_epoch() {
+async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() {
     let count: usize = std::env::var("QUORATE_FLEET").map_or(300, |count| count.parse().expect("a number"));
-    let (desk, half) = (folder(), count / 2);
+    let (desk, half) = (temp_directory(), count / 2);
     let home = desk.path();
     fs::write(home.join("policy.toml"), EXAMPLE).expect("the test has write access");
     let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
@@ -164,47 +171,54 @@ async fn a_dozen_lines_serve_a_fleet_from_its_founding_into_the_next_epoch() {
     let text = text.replace(", mode = \"shadow\"", "");
     fs::write(home.join("policy.toml"), &text).expect("the test has write access");
     let window = count.div_ceil(1000);
-    let cycle =
-        format!("[cycle]\nwindow = '{window}s'\nactivation_limit = '1m'\ncheckpoint_interval = {INTERVAL}\n");
-    let mut cluster = Cluster::found_with(&(cycle + &text), "1", &[None, None, None, None]);
+    let cycle = format!(
+        "[cycle]\nwindow = '{window}s'\nactivation_limit = '1m'\ncheckpoint_interval = {CHECKPOINT_INTERVAL}\n"
+    );
+    let mut cluster = ManualCluster::create_with_policies(&(cycle + &text), "1", &[None, None, None, None]);
     (0..3).for_each(|place| cluster.start(place));
     let (replicas, layout) = (cluster.http.clone(), cluster.layout.clone());
-    let run = |command: &str| asking(&replicas[..3], home, &[], command);
+    let run = |command: &str| run_with_replicas(&replicas[..3], home, &[], command);
     fs::copy(layout.root(), home.join("root.json")).expect("the test has write access");
 
     // Replace half of the DAGs in one request, which exceeds the size limit for all other documents.
     let arguments = format!("{} --write", airflow(half..half + count).await);
     discover(home, &arguments, 0, &format!("{half} to add in shadow, {half} to remove"));
-    says(&run("policy diff policy.toml --root root.json"), &format!("in shadow: {half}; {half} new"));
+    assert_contains(
+        &run("policy diff policy.toml --root root.json"),
+        &format!("in shadow: {half}; {half} new"),
+    );
     for (operator, words) in ["2 more owners", "1 more owner", "in force"].into_iter().enumerate() {
         let key = layout.operator_key(operator);
-        says(
+        assert_contains(
             &run(&format!("policy apply policy.toml --root root.json --operator-key {}", key.display())),
             words,
         );
     }
 
     let (old, new, quiet) = (dag(half), dag(count), dag(half + 1));
-    let target = |cluster: &Cluster, place, dag: &str| {
+    let target = |cluster: &ManualCluster, place, dag: &str| {
         cluster.status(place)?.targets.into_iter().find(|target| target.target.as_str().ends_with(dag))
     };
-    let planned = |cluster: &Cluster, place, dag: &String| {
+    let planned = |cluster: &ManualCluster, place, dag: &String| {
         cluster.eventually("a plan", || {
-            fail(cluster, &[dag, &new]);
+            post_failed_runs(cluster, &[dag, &new]);
             Some(target(cluster, place, dag)?.plan).filter(|plan| *plan != Digest::ZERO)
         })
     };
     let plan = planned(&cluster, 0, &old);
     let replica = format!("--replica http://{}", replicas[0]);
     let checked = run(&format!("policy check policy.toml {replica}"));
-    says(&checked, &format!("{old} finds 1 series\n    airflow.dagrun.duration.failed{{dag_id=\"{old}\""));
-    says(&checked, &format!("each of {} of the {count} instances", count - 2));
+    assert_contains(
+        &checked,
+        &format!("{old} finds 1 series\n    airflow.dagrun.duration.failed{{dag_id=\"{old}\""),
+    );
+    assert_contains(&checked, &format!("each of {} of the {count} instances", count - 2));
     run(&format!("plan evidence {plan} {replica} --write bundle"));
-    says(&run(&format!("plan replay {plan} --bundle bundle")), &old);
+    assert_contains(&run(&format!("plan replay {plan} --bundle bundle")), &old);
     let explained = run(&format!("plan explain {plan} --bundle bundle"));
-    says(&explained, &format!("plan for airflow/dag/{old}: running -> paused"));
-    says(&explained, &format!("{} more instances", count - 1));
-    says(
+    assert_contains(&explained, &format!("plan for airflow/dag/{old}: running -> paused"));
+    assert_contains(&explained, &format!("{} more instances", count - 1));
+    assert_contains(
         &run(&format!("plan explain --bundle bundle --target */{new}")),
         &format!("keeps-failing@airflow/dag/{new}"),
     );
@@ -212,13 +226,13 @@ async fn a_dozen_lines_serve_a_fleet_from_its_founding_into_the_next_epoch() {
         cluster.eventually("advice", || target(&cluster, 0, &new).filter(|new| !new.advice.is_empty()));
     assert_eq!(advised.plan, Digest::ZERO);
 
-    let height = cluster.checkpoints(0, 2);
+    let height = cluster.wait_for_checkpoints(0, 2);
     cluster.start(3);
-    cluster.agree_above(3, 0, height);
-    begin_next_epoch(&cluster, run);
+    cluster.wait_for_agreement_above(3, 0, height);
+    start_next_epoch(&cluster, run);
     cluster.eventually("the next epoch", || cluster.status(3).filter(|status| status.epoch == Epoch::new(2)));
     planned(&cluster, 3, &quiet);
-    says(&run("policy diff policy.toml --root root.json"), "in force");
+    assert_contains(&run("policy diff policy.toml --root root.json"), "in force");
     let status = quorate().arg("status").env("QUORATE_REPLICAS", format!("http://{}", replicas[3])).output();
     let status = String::from_utf8(status.expect("the binary starts").stdout).expect("it is text");
     assert!(status.contains("policies: ") && status.lines().count() < 100, "{status}");

@@ -19,13 +19,13 @@ use axum::{
     routing::{get, post},
 };
 use quorate_api::{
-    entrance::{Entrance, EntranceConfig},
-    tokens::{ListedToken, Scope, Token, add_token, revoke_token},
+    listener::{ApiListener, ListenerConfig},
+    tokens::{ListedToken, Token, TokenScope, add_token, revoke_token},
 };
 use quorate_runtime::{
     http::{
-        client::{ClientSettings, HttpAnswer, HttpClient, HttpError},
-        server::{Bounds, Cut, HttpCounters, Server, Tls, TlsFiles, listen},
+        client::{ClientSettings, HttpClient, HttpError, HttpResponse},
+        server::{HttpCounters, Server, ServerLimits, TerminationReason, Tls, TlsFiles, listen},
     },
     lifecycle::END_WITH_PARENT,
 };
@@ -39,7 +39,7 @@ use tokio::{
 
 /// The timeout for a condition to become true. It is generous so that a loaded machine does not cause
 /// failures.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A short server timeout that tests expect to expire.
 const SHORT: Duration = Duration::from_millis(200);
@@ -50,15 +50,15 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// A response size that exceeds the socket buffers on both sides.
 const LARGE: usize = 64 * 1024 * 1024;
 
-struct Running {
+struct HttpTestServer {
     address: SocketAddr,
     counters: Arc<HttpCounters>,
     stop: watch::Sender<bool>,
-    ended: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
-impl Running {
-    async fn start(bounds: Bounds, tls: Option<Tls>) -> Self {
+impl HttpTestServer {
+    async fn start(bounds: ServerLimits, tls: Option<Tls>) -> Self {
         let router = Router::new()
             .route("/", get(async || "here"))
             .route("/echo", post(async |body: Bytes| body))
@@ -71,8 +71,8 @@ impl Running {
         let (stop, stopping) = watch::channel(false);
         let server = Server { bounds, tls, ..Server::default() };
         let counters = Arc::clone(&server.counters);
-        let ended = tokio::spawn(server.serve(listener, router, stopping));
-        Self { address, counters, stop, ended }
+        let task = tokio::spawn(server.serve(listener, router, stopping));
+        Self { address, counters, stop, task }
     }
 
     async fn connect(&self) -> TcpStream {
@@ -86,19 +86,23 @@ impl Running {
         read_to_close(&mut stream).await
     }
 
-    async fn counted(&self, cut: Cut, at_least: u64) {
+    async fn wait_for_count(&self, cut: TerminationReason, at_least: u64) {
         let counted = async {
-            while self.counters.of(cut) < at_least {
+            while self.counters.terminations(cut) < at_least {
                 sleep(PAUSE).await;
             }
         };
-        let waited = timeout(PATIENCE, counted).await;
-        assert!(waited.is_ok(), "{cut:?} was counted {} times, not {at_least}", self.counters.of(cut));
+        let waited = timeout(TIMEOUT, counted).await;
+        assert!(
+            waited.is_ok(),
+            "{cut:?} was counted {} times, not {at_least}",
+            self.counters.terminations(cut)
+        );
     }
 
     async fn stop(self) {
         self.stop.send_replace(true);
-        timeout(PATIENCE, self.ended).await.expect("the server stops").expect("it does not panic");
+        timeout(TIMEOUT, self.task).await.expect("the server stops").expect("it does not panic");
         assert_eq!(self.counters.open_connections(), 0, "a connection outlived its server");
     }
 }
@@ -106,7 +110,7 @@ impl Running {
 /// Reads until the connection is closed or fails, and returns everything received.
 async fn read_to_close(stream: &mut TcpStream) -> String {
     let mut read = Vec::new();
-    let end = timeout(PATIENCE, stream.read_to_end(&mut read)).await;
+    let end = timeout(TIMEOUT, stream.read_to_end(&mut read)).await;
     assert!(end.is_ok(), "the connection is still open after {:?}", String::from_utf8_lossy(&read));
     String::from_utf8_lossy(&read).into_owned()
 }
@@ -116,7 +120,7 @@ async fn read_until(stream: &mut TcpStream, text: &str) -> String {
     let mut read = String::new();
     while !read.contains(text) {
         let mut bytes = [0; 4096];
-        let count = timeout(PATIENCE, stream.read(&mut bytes))
+        let count = timeout(TIMEOUT, stream.read(&mut bytes))
             .await
             .expect("data arrives before the timeout")
             .expect("the read succeeds");
@@ -131,8 +135,8 @@ fn post_head(path: &str, more: &str) -> String {
 }
 
 #[tokio::test]
-async fn requests_that_are_too_large_or_none_at_all_get_the_fitting_status() {
-    let running = Running::start(Bounds::default(), None).await;
+async fn oversized_and_malformed_requests_get_the_right_status() {
+    let running = HttpTestServer::start(ServerLimits::default(), None).await;
     let get = |target: &str, more: &str| format!("GET {target} HTTP/1.1\r\nhost: x\r\n{more}\r\n");
     let fields = |count: usize| (0..count).map(|n| format!("f{n}: x\r\n")).collect::<String>();
     let chunked = |body: &str| post_head("/echo", "transfer-encoding: chunked\r\n") + body;
@@ -142,48 +146,83 @@ async fn requests_that_are_too_large_or_none_at_all_get_the_fitting_status() {
         ("no such route", get("/nowhere", close), 404, None),
         ("another method", post_head("/", close), 405, None),
         ("many fields", get("/", &(fields(62) + close)), 200, None),
-        ("too many fields", get("/", &(fields(64) + close)), 431, Some(Cut::HeadTooLarge)),
-        ("a long field", get("/", &format!("f: {}\r\n", "x".repeat(40_000))), 431, Some(Cut::HeadTooLarge)),
-        ("a long target", get(&format!("/?{}", "x".repeat(9_000)), close), 414, Some(Cut::TargetTooLong)),
-        ("a very long target", get(&format!("/{}", "x".repeat(70_000)), ""), 431, Some(Cut::HeadTooLarge)),
-        ("no request", "HELLO\r\n\r\n".to_owned(), 400, Some(Cut::Malformed)),
-        ("no version", "GET /\r\n\r\n".to_owned(), 400, Some(Cut::Malformed)),
-        ("another version", "GET / HTTP/3.0\r\n\r\n".to_owned(), 400, Some(Cut::Malformed)),
-        ("HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_owned(), 0, Some(Cut::Malformed)),
-        ("TLS", "\u{16}\u{3}\u{1}\0\u{5}\u{1}\0\0\u{1}\u{3}".to_owned(), 400, Some(Cut::Malformed)),
-        ("a space in a field's name", get("/", "bad name: x\r\n"), 400, Some(Cut::Malformed)),
-        ("a folded field", get("/", "a: b\r\n c\r\n"), 400, Some(Cut::Malformed)),
-        ("a null", get("/", "a: b\0\r\n"), 400, Some(Cut::Malformed)),
-        ("no length", post_head("/echo", "content-length: x\r\n"), 400, Some(Cut::Malformed)),
-        ("a signed length", post_head("/echo", "content-length: +4\r\n"), 400, Some(Cut::Malformed)),
+        ("too many fields", get("/", &(fields(64) + close)), 431, Some(TerminationReason::HeadTooLarge)),
+        (
+            "a long field",
+            get("/", &format!("f: {}\r\n", "x".repeat(40_000))),
+            431,
+            Some(TerminationReason::HeadTooLarge),
+        ),
+        (
+            "a long target",
+            get(&format!("/?{}", "x".repeat(9_000)), close),
+            414,
+            Some(TerminationReason::TargetTooLong),
+        ),
+        (
+            "a very long target",
+            get(&format!("/{}", "x".repeat(70_000)), ""),
+            431,
+            Some(TerminationReason::HeadTooLarge),
+        ),
+        ("no request", "HELLO\r\n\r\n".to_owned(), 400, Some(TerminationReason::Malformed)),
+        ("no version", "GET /\r\n\r\n".to_owned(), 400, Some(TerminationReason::Malformed)),
+        ("another version", "GET / HTTP/3.0\r\n\r\n".to_owned(), 400, Some(TerminationReason::Malformed)),
+        ("HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_owned(), 0, Some(TerminationReason::Malformed)),
+        (
+            "TLS",
+            "\u{16}\u{3}\u{1}\0\u{5}\u{1}\0\0\u{1}\u{3}".to_owned(),
+            400,
+            Some(TerminationReason::Malformed),
+        ),
+        ("a space in a field's name", get("/", "bad name: x\r\n"), 400, Some(TerminationReason::Malformed)),
+        ("a folded field", get("/", "a: b\r\n c\r\n"), 400, Some(TerminationReason::Malformed)),
+        ("a null", get("/", "a: b\0\r\n"), 400, Some(TerminationReason::Malformed)),
+        ("no length", post_head("/echo", "content-length: x\r\n"), 400, Some(TerminationReason::Malformed)),
+        (
+            "a signed length",
+            post_head("/echo", "content-length: +4\r\n"),
+            400,
+            Some(TerminationReason::Malformed),
+        ),
         (
             "two lengths",
             post_head("/echo", "content-length: 4\r\ncontent-length: 5\r\n"),
             400,
-            Some(Cut::Malformed),
+            Some(TerminationReason::Malformed),
         ),
-        ("an unknown coding", post_head("/echo", "transfer-encoding: gzip\r\n"), 400, Some(Cut::Malformed)),
+        (
+            "an unknown coding",
+            post_head("/echo", "transfer-encoding: gzip\r\n"),
+            400,
+            Some(TerminationReason::Malformed),
+        ),
         ("a chunk of no size", chunked("x\r\n"), 400, None),
-        ("a large length", post_head("/echo", "content-length: 6000000\r\n"), 413, Some(Cut::BodyTooLarge)),
+        (
+            "a large length",
+            post_head("/echo", "content-length: 6000000\r\n"),
+            413,
+            Some(TerminationReason::BodyTooLarge),
+        ),
         ("large chunks", chunked(&format!("{:x}\r\n{}", 6_000_000, "x".repeat(6_000_000))), 413, None),
     ];
     for (what, bytes, status, cut) in rows {
-        let before = cut.map(|cut| running.counters.of(cut));
+        let before = cut.map(|cut| running.counters.terminations(cut));
         let answer = running.exchange(bytes.as_bytes()).await;
         let line = answer.lines().next().unwrap_or_default();
         // The server sends no response to a client that could not parse it.
         let expected = if status == 0 { String::new() } else { format!("HTTP/1.1 {status} ") };
         assert!(line.starts_with(&expected) && line.is_empty() == (status == 0), "{what}: {line:?}");
         if let (Some(cut), Some(before)) = (cut, before) {
-            running.counted(cut, before + 1).await;
+            running.wait_for_count(cut, before + 1).await;
         }
     }
     running.stop().await;
 }
 
 #[tokio::test]
-async fn old_pipelining_and_closing_clients_are_served() {
-    let running = Running::start(Bounds::default(), None).await;
+async fn http_1_0_pipelining_and_expect_continue_clients_are_served() {
+    let running = HttpTestServer::start(ServerLimits::default(), None).await;
     let answer = running.exchange(b"GET / HTTP/1.0\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.0 200 ") && answer.ends_with("here"), "{answer}");
     let mut pipelined = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n".repeat(5);
@@ -204,8 +243,8 @@ async fn old_pipelining_and_closing_clients_are_served() {
 }
 
 #[tokio::test]
-async fn a_client_that_still_writes_gets_an_early_answer_and_nothing_of_its_body_is_a_request() {
-    let running = Running::start(Bounds::default(), None).await;
+async fn a_client_that_is_still_writing_gets_an_early_response_and_its_body_is_never_parsed_as_a_request() {
+    let running = HttpTestServer::start(ServerLimits::default(), None).await;
     // The larger request is rejected based on its headers. An exporter with no batch size limit sends
     // requests of this size.
     for (requests, status, end) in [(50_000, 200, "not read"), (1_400_000, 413, "the body is too large\"}")] {
@@ -219,7 +258,7 @@ async fn a_client_that_still_writes_gets_an_early_answer_and_nothing_of_its_body
 }
 
 /// The behaviour of a slow client.
-enum Slow {
+enum SlowClientBehaviour {
     /// Sends the text and then stays idle.
     Rests(String),
     /// Sends the first string, then repeats the second one slowly and forever.
@@ -231,55 +270,93 @@ enum Slow {
 }
 
 #[tokio::test]
-async fn slow_clients_are_ended_by_the_bound_that_they_outstay() {
-    let usual = Bounds::default;
+async fn slow_clients_are_disconnected_by_the_timeout_that_they_exceed() {
+    let usual = ServerLimits::default;
     let half_head = || "GET / HTTP/1.1\r\nhost:".to_owned();
     let body_head = || post_head("/echo", "content-length: 1000\r\n");
     let rows = [
-        (Slow::Rests(String::new()), Bounds { header: SHORT, ..usual() }, Cut::HeaderTimeout, ""),
-        (Slow::Rests(half_head()), Bounds { header: SHORT, ..usual() }, Cut::HeaderTimeout, ""),
-        (Slow::Trickles(half_head(), "x"), Bounds { header: SHORT, ..usual() }, Cut::HeaderTimeout, ""),
         (
-            Slow::Rests("GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
-            Bounds { idle: SHORT, ..usual() },
-            Cut::IdleTimeout,
+            SlowClientBehaviour::Rests(String::new()),
+            ServerLimits { header: SHORT, ..usual() },
+            TerminationReason::HeaderTimeout,
+            "",
+        ),
+        (
+            SlowClientBehaviour::Rests(half_head()),
+            ServerLimits { header: SHORT, ..usual() },
+            TerminationReason::HeaderTimeout,
+            "",
+        ),
+        (
+            SlowClientBehaviour::Trickles(half_head(), "x"),
+            ServerLimits { header: SHORT, ..usual() },
+            TerminationReason::HeaderTimeout,
+            "",
+        ),
+        (
+            SlowClientBehaviour::Rests("GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
+            ServerLimits { idle: SHORT, ..usual() },
+            TerminationReason::IdleTimeout,
             "200",
         ),
         (
-            Slow::Trickles("GET / HTTP/1.1\r\nhost: x\r\n\r\nGET / HTTP/1.1\r\na:".to_owned(), "x"),
-            Bounds { header: SHORT, ..usual() },
-            Cut::HeaderTimeout,
+            SlowClientBehaviour::Trickles(
+                "GET / HTTP/1.1\r\nhost: x\r\n\r\nGET / HTTP/1.1\r\na:".to_owned(),
+                "x",
+            ),
+            ServerLimits { header: SHORT, ..usual() },
+            TerminationReason::HeaderTimeout,
             "200",
         ),
-        (Slow::Rests(body_head()), Bounds { body_stall: SHORT, ..usual() }, Cut::BodyStalled, "408"),
-        (Slow::Trickles(body_head(), "x"), Bounds { body: SHORT, ..usual() }, Cut::BodyTimeout, "408"),
         (
-            Slow::Trickles(post_head("/echo", "transfer-encoding: chunked\r\n"), "1\r\nx\r\n"),
-            Bounds { body: SHORT, ..usual() },
-            Cut::BodyTimeout,
+            SlowClientBehaviour::Rests(body_head()),
+            ServerLimits { body_stall: SHORT, ..usual() },
+            TerminationReason::BodyStalled,
             "408",
         ),
         (
-            Slow::Rests("GET /never HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
-            Bounds { request: SHORT, idle: SHORT, ..usual() },
-            Cut::RequestTimeout,
+            SlowClientBehaviour::Trickles(body_head(), "x"),
+            ServerLimits { body: SHORT, ..usual() },
+            TerminationReason::BodyTimeout,
+            "408",
+        ),
+        (
+            SlowClientBehaviour::Trickles(post_head("/echo", "transfer-encoding: chunked\r\n"), "1\r\nx\r\n"),
+            ServerLimits { body: SHORT, ..usual() },
+            TerminationReason::BodyTimeout,
+            "408",
+        ),
+        (
+            SlowClientBehaviour::Rests("GET /never HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
+            ServerLimits { request: SHORT, idle: SHORT, ..usual() },
+            TerminationReason::RequestTimeout,
             "503",
         ),
         (
-            Slow::Rests("GET /never?after=1&wait=9 HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
-            Bounds { long_poll: SHORT, idle: SHORT, ..usual() },
-            Cut::RequestTimeout,
+            SlowClientBehaviour::Rests("GET /never?after=1&wait=9 HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
+            ServerLimits { long_poll: SHORT, idle: SHORT, ..usual() },
+            TerminationReason::RequestTimeout,
             "503",
         ),
-        (Slow::NeverReads, Bounds { answer_stall: SHORT, ..usual() }, Cut::AnswerNotTaken, ""),
-        (Slow::SipsTheAnswer, Bounds { answer: SHORT, ..usual() }, Cut::AnswerNotTaken, "200"),
+        (
+            SlowClientBehaviour::NeverReads,
+            ServerLimits { answer_stall: SHORT, ..usual() },
+            TerminationReason::AnswerNotTaken,
+            "",
+        ),
+        (
+            SlowClientBehaviour::SipsTheAnswer,
+            ServerLimits { answer: SHORT, ..usual() },
+            TerminationReason::AnswerNotTaken,
+            "200",
+        ),
     ];
     for (row, (slow, bounds, cut, status)) in rows.into_iter().enumerate() {
-        let running = Running::start(bounds, None).await;
+        let running = HttpTestServer::start(bounds, None).await;
         let mut stream = running.connect().await;
-        let answer = timeout(PATIENCE, be_slow(&mut stream, slow)).await;
+        let answer = timeout(TIMEOUT, run_slow_client(&mut stream, slow)).await;
         let answer = answer.unwrap_or_else(|_| panic!("row {row}: the connection was never closed"));
-        running.counted(cut, 1).await;
+        running.wait_for_count(cut, 1).await;
         let found = answer.split(' ').nth(1).unwrap_or_default();
         assert_eq!(found, status, "row {row}: {}", answer.chars().take(100).collect::<String>());
         running.stop().await;
@@ -287,14 +364,14 @@ async fn slow_clients_are_ended_by_the_bound_that_they_outstay() {
 }
 
 /// Acts as a slow client and returns the data that it read before the connection closed.
-async fn be_slow(stream: &mut TcpStream, slow: Slow) -> String {
+async fn run_slow_client(stream: &mut TcpStream, slow: SlowClientBehaviour) -> String {
     let send = async |stream: &mut TcpStream, text: &str| stream.write_all(text.as_bytes()).await;
     match slow {
-        Slow::Rests(text) => {
+        SlowClientBehaviour::Rests(text) => {
             send(stream, &text).await.expect("the server reads");
             read_to_close(stream).await
         }
-        Slow::Trickles(text, again) => {
+        SlowClientBehaviour::Trickles(text, again) => {
             send(stream, &text).await.expect("the server reads");
             let (mut reading, mut writing) = stream.split();
             let mut read = Vec::new();
@@ -307,11 +384,11 @@ async fn be_slow(stream: &mut TcpStream, slow: Slow) -> String {
             let _ = tokio::join!(reading.read_to_end(&mut read), trickle);
             String::from_utf8_lossy(&read).into_owned()
         }
-        Slow::NeverReads => {
+        SlowClientBehaviour::NeverReads => {
             send(stream, "GET /large HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("the server reads");
             String::new()
         }
-        Slow::SipsTheAnswer => {
+        SlowClientBehaviour::SipsTheAnswer => {
             send(stream, "GET /large HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("the server reads");
             let (mut read, mut sip) = (Vec::new(), [0; 1024]);
             while let Ok(count @ 1..) = stream.read(&mut sip).await {
@@ -324,17 +401,18 @@ async fn be_slow(stream: &mut TcpStream, slow: Slow) -> String {
 }
 
 #[tokio::test]
-async fn a_large_answer_reaches_whoever_takes_it() {
-    let bounds = Bounds { answer_stall: PATIENCE, answer: PATIENCE, ..Bounds::default() };
-    let running = Running::start(bounds, None).await;
+async fn a_large_response_reaches_a_client_that_reads_it() {
+    let bounds = ServerLimits { answer_stall: TIMEOUT, answer: TIMEOUT, ..ServerLimits::default() };
+    let running = HttpTestServer::start(bounds, None).await;
     let answer = running.exchange(b"GET /large HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert_eq!(answer.len() - answer.find("\r\n\r\n").expect("a head") - 4, LARGE);
     running.stop().await;
 }
 
 #[tokio::test]
-async fn lineage_that_is_not_answered_in_time_is_not_invited_again() {
-    let running = Running::start(Bounds { request: SHORT, ..Bounds::default() }, None).await;
+async fn a_timed_out_lineage_request_gets_429_without_retry_after() {
+    let running =
+        HttpTestServer::start(ServerLimits { request: SHORT, ..ServerLimits::default() }, None).await;
     let mut stream = running.connect().await;
     let request = b"GET /api/v1/lineage HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     stream.write_all(request).await.expect("the server reads");
@@ -343,9 +421,9 @@ async fn lineage_that_is_not_answered_in_time_is_not_invited_again() {
 }
 
 #[tokio::test]
-async fn one_address_cannot_take_all_connections_and_all_addresses_not_more_than_there_are() {
-    let bounds = Bounds { connections: 3, connections_per_address: 2, ..Bounds::default() };
-    let running = Running::start(bounds, None).await;
+async fn per_address_and_total_connection_limits_are_enforced() {
+    let bounds = ServerLimits { connections: 3, connections_per_address: 2, ..ServerLimits::default() };
+    let running = HttpTestServer::start(bounds, None).await;
     let from = async |address: [u8; 4]| {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.bind((address, 0).into()).expect("all of 127/8 is this machine");
@@ -364,30 +442,36 @@ async fn one_address_cannot_take_all_connections_and_all_addresses_not_more_than
     let held = [from([127, 0, 0, 1]).await, from([127, 0, 0, 1]).await];
     let refused = asks(from([127, 0, 0, 1]).await).await;
     assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains("retry-after: "), "{refused}");
-    assert_eq!((running.counters.of(Cut::AddressFull), running.counters.of(Cut::Full)), (1, 0));
+    assert_eq!(
+        (
+            running.counters.terminations(TerminationReason::AddressFull),
+            running.counters.terminations(TerminationReason::Full)
+        ),
+        (1, 0)
+    );
     let mut other = from([127, 0, 0, 2]).await;
     other.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("the server reads");
     read_until(&mut other, "here").await;
     assert!(asks(from([127, 0, 0, 3]).await).await.starts_with("HTTP/1.1 503 "));
-    assert_eq!(running.counters.of(Cut::Full), 1);
+    assert_eq!(running.counters.terminations(TerminationReason::Full), 1);
     drop(held);
     // Permits are released as soon as the server detects that the connections are closed.
     let again = async {
-        while !running_answers(&running).await {
+        while !server_responds(&running).await {
             sleep(PAUSE).await;
         }
     };
-    timeout(PATIENCE, again).await.expect("the permits of closed connections are released");
+    timeout(TIMEOUT, again).await.expect("the permits of closed connections are released");
     running.stop().await;
 }
 
-async fn running_answers(running: &Running) -> bool {
+async fn server_responds(running: &HttpTestServer) -> bool {
     running.exchange(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.ends_with("here")
 }
 
 #[tokio::test]
-async fn a_shutdown_is_not_held_up_by_whoever_is_slow() {
-    let running = Running::start(Bounds { drain: SHORT, ..Bounds::default() }, None).await;
+async fn slow_clients_do_not_delay_shutdown() {
+    let running = HttpTestServer::start(ServerLimits { drain: SHORT, ..ServerLimits::default() }, None).await;
     let mut open = Vec::new();
     let body = post_head("/echo", "content-length: 9\r\n");
     for text in
@@ -406,9 +490,13 @@ async fn a_shutdown_is_not_held_up_by_whoever_is_slow() {
             sleep(PAUSE).await;
         }
     };
-    timeout(PATIENCE, connected).await.expect("all are accepted");
+    timeout(TIMEOUT, connected).await.expect("all are accepted");
     running.stop().await;
-    assert!(counters.of(Cut::Stopped) >= 3, "{}", counters.of(Cut::Stopped));
+    assert!(
+        counters.terminations(TerminationReason::Stopped) >= 3,
+        "{}",
+        counters.terminations(TerminationReason::Stopped)
+    );
     assert_eq!(read_to_close(&mut served).await, "", "an idle connection is closed, not reset");
 }
 
@@ -417,70 +505,76 @@ fn tls_file(name: &str) -> PathBuf {
 }
 
 /// Copies a test certificate and its key into the directory. Only the current user can read the key.
-fn put_certificate(folder: &Path, name: &str) -> TlsFiles {
-    let files = TlsFiles { certificate: folder.join("server.pem"), key: folder.join("server.key") };
+fn put_certificate(directory: &Path, name: &str) -> TlsFiles {
+    let files = TlsFiles { certificate: directory.join("server.pem"), key: directory.join("server.key") };
     fs::copy(tls_file(&format!("{name}.pem")), &files.certificate).expect("the directory is writable");
     fs::copy(tls_file(&format!("{name}.key")), &files.key).expect("the directory is writable");
     fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).expect("the test has write access");
     files
 }
 
-async fn ask(running: &Running, ca: Option<&str>, host: &str) -> Result<HttpAnswer, HttpError> {
+async fn https_get(
+    running: &HttpTestServer,
+    ca: Option<&str>,
+    host: &str,
+) -> Result<HttpResponse, HttpError> {
     let settings = ClientSettings { ca: ca.map(tls_file), ..ClientSettings::default() };
     let client = HttpClient::with(&settings).expect("the files are there");
     let address = format!("https://{host}:{}/", running.address.port());
-    let bounds = quorate_runtime::http::client::Bounds { timeout: PATIENCE, body_bytes: 100 };
+    let bounds = quorate_runtime::http::client::ResponseLimits { timeout: TIMEOUT, body_bytes: 100 };
     client.get(&address, bounds).await
 }
 
 #[tokio::test]
-async fn a_client_trusts_only_its_authority_and_the_name_that_it_asked_for() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let tls = || Tls::start(put_certificate(folder.path(), "local")).expect("the files are right");
-    let running = Running::start(Bounds::default(), Some(tls())).await;
+async fn a_client_trusts_only_its_ca_and_the_requested_host_name() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let tls = || Tls::start(put_certificate(directory.path(), "local")).expect("the files are right");
+    let running = HttpTestServer::start(ServerLimits::default(), Some(tls())).await;
     for host in ["127.0.0.1", "localhost"] {
-        let answer = ask(&running, Some("ca.pem"), host).await.expect("it is trusted");
+        let answer = https_get(&running, Some("ca.pem"), host).await.expect("it is trusted");
         assert_eq!(answer.body.as_ref(), b"here");
     }
     // The server's certificate is signed neither by a system CA nor by the unrelated certificate.
     for ca in [None, Some("elsewhere.pem")] {
-        let refused = ask(&running, ca, "127.0.0.1").await;
+        let refused = https_get(&running, ca, "127.0.0.1").await;
         assert!(matches!(refused, Err(HttpError::Untrusted { .. })), "{refused:?}");
     }
-    running.counted(Cut::HandshakeFailed, 2).await;
+    running.wait_for_count(TerminationReason::HandshakeFailed, 2).await;
     assert_eq!(running.exchange(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.find("200"), None);
-    running.counted(Cut::HandshakeFailed, 3).await;
+    running.wait_for_count(TerminationReason::HandshakeFailed, 3).await;
     running.stop().await;
-    let impatient = Running::start(Bounds { handshake: SHORT, ..Bounds::default() }, Some(tls())).await;
+    let impatient =
+        HttpTestServer::start(ServerLimits { handshake: SHORT, ..ServerLimits::default() }, Some(tls()))
+            .await;
     assert_eq!(impatient.exchange(b"").await, "");
-    impatient.counted(Cut::HandshakeTimeout, 1).await;
+    impatient.wait_for_count(TerminationReason::HandshakeTimeout, 1).await;
     impatient.stop().await;
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_in_use_without_a_restart_and_a_broken_one_never() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let tls = Tls::start(put_certificate(folder.path(), "elsewhere")).expect("the files are right");
-    let running = Running::start(Bounds::default(), Some(tls)).await;
-    let refused = ask(&running, Some("ca.pem"), "127.0.0.1").await;
+async fn a_new_certificate_is_reloaded_without_a_restart_and_an_invalid_one_is_ignored() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let tls = Tls::start(put_certificate(directory.path(), "elsewhere")).expect("the files are right");
+    let running = HttpTestServer::start(ServerLimits::default(), Some(tls)).await;
+    let refused = https_get(&running, Some("ca.pem"), "127.0.0.1").await;
     assert!(matches!(refused, Err(HttpError::Untrusted { .. })), "another name: {refused:?}");
-    put_certificate(folder.path(), "local");
+    put_certificate(directory.path(), "local");
     let trusted = async {
-        while ask(&running, Some("ca.pem"), "127.0.0.1").await.is_err() {
+        while https_get(&running, Some("ca.pem"), "127.0.0.1").await.is_err() {
             sleep(PAUSE).await;
         }
     };
-    timeout(PATIENCE, trusted).await.expect("the new certificate is in use");
-    fs::write(folder.path().join("server.pem"), "broken").expect("the directory is writable");
+    timeout(TIMEOUT, trusted).await.expect("the new certificate is in use");
+    fs::write(directory.path().join("server.pem"), "broken").expect("the directory is writable");
     // After two reload checks, the server still uses the last valid certificate.
     sleep(Duration::from_secs(3)).await;
-    ask(&running, Some("ca.pem"), "127.0.0.1").await.expect("the last valid certificate is in use");
+    https_get(&running, Some("ca.pem"), "127.0.0.1").await.expect("the last valid certificate is in use");
     running.stop().await;
 }
 
 /// Creates a token with these scopes, adds it to `tokens.json`, and writes it to a separate file. Returns
 /// that file's path.
-fn put_token(folder: &Path, name: &str, scopes: &[Scope]) -> PathBuf {
+fn put_token(directory: &Path, name: &str, scopes: &[TokenScope]) -> PathBuf {
     let token = Token::generate().expect("random numbers");
     let listed = ListedToken {
         name: name.parse().expect("a valid name"),
@@ -490,24 +584,26 @@ fn put_token(folder: &Path, name: &str, scopes: &[Scope]) -> PathBuf {
         expires_ms: None,
         sources: Default::default(),
     };
-    add_token(&folder.join("tokens.json"), listed).expect("the directory is writable");
-    let path = folder.join(format!("{name}.token"));
+    add_token(&directory.join("tokens.json"), listed).expect("the directory is writable");
+    let path = directory.join(format!("{name}.token"));
     fs::write(&path, token.reveal()).expect("the directory is writable");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("the test has write access");
     path
 }
 
 #[tokio::test]
-async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let reader = put_token(folder.path(), "reader", &[Scope::Read]);
-    let engine = put_token(folder.path(), "engine", &[Scope::Ingest]);
-    let tokens = folder.path().join("tokens.json");
-    let config =
-        EntranceConfig { tls: Some(put_certificate(folder.path(), "local")), tokens: Some(tokens.clone()) };
+async fn tokens_grant_access_by_scope_until_they_are_revoked() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let reader = put_token(directory.path(), "reader", &[TokenScope::Read]);
+    let engine = put_token(directory.path(), "engine", &[TokenScope::Ingest]);
+    let tokens = directory.path().join("tokens.json");
+    let config = ListenerConfig {
+        tls: Some(put_certificate(directory.path(), "local")),
+        tokens: Some(tokens.clone()),
+    };
     let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
-    let entrance = Entrance::open(&config, address).expect("the files are right");
+    let entrance = ApiListener::open(&config, address).expect("the files are right");
     let routes = Router::new().route("/v1/status", get(async || "status")).route("/livez", get(async || ""));
     let (stop, stopping) = watch::channel(false);
     let ended = tokio::spawn(entrance.serve(listener, routes, stopping));
@@ -518,7 +614,7 @@ async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
             ..ClientSettings::default()
         };
         let client = HttpClient::with(&settings).expect("the files are there");
-        let bounds = quorate_runtime::http::client::Bounds { timeout: PATIENCE, body_bytes: 1_000 };
+        let bounds = quorate_runtime::http::client::ResponseLimits { timeout: TIMEOUT, body_bytes: 1_000 };
         let answer =
             client.get(&format!("https://{address}{path}"), bounds).await.expect("the server responds");
         answer.status.as_u16()
@@ -533,15 +629,15 @@ async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
                 sleep(PAUSE).await;
             }
         };
-        timeout(PATIENCE, wait).await.expect("the change to the token list takes effect");
+        timeout(TIMEOUT, wait).await.expect("the change to the token list takes effect");
     };
     revoke_token(&tokens, &"reader".parse().expect("a name")).expect("it is listed");
     becomes(&reader, 401).await;
-    let operator = put_token(folder.path(), "operator", &[Scope::Operator]);
+    let operator = put_token(directory.path(), "operator", &[TokenScope::Operator]);
     becomes(&operator, 200).await;
     assert_eq!(status("/v1/status", Some(&reader)).await, 401, "it stays revoked");
     stop.send_replace(true);
-    timeout(PATIENCE, ended).await.expect("the server stops").expect("it does not panic");
+    timeout(TIMEOUT, ended).await.expect("the server stops").expect("it does not panic");
 }
 
 fn quorate(arguments: &[&str]) -> Command {
@@ -559,8 +655,8 @@ fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 
 #[test]
 fn a_token_is_shown_once_and_kept_as_a_hash() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name).display().to_string();
     let (tokens, out) = (path("tokens.json"), path("agent.token"));
     let create = ["token", "create", "--tokens", &tokens, "--name"];
     let (code, shown, _) = run(&[&create[..], &["airflow", "--scope", "ingest"]].concat());
@@ -568,8 +664,11 @@ fn a_token_is_shown_once_and_kept_as_a_hash() {
     let secret = shown.strip_suffix('\n').expect("it is one line");
     assert!(secret.starts_with("quorate_") && secret.len() == 51, "{shown:?}");
     let more = ["pool", "--scope", "agent,read", "--expires", "90d", "--out", &out];
-    let (code, told, _) = run(&[&create[..], &more].concat());
-    assert!(code == Some(0) && told.contains("agent.token") && !told.contains("quorate_"), "{told}");
+    let (code, reported, _) = run(&[&create[..], &more].concat());
+    assert!(
+        code == Some(0) && reported.contains("agent.token") && !reported.contains("quorate_"),
+        "{reported}"
+    );
     for file in [&tokens, &out] {
         let mode = fs::metadata(file).expect("it was written").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{file}");
@@ -582,33 +681,33 @@ fn a_token_is_shown_once_and_kept_as_a_hash() {
 
     // Invalid commands print an error and change nothing.
     let before = fs::read(&tokens).expect("it is there");
-    let (code, _, said) = run(&[&create[..], &["airflow", "--scope", "read"]].concat());
-    assert!(code == Some(1) && said.contains("two tokens are called airflow"), "{said}");
-    let (code, _, said) = run(&[&create[..], &["new", "--scope", "read", "--out", &out]].concat());
-    assert!(code == Some(1) && said.contains("cannot write"), "{said}");
-    let (code, _, said) = run(&[&create[..], &["new", "--scope", "raed"]].concat());
-    assert!(code == Some(2) && said.contains("'read'"), "{said}");
-    let (code, _, said) = run(&["token", "revoke", "--tokens", &tokens, "airflo"]);
-    assert!(code == Some(1) && said.contains("no token called airflo"), "{said}");
-    let (code, _, said) = run(&["token", "list", "--tokens", &path("nothing.json")]);
-    assert!(code == Some(78) && said.contains("`quorate token create` makes it"), "{said}");
+    let (code, _, output) = run(&[&create[..], &["airflow", "--scope", "read"]].concat());
+    assert!(code == Some(1) && output.contains("two tokens are called airflow"), "{output}");
+    let (code, _, output) = run(&[&create[..], &["new", "--scope", "read", "--out", &out]].concat());
+    assert!(code == Some(1) && output.contains("cannot write"), "{output}");
+    let (code, _, output) = run(&[&create[..], &["new", "--scope", "raed"]].concat());
+    assert!(code == Some(2) && output.contains("'read'"), "{output}");
+    let (code, _, output) = run(&["token", "revoke", "--tokens", &tokens, "airflo"]);
+    assert!(code == Some(1) && output.contains("no token called airflo"), "{output}");
+    let (code, _, output) = run(&["token", "list", "--tokens", &path("nothing.json")]);
+    assert!(code == Some(78) && output.contains("`quorate token create` makes it"), "{output}");
     assert_eq!(fs::read(&tokens).expect("it is there"), before);
 
-    let (code, told, _) = run(&["token", "revoke", "--tokens", &tokens, "airflow"]);
-    assert!(code == Some(0) && told.contains("token airflow revoked"), "{told}");
+    let (code, reported, _) = run(&["token", "revoke", "--tokens", &tokens, "airflow"]);
+    assert!(code == Some(0) && reported.contains("token airflow revoked"), "{reported}");
     assert!(!run(&["token", "list", "--tokens", &tokens]).1.contains("airflow"));
 }
 
 #[test]
-fn commands_refuse_to_listen_or_speak_where_others_could_read() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    put_certificate(folder.path(), "local");
-    let token = put_token(folder.path(), "reader", &[Scope::Read]).display().to_string();
-    let path = |name: &str| folder.path().join(name).display().to_string();
+fn commands_refuse_insecure_listeners_and_connections() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    put_certificate(directory.path(), "local");
+    let token = put_token(directory.path(), "reader", &[TokenScope::Read]).display().to_string();
+    let path = |name: &str| directory.path().join(name).display().to_string();
     let (cluster, certificate, key) = (path("cluster"), path("server.pem"), path("server.key"));
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/airflow.toml");
-    let (code, _, said) = run(&["init", "--dir", &cluster, "--policy", &policy.display().to_string()]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, _, output) = run(&["init", "--dir", &cluster, "--policy", &policy.display().to_string()]);
+    assert_eq!(code, Some(0), "{output}");
     let config = path("cluster/replicas/r0/replica.toml");
     let replica = ["run", "--config", &config, "--http", "0.0.0.0:0"];
     let relay = ["relay", "--to", "http://127.0.0.1:1", "--listen", "0.0.0.0:0"];
@@ -628,30 +727,30 @@ fn commands_refuse_to_listen_or_speak_where_others_could_read() {
     ];
     for (command, more, code, words) in rows {
         let arguments = [command, more].concat();
-        let (ended, _, said) = run(&arguments);
-        assert!(ended == Some(code) && said.contains(words), "{arguments:?}: {ended:?} {said}");
-        assert!(!said.contains("quorate_"), "a token is never printed: {said}");
+        let (ended, _, output) = run(&arguments);
+        assert!(ended == Some(code) && output.contains(words), "{arguments:?}: {ended:?} {output}");
+        assert!(!output.contains("quorate_"), "a token is never printed: {output}");
     }
     // With all flags given, the error names the file that cannot be used.
     let tokens = path("tokens.json");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("the test has write access");
-    let (code, _, said) = run(&[&replica[..], &tls, &["--tokens", &tokens]].concat());
+    let (code, _, output) = run(&[&replica[..], &tls, &["--tokens", &tokens]].concat());
     assert!(
-        code == Some(78) && said.contains("others can read ") && said.contains("server.key"),
-        "{code:?} {said}"
+        code == Some(78) && output.contains("others can read ") && output.contains("server.key"),
+        "{code:?} {output}"
     );
 }
 
 #[test]
-fn a_replica_beyond_this_machine_is_asked_with_its_certificate_and_a_token() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = |name: &str| folder.path().join(name).display().to_string();
-    let TlsFiles { certificate, key } = put_certificate(folder.path(), "local");
-    let reader = put_token(folder.path(), "reader", &[Scope::Read]).display().to_string();
+fn a_publicly_bound_replica_is_queried_with_tls_and_a_token() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let TlsFiles { certificate, key } = put_certificate(directory.path(), "local");
+    let reader = put_token(directory.path(), "reader", &[TokenScope::Read]).display().to_string();
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/airflow.toml");
-    let (code, _, said) =
+    let (code, _, output) =
         run(&["init", "--dir", &path("cluster"), "--policy", &policy.display().to_string()]);
-    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(code, Some(0), "{output}");
     let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
     let port = port.expect("a free port").port();
     let mut replica = quorate(&["run", "--config", &path("cluster/replicas/r0/replica.toml")])
@@ -671,7 +770,7 @@ fn a_replica_beyond_this_machine_is_asked_with_its_certificate_and_a_token() {
     let status = ["status", "--replica", &address, "--ca", &ca];
     let with_token = [&status[..], &["--token-file", &reader]].concat();
     // A lone replica has no quorum, so `status` exits with code 3. That counts as a response.
-    let answered = (0..PATIENCE.as_secs()).any(|_| {
+    let answered = (0..TIMEOUT.as_secs()).any(|_| {
         let answered = run(&with_token).0 == Some(3);
         if !answered {
             // Sleep between polls while the replica starts.
@@ -679,13 +778,16 @@ fn a_replica_beyond_this_machine_is_asked_with_its_certificate_and_a_token() {
         }
         answered
     });
-    let (code, told, _) = run(&status);
+    let (code, reported, _) = run(&status);
     let (distrusted, why, _) = run(&["status", "--replica", &address, "--token-file", &reader]);
     drop(replica.stdin.take());
     let ended = replica.wait().expect("the child process can be awaited");
     let log = fs::read_to_string(path("log")).unwrap_or_default();
     assert!(answered, "{log}");
     assert!(ended.success(), "{log}");
-    assert!(code == Some(1) && told.contains("401") && told.contains("scope read or operator"), "{told}");
+    assert!(
+        code == Some(1) && reported.contains("401") && reported.contains("scope read or operator"),
+        "{reported}"
+    );
     assert!(distrusted == Some(1) && why.contains("is not trusted: "), "{why}");
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::harness::{
-    cluster::{Cluster, Options, REPLICAS, free_ports, quorate},
+    cluster::{DevTestCluster, Options, REPLICAS, free_ports, quorate},
     http,
 };
 use quorate_api::status::{AlarmKind, NotReadyReason, StatusSnapshot};
@@ -20,10 +20,10 @@ use quorate_replica::Membership;
 use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 #[test]
-fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
-    let mut cluster = Cluster::start(&Options { no_agents: true, ..Options::default() });
+fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
+    let mut cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
     let engine = cluster.engine();
-    cluster.told("r0", "window_final", |told| told["reports"] == REPLICAS);
+    cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     let config = config_of(&cluster.replica_file(3));
     let key = Membership::read(&config)
         .expect("the replica's configuration is valid")
@@ -32,7 +32,7 @@ fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
         .id()
         .to_string();
     cluster.kill(&[3]);
-    let copy = copy_of(&config, &cluster.folder().join("copy"));
+    let copy = duplicate_replica(&config, &cluster.directory().join("copy"));
     cluster.restart(3);
     cluster.eventually("an honest restart to be ready", || cluster.status(3)?.is_ready().then_some(()));
     for place in 0..REPLICAS {
@@ -40,7 +40,7 @@ fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
         assert!(!status.alarms.iter().any(|alarm| alarm.kind == AlarmKind::KeyInUse), "{:?}", status.alarms);
     }
 
-    let process = Copy::start(&cluster, &copy);
+    let process = DuplicateProcess::start(&cluster, &copy);
     let statuses: [&dyn Fn() -> Option<StatusSnapshot>; 2] = [&|| cluster.status(3), &|| process.status()];
     for status in statuses {
         let detail = cluster.eventually("a process to report that its key is in use", || {
@@ -63,8 +63,8 @@ fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
     let metrics = http::get(cluster.http(0), "/metrics").expect("the request gets a response");
     let metrics = String::from_utf8(metrics).expect("it is text");
     assert!(metrics.contains("quorate_alarms{replica=\"r3\",kind=\"key_in_use\"}"), "{metrics}");
-    let told = said(&format!("http://{}", cluster.http(3)));
-    assert_eq!(told.status.code(), Some(3), "`quorate status` calls it degraded: {told:?}");
+    let reported = run_status(&format!("http://{}", cluster.http(3)));
+    assert_eq!(reported.status.code(), Some(3), "`quorate status` calls it degraded: {reported:?}");
 
     // Three of four replicas are a quorum, so they continue without the duplicated key's vote.
     let before = cluster.status(0).expect("the process is running").windows.closed;
@@ -80,10 +80,10 @@ fn config_of(file: &Path) -> ReplicaConfig {
     ReplicaConfig::resolve(flags).expect("the replica's configuration is valid")
 }
 
-/// Copies the replica's journal into `folder` and writes a configuration with different addresses and no
+/// Copies the replica's journal into `directory` and writes a configuration with different addresses and no
 /// database. Returns the configuration file and the HTTP address.
-fn copy_of(config: &ReplicaConfig, folder: &Path) -> (PathBuf, SocketAddr) {
-    let (from, to) = (config.data_dir.join("journal"), folder.join("data").join("journal"));
+fn duplicate_replica(config: &ReplicaConfig, directory: &Path) -> (PathBuf, SocketAddr) {
+    let (from, to) = (config.data_dir.join("journal"), directory.join("data").join("journal"));
     fs::create_dir_all(&to).expect("the test directory is writable");
     for item in fs::read_dir(&from).expect("the replica has a journal") {
         let item = item.expect("it is readable");
@@ -94,27 +94,27 @@ fn copy_of(config: &ReplicaConfig, folder: &Path) -> (PathBuf, SocketAddr) {
     let text = format!(
         "data_dir = {:?}\nkey_file = {:?}\nroot_file = {:?}\ngenesis_file = {:?}\nlisten = \"127.0.0.1:{port}\"\n\
          peers = {:?}\nhttp = \"{http}\"\n",
-        folder.join("data"),
+        directory.join("data"),
         config.key_file,
         config.root_file,
         config.genesis_file,
         config.peers,
     );
-    let file = folder.join("replica.toml");
+    let file = directory.join("replica.toml");
     fs::write(&file, text).expect("the test directory is writable");
     (file, http)
 }
 
 /// The second process that runs with the replica's key.
-struct Copy {
+struct DuplicateProcess {
     child: Child,
     http: SocketAddr,
 }
 
-impl Copy {
-    fn start(cluster: &Cluster, (file, http): &(PathBuf, SocketAddr)) -> Self {
+impl DuplicateProcess {
+    fn start(cluster: &DevTestCluster, (file, http): &(PathBuf, SocketAddr)) -> Self {
         let log = |name: &str| {
-            fs::File::create(cluster.folder().join(name)).expect("the test directory is writable")
+            fs::File::create(cluster.directory().join(name)).expect("the test directory is writable")
         };
         let mut command = quorate();
         command.args(["-o", "jsonl", "run", "--config"]).arg(file).env(END_WITH_PARENT, "1");
@@ -127,7 +127,7 @@ impl Copy {
     }
 }
 
-impl Drop for Copy {
+impl Drop for DuplicateProcess {
     fn drop(&mut self) {
         // The process may already have exited.
         let _ = self.child.kill();
@@ -136,7 +136,7 @@ impl Drop for Copy {
 }
 
 /// Runs `quorate status` against a replica and returns its output.
-fn said(replica: &str) -> Output {
+fn run_status(replica: &str) -> Output {
     let mut command: Command = quorate();
     command.args(["status", "--replica", replica]).output().expect("the command runs")
 }

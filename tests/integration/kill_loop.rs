@@ -7,9 +7,9 @@
 //!
 //! Invariant: the tests wait for conditions. Sleeps only choose the moment of a kill.
 
+mod checker_tests;
 mod client;
 mod history;
-mod judge;
 mod knowledge;
 mod recovery;
 mod statements;
@@ -23,13 +23,13 @@ use std::{
 
 use crate::harness::{
     adversaries,
-    cluster::{Cluster, Options, REPLICAS},
-    founded::asking,
+    cluster::{DevTestCluster, Options, REPLICAS},
     http, journal,
+    manual_cluster::run_with_replicas,
     processes::{self, Signal},
 };
-use client::Client;
-use knowledge::Knowledge;
+use client::OperatorLoop;
+use knowledge::DatabaseContents;
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::{Committee, Millis, Protocol, ReplicaIndex};
 use statements::Statements;
@@ -48,9 +48,9 @@ const BACKLOG: i64 = 30;
 
 /// A seeded random number generator, so that every run makes the same choices.
 #[derive(Debug)]
-struct Choices(u64);
+struct SeededRng(u64);
 
-impl Choices {
+impl SeededRng {
     /// Returns a number in `0..of` (SplitMix64, Steele et al. 2014).
     fn pick(&mut self, of: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -71,7 +71,7 @@ impl Choices {
 }
 
 /// Returns options with short cooldowns, so that plans can follow each other within seconds.
-fn quick() -> Options {
+fn short_cooldowns() -> Options {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
@@ -81,24 +81,24 @@ fn quick() -> Options {
 }
 
 /// Replaces replica [`LISTENER`] with the listener. Returns the file in which it records frames.
-fn listen(cluster: &mut Cluster) -> PathBuf {
-    let wire = cluster.folder().join("wire.bin");
+fn start_listener(cluster: &mut DevTestCluster) -> PathBuf {
+    let wire = cluster.directory().join("wire.bin");
     let mut listener = Command::new(adversaries::program());
     cluster.kill(&[LISTENER]);
     listener.arg("listener").arg("--wire").arg(&wire).arg("--config").arg(cluster.replica_file(LISTENER));
-    cluster.put_in_place(LISTENER, listener);
+    cluster.replace_replica(LISTENER, listener);
     cluster.eventually("the listener to receive a frame", || {
         fs::metadata(&wire).is_ok_and(|file| file.len() > 0).then_some(())
     });
     wire
 }
 
-fn height(cluster: &Cluster, place: usize) -> Option<u64> {
+fn height(cluster: &DevTestCluster, place: usize) -> Option<u64> {
     Some(cluster.status(place)?.height.number())
 }
 
 /// Waits until a replica has committed a block above height `above`, and returns the elapsed time.
-fn commits_above(cluster: &Cluster, place: usize, above: u64) -> Millis {
+fn wait_for_commit_above(cluster: &DevTestCluster, place: usize, above: u64) -> Millis {
     let watch = Stopwatch::start();
     cluster.eventually("a new block", || (height(cluster, place)? > above).then_some(()));
     watch.elapsed()
@@ -106,16 +106,16 @@ fn commits_above(cluster: &Cluster, place: usize, above: u64) -> Millis {
 
 /// Stops all replicas and asserts that their signed statements do not conflict. Returns the statements and
 /// the database contents.
-fn no_contradiction(cluster: &mut Cluster, wire: &Path) -> (Statements, Vec<Knowledge>) {
-    cluster.end_replicas();
+fn assert_no_equivocation(cluster: &mut DevTestCluster, wire: &Path) -> (Statements, Vec<DatabaseContents>) {
+    cluster.stop_replicas();
     let committee = journal::member(&cluster.replica_file(0)).root.committee().clone();
     let statements = statements_of(cluster, wire, committee);
-    let stored: Vec<Knowledge> =
-        KILLED.iter().map(|place| Knowledge::read(&cluster.replica_file(*place))).collect();
+    let stored: Vec<DatabaseContents> =
+        KILLED.iter().map(|place| DatabaseContents::read(&cluster.replica_file(*place))).collect();
     (statements, stored)
 }
 
-fn statements_of(cluster: &Cluster, wire: &Path, committee: Committee) -> Statements {
+fn statements_of(cluster: &DevTestCluster, wire: &Path, committee: Committee) -> Statements {
     let mut statements = Statements::new(committee);
     statements.wire(wire);
     for place in 0..REPLICAS {
@@ -142,15 +142,15 @@ fn replicas_killed_at_any_moment_under_pbft() {
 }
 
 /// Moves the cluster to a new epoch that uses `protocol`, unless it already uses that protocol.
-fn agree_by(cluster: &Cluster, protocol: Protocol) {
+fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
     if protocol == Protocol::default() {
         return;
     }
     let http: Vec<_> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
-    let run = |command: &str| asking(&http, cluster.folder(), &[], command);
-    let said = run(&format!("cluster propose next.toml --protocol {}", protocol.name()));
+    let run = |command: &str| run_with_replicas(&http, cluster.directory(), &[], command);
+    let output = run(&format!("cluster propose next.toml --protocol {}", protocol.name()));
     let fingerprint =
-        said.rsplit(": ").next().expect("the output ends with the fingerprint").trim().replace(' ', "");
+        output.rsplit(": ").next().expect("the output ends with the fingerprint").trim().replace(' ', "");
     for owner in 0..3 {
         let flags =
             format!("--owner-key owners/owner-{owner}.key --root root-2.json --fingerprint {fingerprint}");
@@ -169,23 +169,23 @@ fn agree_by(cluster: &Cluster, protocol: Protocol) {
 #[expect(clippy::print_stdout, reason = "the test prints measurements")]
 fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let kills = std::env::var("QUORATE_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
-    let mut cluster = Cluster::start(&quick());
+    let mut cluster = DevTestCluster::start(&short_cooldowns());
     let engine = cluster.engine();
-    agree_by(&cluster, protocol);
-    let wire = listen(&mut cluster);
+    switch_protocol(&cluster, protocol);
+    let wire = start_listener(&mut cluster);
     let addresses = KILLED.iter().map(|place| cluster.http(*place)).collect();
-    let client = Client::start(cluster.folder(), addresses);
+    let client = OperatorLoop::start(cluster.directory(), addresses);
     // Keep a leader down until it is replaced. A quick restart would not force a view change.
     let view = cluster.status(0).expect("the process is running").view.number();
     let leader =
         (usize::try_from(view).expect("the value is within the limit") % REPLICAS).min(KILLED.len() - 1);
     let other = (leader + 1) % KILLED.len();
     cluster.kill(&[leader]);
-    commits_above(&cluster, other, height(&cluster, other).expect("the process is running") + 8);
+    wait_for_commit_above(&cluster, other, height(&cluster, other).expect("the process is running") + 8);
     cluster.restart(leader);
-    let (mut choices, mut killed, mut rounds, mut slowest) = (Choices(7), 0, 0, Millis::ZERO);
+    let (mut choices, mut killed, mut rounds, mut slowest) = (SeededRng(7), 0, 0, Millis::ZERO);
     while killed < kills {
-        engine.wait_for_slots(if rounds % 4 < 2 { BACKLOG } else { 0 });
+        engine.set_backlog(if rounds % 4 < 2 { BACKLOG } else { 0 });
         // This sleep randomizes the moment of the kill.
         std::thread::sleep(Duration::from_millis(choices.pick(300)));
         let victims = choices.victims();
@@ -195,7 +195,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         rounds += 1;
         let watch = Stopwatch::start();
         victims.iter().for_each(|place| cluster.restart(*place));
-        commits_above(&cluster, victims[0], before);
+        wait_for_commit_above(&cluster, victims[0], before);
         slowest = slowest.max(watch.elapsed());
     }
     let acknowledged = client.end();
@@ -209,9 +209,9 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         KILLED.iter().all(|place| stored(place) > Some(newest)).then_some(())
     });
     drop(engine);
-    let (statements, stored) = no_contradiction(&mut cluster, &wire);
+    let (statements, stored) = assert_no_equivocation(&mut cluster, &wire);
     let common = stored.iter().map(|one| one.height).min().expect("there are three databases");
-    let rows: Vec<usize> = stored.iter().map(|one| one.agree(&stored[0], common)).collect();
+    let rows: Vec<usize> = stored.iter().map(|one| one.assert_same_rows(&stored[0], common)).collect();
     for one in &stored {
         for acknowledged in &acknowledged {
             let digest = format!("\\\\x{}", acknowledged.digest);
@@ -221,12 +221,12 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     }
     let evidence = stored[0].rows("evidence", 0, common);
     assert!(evidence.is_empty(), "honest replicas are accused: {evidence:?}");
-    let heard = &statements.heard;
+    let received = &statements.received;
     for kind in ["proposal", "report", "endorsement"].iter().chain(kinds) {
-        assert!(heard.contains_key(kind), "the listener received no {kind}: {heard:?}");
+        assert!(received.contains_key(kind), "the listener received no {kind}: {received:?}");
     }
     println!(
-        "{killed} kills in {rounds} rounds; {} statements of {REPLICAS} replicas, heard {heard:?}; height {common}, {} seen \
+        "{killed} kills in {rounds} rounds; {} statements of {REPLICAS} replicas, heard {received:?}; height {common}, {} seen \
          committed, {} rows equal; {} requests acknowledged, all there; slowest round {slowest}",
         statements.count(),
         statements.commits(),
@@ -242,20 +242,20 @@ struct DiskFault {
     /// The number of the first call that fails, counting each thread's calls on the journal.
     from: usize,
     /// Substrings that the replica must print before it exits.
-    says: &'static [&'static str],
+    expected_output: &'static [&'static str],
 }
 
 const DISK_FAULTS: [DiskFault; 5] = [
-    DiskFault { syscall: "fdatasync", error: "EIO", from: 40, says: &STOPPED },
-    DiskFault { syscall: "write", error: "ENOSPC", from: 60, says: &FULL },
-    DiskFault { syscall: "write", error: "EIO", from: 60, says: &STOPPED },
-    DiskFault { syscall: "fdatasync", error: "ENOSPC", from: 40, says: &FULL },
+    DiskFault { syscall: "fdatasync", error: "EIO", from: 40, expected_output: &STOPPED },
+    DiskFault { syscall: "write", error: "ENOSPC", from: 60, expected_output: &FULL },
+    DiskFault { syscall: "write", error: "EIO", from: 60, expected_output: &STOPPED },
+    DiskFault { syscall: "fdatasync", error: "ENOSPC", from: 40, expected_output: &FULL },
     // The directory is synced when the journal is opened, so the replica fails before it starts voting.
     DiskFault {
         syscall: "fsync",
         error: "EIO",
         from: 1,
-        says: &["the journal cannot be read", "next: make room"],
+        expected_output: &["the journal cannot be read", "next: make room"],
     },
 ];
 
@@ -265,7 +265,7 @@ const FULL: [&str; 3] =
     ["the journal failed, so this replica stops", "no space is left on the disk", "next: make room"];
 
 #[test]
-fn a_replica_whose_disk_fails_stops_with_the_cause_and_goes_on_without_a_contradiction() {
+fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivocating() {
     let traced = Command::new("strace").args(["-qqq", "-o", "/dev/null", "true"]).status();
     if !traced.is_ok_and(|status| status.success()) {
         let why = "strace is not installed (`scripts/setup test` does it) or may not trace here";
@@ -277,44 +277,45 @@ fn a_replica_whose_disk_fails_stops_with_the_cause_and_goes_on_without_a_contrad
         return;
     }
     let victim = KILLED[1];
-    let mut cluster = Cluster::start(&quick());
+    let mut cluster = DevTestCluster::start(&short_cooldowns());
     let engine = cluster.engine();
-    engine.wait_for_slots(BACKLOG);
-    let wire = listen(&mut cluster);
+    engine.set_backlog(BACKLOG);
+    let wire = start_listener(&mut cluster);
     for fault in &DISK_FAULTS {
         cluster.kill(&[victim]);
-        let log = cluster.folder().join(format!("successor-r{victim}.log"));
-        let said_before = fs::metadata(&log).map_or(0, |file| file.len());
+        let log = cluster.directory().join(format!("successor-r{victim}.log"));
+        let output_before = fs::metadata(&log).map_or(0, |file| file.len());
         let command = on_failing_disk(&cluster, victim, fault);
-        cluster.put_in_place(victim, command);
-        let status = cluster.successor_ended(victim);
-        let said = fs::read(&log).expect("the replica wrote its log");
-        let said = String::from_utf8_lossy(&said[usize::try_from(said_before).expect("logs are small")..])
-            .into_owned();
+        cluster.replace_replica(victim, command);
+        let status = cluster.wait_for_replacement_exit(victim);
+        let output = fs::read(&log).expect("the replica wrote its log");
+        let output =
+            String::from_utf8_lossy(&output[usize::try_from(output_before).expect("logs are small")..])
+                .into_owned();
         let what = format!("{} {}", fault.syscall, fault.error);
-        assert_eq!(status.code(), Some(1), "{what}: {said}");
-        for words in fault.says {
-            assert!(said.contains(words), "{what}: {words:?} is not in {said}");
+        assert_eq!(status.code(), Some(1), "{what}: {output}");
+        for words in fault.expected_output {
+            assert!(output.contains(words), "{what}: {words:?} is not in {output}");
         }
         let before = height(&cluster, KILLED[0]).expect("the other replicas keep running");
         cluster.restart(victim);
-        commits_above(&cluster, victim, before);
+        wait_for_commit_above(&cluster, victim, before);
     }
     drop(engine);
-    let (statements, stored) = no_contradiction(&mut cluster, &wire);
+    let (statements, stored) = assert_no_equivocation(&mut cluster, &wire);
     let common = stored.iter().map(|one| one.height).min().expect("there are three databases");
     for one in &stored {
-        one.agree(&stored[0], common);
+        one.assert_same_rows(&stored[0], common);
     }
     assert!(statements.count() > 0);
 }
 
 /// Returns a command that runs a replica under `strace`, which makes system calls on its journal fail.
-fn on_failing_disk(cluster: &Cluster, place: usize, fault: &DiskFault) -> Command {
+fn on_failing_disk(cluster: &DevTestCluster, place: usize, fault: &DiskFault) -> Command {
     /// The number of segments that the replica may create during the run.
     const SEGMENTS: u64 = 64;
-    let folder = journal::folder(&cluster.replica_file(place));
-    let names = fs::read_dir(&folder).expect("the replica created the journal directory");
+    let directory = journal::directory(&cluster.replica_file(place));
+    let names = fs::read_dir(&directory).expect("the replica created the journal directory");
     let newest = names
         .filter_map(|name| name.ok()?.file_name().to_str()?.strip_suffix(".journal")?.parse::<u64>().ok())
         .max()
@@ -323,9 +324,9 @@ fn on_failing_disk(cluster: &Cluster, place: usize, fault: &DiskFault) -> Comman
     command.args(["-f", "-qqq", "--seccomp-bpf", "-o", "/dev/null"]);
     command.args(["-e", &format!("trace={}", fault.syscall)]);
     command.args(["-e", &format!("inject={}:error={}:when={}+", fault.syscall, fault.error, fault.from)]);
-    command.arg("-P").arg(&folder);
+    command.arg("-P").arg(&directory);
     for segment in newest..newest + SEGMENTS {
-        command.arg("-P").arg(folder.join(format!("{segment:016}.journal")));
+        command.arg("-P").arg(directory.join(format!("{segment:016}.journal")));
     }
     command.arg(env!("CARGO_BIN_EXE_quorate")).args(["-o", "jsonl", "run", "--config"]);
     command.arg(cluster.replica_file(place));
@@ -333,13 +334,13 @@ fn on_failing_disk(cluster: &Cluster, place: usize, fault: &DiskFault) -> Comman
 }
 
 #[test]
-fn a_replica_that_stands_still_for_longer_than_its_views_last_stops_nothing_and_goes_on() {
+fn a_replica_frozen_for_several_views_does_not_block_the_others_and_catches_up() {
     let still = KILLED[1];
-    let mut cluster = Cluster::start(&quick());
+    let mut cluster = DevTestCluster::start(&short_cooldowns());
     let engine = cluster.engine();
-    engine.wait_for_slots(BACKLOG);
-    let wire = listen(&mut cluster);
-    let client = Client::start(cluster.folder(), vec![cluster.http(KILLED[0])]);
+    engine.set_backlog(BACKLOG);
+    let wire = start_listener(&mut cluster);
+    let client = OperatorLoop::start(cluster.directory(), vec![cluster.http(KILLED[0])]);
     let before = cluster.status(KILLED[0]).expect("the process is running");
     processes::signal(cluster.replica_process(still), Signal::STOP);
     // Each replica leads once in every `REPLICAS` views, so this waits until views led by the frozen replica
@@ -356,16 +357,16 @@ fn a_replica_that_stands_still_for_longer_than_its_views_last_stops_nothing_and_
         (views > 4 * REPLICAS as u64 && newest > before.height.number() + 4).then_some(())
     });
     processes::signal(cluster.replica_process(still), Signal::CONT);
-    commits_above(&cluster, still, newest);
+    wait_for_commit_above(&cluster, still, newest);
     let signed = cluster.status(still).expect("the process is running").height.number();
-    commits_above(&cluster, still, signed);
+    wait_for_commit_above(&cluster, still, signed);
     assert!(!client.end().is_empty(), "the others acknowledged meanwhile");
     drop(engine);
-    let (statements, stored) = no_contradiction(&mut cluster, &wire);
+    let (statements, stored) = assert_no_equivocation(&mut cluster, &wire);
     let common = stored.iter().map(|one| one.height).min().expect("there are three databases");
     for one in &stored {
-        one.agree(&stored[0], common);
+        one.assert_same_rows(&stored[0], common);
     }
-    assert!(statements.heard.contains_key("timeout"), "its views timed out");
+    assert!(statements.received.contains_key("timeout"), "its views timed out");
     println!("a replica was frozen: the longest the others went without a block was {longest}");
 }

@@ -10,16 +10,16 @@ use std::{
 };
 
 use crate::harness::{
-    cluster::{AGENT, Cluster, Options, REPLICAS, TARGET, quorate},
+    cluster::{AGENT, DevTestCluster, Options, REPLICAS, TARGET, quorate},
     http,
 };
 use quorate_api::status::{StatusSnapshot, TargetStatus};
 use quorate_config::{
-    founding::Layout,
+    bootstrap::Layout,
     key_file::{read_secret_key, write_secret_key},
 };
 use quorate_documents::{head::Mode, root::VerifiedRoot};
-use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, TargetSelection};
 use quorate_replica::api::OPENAPI;
 use quorate_runtime::{http::openapi_check as openapi, lifecycle::END_WITH_PARENT};
 use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
@@ -29,7 +29,7 @@ use serde_json::Value;
 const BACKLOG: i64 = 30;
 
 /// Returns options with short cooldowns, so that plans can follow each other within seconds.
-fn quick() -> Options {
+fn short_cooldowns() -> Options {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
@@ -39,60 +39,60 @@ fn quick() -> Options {
 }
 
 /// Runs an operator's command against all replicas.
-fn operate(cluster: &Cluster, operator: usize, words: &[&str]) -> Output {
+fn operate(cluster: &DevTestCluster, operator: usize, words: &[&str]) -> Output {
     cluster.command(Some(operator), words).output().expect("the command runs")
 }
 
 /// Asserts that a command succeeded, and returns its last line of output as JSON.
-fn told(output: &Output) -> Value {
+fn success_json(output: &Output) -> Value {
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8_lossy(&output.stdout);
     serde_json::from_str(lines.lines().last().unwrap_or_default()).expect("the command prints JSON objects")
 }
 
 /// Asserts that the command was refused, and that its error contains `words`.
-fn refused(output: &Output, words: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(4), "{said}");
-    assert!(said.contains(words), "{words:?} is not in {said}");
+fn assert_refused(output: &Output, words: &str) {
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(4), "{text}");
+    assert!(text.contains(words), "{words:?} is not in {text}");
 }
 
 /// Returns a replica's view of the target: its mode, the sequence number of its newest plan, and the
 /// operators who stopped it.
-fn target(cluster: &Cluster, place: usize) -> Option<(Mode, u64, Vec<String>)> {
-    let line = line_of(cluster.status(place)?);
+fn target(cluster: &DevTestCluster, place: usize) -> Option<(Mode, u64, Vec<String>)> {
+    let line = target_status(cluster.status(place)?);
     let stops = line.stopped_by.into_iter().map(|stop| stop.operator).collect();
     Some((line.mode, line.seq.number(), stops))
 }
 
 /// Waits until every replica's status satisfies `is_shown`. An operator command's result holds on f+1
 /// replicas, but the others may lag.
-fn everywhere(cluster: &Cluster, what: &str, is_shown: impl Fn(StatusSnapshot) -> bool) {
+fn wait_on_all_replicas(cluster: &DevTestCluster, what: &str, is_shown: impl Fn(StatusSnapshot) -> bool) {
     cluster.eventually(&format!("every replica to show {what}"), || {
         (0..REPLICAS).all(|place| cluster.status(place).is_some_and(&is_shown)).then_some(())
     });
 }
 
 /// Returns the target's entry in a replica's status.
-fn line_of(status: StatusSnapshot) -> TargetStatus {
+fn target_status(status: StatusSnapshot) -> TargetStatus {
     let line = status.targets.into_iter().find(|line| line.target.as_str() == TARGET);
     line.expect("the cluster has the target")
 }
 
 /// An agent process that the test starts itself, with a pool of three slots.
-struct OwnAgent {
+struct ManualAgent {
     process: Child,
     events: PathBuf,
 }
 
-impl OwnAgent {
-    fn start(cluster: &Cluster, key: &Path) -> Self {
-        let events = cluster.folder().join("own-agent.jsonl");
+impl ManualAgent {
+    fn start(cluster: &DevTestCluster, key: &Path) -> Self {
+        let events = cluster.directory().join("own-agent.jsonl");
         let mut command = quorate();
         command.args(["-o", "jsonl", "agent", "run", "--target", TARGET]);
         command.args(["--actuator", "worker-pool", "--slots", "3", "--key"]).arg(key);
-        command.arg("--root").arg(Layout::of(cluster.folder().to_owned()).root());
-        command.arg("--state-dir").arg(cluster.folder().join("own-agent"));
+        command.arg("--root").arg(Layout::of(cluster.directory().to_owned()).root());
+        command.arg("--state-dir").arg(cluster.directory().join("own-agent"));
         for place in 0..REPLICAS {
             command.args(["--replica", &format!("http://{}", cluster.http(place))]);
         }
@@ -108,7 +108,7 @@ impl OwnAgent {
     }
 }
 
-impl Drop for OwnAgent {
+impl Drop for ManualAgent {
     fn drop(&mut self) {
         // The process may already have exited, so errors are ignored.
         let _ = self.process.kill();
@@ -122,26 +122,26 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     let key = SecretKey::from_seed(&[77; 32]);
     let agent_line =
         format!("plans_per_hour = 600\nagent = \"{}\"", Digest::from_bytes(key.public().to_bytes()));
-    let mut options = quick();
+    let mut options = short_cooldowns();
     options.policy[2].1 = agent_line.leak();
-    let mut cluster = Cluster::start(&options);
+    let mut cluster = DevTestCluster::start(&options);
     let engine = cluster.engine();
-    engine.wait_for_slots(BACKLOG);
-    cluster.told("r0", "plan_logged", |_| true);
+    engine.set_backlog(BACKLOG);
+    cluster.wait_for_event("r0", "plan_logged", |_| true);
 
     // An operator of another owner stops the target. The head that records the stop is certified before the
     // command exits.
-    let stopped = told(&operate(&cluster, 1, &["stop", "--target", TARGET]));
+    let stopped = success_json(&operate(&cluster, 1, &["stop", "--target", TARGET]));
     let line = &stopped["targets"][0];
     assert_eq!((&line["target"], &line["mode"]), (&TARGET.into(), &"hold".into()));
     assert!(line["head"].as_u64() > Some(0) && line["signers"].as_u64() >= Some(3), "{line}");
-    everywhere(&cluster, "the stop", |status| line_of(status).mode == Mode::Hold);
+    wait_on_all_replicas(&cluster, "the stop", |status| target_status(status).mode == Mode::Hold);
     let (mode, held, stops) = target(&cluster, 0).expect("the request gets a response");
     assert_eq!((mode, stops), (Mode::Hold, vec!["operator-1".to_owned()]));
     assert!(held > 0);
-    let key_file = cluster.folder().join("own-agent.key");
+    let key_file = cluster.directory().join("own-agent.key");
     write_secret_key(&key_file, &key).expect("the test directory is writable");
-    let agent = OwnAgent::start(&cluster, &key_file);
+    let agent = ManualAgent::start(&cluster, &key_file);
     cluster.eventually("the agent to report that it is on hold", || {
         let idle = agent.events("idle");
         idle.iter().any(|idle| idle["why"].as_str().is_some_and(|why| why.contains("on hold"))).then_some(())
@@ -161,10 +161,10 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     assert_eq!(target(&cluster, 0).expect("the request gets a response").1, held, "nothing was logged");
 
     // Only an operator of the target's owner may resume it. The earlier plan stays on hold.
-    refused(&operate(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
-    let resumed = told(&operate(&cluster, 0, &["resume", "--target", TARGET]));
+    assert_refused(&operate(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
+    let resumed = success_json(&operate(&cluster, 0, &["resume", "--target", TARGET]));
     assert_eq!(resumed["request"]["kind"], "resume");
-    cluster.told("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(held));
+    cluster.wait_for_event("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(held));
     let applied =
         cluster.eventually("the next plan to be applied", || agent.events("applied").first().cloned());
     assert!(
@@ -176,7 +176,7 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
 
 /// Returns options under which each plan needs approval from operators of two owners.
 fn approved_by_two() -> Options {
-    let mut options = quick();
+    let mut options = short_cooldowns();
     options.policy.push((
         r#"risk = "low""#,
         "risk = \"low\"\napprovals = { needed = 2, within = \"10m\", owner = true }",
@@ -186,69 +186,78 @@ fn approved_by_two() -> Options {
 
 #[test]
 fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it() {
-    let cluster = Cluster::start(&approved_by_two());
+    let cluster = DevTestCluster::start(&approved_by_two());
     let engine = cluster.engine();
-    engine.wait_for_slots(BACKLOG);
-    let logged = cluster.told("r0", "plan_logged", |_| true);
+    engine.set_backlog(BACKLOG);
+    let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     let digest = logged["digest"].as_str().expect("it names the plan").to_owned();
     let awaits = |status: StatusSnapshot, logged: &Value| {
-        let line = line_of(status);
+        let line = target_status(status);
         logged["digest"] == line.plan.to_string() && line.awaits.is_some()
     };
-    everywhere(&cluster, "that the plan waits", |status| awaits(status, &logged));
-    cluster.told(AGENT, "idle", |idle| idle["why"].as_str().is_some_and(|why| why.contains("not approved")));
+    wait_on_all_replicas(&cluster, "that the plan waits", |status| awaits(status, &logged));
+    cluster.wait_for_event(AGENT, "idle", |idle| {
+        idle["why"].as_str().is_some_and(|why| why.contains("not approved"))
+    });
 
-    refused(&operate(&cluster, 2, &["plan", "approve", "ffffffff"]), "no plan with a digest");
+    assert_refused(&operate(&cluster, 2, &["plan", "approve", "ffffffff"]), "no plan with a digest");
     let name = &digest[..12];
     let first = operate(&cluster, 2, &["plan", "approve", name]);
     let shown: Value =
         serde_json::from_slice(first.stdout.split(|byte| *byte == b'\n').next().unwrap_or_default())
             .expect("it shows the plan first");
     assert_eq!((&shown["event"], &shown["plan"]["target"]), (&"awaiting".into(), &TARGET.into()));
-    assert_eq!(told(&first)["targets"][0]["mode"], "waiting", "the target's owner is missing");
-    refused(&operate(&cluster, 2, &["plan", "approve", name]), "operators of other owners must");
+    assert_eq!(success_json(&first)["targets"][0]["mode"], "waiting", "the target's owner is missing");
+    assert_refused(&operate(&cluster, 2, &["plan", "approve", name]), "operators of other owners must");
     assert!(cluster.events(AGENT, "applied").is_empty(), "one owner's approval is not enough");
-    assert_eq!(told(&operate(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"], "act");
-    let applied = cluster.told(AGENT, "applied", |_| true);
+    assert_eq!(success_json(&operate(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"], "act");
+    let applied = cluster.wait_for_event(AGENT, "applied", |_| true);
     assert_eq!(applied["seq"], logged["cycle"]);
 
     // A single operator rejects the next plan.
-    let next = cluster.told("r0", "plan_logged", |next| next["cycle"].as_u64() > logged["cycle"].as_u64());
-    everywhere(&cluster, "that the next plan waits", |status| awaits(status, &next));
+    let next =
+        cluster.wait_for_event("r0", "plan_logged", |next| next["cycle"].as_u64() > logged["cycle"].as_u64());
+    wait_on_all_replicas(&cluster, "that the next plan waits", |status| awaits(status, &next));
     let name = next["digest"].as_str().expect("it names the plan");
-    assert_eq!(told(&operate(&cluster, 1, &["plan", "reject", name]))["targets"][0]["mode"], "waiting");
-    refused(&operate(&cluster, 0, &["plan", "approve", name]), "no plan with a digest");
+    assert_eq!(
+        success_json(&operate(&cluster, 1, &["plan", "reject", name]))["targets"][0]["mode"],
+        "waiting"
+    );
+    assert_refused(&operate(&cluster, 0, &["plan", "approve", name]), "no plan with a digest");
     assert_eq!(cluster.events(AGENT, "applied").len(), 1);
-    answers_as_described(&cluster);
+    assert_responses_match_openapi(&cluster);
 }
 
 /// Asserts that the responses of a replica with some history match the OpenAPI document.
-fn answers_as_described(cluster: &Cluster) {
+fn assert_responses_match_openapi(cluster: &DevTestCluster) {
     let document: Value = serde_json::from_str(OPENAPI).expect("it is JSON");
     let paths = document["paths"].as_object().expect("the document lists paths").iter();
     let fetched = paths.filter(|(path, methods)| methods.get("get").is_some() && !path.contains('{'));
     let plans = format!("/v1/plans?target={TARGET}");
     let targets = fetched.map(|(path, _)| if path == "/v1/plans" { plans.as_str() } else { path });
     for target in targets.chain(["/v1/roots/1", "/v1/roots/9"]) {
-        let (status, body) = http::ask(cluster.http(0), target).expect("the request gets a response");
-        assert_eq!(openapi::objection(&document, ("GET", target), (status, None), &body), None);
+        let (status, body) =
+            http::get_with_status(cluster.http(0), target).expect("the request gets a response");
+        assert_eq!(openapi::find_mismatch(&document, ("GET", target), (status, None), &body), None);
     }
 }
 
 #[test]
 fn a_replayed_resume_lifts_no_later_stop() {
-    let cluster = Cluster::start(&Options::default());
+    let cluster = DevTestCluster::start(&Options::default());
     let _engine = cluster.engine();
-    cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
-    told(&operate(&cluster, 0, &["stop", "--all", "--revoke"]));
+    cluster.wait_for_event("r0", "window_final", |reported| {
+        reported["series"] != 0 && reported["reports"] == REPLICAS
+    });
+    success_json(&operate(&cluster, 0, &["stop", "--all", "--revoke"]));
     // Build the resume request as an eavesdropper would capture it.
-    let layout = Layout::of(cluster.folder().to_owned());
+    let layout = Layout::of(cluster.directory().to_owned());
     let root = fs::read(layout.root()).expect("the cluster was created");
     let root = VerifiedRoot::first(&root).expect("the root is valid");
     let counter = quorate_runtime::clock::wall_clock().as_millis();
     let target_id = TargetId::new(TARGET).expect("a valid name");
     let stop = cluster.eventually("r0 to show who stopped the target", || {
-        line_of(cluster.status(0)?).stopped_by.into_iter().next()
+        target_status(cluster.status(0)?).stopped_by.into_iter().next()
     });
     let resume = OperatorRequest {
         v: 1,
@@ -257,7 +266,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
         counter,
         expires_at: UnixMillis::new(counter + 60_000),
         request: OperatorAction::Resume {
-            targets: Selection::These([target_id].into()),
+            targets: TargetSelection::These([target_id].into()),
             seen: [(stop.keyid, stop.counter)].into(),
         },
     };
@@ -273,8 +282,8 @@ fn a_replayed_resume_lifts_no_later_stop() {
     });
     assert_eq!(target(&cluster, 2).expect("the request gets a response").2, [""; 0]);
 
-    told(&operate(&cluster, 0, &["stop", "--target", TARGET]));
-    everywhere(&cluster, "the later stop", |status| line_of(status).mode == Mode::Hold);
+    success_json(&operate(&cluster, 0, &["stop", "--target", TARGET]));
+    wait_on_all_replicas(&cluster, "the later stop", |status| target_status(status).mode == Mode::Hold);
     for place in 0..REPLICAS {
         // The replay gets the outcome of the first submission, and is not ordered again.
         assert_eq!(send(place).map(|(status, _)| status), Some(200), "r{place}");
@@ -293,27 +302,27 @@ fn a_replayed_resume_lifts_no_later_stop() {
     assert_eq!(status, 409);
     assert!(String::from_utf8_lossy(&answer).contains("is not above"), "the error explains what to do");
     assert_eq!(target(&cluster, 1).expect("the request gets a response").2, ["operator-0"]);
-    refused(&operate(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
+    assert_refused(&operate(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
     // A request signed on a machine whose clock is a year ahead does not lock the operator out.
     let ahead = (quorate_runtime::clock::wall_clock().as_millis() + 31_536_000_000).to_string();
-    told(&operate(&cluster, 1, &["stop", "--all", "--counter", &ahead]));
-    told(&operate(&cluster, 1, &["stop", "--all"]));
+    success_json(&operate(&cluster, 1, &["stop", "--all", "--counter", &ahead]));
+    success_json(&operate(&cluster, 1, &["stop", "--all"]));
 }
 
 #[test]
 fn receipts_count_from_an_enrolled_key_and_from_no_other() {
-    let cluster = Cluster::start(&Options::default());
+    let cluster = DevTestCluster::start(&Options::default());
     let engine = cluster.engine();
-    let key_file = cluster.folder().join("spare.key");
+    let key_file = cluster.directory().join("spare.key");
     let key_name = key_file.display().to_string();
     let made = quorate().args(["-o", "jsonl", "agent", "keygen", "--out", &key_name]).output();
-    let made = told(&made.expect("the command runs"));
+    let made = success_json(&made.expect("the command runs"));
     let public_key = format!("{key_name}.pub");
     let enroll = ["agent", "enroll", "--target", TARGET, "--agent-key", &public_key];
-    refused(&operate(&cluster, 1, &enroll), "belongs to owner-0");
+    assert_refused(&operate(&cluster, 1, &enroll), "belongs to owner-0");
     let secret_given = ["agent", "enroll", "--target", TARGET, "--agent-key", &key_name];
-    refused(&operate(&cluster, 0, &secret_given), "secret");
-    told(&operate(&cluster, 0, &enroll));
+    assert_refused(&operate(&cluster, 0, &secret_given), "secret");
+    success_json(&operate(&cluster, 0, &enroll));
     let bound = |place: usize| {
         let line = cluster.status(place)?.targets.into_iter().find(|line| line.target.as_str() == TARGET)?;
         Some(line.agents.iter().map(Digest::to_string).collect::<Vec<_>>())
@@ -325,26 +334,32 @@ fn receipts_count_from_an_enrolled_key_and_from_no_other() {
     let genesis_key = both.into_iter().flatten().find(|keyid| *keyid != spare).expect("the first is bound");
 
     // Unbind the running agent's key. The agent still acts, but its receipts are refused.
-    told(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key]));
-    refused(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]), "only key");
-    engine.wait_for_slots(BACKLOG);
-    cluster.told(AGENT, "applied", |_| true);
+    success_json(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key]));
+    assert_refused(
+        &operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]),
+        "only key",
+    );
+    engine.set_backlog(BACKLOG);
+    cluster.wait_for_event(AGENT, "applied", |_| true);
     cluster.eventually("its receipts to be refused and counted", || {
-        let refused = (0..REPLICAS).filter_map(|place| cluster.status(place)).flat_map(|said| said.refused);
+        let refused =
+            (0..REPLICAS).filter_map(|place| cluster.status(place)).flat_map(|output| output.refused);
         refused.into_iter().find(|line| line.document == "receipt" && line.reason == "unbound_key")
     });
     assert!(cluster.events("r0", "receipt_logged").is_empty());
 }
 
 /// A text replacement that lowers the example policy's backlog threshold from 20 to 8 tasks.
-const EARLIER: (&str, &str) = ("above = \"20\"", "above = \"8\"");
+const LOWER_THRESHOLD: (&str, &str) = ("above = \"20\"", "above = \"8\"");
 
 #[test]
 fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_from_them() {
-    let mut cluster = Cluster::start(&quick());
+    let mut cluster = DevTestCluster::start(&short_cooldowns());
     let engine = cluster.engine();
-    engine.wait_for_slots(10);
-    cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
+    engine.set_backlog(10);
+    cluster.wait_for_event("r0", "window_final", |reported| {
+        reported["series"] != 0 && reported["reports"] == REPLICAS
+    });
     let ask = |words: &[&str]| {
         let mut command = quorate();
         command.args(["-o", "jsonl", "policy"]).args(words);
@@ -356,42 +371,43 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     let shown = ask(&["show"]);
     assert_eq!(shown.status.code(), Some(0), "{}", String::from_utf8_lossy(&shown.stderr));
     let in_force = String::from_utf8(shown.stdout).expect("it is a text");
-    assert!(in_force.contains(EARLIER.0), "{in_force}");
-    let file = cluster.folder().join("wanted.toml");
-    fs::write(&file, in_force.replace(EARLIER.0, EARLIER.1)).expect("the test directory is writable");
+    assert!(in_force.contains(LOWER_THRESHOLD.0), "{in_force}");
+    let file = cluster.directory().join("wanted.toml");
+    fs::write(&file, in_force.replace(LOWER_THRESHOLD.0, LOWER_THRESHOLD.1))
+        .expect("the test directory is writable");
     let file = file.display().to_string();
 
     // One owner's signature changes nothing yet, but it is stored on every replica.
-    let first = told(&operate(&cluster, 0, &["policy", "apply", &file]));
+    let first = success_json(&operate(&cluster, 0, &["policy", "apply", &file]));
     assert_eq!((&first["in_force"], &first["owners_missing"]), (&false.into(), &2.into()), "{first}");
-    let again = told(&operate(&cluster, 0, &["policy", "apply", &file]));
+    let again = success_json(&operate(&cluster, 0, &["policy", "apply", &file]));
     assert_eq!(again["owners_missing"], 2, "a repeated signature counts once: {again}");
-    everywhere(&cluster, "the signature", |status| status.policies.waiting.len() == 1);
-    let diff = told(&ask(&["diff", &file]));
+    wait_on_all_replicas(&cluster, "the signature", |status| status.policies.waiting.len() == 1);
+    let diff = success_json(&ask(&["diff", &file]));
     let changed = &diff["changes"]["policies"][0];
     assert_eq!(changed["keys"]["when.above"], serde_json::json!(["\"20\"", "\"8\""]), "{diff}");
     assert_eq!(diff["signed_by"], serde_json::json!(["operator-0"]));
     let wanted = diff["policies"].clone();
 
     // Some genesis parameters can never change.
-    let moved = cluster.folder().join("moved.toml");
+    let moved = cluster.directory().join("moved.toml");
     fs::write(&moved, in_force.replace("series_limit = 10000", "series_limit = 9999"))
         .expect("the test owns this file or process");
     let moved = moved.display().to_string();
-    refused(&operate(&cluster, 1, &["policy", "apply", &moved]), "series_limit: 10000 -> 9999");
+    assert_refused(&operate(&cluster, 1, &["policy", "apply", &moved]), "series_limit: 10000 -> 9999");
     // Some fields of a target cannot change while the target exists.
     let agent = in_force.lines().find(|line| line.starts_with("agent = ")).expect("a target has an agent");
     let other = Digest::from_bytes(SecretKey::from_seed(&[9; 32]).public().to_bytes());
     fs::write(&moved, in_force.replace(agent, &format!("agent = \"{other}\"")))
         .expect("the test owns this file or process");
-    refused(&ask(&["diff", &moved]), "but not another kind, unit, owner or first agent");
+    assert_refused(&ask(&["diff", &moved]), "but not another kind, unit, owner or first agent");
 
-    told(&operate(&cluster, 1, &["policy", "apply", &file]));
+    success_json(&operate(&cluster, 1, &["policy", "apply", &file]));
     assert!(cluster.events("r0", "policies_changed").is_empty());
-    let last = told(&operate(&cluster, 3, &["policy", "apply", &file]));
+    let last = success_json(&operate(&cluster, 3, &["policy", "apply", &file]));
     assert_eq!((&last["in_force"], &last["policies"]), (&true.into(), &wanted), "{last}");
     assert_eq!(last["signed_by"].as_array().map(Vec::len), Some(3), "{last}");
-    let logged = cluster.told("r0", "plan_logged", |_| true);
+    let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
 
     cluster.kill(&[2]);
     cluster.restart(2);
@@ -412,8 +428,8 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
 }
 
 #[test]
-fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_own() {
-    let mut cluster = Cluster::start(&quick());
+fn an_owner_can_narrow_its_target_alone_but_a_new_target_needs_its_owner_and_enough_others() {
+    let mut cluster = DevTestCluster::start(&short_cooldowns());
     let in_force = || {
         let mut command = quorate();
         command.args(["-o", "jsonl", "policy", "show", "--replica", &format!("http://{}", cluster.http(0))]);
@@ -421,13 +437,13 @@ fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_o
         assert_eq!(shown.status.code(), Some(0), "{}", String::from_utf8_lossy(&shown.stderr));
         String::from_utf8(shown.stdout).expect("it is a text")
     };
-    let file = cluster.folder().join("wanted.toml");
+    let file = cluster.directory().join("wanted.toml");
     let apply = |operator, text: &str| {
         fs::write(&file, text).expect("the test directory is writable");
         operate(&cluster, operator, &["policy", "apply", &file.display().to_string()])
     };
     let first = in_force();
-    let less = told(&apply(0, &first.replace("max = 12", "max = 11")));
+    let less = success_json(&apply(0, &first.replace("max = 12", "max = 11")));
     assert_eq!((&less["in_force"], &less["signed_by"]), (&true.into(), &serde_json::json!([])), "{less}");
     let narrowed = in_force();
     assert!(narrowed.contains("max = 11"), "{narrowed}");
@@ -436,14 +452,17 @@ fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_o
     let added = target.expect("there is a target").replace(TARGET, "airflow/added");
     let wanted = format!("{narrowed}\n{added}\n");
     for operator in [1, 3] {
-        let told = told(&apply(operator, &wanted));
-        assert_eq!((&told["in_force"], &told["must_sign"]), (&false.into(), &serde_json::json!(["owner-0"])));
+        let reported = success_json(&apply(operator, &wanted));
+        assert_eq!(
+            (&reported["in_force"], &reported["must_sign"]),
+            (&false.into(), &serde_json::json!(["owner-0"]))
+        );
     }
-    assert_eq!(told(&apply(0, &wanted))["in_force"], true);
+    assert_eq!(success_json(&apply(0, &wanted))["in_force"], true);
 
     cluster.kill(&[2]);
     cluster.restart(2);
-    everywhere(&cluster, "the new target", |status| {
+    wait_on_all_replicas(&cluster, "the new target", |status| {
         status.targets.iter().any(|line| line.target.as_str() == "airflow/added")
     });
 
@@ -452,10 +471,10 @@ fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_o
         fs::write(&file, text).expect("the test directory is writable");
         for (operator, missing) in [(1, 2), (3, 1), (0, 0)] {
             let progress =
-                told(&operate(&cluster, operator, &["policy", "apply", &file.display().to_string()]));
+                success_json(&operate(&cluster, operator, &["policy", "apply", &file.display().to_string()]));
             assert_eq!(progress["owners_missing"], missing, "{progress}");
         }
-        everywhere(&cluster, "the change", |status| {
+        wait_on_all_replicas(&cluster, "the change", |status| {
             status.targets.iter().any(|line| line.target.as_str() == "airflow/added") == is_there
         });
     }

@@ -3,7 +3,7 @@
 //! type, encoding and framing.
 //!
 //! The recording stores the expectations next to each request: the suggested status, and the number of points
-//! that the reference decoder finds. `DIFFERENT` lists each request that is answered or counted differently,
+//! that the reference decoder finds. `DEVIATIONS` lists each request that is answered or counted differently,
 //! with the reason. Every point is either accepted or refused with a reason, and the two counts always add up
 //! to the reference count.
 
@@ -16,11 +16,11 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_ingest::{
-    door,
+    endpoint,
     recording::{self, RecordedRequest},
     task::{self, MonitorHandle},
 };
-use quorate_monitor::{Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM, ShareLimits};
+use quorate_monitor::{Monitor, MonitorParameters, PartitionLimits, RefusalReason, SAMPLES_PER_STREAM};
 use quorate_runtime::http::server;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 use tokio::{
@@ -36,25 +36,25 @@ const STARTED_AT: UnixMillis = UnixMillis::new(1_794_900_000_000);
 const NOW: UnixMillis = UnixMillis::new(2_000_000_000_000);
 
 /// A window length that covers all samples, so that each case has a single total.
-const ENDLESS: Millis = Millis::new(u64::MAX);
+const UNBOUNDED_WINDOW: Millis = Millis::new(u64::MAX);
 
 /// The number of refused points for each reason.
-type Refusals = &'static [(Reason, u64)];
+type RefusedPoints = &'static [(RefusalReason, u64)];
 
 /// The requests whose response or point count differs from what the recording suggests. Each entry has the
 /// case, the status and the refused points.
-const DIFFERENT: &[(&str, u16, Refusals)] = &[
+const DEVIATIONS: &[(&str, u16, RefusedPoints)] = &[
     // These get the suggested status, but some points are refused. The partial success gives the reason.
-    ("handmade-point-without-value", 200, &[(Reason::NoValue, 1)]),
-    ("handmade-time-zero", 200, &[(Reason::NoTime, 1)]),
-    ("handmade-time-far-future", 200, &[(Reason::Future, 1)]),
-    ("handmade-non-finite-proto", 200, &[(Reason::NotFinite, 3)]),
-    ("handmade-json-nan-string", 200, &[(Reason::NotFinite, 1)]),
-    ("handmade-exphist-overflow", 200, &[(Reason::BadBuckets, 1)]),
-    ("handmade-partly-bad", 200, &[(Reason::NoTemporality, 1)]),
-    ("handmade-temporality-unspecified", 200, &[(Reason::NoTemporality, 1)]),
-    ("handmade-start-after-end", 200, &[(Reason::StartAfterTime, 1)]),
-    ("handmade-histogram-bad-buckets", 200, &[(Reason::BadBuckets, 1)]),
+    ("handmade-point-without-value", 200, &[(RefusalReason::NoValue, 1)]),
+    ("handmade-time-zero", 200, &[(RefusalReason::NoTime, 1)]),
+    ("handmade-time-far-future", 200, &[(RefusalReason::Future, 1)]),
+    ("handmade-non-finite-proto", 200, &[(RefusalReason::NotFinite, 3)]),
+    ("handmade-json-nan-string", 200, &[(RefusalReason::NotFinite, 1)]),
+    ("handmade-exphist-overflow", 200, &[(RefusalReason::BadBuckets, 1)]),
+    ("handmade-partly-bad", 200, &[(RefusalReason::NoTemporality, 1)]),
+    ("handmade-temporality-unspecified", 200, &[(RefusalReason::NoTemporality, 1)]),
+    ("handmade-start-after-end", 200, &[(RefusalReason::StartAfterTime, 1)]),
+    ("handmade-histogram-bad-buckets", 200, &[(RefusalReason::BadBuckets, 1)]),
     // A 404 would drop all telemetry of an engine whose endpoint has an extra slash or no path, and exporter
     // logs are rarely read. The intent is clear, so these requests are accepted.
     ("handmade-trailing-slash", 200, &[]),
@@ -76,26 +76,26 @@ fn note<'a>(request: &'a RecordedRequest, name: &str) -> &'a str {
 }
 
 /// An ingest endpoint with its own monitor.
-struct Door {
+struct MonitoredEndpoint {
     address: SocketAddr,
     monitor: MonitorHandle,
     _stop: watch::Sender<bool>,
 }
 
-impl Door {
+impl MonitoredEndpoint {
     async fn open() -> Self {
         let parameters = MonitorParameters {
             rules: Rules::NEWEST,
-            window: ENDLESS,
+            window: UNBOUNDED_WINDOW,
             ahead: Millis::from_secs(24 * 3600),
             series_limit: 10_000,
             samples_per_stream: SAMPLES_PER_STREAM,
-            share: ShareLimits::DEFAULT,
+            share: PartitionLimits::DEFAULT,
         };
         let (monitor, _) = task::spawn(Monitor::new(parameters, STARTED_AT), || NOW);
         // Use a long timeout, because this machine may be slow and a response sent before ingestion finishes
         // does not list the refused points.
-        let (router, _) = door::patient_routes(monitor.clone(), Duration::from_secs(60));
+        let (router, _) = endpoint::routes_with_timeout(monitor.clone(), Duration::from_secs(60));
         let listener = server::listen(([127, 0, 0, 1], 0).into()).await.expect("a port is free");
         let address = listener.local_addr().expect("it listens");
         let (stop, stopping) = watch::channel(false);
@@ -103,15 +103,15 @@ impl Door {
         Self { address, monitor, _stop: stop }
     }
 
-    async fn post(&self, request: &RecordedRequest) -> DoorAnswer {
+    async fn post(&self, request: &RecordedRequest) -> EndpointResponse {
         let mut stream = TcpStream::connect(self.address).await.expect("the endpoint accepts connections");
         stream.write_all(&as_sent(request)).await.expect("the endpoint reads the request");
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).await.expect("the endpoint responds");
-        DoorAnswer::parse(&bytes)
+        EndpointResponse::parse(&bytes)
     }
 
-    fn counted(&self) -> (u64, BTreeMap<Reason, u64>) {
+    fn counted(&self) -> (u64, BTreeMap<RefusalReason, u64>) {
         let rejected = self.monitor.counters().rejected_points().filter(|(_, points)| *points > 0).collect();
         (self.monitor.counters().accepted_points(), rejected)
     }
@@ -146,13 +146,13 @@ fn as_sent(request: &RecordedRequest) -> Vec<u8> {
     bytes
 }
 
-struct DoorAnswer {
+struct EndpointResponse {
     status: u16,
     content_type: String,
     body: Vec<u8>,
 }
 
-impl DoorAnswer {
+impl EndpointResponse {
     fn parse(bytes: &[u8]) -> Self {
         let end = bytes.windows(4).position(|four| four == b"\r\n\r\n").expect("the response has headers");
         let head = String::from_utf8_lossy(&bytes[..end]).to_ascii_lowercase();
@@ -185,7 +185,7 @@ impl DoorAnswer {
 #[tokio::test]
 async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_are_accounted_for() {
     let mut different: BTreeMap<&str, _> =
-        DIFFERENT.iter().map(|(case, status, rejected)| (*case, (*status, *rejected))).collect();
+        DEVIATIONS.iter().map(|(case, status, rejected)| (*case, (*status, *rejected))).collect();
     let (mut requests, mut cases) = (0, std::collections::BTreeSet::new());
     for request in &sdk_requests() {
         let case = note(request, "case");
@@ -195,8 +195,8 @@ async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_a
         let (status, rejected) =
             different.remove(case).unwrap_or((u16::try_from(suggested).expect("a status"), &[]));
         let points = request.notes.get("ref_points").and_then(serde_json::Value::as_u64).unwrap_or(0);
-        let door = Door::open().await;
-        let answer = door.post(request).await;
+        let endpoint = MonitoredEndpoint::open().await;
+        let answer = endpoint.post(request).await;
         assert_eq!(answer.status, status, "{what}: {}", String::from_utf8_lossy(&answer.body));
 
         let content_type = request.content_type.as_deref().unwrap_or_default().to_ascii_lowercase();
@@ -209,10 +209,10 @@ async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_a
         if status == 200 {
             assert_eq!(answer.rejected_points(form == Some("application/json")), refused, "{what}");
             let expected = (points - refused, rejected.iter().copied().collect());
-            assert_eq!(door.counted(), expected, "{what}: {}", note(request, "why"));
+            assert_eq!(endpoint.counted(), expected, "{what}: {}", note(request, "why"));
         } else {
             assert!(!answer.body.is_empty(), "{what} has an empty response body");
-            assert_eq!(door.counted(), (0, BTreeMap::new()), "{what}");
+            assert_eq!(endpoint.counted(), (0, BTreeMap::new()), "{what}");
         }
         requests += 1;
         cases.insert(case.to_owned());
@@ -223,7 +223,7 @@ async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_a
 
 /// The expected total of a series over all requests of a case.
 #[derive(Clone, Copy, Debug)]
-enum Adds {
+enum ExpectedTotal {
     /// A sum increased by this amount.
     Rise(&'static str),
     /// A histogram gained this many values, with this sum.
@@ -232,8 +232,8 @@ enum Adds {
     Last(&'static str),
 }
 
-impl Adds {
-    fn up_to(self, summary: &SeriesSummary) -> bool {
+impl ExpectedTotal {
+    fn is_met_by(self, summary: &SeriesSummary) -> bool {
         // Clients add up in floating point.
         let near = |value: Quantity, text: &str| {
             let expected: f64 = text.parse().expect("it is a number");
@@ -257,42 +257,42 @@ impl Adds {
 }
 
 /// A series name, an optional attribute to match, and the expected total.
-type Expected = (&'static str, Option<(&'static str, &'static str)>, Adds);
+type ExpectedSeries = (&'static str, Option<(&'static str, &'static str)>, ExpectedTotal);
 
 /// The expected series, by prefix of the case name.
-const ADDS_UP: &[(&str, &[Expected])] = &[
+const EXPECTED_TOTALS: &[(&str, &[ExpectedSeries])] = &[
     (
         "kinds-",
         &[
-            ("tasks.finished", Some(("state", "success")), Adds::Rise("15")),
-            ("tasks.finished", Some(("state", "failed")), Adds::Rise("4")),
-            ("task.duration", None, Adds::Values(15, "18")),
-            ("cpu.seconds", None, Adds::Rise("0.75")),
+            ("tasks.finished", Some(("state", "success")), ExpectedTotal::Rise("15")),
+            ("tasks.finished", Some(("state", "failed")), ExpectedTotal::Rise("4")),
+            ("task.duration", None, ExpectedTotal::Values(15, "18")),
+            ("cpu.seconds", None, ExpectedTotal::Rise("0.75")),
             // A non-monotonic sum is exported as its current value, even by clients that export deltas.
-            ("tasks.active", None, Adds::Last("1")),
-            ("queue.depth", None, Adds::Last("14")),
-            ("loop.iterations", None, Adds::Rise("300")),
-            ("pool.open_slots", Some(("pool", "half")), Adds::Last("0.5")),
-            ("workers.registered", None, Adds::Last("2")),
+            ("tasks.active", None, ExpectedTotal::Last("1")),
+            ("queue.depth", None, ExpectedTotal::Last("14")),
+            ("loop.iterations", None, ExpectedTotal::Rise("300")),
+            ("pool.open_slots", Some(("pool", "half")), ExpectedTotal::Last("0.5")),
+            ("workers.registered", None, ExpectedTotal::Last("2")),
         ],
     ),
     (
         "exphist-",
         &[
-            ("task.duration", Some(("dag", "a")), Adds::Values(11, "1000030009.300001")),
-            ("task.duration", Some(("dag", "b")), Adds::Values(1, "42")),
+            ("task.duration", Some(("dag", "a")), ExpectedTotal::Values(11, "1000030009.300001")),
+            ("task.duration", Some(("dag", "b")), ExpectedTotal::Values(1, "42")),
         ],
     ),
-    ("restart-cumulative", &[("tasks.finished", None, Adds::Rise("12"))]),
-    ("two-writers-same-identity", &[("tasks.finished", None, Adds::Rise("15"))]),
+    ("restart-cumulative", &[("tasks.finished", None, ExpectedTotal::Rise("12"))]),
+    ("two-writers-same-identity", &[("tasks.finished", None, ExpectedTotal::Rise("15"))]),
     (
         "js-",
         &[
-            ("tasks.finished", None, Adds::Rise("15")),
-            ("task.wait", None, Adds::Values(12, "600033")),
-            ("task.duration", None, Adds::Values(12, "333.3")),
-            ("queue.depth", None, Adds::Last("15")),
-            ("tasks.active", None, Adds::Last("1")),
+            ("tasks.finished", None, ExpectedTotal::Rise("15")),
+            ("task.wait", None, ExpectedTotal::Values(12, "600033")),
+            ("task.duration", None, ExpectedTotal::Values(12, "333.3")),
+            ("queue.depth", None, ExpectedTotal::Last("15")),
+            ("tasks.active", None, ExpectedTotal::Last("1")),
         ],
     ),
 ];
@@ -306,8 +306,8 @@ async fn a_cases_requests_add_up_to_what_its_client_counted_also_when_each_is_se
     }
     let mut looked_at = 0;
     for (case, requests) in cases {
-        for (_, expected) in ADDS_UP.iter().filter(|(beginning, _)| case.starts_with(beginning)) {
-            let (once, twice) = (Door::open().await, Door::open().await);
+        for (_, expected) in EXPECTED_TOTALS.iter().filter(|(beginning, _)| case.starts_with(beginning)) {
+            let (once, twice) = (MonitoredEndpoint::open().await, MonitoredEndpoint::open().await);
             for request in &requests {
                 once.post(request).await;
             }
@@ -318,7 +318,7 @@ async fn a_cases_requests_add_up_to_what_its_client_counted_also_when_each_is_se
             assert_eq!(series, twice.series().await, "{case}: a resend counts once");
             for (name, attribute, adds) in *expected {
                 let found = find(&series, name, *attribute);
-                assert!(adds.up_to(found), "{case}: {name} {attribute:?} is {found:?}, not {adds:?}");
+                assert!(adds.is_met_by(found), "{case}: {name} {attribute:?} is {found:?}, not {adds:?}");
             }
             looked_at += 1;
         }
@@ -350,34 +350,34 @@ async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
         clients.entry(note(request, "client")).or_default().push(request);
     }
     for (client, requests) in &clients {
-        let door = Door::open().await;
+        let endpoint = MonitoredEndpoint::open().await;
         for request in requests {
-            let answer = door.post(request).await;
+            let answer = endpoint.post(request).await;
             let expected = if request.path == "/api/v1/write" { 204 } else { 200 };
             assert_eq!(answer.status, expected, "{client}: {}", String::from_utf8_lossy(&answer.body));
         }
-        let (accepted, refused) = door.counted();
+        let (accepted, refused) = endpoint.counted();
         assert!(accepted > 0 && refused.is_empty(), "{client}: {refused:?}");
-        let series = door.series().await;
-        let expected: &[Expected] = if client.starts_with("prometheus") {
+        let series = endpoint.series().await;
+        let expected: &[ExpectedSeries] = if client.starts_with("prometheus") {
             // Prometheus scrapes once a minute. The first of the two scrapes only sets the baseline.
-            &[("jobs_total", None, Adds::Rise("2")), ("slots", None, Adds::Last("4"))]
+            &[("jobs_total", None, ExpectedTotal::Rise("2")), ("slots", None, ExpectedTotal::Last("4"))]
         } else {
             &[
-                ("jobs", Some(("state", "done")), Adds::Rise("6")),
-                ("job.duration", None, Adds::Values(6, "9")),
-                ("slots", None, Adds::Last("4")),
+                ("jobs", Some(("state", "done")), ExpectedTotal::Rise("6")),
+                ("job.duration", None, ExpectedTotal::Values(6, "9")),
+                ("slots", None, ExpectedTotal::Last("4")),
             ]
         };
         for (name, attribute, adds) in expected {
             let found = find(&series, name, *attribute);
-            assert!(adds.up_to(found), "{client}: {name} is {found:?}, not {adds:?}");
+            assert!(adds.is_met_by(found), "{client}: {name} is {found:?}, not {adds:?}");
         }
     }
     // vmagent first tries its own protocol, and falls back to the Prometheus protocol after this response.
     let prometheus = requests.iter().find(|request| request.path == "/api/v1/write").expect("it is there");
     let vmagent = RecordedRequest { content_encoding: Some("zstd".to_owned()), ..prometheus.clone() };
-    assert_eq!(Door::open().await.post(&vmagent).await.status, 415);
+    assert_eq!(MonitoredEndpoint::open().await.post(&vmagent).await.status, 415);
     let languages = ["opentelemetry-python", "opentelemetry-js", "prometheus"];
     for (language, versions) in languages.into_iter().zip([4, 4, 1]) {
         assert_eq!(

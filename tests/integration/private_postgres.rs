@@ -19,11 +19,11 @@ use tempfile::TempDir;
 const DATA_DIR_VARIABLE: &str = "QUORATE_TEST_DATA_DIR";
 
 /// Returns a temporary directory that any user may enter, because the server does not run as root.
-fn folder() -> TempDir {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))
+fn world_readable_dir() -> TempDir {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
         .expect("the test owns this file or process");
-    folder
+    directory
 }
 
 async fn execute(server: &PrivatePostgres, statement: &'static str) {
@@ -40,7 +40,7 @@ async fn numbers(server: &PrivatePostgres) -> Vec<i32> {
 }
 
 /// Returns the directory of the server's socket, parsed from its URL.
-fn socket_folder(server: &PrivatePostgres) -> PathBuf {
+fn socket_dir(server: &PrivatePostgres) -> PathBuf {
     let url = server.url("postgres");
     let host = url.split("host=").nth(1).and_then(|rest| rest.split('&').next()).expect("it has a host");
     PathBuf::from(host.replace("%2F", "/").replace("%2D", "-").replace("%2E", "."))
@@ -48,15 +48,15 @@ fn socket_folder(server: &PrivatePostgres) -> PathBuf {
 
 /// Returns the PID and command line of each process that has this directory in its command line or as its
 /// working directory.
-fn processes_of(folder: &Path) -> Vec<(u32, String)> {
+fn processes_of(directory: &Path) -> Vec<(u32, String)> {
     let entries = fs::read_dir("/proc").expect("processes are listed").flatten();
     let mut found = Vec::new();
     for entry in entries {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        let works_there = fs::read_link(entry.path().join("cwd")).is_ok_and(|cwd| cwd.starts_with(folder));
-        if pid != std::process::id() && (works_there || line.contains(&*folder.to_string_lossy())) {
+        let works_there = fs::read_link(entry.path().join("cwd")).is_ok_and(|cwd| cwd.starts_with(directory));
+        if pid != std::process::id() && (works_there || line.contains(&*directory.to_string_lossy())) {
             found.push((pid, line));
         }
     }
@@ -64,62 +64,62 @@ fn processes_of(folder: &Path) -> Vec<(u32, String)> {
 }
 
 /// Waits until no process uses the directory.
-fn assert_all_end(folder: &Path) {
+fn assert_all_exit(directory: &Path) {
     for _ in 0..3_000 {
-        if processes_of(folder).is_empty() {
+        if processes_of(directory).is_empty() {
             return;
         }
         // Poll, because these processes are not our children and cannot be waited for.
         std::thread::sleep(Duration::from_millis(10));
     }
-    panic!("still running: {:?}", processes_of(folder));
+    panic!("still running: {:?}", processes_of(directory));
 }
 
 #[tokio::test]
-async fn a_second_start_finds_what_the_first_one_kept_and_no_process_is_left_between() {
-    let folder = folder();
-    let data_dir = folder.path().join("not/yet/there");
+async fn data_survives_a_restart_and_no_process_is_left_after_a_stop() {
+    let directory = world_readable_dir();
+    let data_dir = directory.path().join("not/yet/there");
     let server = PrivatePostgres::start(&data_dir).await.expect("it starts");
     for _ in 0..2 {
         server.ensure_database("knowledge").await.expect("creating the database is idempotent");
     }
     execute(&server, "CREATE TABLE numbers (n integer); INSERT INTO numbers VALUES (7)").await;
     server.stop().await.expect("it stops");
-    assert_eq!(processes_of(folder.path()), []);
+    assert_eq!(processes_of(directory.path()), []);
     let server = PrivatePostgres::start(&data_dir).await.expect("it starts again");
     assert_eq!(numbers(&server).await, [7]);
     server.stop().await.expect("it stops");
-    assert_eq!(processes_of(folder.path()), []);
+    assert_eq!(processes_of(directory.path()), []);
 }
 
 #[tokio::test]
-async fn a_dropped_server_ends_and_a_temporary_one_takes_its_folder_along() {
-    let folder = folder();
-    drop(PrivatePostgres::start(folder.path()).await.expect("it starts"));
-    assert_all_end(folder.path());
+async fn a_dropped_server_exits_and_a_temporary_one_removes_its_directory() {
+    let directory = world_readable_dir();
+    drop(PrivatePostgres::start(directory.path()).await.expect("it starts"));
+    assert_all_exit(directory.path());
     let temporary = PrivatePostgres::temporary().await.expect("it starts");
-    let socket = socket_folder(&temporary);
+    let socket = socket_dir(&temporary);
     assert!(socket.join(".s.PGSQL.5432").exists(), "{socket:?}");
     temporary.stop().await.expect("it stops");
     assert!(!socket.parent().expect("the socket directory has a parent").exists());
 }
 
 #[tokio::test]
-async fn a_folder_serves_one_server_at_a_time() {
-    let folder = folder();
-    let server = PrivatePostgres::start(folder.path()).await.expect("it starts");
-    let refused = PrivatePostgres::start(folder.path()).await.expect_err("it is in use");
+async fn a_directory_serves_one_server_at_a_time() {
+    let directory = world_readable_dir();
+    let server = PrivatePostgres::start(directory.path()).await.expect("it starts");
+    let refused = PrivatePostgres::start(directory.path()).await.expect_err("it is in use");
     assert!(matches!(refused, PostgresError::InUse(_)), "{refused:?}");
     server.stop().await.expect("it stops");
 }
 
 #[tokio::test]
-async fn a_data_folder_with_a_long_path_has_its_socket_elsewhere() {
-    let folder = folder();
-    let data_dir = folder.path().join("deep".repeat(25)).join("deeper".repeat(25));
+async fn a_data_directory_with_a_long_path_has_its_socket_elsewhere() {
+    let directory = world_readable_dir();
+    let data_dir = directory.path().join("deep".repeat(25)).join("deeper".repeat(25));
     let server = PrivatePostgres::start(&data_dir).await.expect("it starts");
     server.ensure_database("knowledge").await.expect("the server answers");
-    let socket = socket_folder(&server);
+    let socket = socket_dir(&server);
     assert!(socket.join(".s.PGSQL.5432").exists(), "{socket:?}");
     server.stop().await.expect("it stops");
     assert!(!socket.exists());
@@ -147,7 +147,7 @@ async fn holds_a_server_until_it_is_killed() {
     std::future::pending::<()>().await;
 }
 
-fn holder(data_dir: &Path) -> Child {
+fn spawn_server_parent(data_dir: &Path) -> Child {
     let mut child = Command::new(std::env::current_exe().expect("the test binary has a path"))
         .args(["--exact", "private_postgres::holds_a_server_until_it_is_killed", "--ignored", "--nocapture"])
         .env(DATA_DIR_VARIABLE, data_dir)
@@ -166,53 +166,54 @@ fn kill(pid: u32) {
 }
 
 #[tokio::test]
-async fn the_server_ends_with_a_process_that_is_killed() {
-    let folder = folder();
-    let mut holder = holder(folder.path());
-    assert!(!processes_of(folder.path()).is_empty());
+async fn the_server_exits_when_its_parent_is_killed() {
+    let directory = world_readable_dir();
+    let mut holder = spawn_server_parent(directory.path());
+    assert!(!processes_of(directory.path()).is_empty());
     holder.kill().expect("the test owns this file or process");
     holder.wait().expect("the test owns this file or process");
-    assert_all_end(folder.path());
-    let server = PrivatePostgres::start(folder.path()).await.expect("it starts again");
+    assert_all_exit(directory.path());
+    let server = PrivatePostgres::start(directory.path()).await.expect("it starts again");
     assert_eq!(numbers(&server).await, [7]);
     server.stop().await.expect("it stops");
 }
 
 #[tokio::test]
-async fn a_server_that_outlived_its_process_is_ended_by_the_next_start() {
-    let folder = folder();
-    let mut holder = holder(folder.path());
-    let processes = processes_of(folder.path());
+async fn an_orphaned_server_is_stopped_by_the_next_start() {
+    let directory = world_readable_dir();
+    let mut holder = spawn_server_parent(directory.path());
+    let processes = processes_of(directory.path());
     let helper = processes.iter().find(|(_, line)| line.contains("quorate-postgres-lifeline"));
     kill(helper.expect("the helper is running").0);
     holder.kill().expect("the test owns this file or process");
     holder.wait().expect("the test owns this file or process");
-    let orphans = processes_of(folder.path());
+    let orphans = processes_of(directory.path());
     assert!(!orphans.is_empty(), "nothing outlived it");
-    let server = PrivatePostgres::start(folder.path()).await.expect("it starts again");
+    let server = PrivatePostgres::start(directory.path()).await.expect("it starts again");
     assert_eq!(numbers(&server).await, [7]);
-    let still: Vec<_> = processes_of(folder.path()).into_iter().filter(|now| orphans.contains(now)).collect();
+    let still: Vec<_> =
+        processes_of(directory.path()).into_iter().filter(|now| orphans.contains(now)).collect();
     assert_eq!(still, []);
     server.stop().await.expect("it stops");
-    assert_eq!(processes_of(folder.path()), []);
+    assert_eq!(processes_of(directory.path()), []);
 }
 
 #[tokio::test]
-async fn a_process_number_that_now_belongs_to_something_else_does_not_stop_a_start() {
-    let folder = folder();
-    let server = PrivatePostgres::start(folder.path()).await.expect("it starts");
+async fn a_reused_pid_in_the_pid_file_does_not_block_a_start() {
+    let directory = world_readable_dir();
+    let server = PrivatePostgres::start(directory.path()).await.expect("it starts");
     server.stop().await.expect("it stops");
     let stranger = std::process::id();
-    fs::write(folder.path().join("cluster/postmaster.pid"), format!("{stranger}\n"))
+    fs::write(directory.path().join("cluster/postmaster.pid"), format!("{stranger}\n"))
         .expect("nothing else is using it");
-    let server = PrivatePostgres::start(folder.path()).await.expect("it starts again");
+    let server = PrivatePostgres::start(directory.path()).await.expect("it starts again");
     server.stop().await.expect("it stops");
 }
 
 #[tokio::test]
-async fn a_folder_that_shuts_the_servers_user_out_is_named() {
-    let folder = folder();
-    let closed = folder.path().join("closed");
+async fn the_error_names_a_directory_that_the_server_user_cannot_enter() {
+    let directory = world_readable_dir();
+    let closed = directory.path().join("closed");
     fs::create_dir(&closed).expect("nothing else is using it");
     fs::set_permissions(&closed, fs::Permissions::from_mode(0o700))
         .expect("the test owns this file or process");

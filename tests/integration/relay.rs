@@ -18,7 +18,7 @@ use std::{
 };
 
 use crate::harness::{
-    cluster::{Cluster, Options, REPLICAS, free_ports, quorate},
+    cluster::{DevTestCluster, Options, REPLICAS, free_ports, quorate},
     http, poll,
     processes::{self, Signal},
 };
@@ -32,12 +32,12 @@ fn local(port: u16) -> SocketAddr {
 
 /// A mock of a replica's ingest endpoint that accepts and records every body.
 #[derive(Debug)]
-struct Door {
+struct RecordingEndpoint {
     seen: Arc<Mutex<BTreeSet<Bytes>>>,
     _runtime: tokio::runtime::Runtime,
 }
 
-impl Door {
+impl RecordingEndpoint {
     fn open(address: SocketAddr) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime can be made");
@@ -58,7 +58,7 @@ impl Door {
 
 /// A relay process that is killed on drop.
 #[derive(Debug)]
-struct Relay {
+struct RelayUnderTest {
     child: Child,
     address: SocketAddr,
 }
@@ -73,7 +73,7 @@ fn command(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -
     command
 }
 
-impl Relay {
+impl RelayUnderTest {
     /// Starts the relay with its output in files next to the queue, and waits until it responds.
     fn start(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -> Self {
         let mut command = command(queue, address, replicas);
@@ -98,7 +98,7 @@ impl Relay {
     }
 }
 
-impl Drop for Relay {
+impl Drop for RelayUnderTest {
     fn drop(&mut self) {
         // The process may already have exited.
         let _ = self.child.kill();
@@ -107,7 +107,12 @@ impl Drop for Relay {
 }
 
 /// Posts distinct bodies from several threads until `bodies` more are acknowledged, and then kills the relay.
-fn post_until_killed(relay: &mut Relay, acknowledged: &Mutex<BTreeSet<Bytes>>, round: usize, bodies: usize) {
+fn post_until_killed(
+    relay: &mut RelayUnderTest,
+    acknowledged: &Mutex<BTreeSet<Bytes>>,
+    round: usize,
+    bodies: usize,
+) {
     let (address, count, killed) = (relay.address, AtomicUsize::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
         for poster in 0..6 {
@@ -136,25 +141,25 @@ fn post_until_killed(relay: &mut Relay, acknowledged: &Mutex<BTreeSet<Bytes>>, r
 
 #[test]
 fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_acknowledged() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let queue = folder.path().join("queue");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let queue = directory.path().join("queue");
     let port = free_ports(3);
     let (address, up, away) = (local(port), local(port + 1), local(port + 2));
     let replicas = [("up", up), ("away", away)];
-    let door = Door::open(up);
+    let endpoint = RecordingEndpoint::open(up);
     let acknowledged = Mutex::new(BTreeSet::new());
     for round in 0..3 {
-        let mut relay = Relay::start(&queue, address, &replicas);
+        let mut relay = RelayUnderTest::start(&queue, address, &replicas);
         let moment = usize::try_from(wall_clock().as_millis() % 150).expect("the value is within the limit");
         post_until_killed(&mut relay, &acknowledged, round, 20 + moment);
     }
     let acknowledged = acknowledged.into_inner().expect("no thread panicked");
     assert!(acknowledged.len() >= 60);
 
-    let late = Door::open(away);
-    let relay = Relay::start(&queue, address, &replicas);
-    for (name, door) in [("up", &door), ("away", &late)] {
-        let missing = || acknowledged.difference(&door.seen()).count();
+    let late = RecordingEndpoint::open(away);
+    let relay = RelayUnderTest::start(&queue, address, &replicas);
+    for (name, endpoint) in [("up", &endpoint), ("away", &late)] {
+        let missing = || acknowledged.difference(&endpoint.seen()).count();
         let all = poll(|| (missing() == 0).then_some(()));
         assert!(all.is_some(), "{name} lacks {} of {} bodies", missing(), acknowledged.len());
     }
@@ -168,52 +173,52 @@ fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_ac
 }
 
 #[test]
-fn a_relay_that_is_asked_to_end_says_what_waits_and_its_folder_is_for_one_alone() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let queue = folder.path().join("queue");
+fn a_relay_locks_its_queue_directory_and_reports_queued_bodies_on_shutdown() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let queue = directory.path().join("queue");
     let port = free_ports(3);
     let replicas = [("r0", local(port + 2))];
-    let mut relay = Relay::start(&queue, local(port), &replicas);
+    let mut relay = RelayUnderTest::start(&queue, local(port), &replicas);
     for body in [br#"{"resourceMetrics": []}"#.as_slice(), b"{}"] {
         http::post_json(relay.address, "/v1/metrics", body).expect("the input is accepted");
     }
 
     let second = command(&queue, local(port + 1), &replicas).output().expect("the program starts");
     assert_eq!(second.status.code(), Some(1));
-    let told = String::from_utf8_lossy(&second.stderr);
-    assert!(told.contains("is the queue of another relay that runs: stop that one"), "{told}");
+    let reported = String::from_utf8_lossy(&second.stderr);
+    assert!(reported.contains("is the queue of another relay that runs: stop that one"), "{reported}");
 
     assert_eq!(relay.signal(Signal::INT).code(), Some(0));
-    let told = fs::read_to_string(queue.with_extension("out")).expect("it was written");
-    assert!(told.contains("2 bodies wait for r0; they are sent at the next start"), "{told}");
+    let reported = fs::read_to_string(queue.with_extension("out")).expect("it was written");
+    assert!(reported.contains("2 bodies wait for r0; they are sent at the next start"), "{reported}");
 
-    let door = Door::open(local(port + 2));
-    let _relay = Relay::start(&queue, local(port), &replicas);
-    poll(|| (door.seen().len() == 2).then_some(())).expect("both bodies arrive");
-    let told = fs::read_to_string(queue.with_extension("out")).expect("it was written");
-    assert!(told.contains("2 bodies from before are sent now"), "{told}");
+    let endpoint = RecordingEndpoint::open(local(port + 2));
+    let _relay = RelayUnderTest::start(&queue, local(port), &replicas);
+    poll(|| (endpoint.seen().len() == 2).then_some(())).expect("both bodies arrive");
+    let reported = fs::read_to_string(queue.with_extension("out")).expect("it was written");
+    assert!(reported.contains("2 bodies from before are sent now"), "{reported}");
 }
 
 #[test]
-fn a_supervisor_hears_when_the_relay_is_up_and_when_it_ends() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let path = folder.path().join("notify");
+fn the_relay_notifies_its_supervisor_when_ready_and_when_stopping() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let path = directory.path().join("notify");
     let supervisor = UnixDatagram::bind(&path).expect("the test directory is writable");
     supervisor.set_nonblocking(true).expect("it is a socket");
-    let heard = || {
+    let received = || {
         let mut bytes = [0; 64];
         let length = poll(|| supervisor.recv(&mut bytes).ok()).expect("the relay sends a notification");
         String::from_utf8_lossy(&bytes[..length]).trim_end().to_owned()
     };
     let port = free_ports(2);
     let address = local(port);
-    let mut command = command(&folder.path().join("queue"), address, &[("r0", local(port + 1))]);
+    let mut command = command(&directory.path().join("queue"), address, &[("r0", local(port + 1))]);
     let child = command.env("NOTIFY_SOCKET", &path).spawn().expect("the program starts");
-    let mut relay = Relay { child, address };
-    assert_eq!(heard(), "READY=1");
+    let mut relay = RelayUnderTest { child, address };
+    assert_eq!(received(), "READY=1");
     http::get(address, "/livez").expect("it answers as soon as it is ready");
     assert_eq!(relay.signal(Signal::TERM).code(), Some(0));
-    assert_eq!(heard(), "STOPPING=1");
+    assert_eq!(received(), "STOPPING=1");
 }
 
 /// Returns the number of points that a replica's ingest endpoint has decoded, whether accepted or rejected.
@@ -229,8 +234,8 @@ fn points(replica: SocketAddr) -> Option<u64> {
 
 #[test]
 fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down() {
-    let mut cluster = Cluster::start(&Options::default());
-    let ready = fs::read(cluster.folder().join("ready.json")).expect("the cluster is ready");
+    let mut cluster = DevTestCluster::start(&Options::default());
+    let ready = fs::read(cluster.directory().join("ready.json")).expect("the cluster is ready");
     let ready: Value = serde_json::from_slice(&ready).expect("it is JSON");
     let dev_relay = ready["processes"]["relay"].as_u64().and_then(|pid| u32::try_from(pid).ok());
     let dev_relay = dev_relay.expect("the cluster has a relay");
@@ -249,12 +254,12 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
     };
     post(20);
     processes::signal(dev_relay, Signal::KILL);
-    poll(|| (!processes::runs(dev_relay)).then_some(())).expect("the relay is gone");
+    poll(|| (!processes::is_running(dev_relay)).then_some(())).expect("the relay is gone");
 
     let names: Vec<String> = (0..REPLICAS).map(|place| format!("r{place}")).collect();
     let replicas: Vec<(&str, SocketAddr)> =
         names.iter().enumerate().map(|(place, name)| (name.as_str(), cluster.http(place))).collect();
-    let relay = Relay::start(&cluster.folder().join("relay"), address, &replicas);
+    let relay = RelayUnderTest::start(&cluster.directory().join("relay"), address, &replicas);
     post(5);
     let waits = poll(|| (relay.replicas()?[3]["lag"]["bodies"].as_u64()? >= 25).then_some(()));
     waits.expect("all bodies wait for the replica that is down");
@@ -277,7 +282,7 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/races.toml");
     let more = vec!["--policy".to_owned(), policy.display().to_string()];
     let mut cluster =
-        Cluster::start(&Options { more, no_agents: true, speed: Some("5"), ..Options::default() });
+        DevTestCluster::start(&Options { more, no_agents: true, speed: Some("5"), ..Options::default() });
     let ready: Value = serde_json::from_str(&cluster.text("ready.json")).expect("it is JSON");
     let relay = ready["otlp"].as_str().and_then(|url| url.strip_prefix("http://")?.parse().ok());
     let relay: SocketAddr = relay.expect("it has an address");
@@ -301,9 +306,9 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
             .contains("writers_at_once")
             .then_some(())
     });
-    cluster.end_replicas();
+    cluster.stop_replicas();
     post("START", "b");
-    (0..REPLICAS).for_each(|place| cluster.start_again(place));
+    (0..REPLICAS).for_each(|place| cluster.restart_without_waiting(place));
     cluster.eventually("a plan is logged", || {
         // A replica that the relay reached too late treats these runs as uncertain until they send another
         // event.
@@ -311,7 +316,7 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
         let logged = |line: &str| line.contains("plan_logged") && line.contains("airflow/stock_writers");
         cluster.text("successor-r0.jsonl").lines().any(logged).then_some(())
     });
-    let holders = Command::new("grep").args(["-rlsF", "Ada Private"]).arg(cluster.folder()).output();
+    let holders = Command::new("grep").args(["-rlsF", "Ada Private"]).arg(cluster.directory()).output();
     let holders = String::from_utf8(holders.expect("grep starts").stdout).expect("paths are text");
     assert!(
         holders.lines().all(|path| path.ends_with(".relay")),

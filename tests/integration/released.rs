@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::Arc}
 
 use bytes::BytesMut;
 use flate2::read::GzDecoder;
-use quorate_config::{Completion, PolicyFile, policy_text};
-use quorate_consensus::{Config, Input, Output, Recovery, ViewTimes};
-use quorate_consensus_io::{task, transport::Frame};
+use quorate_config::{GenesisDefaults, PolicyFile, policy_text};
+use quorate_consensus::{Config, CoreRecovery, Input, Output, ViewTimes};
+use quorate_consensus_io::{task, transport::LinkFrame};
 use quorate_cycle::{Cycle, CycleConfig};
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_documents::{
@@ -16,14 +16,15 @@ use quorate_documents::{
 use quorate_plan::EvidenceBundle;
 use quorate_types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey};
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
+const RELEASE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
 
 fn read(name: &str) -> Vec<u8> {
-    std::fs::read(Path::new(FOLDER).join(name)).expect("the fixture exists")
+    std::fs::read(Path::new(RELEASE_DIR).join(name)).expect("the fixture exists")
 }
 
 fn unpacked(name: &str) -> Vec<u8> {
-    let (packed, mut bytes) = (File::open(Path::new(FOLDER).join(name)).expect("it is there"), Vec::new());
+    let (packed, mut bytes) =
+        (File::open(Path::new(RELEASE_DIR).join(name)).expect("it is there"), Vec::new());
     GzDecoder::new(packed).read_to_end(&mut bytes).expect("it is gzip");
     bytes
 }
@@ -33,12 +34,12 @@ fn root() -> VerifiedRoot {
 }
 
 fn genesis() -> Genesis {
-    let file = PolicyFile::read(&Path::new(FOLDER).join("genesis.toml")).expect("it is a policy file");
-    file.genesis(&Completion::default()).expect("a created cluster's genesis is complete")
+    let file = PolicyFile::read(&Path::new(RELEASE_DIR).join("genesis.toml")).expect("it is a policy file");
+    file.genesis(&GenesisDefaults::default()).expect("a created cluster's genesis is complete")
 }
 
 #[test]
-fn a_genesis_without_a_number_is_of_rules_1_and_still_the_one_that_its_owners_signed() {
+fn a_genesis_without_a_rules_version_has_rules_1_and_still_matches_its_signed_root() {
     let genesis = genesis();
     assert_eq!(genesis.rules, Rules::One);
     root().check_genesis(&genesis).expect("the root commits to it");
@@ -73,11 +74,11 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
     let key: Digest = String::from_utf8_lossy(&read("replica.key")).trim().parse().expect("64 digits");
     let key = SecretKey::from_seed(key.as_bytes());
     let committee = Arc::new(root.committee().clone());
-    let me = committee.place_of(&key.public()).expect("it is a member's key");
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
+    let me = committee.index_of(&key.public()).expect("it is a member's key");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let segment = unpacked("0000000000000002.journal.gz");
-    std::fs::write(folder.path().join("0000000000000002.journal"), segment).expect("it can be written");
-    std::fs::write(folder.path().join("begun"), []).expect("it can be written");
+    std::fs::write(directory.path().join("0000000000000002.journal"), segment).expect("it can be written");
+    std::fs::write(directory.path().join("begun"), []).expect("it can be written");
 
     let config = Config {
         committee: Arc::clone(&committee),
@@ -87,7 +88,7 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
         checkpoint_interval: genesis.parameters.checkpoint_interval,
     };
     let (_, recovered) =
-        task::open(config, folder.path(), Salt::new([0; SALT_BYTES])).expect("the journal is intact");
+        task::open(config, directory.path(), Salt::new([0; SALT_BYTES])).expect("the journal is intact");
     let operators = root.operators().clone();
     let mut cycle = Cycle::new(CycleConfig { former: Vec::new(), genesis, committee, operators, me, key })
         .expect("the genesis is valid");
@@ -107,11 +108,11 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
 
 /// The frames that one of four replicas received while the other three ran without it. Each entry has the
 /// time, the sender and the frame.
-type Heard = Vec<(u64, u16, Vec<u8>)>;
+type ReceivedFrames = Vec<(u64, u16, Vec<u8>)>;
 
 #[test]
 fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
-    let (heard, committed): (Heard, Vec<Digest>) =
+    let (received, committed): (ReceivedFrames, Vec<Digest>) =
         borsh::from_slice(&unpacked("frames.borsh.gz")).expect("it was recorded");
     let key = |place: u8| SecretKey::from_seed(&[place + 1; 32]);
     let members = (0..4).map(|place| key(place).public()).collect();
@@ -123,20 +124,21 @@ fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
         times: ViewTimes::default(),
         checkpoint_interval: 4,
     };
-    let (mut core, mut follows, mut kinds) = (Recovery::new(config).finish(), Vec::new(), BTreeSet::new());
-    for (at, from, bytes) in heard {
+    let (mut core, mut follows, mut kinds) =
+        (CoreRecovery::new(config).finish(), Vec::new(), BTreeSet::new());
+    for (at, from, bytes) in received {
         let (now, from) = (Millis::new(at), ReplicaIndex::new(from));
         if core.next_timeout().is_some_and(|due| due <= now) {
             core.handle(now, Input::Timer).expect("a timer input cannot be rejected");
         }
-        let frame = Frame::take(&mut BytesMut::from(&bytes[..]))
+        let frame = LinkFrame::take(&mut BytesMut::from(&bytes[..]))
             .expect("the frame is valid")
             .expect("the frame is complete");
         assert_eq!(frame.to_bytes(), bytes, "released replicas would read the same");
-        let Frame::Data(data) = frame else { continue };
-        let said: task::Frame = borsh::from_slice(&data).expect("the input is recognized");
-        assert_eq!(borsh::to_vec(&said).expect("writing to memory does not fail"), data);
-        if let task::Frame::Consensus(message) = said {
+        let LinkFrame::Data(data) = frame else { continue };
+        let text: task::PeerPayload = borsh::from_slice(&data).expect("the input is recognized");
+        assert_eq!(borsh::to_vec(&text).expect("writing to memory does not fail"), data);
+        if let task::PeerPayload::Consensus(message) = text {
             kinds.insert(data[1]);
             let refused = core.handle(now, Input::Message { from, message });
             assert!(

@@ -4,13 +4,13 @@
 use std::{env, fs, path::Path, sync::Arc};
 
 use quorate_backtest::{
-    Ended, OWNER, Settings, agent_key,
-    arrivals::{Job, Work, parse},
-    baseline::{Measured, TargetTracking, World},
-    queue::{Queue, QueueSettings},
+    BacktestEndReason, BacktestSettings, OWNER, agent_key,
+    arrivals::{JobDurationModel, WorkloadJob, parse},
+    baseline::{BaselineResult, BaselineScenario, TargetTracking},
+    queue::{QueuePlant, QueueSettings},
     run,
 };
-use quorate_config::{Completion, PolicyFile};
+use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::{Millis, TargetId};
 
@@ -27,7 +27,7 @@ const BOUNDS: (u32, u32) = (1, 200);
 fn genesis() -> Genesis {
     let text = include_str!("../../examples/policies/scaling.toml");
     let file = PolicyFile::parse("scaling.toml", text).expect("the example is valid");
-    let completion = Completion {
+    let completion = GenesisDefaults {
         rules: Rules::NEWEST,
         agents: file.targets().map(|target| (target.clone(), agent_key(target).public())).collect(),
         owner: Some(OWNER.to_owned()),
@@ -35,16 +35,16 @@ fn genesis() -> Genesis {
     file.genesis(&completion).expect("every target is complete")
 }
 
-fn arrivals(table: &[u8]) -> Arc<[Job]> {
-    let work = Work {
+fn arrivals(table: &[u8]) -> Arc<[WorkloadJob]> {
+    let work = JobDurationModel {
         base_us: 0,
         per: vec![("ContextTokens".to_owned(), 500), ("GeneratedTokens".to_owned(), 30_000)],
     };
     parse(table, &work).expect("the trace is sound").into()
 }
 
-fn world(jobs: Arc<[Job]>) -> World {
-    World {
+fn world(jobs: Arc<[WorkloadJob]>) -> BaselineScenario {
+    BaselineScenario {
         settings: QueueSettings { start_up: Millis::from_secs(60), wait_bound: Millis::from_secs(120) },
         target: TargetId::new("workers").expect("a valid name"),
         jobs,
@@ -54,12 +54,12 @@ fn world(jobs: Arc<[Job]>) -> World {
 }
 
 /// Runs the shipped policy through the whole control loop and returns its results.
-fn shipped(world: &World, replicas: usize) -> Measured {
-    let mut queue = Queue::new(world.settings, world.target.clone(), Arc::clone(&world.jobs), INITIAL);
-    let settings = Settings { replicas, step: world.step, at_most: world.at_most };
+fn measure_shipped_policy(world: &BaselineScenario, replicas: usize) -> BaselineResult {
+    let mut queue = QueuePlant::new(world.settings, world.target.clone(), Arc::clone(&world.jobs), INITIAL);
+    let settings = BacktestSettings { replicas, step: world.step, at_most: world.at_most };
     let finished = run(&genesis(), settings, &mut queue, &mut |_| {}).expect("the settings are sound");
-    assert_eq!(finished.ended, Ended::Done);
-    Measured {
+    assert_eq!(finished.ended, BacktestEndReason::Done);
+    BaselineResult {
         account: queue.account(),
         totals: *queue.totals(),
         is_done: queue.is_done(),
@@ -69,7 +69,7 @@ fn shipped(world: &World, replicas: usize) -> Measured {
 
 fn assert_beats_target_tracking(trace: &str, table: &[u8]) {
     let world = world(arrivals(table));
-    let own = shipped(&world, 1);
+    let own = measure_shipped_policy(&world, 1);
     assert_eq!(own.account.violation_minutes, 0, "{trace}");
     for percent in [70, 80, 90] {
         let mut rule = TargetTracking::new(percent, INITIAL, BOUNDS);
@@ -102,7 +102,7 @@ fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_real_traces
 fn four_replicas_scale_as_one_does() {
     let mut world = world(arrivals(BURSTS));
     world.jobs = world.jobs.iter().copied().filter(|job| job.at_ms < SHORT_MS).collect();
-    let (one, four) = (shipped(&world, 1), shipped(&world, 4));
+    let (one, four) = (measure_shipped_policy(&world, 1), measure_shipped_policy(&world, 4));
     assert_eq!((one.is_done, four.is_done), (true, true));
     let apart = one.account.worker_ms.abs_diff(four.account.worker_ms);
     assert!(

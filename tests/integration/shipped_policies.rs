@@ -16,16 +16,16 @@ use std::{
 };
 
 use self::{
-    scenarios::{Expect, Goal, SCENARIOS, Scenario},
-    simulation::{Observation, simulate},
-    timeline::Phase,
+    scenarios::{ExpectedReaction, Goal, PolicyScenario, SCENARIOS},
+    simulation::{PolicyObservation, simulate},
+    timeline::ScenarioPhase,
 };
 use quorate_config::PolicyFile;
 use quorate_documents::{
     finding::Certainty,
     plan::DesiredState,
     policy::{Policy, split_instance_name},
-    reading::Reading,
+    reading::IndicatorReading,
 };
 
 /// The first sample of a counter only sets a baseline, so these windows may be undecided.
@@ -81,28 +81,31 @@ fn require(holds: bool, problem: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(problem.to_owned()) }
 }
 
-fn check(scenario: &Scenario, policy: &Policy, history: &[Observation]) -> Result<(), String> {
+fn check(scenario: &PolicyScenario, policy: &Policy, history: &[PolicyObservation]) -> Result<(), String> {
     require(history.last().is_some_and(|last| !last.readings.is_empty()), "no window closed at the end")?;
-    require(first_plan(history, Phase::Healthy).is_none(), "it made a plan while healthy")?;
+    require(first_plan(history, ScenarioPhase::Healthy).is_none(), "it made a plan while healthy")?;
     match scenario.expectation(&policy.name) {
-        Some(Expect::Finding) => {
+        Some(ExpectedReaction::Finding) => {
             require(policy.action.is_none(), "the scenario does not check its action")?;
             check_findings(history)
         }
-        Some(Expect::Plan(goal)) => {
+        Some(ExpectedReaction::Plan(goal)) => {
             check_findings(history)?;
-            check_plan(history, Phase::Incident, goal)
+            check_plan(history, ScenarioPhase::Incident, goal)
         }
-        Some(Expect::Restore(goal)) => {
-            let worst = history.iter().rfind(|seen| seen.at.phase() == Phase::Incident);
+        Some(ExpectedReaction::Restore(goal)) => {
+            let worst = history.iter().rfind(|seen| seen.at.phase() == ScenarioPhase::Incident);
             require(!worst.is_some_and(is_firing), "it fired at the end of the incident")?;
-            require(first_plan(history, Phase::Incident).is_none(), "it made a plan in the incident")?;
-            check_plan(history, Phase::Recovery, goal)
+            require(
+                first_plan(history, ScenarioPhase::Incident).is_none(),
+                "it made a plan in the incident",
+            )?;
+            check_plan(history, ScenarioPhase::Recovery, goal)
         }
-        Some(Expect::ScaleUp) => check_plan(history, Phase::Incident, Goal::More),
-        Some(Expect::ScaleUpAndDown) => {
-            check_plan(history, Phase::Incident, Goal::More)?;
-            check_plan(history, Phase::Recovery, Goal::Fewer)
+        Some(ExpectedReaction::ScaleUp) => check_plan(history, ScenarioPhase::Incident, Goal::More),
+        Some(ExpectedReaction::ScaleUpAndDown) => {
+            check_plan(history, ScenarioPhase::Incident, Goal::More)?;
+            check_plan(history, ScenarioPhase::Recovery, Goal::Fewer)
         }
         None => {
             require(history.iter().all(|seen| seen.plan.is_none()), "it acted on an unrelated incident")?;
@@ -120,27 +123,30 @@ fn fires_when_healthy(file: &str, policy: &Policy) -> bool {
     let scenarios = SCENARIOS.iter().filter(|scenario| scenario.file == file);
     scenarios
         .filter_map(|scenario| scenario.expectation(&policy.name))
-        .any(|expected| !matches!(expected, Expect::Finding | Expect::Plan(_)))
+        .any(|expected| !matches!(expected, ExpectedReaction::Finding | ExpectedReaction::Plan(_)))
 }
 
-fn is_firing(seen: &Observation) -> bool {
+fn is_firing(seen: &PolicyObservation) -> bool {
     seen.symptom.is_some_and(|symptom| symptom.certainty() == Certainty::Proven)
 }
 
-fn check_findings(history: &[Observation]) -> Result<(), String> {
-    let during = |phase: Phase| history.iter().filter(move |seen| seen.at.phase() == phase);
-    let is_clear = |seen: &Observation| seen.symptom.is_none();
-    require(!during(Phase::Healthy).any(is_firing), "it fired while healthy")?;
-    require(during(Phase::Healthy).skip(WARM_UP_WINDOWS).all(is_clear), "it was undecided while healthy")?;
-    require(during(Phase::Incident).any(is_firing), "it did not fire in the incident")?;
+fn check_findings(history: &[PolicyObservation]) -> Result<(), String> {
+    let during = |phase: ScenarioPhase| history.iter().filter(move |seen| seen.at.phase() == phase);
+    let is_clear = |seen: &PolicyObservation| seen.symptom.is_none();
+    require(!during(ScenarioPhase::Healthy).any(is_firing), "it fired while healthy")?;
+    require(
+        during(ScenarioPhase::Healthy).skip(WARM_UP_WINDOWS).all(is_clear),
+        "it was undecided while healthy",
+    )?;
+    require(during(ScenarioPhase::Incident).any(is_firing), "it did not fire in the incident")?;
     require(history.iter().rev().take(CLEAR_WINDOWS).all(is_clear), "it did not clear afterwards")
 }
 
-fn first_plan(history: &[Observation], phase: Phase) -> Option<(DesiredState, DesiredState)> {
+fn first_plan(history: &[PolicyObservation], phase: ScenarioPhase) -> Option<(DesiredState, DesiredState)> {
     history.iter().filter(|seen| seen.at.phase() == phase).find_map(|seen| seen.plan)
 }
 
-fn check_plan(history: &[Observation], phase: Phase, goal: Goal) -> Result<(), String> {
+fn check_plan(history: &[PolicyObservation], phase: ScenarioPhase, goal: Goal) -> Result<(), String> {
     let is_met = first_plan(history, phase).is_some_and(|(from, to)| match goal {
         Goal::State(state) => to.to_string() == state,
         Goal::More => to.amount() > from.amount(),
@@ -152,14 +158,14 @@ fn check_plan(history: &[Observation], phase: Phase, goal: Goal) -> Result<(), S
 }
 
 /// Formats one line for each window that differs from the one before it.
-fn describe(history: &[Observation]) -> String {
-    let format_reading = |reading: &Reading| {
+fn describe(history: &[PolicyObservation]) -> String {
+    let format_reading = |reading: &IndicatorReading| {
         reading
             .value()
             .map_or_else(|| format!("{reading:?}"), |value| format!("{}..{}", value.low, value.high))
     };
     let (mut lines, mut previous) = (Vec::new(), String::new());
-    for Observation { at, readings, symptom, decision, plan } in history {
+    for PolicyObservation { at, readings, symptom, decision, plan } in history {
         let readings: Vec<String> = readings.iter().map(format_reading).collect();
         let line =
             format!("{:?}: read {readings:?}, found {symptom:?}, {decision:?}, plan {plan:?}", at.phase());

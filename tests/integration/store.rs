@@ -14,36 +14,36 @@ use crate::harness::postgres::fresh_database;
 use documents::{certified_head, certified_plan, head, receipt, target};
 use quorate_documents::{
     certified::Certified,
-    finding::{Claim, Finding, Interval, Symptom},
+    finding::{ContradictedClaim, Finding, Interval, Symptom},
     head::Mode,
-    observation::{AttributeValue, Missed, MissedSources, SeriesKey, Unheard},
+    observation::{AttributeValue, MissedSamples, MissedSources, SeriesKey, UnconfirmedSources},
     plan::{DesiredState, Plan},
     policy::Statistic,
-    reading::Reading,
-    receipt::{Outcome, Receipt, Refusal},
+    reading::IndicatorReading,
+    receipt::{Receipt, ReceiptOutcome, Refusal},
     root::{Operator, Operators},
 };
 use quorate_knowledge::{
-    StoreTrouble,
+    StoreFailureKind,
     log::{
-        change::{Change, ClosedWindow, Effect, PolicyChange, Regret, Turn},
+        change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect, PolicyChange, ReceiptOrder},
         refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal},
     },
     operator_request::{
-        All, OperatorAction, OperatorRequest, Selection, StopMode, VerifiedOperatorRequest,
+        AllTargets, OperatorAction, OperatorRequest, StopMode, TargetSelection, VerifiedOperatorRequest,
         policy_list::PolicyList,
     },
-    windows::snapshot::{Finality, StandingAdvice},
+    windows::snapshot::{Finality, PendingAdvice},
 };
 use quorate_store::{
     AppliedBlock, ApplyError, ApplyOutcome, BlockHeader, ConnectError, LogGap, NewestDocuments,
-    RecordHeadError, StoreBase, StoreIdentity, Writer,
+    RecordHeadError, StoreCheckpoint, StoreIdentity, StoreWriter,
 };
 use quorate_types::{
     CycleNumber, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
     View, WindowIndex,
 };
-use reader::{Reader, StoredFinding, StoredWindow, values_of};
+use reader::{StoredFinding, StoredWindow, TableReader, values_of};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 const WINDOW: Millis = Millis::from_secs(10);
@@ -61,16 +61,16 @@ fn identity() -> StoreIdentity {
 }
 
 /// The view in which the replica last signed, which is stored with each block.
-const SIGNED: View = View::new(40);
+const SIGNED_VIEW: View = View::new(40);
 
-async fn open(url: &str, identity: StoreIdentity) -> Result<Writer, ConnectError> {
-    Writer::connect(url, identity, WINDOW, "quorate r1 (process 77)").await
+async fn open(url: &str, identity: StoreIdentity) -> Result<StoreWriter, ConnectError> {
+    StoreWriter::connect(url, identity, WINDOW, "quorate r1 (process 77)").await
 }
 
-async fn fresh_store() -> (Writer, Reader, String) {
+async fn fresh_store() -> (StoreWriter, TableReader, String) {
     let url = fresh_database().await;
     let writer = open(&url, identity()).await.expect("the store opens");
-    (writer, Reader(url.clone()), url)
+    (writer, TableReader(url.clone()), url)
 }
 
 /// Returns all rows of a table as text, sorted.
@@ -94,7 +94,7 @@ fn digest_at(height: u64) -> Digest {
     Digest::of(format!("block {height}").as_bytes())
 }
 
-fn block(height: u64, changes: Vec<Change>) -> AppliedBlock {
+fn block(height: u64, changes: Vec<FoldChange>) -> AppliedBlock {
     let header = BlockHeader {
         height: Height::new(height),
         view: View::new(height + 3),
@@ -107,12 +107,12 @@ fn block(height: u64, changes: Vec<Change>) -> AppliedBlock {
 }
 
 #[tokio::test]
-async fn what_plans_were_derived_from_is_stored_once_under_its_digest() {
+async fn an_evidence_bundle_is_stored_once_under_its_digest() {
     let (mut writer, _, url) = fresh_store().await;
     let bundle = b"what was seen".to_vec();
     for height in 1..=2 {
         let block = AppliedBlock { bundles: vec![bundle.clone().into()], ..block(height, Vec::new()) };
-        writer.apply(&block, SIGNED).await.expect("the block is valid");
+        writer.apply(&block, SIGNED_VIEW).await.expect("the block is valid");
     }
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let row = format!(r#"("\\x{}",1,"\\x{}")"#, Digest::of(&bundle), hex(&bundle));
@@ -121,8 +121,8 @@ async fn what_plans_were_derived_from_is_stored_once_under_its_digest() {
     assert_eq!(newest, NewestDocuments { plans: Vec::new(), bundles: vec![bundle] });
 }
 
-fn logged((receipt, envelope): (Receipt, Vec<u8>)) -> Change {
-    Change::ReceiptLogged { receipt: Box::new(receipt), envelope, turn: Turn::Newest }
+fn logged((receipt, envelope): (Receipt, Vec<u8>)) -> FoldChange {
+    FoldChange::ReceiptLogged { receipt: Box::new(receipt), envelope, turn: ReceiptOrder::Newest }
 }
 
 fn interval(low: i128, median: i128, high: i128) -> Interval {
@@ -150,27 +150,31 @@ fn series(name: &str) -> SeriesKey {
 }
 
 /// Returns a window with every kind of reading, every statistic, and the smallest and largest values.
-fn closed_window(start: UnixMillis, cycle: u64) -> ClosedWindow {
+fn closed_window(start: UnixMillis, cycle: u64) -> MergedWindow {
     let value = interval(-1, 0, 1_500_000_000);
     let widest = interval(i128::MIN, -1_000_000_001, i128::MAX);
     let named = [SourceId::new("airflow").expect("a valid name")].into();
-    let missed = Missed::of(MissedSources { named, unnamed: Some(Digest::ZERO), unheard: Unheard::Anybody });
-    ClosedWindow {
+    let missed = MissedSamples::of(MissedSources {
+        named,
+        unnamed: Some(Digest::ZERO),
+        unheard: UnconfirmedSources::Anybody,
+    });
+    MergedWindow {
         window: WindowIndex::containing(start, WINDOW),
         cycle: CycleNumber::new(cycle),
         closed_at: start.plus(Millis::from_secs(15)),
         finality: Finality::Confirmed,
         reporters: vec![
-            (ReplicaIndex::new(0), Missed::Nothing),
-            (ReplicaIndex::new(1), Missed::Anything),
+            (ReplicaIndex::new(0), MissedSamples::Nothing),
+            (ReplicaIndex::new(1), MissedSamples::Anything),
             (ReplicaIndex::new(3), missed),
         ],
         readings: vec![
-            Reading::Fresh(value),
-            Reading::Held { value, since: start },
-            Reading::NoSamples { since: None, learned_interval_ms: 0 },
-            Reading::NoSamples { since: Some(start), learned_interval_ms: 10_000 },
-            Reading::Unknown,
+            IndicatorReading::Fresh(value),
+            IndicatorReading::Held { value, since: start },
+            IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 },
+            IndicatorReading::NoSamples { since: Some(start), learned_interval_ms: 10_000 },
+            IndicatorReading::Unknown,
         ],
         series: BTreeMap::from([
             (series("queued"), BTreeMap::from([(Statistic::Last, value), (Statistic::Mean, widest)])),
@@ -183,23 +187,24 @@ fn closed_window(start: UnixMillis, cycle: u64) -> ClosedWindow {
 }
 
 #[tokio::test]
-async fn a_block_is_stored_once_however_often_it_comes() {
+async fn a_block_is_stored_once_however_often_it_is_applied() {
     let (mut writer, store, url) = fresh_store().await;
-    let first = block(1, vec![Change::TimeMoved(MIDNIGHT), Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
+    let first =
+        block(1, vec![FoldChange::TimeMoved(MIDNIGHT), FoldChange::WindowClosed(closed_window(MIDNIGHT, 1))]);
     assert_eq!(
-        writer.apply(&first, SIGNED).await.expect("the block has the next height"),
+        writer.apply(&first, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
     assert_eq!(
-        writer.apply(&first, SIGNED).await.expect("the input is recognized"),
+        writer.apply(&first, SIGNED_VIEW).await.expect("the input is recognized"),
         ApplyOutcome::AlreadyApplied
     );
     assert_eq!(
-        writer.apply(&block(2, vec![]), SIGNED).await.expect("the block has the next height"),
+        writer.apply(&block(2, vec![]), SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
     assert_eq!(
-        writer.apply(&first, SIGNED).await.expect("the input is recognized"),
+        writer.apply(&first, SIGNED_VIEW).await.expect("the input is recognized"),
         ApplyOutcome::AlreadyApplied
     );
     let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("the time fits in an i64");
@@ -210,35 +215,36 @@ async fn a_block_is_stored_once_however_often_it_comes() {
 }
 
 #[tokio::test]
-async fn blocks_stored_together_leave_the_rows_that_each_by_itself_leaves() {
+async fn a_batch_of_blocks_writes_the_same_rows_as_single_blocks() {
     let plan = certified_plan(7);
     let later = MIDNIGHT.plus(WINDOW);
     let of_window = vec![
-        Change::TimeMoved(MIDNIGHT),
-        Change::WindowClosed(closed_window(MIDNIGHT, 1)),
-        Change::PlanLogged(Box::new(plan.clone())),
+        FoldChange::TimeMoved(MIDNIGHT),
+        FoldChange::WindowClosed(closed_window(MIDNIGHT, 1)),
+        FoldChange::PlanLogged(Box::new(plan.clone())),
     ];
     let of_receipt = vec![
-        Change::Malformed,
-        logged(receipt(plan.digest(), Outcome::Applied {}, 1)),
-        Change::TimeMoved(later),
-        Change::WindowClosed(closed_window(later, 2)),
+        FoldChange::Malformed,
+        logged(receipt(plan.digest(), ReceiptOutcome::Applied {}, 1)),
+        FoldChange::TimeMoved(later),
+        FoldChange::WindowClosed(closed_window(later, 2)),
     ];
     let bundles = vec![b"what was seen".as_slice().into()];
     let of_receipt = AppliedBlock { bundles, ..block(3, of_receipt) };
-    let blocks = [block(1, of_window), block(2, Vec::new()), of_receipt, block(4, vec![Change::Malformed])];
+    let blocks =
+        [block(1, of_window), block(2, Vec::new()), of_receipt, block(4, vec![FoldChange::Malformed])];
 
     let (mut writer, _, alone) = fresh_store().await;
     for block in &blocks {
-        writer.apply(block, SIGNED).await.expect("the block has the next height");
+        writer.apply(block, SIGNED_VIEW).await.expect("the block has the next height");
     }
     let applied = writer.applied();
     assert_eq!((applied.height, applied.agreed_time), (Height::new(4), later));
     let (mut writer, _, together) = fresh_store().await;
-    writer.apply(&blocks[0], SIGNED).await.expect("the block has the next height");
+    writer.apply(&blocks[0], SIGNED_VIEW).await.expect("the block has the next height");
     let blocks: Vec<_> = blocks.iter().collect();
     for outcome in [ApplyOutcome::Applied, ApplyOutcome::AlreadyApplied] {
-        assert_eq!(writer.apply_all(&blocks, SIGNED).await.expect("they follow each other"), outcome);
+        assert_eq!(writer.apply_all(&blocks, SIGNED_VIEW).await.expect("they follow each other"), outcome);
         assert_eq!(writer.applied(), applied);
     }
     let mut connection = PgConnection::connect(&alone).await.expect("the server answers");
@@ -254,9 +260,9 @@ async fn blocks_stored_together_leave_the_rows_that_each_by_itself_leaves() {
 }
 
 #[tokio::test]
-async fn of_blocks_stored_together_none_is_there_when_one_is_refused() {
+async fn a_batch_is_rolled_back_if_one_block_is_refused() {
     let (mut writer, _, url) = fresh_store().await;
-    let plan = || vec![Change::PlanLogged(Box::new(certified_plan(7)))];
+    let plan = || vec![FoldChange::PlanLogged(Box::new(certified_plan(7)))];
     let mut orphan = block(2, Vec::new());
     orphan.header.parent = Digest::of(b"another");
     let refused = [
@@ -265,7 +271,7 @@ async fn of_blocks_stored_together_none_is_there_when_one_is_refused() {
         [block(1, plan()), block(2, plan())],
     ];
     for blocks in &refused {
-        let refused = writer.apply_all(&blocks.iter().collect::<Vec<_>>(), SIGNED).await;
+        let refused = writer.apply_all(&blocks.iter().collect::<Vec<_>>(), SIGNED_VIEW).await;
         refused.expect_err("the second cannot follow the first");
         assert_eq!((writer.applied().height, count(&url, "block_headers").await), (Height::ZERO, 0));
     }
@@ -275,7 +281,8 @@ async fn of_blocks_stored_together_none_is_there_when_one_is_refused() {
 async fn a_block_above_the_next_height_is_out_of_order() {
     let (mut writer, _, url) = fresh_store().await;
     for (height, parent) in [(2, 1), (7, 6)] {
-        let refused = writer.apply(&block(height, vec![]), SIGNED).await.expect_err("block 1 is missing");
+        let refused =
+            writer.apply(&block(height, vec![]), SIGNED_VIEW).await.expect_err("block 1 is missing");
         let ApplyError::OutOfOrder { expected, got } = refused else { panic!("{refused:?} for {parent}") };
         assert_eq!((expected, got), (Height::new(1), Height::new(height)));
     }
@@ -283,12 +290,12 @@ async fn a_block_above_the_next_height_is_out_of_order() {
 }
 
 #[tokio::test]
-async fn a_store_goes_on_from_a_checkpoint_and_says_what_it_lacks() {
+async fn a_store_continues_from_a_checkpoint_and_reports_the_gap() {
     let (mut writer, store, url) = fresh_store().await;
     let (known, newest) = (certified_plan(4), certified_plan(9));
-    let changes = vec![Change::PlanLogged(Box::new(known.clone()))];
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is stored");
-    let base = StoreBase {
+    let changes = vec![FoldChange::PlanLogged(Box::new(known.clone()))];
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("it is stored");
+    let base = StoreCheckpoint {
         height: Height::new(8),
         block: digest_at(8),
         state: Digest::of(b"state"),
@@ -296,7 +303,10 @@ async fn a_store_goes_on_from_a_checkpoint_and_says_what_it_lacks() {
         plans: vec![Arc::new(known), Arc::new(newest.clone())],
     };
     for outcome in [ApplyOutcome::Applied, ApplyOutcome::AlreadyApplied] {
-        assert_eq!(writer.begin_at(&base, SIGNED).await.expect("the input is accepted"), outcome);
+        assert_eq!(
+            writer.skip_to_checkpoint(&base, SIGNED_VIEW).await.expect("the input is accepted"),
+            outcome
+        );
     }
     let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("the time fits in an i64");
     assert_eq!(store.applied().await, (8, base.block.as_bytes().to_vec(), agreed_ms));
@@ -304,13 +314,13 @@ async fn a_store_goes_on_from_a_checkpoint_and_says_what_it_lacks() {
     assert_eq!(plans.iter().map(|plan| plan.seq).collect::<Vec<_>>(), [4, 9]);
     assert_eq!(plans[1].envelope, newest.envelope().to_json());
 
-    let inside = writer.apply(&block(5, Vec::new()), SIGNED).await.expect("the block is valid");
+    let inside = writer.apply(&block(5, Vec::new()), SIGNED_VIEW).await.expect("the block is valid");
     assert_eq!(inside, ApplyOutcome::AlreadyApplied, "what is missing is not filled in");
     let other = BlockHeader { parent: digest_at(70), ..block(9, Vec::new()).header };
     let other = AppliedBlock { header: other, ..block(9, Vec::new()) };
-    let refused = writer.apply(&other, SIGNED).await;
+    let refused = writer.apply(&other, SIGNED_VIEW).await;
     assert!(matches!(refused, Err(ApplyError::Diverged { .. })), "{refused:?}");
-    writer.apply(&block(9, Vec::new()), SIGNED).await.expect("the store continues above the checkpoint");
+    writer.apply(&block(9, Vec::new()), SIGNED_VIEW).await.expect("the store continues above the checkpoint");
 
     writer.close().await;
     let again = open(&url, identity()).await.expect("no other writer holds the database");
@@ -320,32 +330,32 @@ async fn a_store_goes_on_from_a_checkpoint_and_says_what_it_lacks() {
 #[tokio::test]
 async fn another_block_of_an_applied_height_and_a_block_on_another_parent_diverge() {
     let (mut writer, _, url) = fresh_store().await;
-    writer.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height");
-    writer.apply(&block(2, vec![]), SIGNED).await.expect("the block has the next height");
+    writer.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
+    writer.apply(&block(2, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
     for height in [1, 2] {
         let mut other = block(height, vec![]);
         other.header.digest = Digest::of(b"another");
-        let refused = writer.apply(&other, SIGNED).await.expect_err("the stored digest differs");
+        let refused = writer.apply(&other, SIGNED_VIEW).await.expect_err("the stored digest differs");
         let ApplyError::Diverged { stored, got, .. } = refused else { panic!("{refused:?}") };
         assert_eq!((stored, got), (digest_at(height), Digest::of(b"another")));
     }
     let mut orphan = block(3, vec![]);
     orphan.header.parent = Digest::of(b"another");
-    let refused = writer.apply(&orphan, SIGNED).await.expect_err("the parent is not the newest block");
+    let refused = writer.apply(&orphan, SIGNED_VIEW).await.expect_err("the parent is not the newest block");
     assert!(matches!(refused, ApplyError::Diverged { .. }), "{refused:?}");
-    assert!(!refused.trouble().passes());
+    assert!(!refused.failure_kind().is_transient());
     assert_eq!(count(&url, "block_headers").await, 2);
 }
 
 #[tokio::test]
 async fn a_block_that_fails_halfway_leaves_nothing() {
     let (mut writer, _, url) = fresh_store().await;
-    let window = Change::WindowClosed(closed_window(MIDNIGHT, 1));
-    let plan = || Change::PlanLogged(Box::new(certified_plan(7)));
-    let refused = writer.apply(&block(1, vec![window.clone(), plan(), plan()]), SIGNED).await;
+    let window = FoldChange::WindowClosed(closed_window(MIDNIGHT, 1));
+    let plan = || FoldChange::PlanLogged(Box::new(certified_plan(7)));
+    let refused = writer.apply(&block(1, vec![window.clone(), plan(), plan()]), SIGNED_VIEW).await;
     let refused = refused.expect_err("one plan is logged twice");
     assert!(refused.to_string().contains("plans"), "{refused}");
-    assert!(!refused.trouble().passes());
+    assert!(!refused.failure_kind().is_transient());
     for table in
         ["block_headers", "merged_windows", "window_values", "readings", "series", "plans", "certificates"]
     {
@@ -353,7 +363,10 @@ async fn a_block_that_fails_halfway_leaves_nothing() {
     }
     assert_eq!(partitions(&url).await, Vec::<String>::new());
     assert_eq!(
-        writer.apply(&block(1, vec![window, plan()]), SIGNED).await.expect("the block has the next height"),
+        writer
+            .apply(&block(1, vec![window, plan()]), SIGNED_VIEW)
+            .await
+            .expect("the block has the next height"),
         ApplyOutcome::Applied
     );
 }
@@ -367,14 +380,14 @@ async fn a_connection_lost_in_the_middle_leaves_nothing_and_the_block_can_be_sto
         .execute(&mut *blocking)
         .await
         .expect("nothing else is using it");
-    let first = block(1, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
+    let first = block(1, vec![FoldChange::WindowClosed(closed_window(MIDNIGHT, 1))]);
     let attempt = tokio::spawn({
         let first = first.clone();
-        async move { writer.apply(&first, SIGNED).await }
+        async move { writer.apply(&first, SIGNED_VIEW).await }
     });
     terminate_waiting_backend(&url).await;
     let refused = attempt.await.expect("the task ends").expect_err("its connection was cut");
-    assert!(refused.trouble().passes(), "{refused:?}");
+    assert!(refused.failure_kind().is_transient(), "{refused:?}");
     blocking.rollback().await.expect("the server answers");
     for table in ["block_headers", "merged_windows", "series"] {
         assert_eq!(count(&url, table).await, 0, "{table}");
@@ -382,7 +395,7 @@ async fn a_connection_lost_in_the_middle_leaves_nothing_and_the_block_can_be_sto
     assert_eq!(partitions(&url).await, Vec::<String>::new());
     let mut writer = open(&url, identity()).await.expect("the server answers");
     assert_eq!(
-        writer.apply(&first, SIGNED).await.expect("the block has the next height"),
+        writer.apply(&first, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
 }
@@ -416,16 +429,16 @@ async fn partitions(url: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn windows_come_back_exactly_from_their_days_partitions() {
+async fn windows_are_read_back_exactly_from_their_daily_partitions() {
     let (mut writer, store, url) = fresh_store().await;
     let evening = closed_window(MIDNIGHT.minus(WINDOW), 1);
     let morning = closed_window(MIDNIGHT, 2);
     let changes = vec![
-        Change::WindowClosed(evening.clone()),
-        Change::WindowClosed(morning.clone()),
-        Change::Gap { first: WindowIndex::new(5), last: WindowIndex::new(9), cycle: CycleNumber::new(3) },
+        FoldChange::WindowClosed(evening.clone()),
+        FoldChange::WindowClosed(morning.clone()),
+        FoldChange::Gap { first: WindowIndex::new(5), last: WindowIndex::new(9), cycle: CycleNumber::new(3) },
     ];
-    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     assert_eq!(
         partitions(&url).await,
         [
@@ -453,9 +466,9 @@ async fn windows_come_back_exactly_from_their_days_partitions() {
 async fn plans_come_back_byte_for_byte_and_their_state_follows_the_receipts() {
     let (mut writer, store, url) = fresh_store().await;
     let (first, second) = (certified_plan(7), certified_plan(9));
-    let logged_plan = |plan: &Certified<Plan>| Change::PlanLogged(Box::new(plan.clone()));
-    let changes = vec![Change::TimeMoved(MIDNIGHT), logged_plan(&first), logged_plan(&second)];
-    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
+    let logged_plan = |plan: &Certified<Plan>| FoldChange::PlanLogged(Box::new(plan.clone()));
+    let changes = vec![FoldChange::TimeMoved(MIDNIGHT), logged_plan(&first), logged_plan(&second)];
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     let plans = store.plans().await;
     assert_eq!(plans[0].body, first.envelope().unverified_body());
     assert_eq!(plans[0].envelope, first.envelope().to_json());
@@ -464,16 +477,16 @@ async fn plans_come_back_byte_for_byte_and_their_state_follows_the_receipts() {
     let newest = writer.newest_documents(9).await.expect("the server answers");
     assert!(newest.plans.contains(&first.envelope().to_json()) && newest.plans.len() == 2);
 
-    let applied = receipt(first.digest(), Outcome::Applied {}, 1);
-    let refused = receipt(second.digest(), Outcome::Refused { why: Refusal::Precondition }, 2);
-    let settled = Change::EffectSettled {
+    let applied = receipt(first.digest(), ReceiptOutcome::Applied {}, 1);
+    let refused = receipt(second.digest(), ReceiptOutcome::Refused { why: Refusal::Precondition }, 2);
+    let settled = FoldChange::EffectSettled {
         target: target(),
         seq: CycleNumber::new(7),
         plan: first.digest(),
-        effect: Effect::Better,
+        effect: PlanEffect::Better,
     };
     let changes = vec![logged(applied.clone()), logged(refused.clone()), settled];
-    writer.apply(&block(2, changes), SIGNED).await.expect("the block has the next height");
+    writer.apply(&block(2, changes), SIGNED_VIEW).await.expect("the block has the next height");
     let plans = store.plans().await;
     let states: Vec<_> = plans.iter().map(|plan| (plan.seq, &*plan.state, plan.effect.as_deref())).collect();
     assert_eq!(states, [(7, "applied", Some("better")), (9, "refused", None)]);
@@ -483,10 +496,11 @@ async fn plans_come_back_byte_for_byte_and_their_state_follows_the_receipts() {
 }
 
 #[tokio::test]
-async fn a_refusal_or_half_a_change_takes_no_plan_back_that_another_agent_has_put_in_force() {
-    let (applied, noop, reverted) = (Outcome::Applied {}, Outcome::Noop {}, Outcome::Reverted {});
-    let partial = || Outcome::Partial {};
-    let refused = || Outcome::Refused { why: Refusal::Precondition };
+async fn a_refused_or_partial_receipt_does_not_override_a_plan_that_another_agent_applied() {
+    let (applied, noop, reverted) =
+        (ReceiptOutcome::Applied {}, ReceiptOutcome::Noop {}, ReceiptOutcome::Reverted {});
+    let partial = || ReceiptOutcome::Partial {};
+    let refused = || ReceiptOutcome::Refused { why: Refusal::Precondition };
     let rows = [
         (vec![applied.clone(), refused()], "applied"),
         (vec![noop.clone(), refused()], "noop"),
@@ -502,11 +516,14 @@ async fn a_refusal_or_half_a_change_takes_no_plan_back_that_another_agent_has_pu
     for (outcomes, expected) in rows {
         let (mut writer, store, _) = fresh_store().await;
         let plan = certified_plan(7);
-        let logged_plan = Change::PlanLogged(Box::new(plan.clone()));
-        writer.apply(&block(1, vec![logged_plan]), SIGNED).await.expect("the block has the next height");
+        let logged_plan = FoldChange::PlanLogged(Box::new(plan.clone()));
+        writer.apply(&block(1, vec![logged_plan]), SIGNED_VIEW).await.expect("the block has the next height");
         for (height, outcome) in (2..).zip(&outcomes) {
             let change = logged(receipt(plan.digest(), outcome.clone(), height));
-            writer.apply(&block(height, vec![change]), SIGNED).await.expect("the block has the next height");
+            writer
+                .apply(&block(height, vec![change]), SIGNED_VIEW)
+                .await
+                .expect("the block has the next height");
         }
         assert_eq!(store.plan_state().await, expected, "{outcomes:?}");
         assert_eq!(store.receipts(plan.digest()).await.len(), outcomes.len(), "each is kept");
@@ -514,12 +531,15 @@ async fn a_refusal_or_half_a_change_takes_no_plan_back_that_another_agent_has_pu
 }
 
 /// Returns the change that the fold emits when an operator stops all targets.
-fn logged_request(counter: u64) -> Change {
-    ordered(OperatorAction::Stop { targets: Selection::All(All::All), mode: StopMode::Hold }, counter)
+fn logged_request(counter: u64) -> FoldChange {
+    operator_request_change(
+        OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold },
+        counter,
+    )
 }
 
 /// Returns the change that the fold emits for an operator's request.
-fn ordered(request: OperatorAction, counter: u64) -> Change {
+fn operator_request_change(request: OperatorAction, counter: u64) -> FoldChange {
     let key = SecretKey::from_seed(&[31; 32]);
     let (cluster, epoch) = (identity().cluster, identity().epoch);
     let operator = Operator { name: "ana".to_owned(), key: key.public(), owner: "owner-0".to_owned() };
@@ -529,33 +549,36 @@ fn ordered(request: OperatorAction, counter: u64) -> Change {
         OperatorRequest { v: 1, cluster, epoch, counter, expires_at, request }.sign(&key).to_json();
     let request = VerifiedOperatorRequest::verify(&envelope, &operators, cluster, epoch);
     let request = Box::new(request.expect("it is signed"));
-    Change::OperatorRequestLogged { request, heads: Vec::new() }
+    FoldChange::OperatorRequestLogged { request, heads: Vec::new() }
 }
 
 #[tokio::test]
-async fn what_an_agent_or_a_stranger_claims_never_makes_a_block_unstorable() {
+async fn untrusted_input_never_makes_a_block_unstorable() {
     let (mut writer, store, url) = fresh_store().await;
     let plan = certified_plan(7);
-    let (mut wild, envelope) = receipt(plan.digest(), Outcome::Noop {}, u64::MAX);
+    let (mut wild, envelope) = receipt(plan.digest(), ReceiptOutcome::Noop {}, u64::MAX);
     wild.at = UnixMillis::new(u64::MAX);
     wild.refused_documents = u64::MAX;
     let detail = "\0".repeat(100_000);
     let changes = vec![
-        Change::PlanLogged(Box::new(plan.clone())),
+        FoldChange::PlanLogged(Box::new(plan.clone())),
         logged((wild, envelope.clone())),
-        Change::PlanRefused { plan: None, why: PlanRefusal::NotCertified(detail.clone()) },
-        Change::PlanRefused { plan: Some(Digest::of(b"late")), why: PlanRefusal::Late },
-        Change::ReceiptRefused { target: Some(target()), why: ReceiptRefusal::NotVerified(detail.clone()) },
-        Change::ReceiptRefused { target: None, why: ReceiptRefusal::UnboundKey(Digest::ZERO) },
-        Change::OperatorRequestRefused { request: None, why: OperatorRefusal::NotVerified(detail) },
+        FoldChange::PlanRefused { plan: None, why: PlanRefusal::NotCertified(detail.clone()) },
+        FoldChange::PlanRefused { plan: Some(Digest::of(b"late")), why: PlanRefusal::Late },
+        FoldChange::ReceiptRefused {
+            target: Some(target()),
+            why: ReceiptRefusal::NotVerified(detail.clone()),
+        },
+        FoldChange::ReceiptRefused { target: None, why: ReceiptRefusal::UnboundKey(Digest::ZERO) },
+        FoldChange::OperatorRequestRefused { request: None, why: OperatorRefusal::NotVerified(detail) },
         logged_request(u64::MAX),
-        Change::ReportRefused { replica: ReplicaIndex::new(u16::MAX), why: ReportRefusal::BadBody },
-        Change::Malformed,
+        FoldChange::ReportRefused { replica: ReplicaIndex::new(u16::MAX), why: ReportRefusal::BadBody },
+        FoldChange::Malformed,
     ];
-    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     assert_eq!(count(&url, "refusals").await, 7);
     writer
-        .apply(&block(2, vec![Change::Malformed; 4_000]), SIGNED)
+        .apply(&block(2, vec![FoldChange::Malformed; 4_000]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     assert_eq!(count(&url, "refusals").await, 8, "identical refusals share one row");
@@ -565,7 +588,7 @@ async fn what_an_agent_or_a_stranger_claims_never_makes_a_block_unstorable() {
 }
 
 #[tokio::test]
-async fn a_change_of_policies_is_stored_with_whose_requests_it_rests_on() {
+async fn a_policy_change_is_stored_with_its_operators_and_their_requests() {
     let (mut writer, _, url) = fresh_store().await;
     let list = PolicyList::try_from("AAAAAA==".to_owned()).expect("an empty list");
     let request = OperatorAction::ChangePolicies {
@@ -583,8 +606,8 @@ async fn a_change_of_policies_is_stored_with_whose_requests_it_rests_on() {
         targets: Vec::new(),
         signed_by: signed_by.map(|(name, request)| (name.to_owned(), Digest::of(request))).into(),
     };
-    let changes = vec![ordered(request, 1), Change::PoliciesChanged(Box::new(change))];
-    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
+    let changes = vec![operator_request_change(request, 1), FoldChange::PoliciesChanged(Box::new(change))];
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     let (kind, operators, requests): (String, Vec<String>, Vec<Vec<u8>>) = sqlx::query_as(
         "SELECT r.kind, c.operators, c.requests FROM policy_changes c JOIN operator_requests r USING (height)
@@ -609,7 +632,7 @@ async fn findings_come_back_newest_first() {
         against: Some(Quantity::from_nanos(i128::MIN)),
         claim: None,
     };
-    let claim = Claim {
+    let claim = ContradictedClaim {
         target: target(),
         seq: CycleNumber::new(7),
         receipt: Digest::of(b"r"),
@@ -623,14 +646,16 @@ async fn findings_come_back_newest_first() {
     };
     let silent =
         Finding { policy: None, symptom: Symptom::Gap, observed: None, against: None, ..loud.clone() };
-    let found =
-        |cycle, finding: &Finding| Change::Found { cycle: CycleNumber::new(cycle), finding: finding.clone() };
+    let found = |cycle, finding: &Finding| FoldChange::Found {
+        cycle: CycleNumber::new(cycle),
+        finding: finding.clone(),
+    };
     writer
-        .apply(&block(1, vec![found(1, &loud), found(1, &silent)]), SIGNED)
+        .apply(&block(1, vec![found(1, &loud), found(1, &silent)]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     writer
-        .apply(&block(2, vec![found(2, &contradicted)]), SIGNED)
+        .apply(&block(2, vec![found(2, &contradicted)]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     let stored = [(2, &contradicted), (1, &silent), (1, &loud)];
@@ -648,7 +673,7 @@ async fn findings_come_back_newest_first() {
     ]
     .map(|symptom| Finding { symptom, ..loud.clone() });
     writer
-        .apply(&block(3, detected.iter().map(|finding| found(3, finding)).collect()), SIGNED)
+        .apply(&block(3, detected.iter().map(|finding| found(3, finding)).collect()), SIGNED_VIEW)
         .await
         .expect("the table accepts every symptom name");
     let newest = store.findings().await;
@@ -662,7 +687,7 @@ async fn scored_advice_is_counted_by_policy_and_target() {
     let (mut writer, _, url) = fresh_store().await;
     let state = |slots| DesiredState::Slots { slots };
     let scored = |seq, regret| {
-        let advice = StandingAdvice {
+        let advice = PendingAdvice {
             seq: CycleNumber::new(seq),
             digest: Digest::of(b"advice"),
             by: MIDNIGHT,
@@ -671,32 +696,33 @@ async fn scored_advice_is_counted_by_policy_and_target() {
             newest_plan: Digest::ZERO,
             seen: Vec::new(),
         };
-        Change::AdviceScored {
+        FoldChange::AdviceScored {
             policy: "backlog".to_owned(),
             target: target(),
             advice: Box::new(advice),
             regret,
         }
     };
-    let regrets = [Regret::Regretted, Regret::Needless, Regret::Regretted, Regret::Unknown];
+    let regrets =
+        [AdviceOutcome::Regretted, AdviceOutcome::Needless, AdviceOutcome::Regretted, AdviceOutcome::Unknown];
     let changes = (1..).zip(regrets).map(|(seq, regret)| scored(seq, regret)).collect();
-    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     assert_eq!(rows_of(&url, "policy_regrets").await, [format!("(backlog,{},2,1,1)", target())]);
 }
 
 #[tokio::test]
-async fn a_head_and_its_certificate_meet_in_either_order() {
+async fn a_head_and_its_certificate_can_be_stored_in_either_order() {
     let (mut writer, store, url) = fresh_store().await;
-    let derived = |number| Change::HeadDerived(Box::new(head(number, Mode::Act)));
+    let derived = |number| FoldChange::HeadDerived(Box::new(head(number, Mode::Act)));
     let certified = |number| certified_head(number, Mode::Act);
     assert_eq!(store.head().await, None);
-    writer.apply(&block(1, vec![derived(1)]), SIGNED).await.expect("the block has the next height");
+    writer.apply(&block(1, vec![derived(1)]), SIGNED_VIEW).await.expect("the block has the next height");
     assert_eq!(store.head().await, None);
     for number in [1, 1, 2] {
         writer.record_certified_head(&certified(number)).await.expect("the state agrees");
     }
     writer
-        .apply(&block(2, vec![derived(2), derived(3)]), SIGNED)
+        .apply(&block(2, vec![derived(2), derived(3)]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     let newest = (2, head(2, Mode::Act).to_bytes(), certified(2).envelope().to_json());
@@ -708,20 +734,21 @@ async fn a_head_and_its_certificate_meet_in_either_order() {
 async fn a_head_that_differs_from_the_certified_one_is_a_divergence_in_either_order() {
     let (mut writer, _, url) = fresh_store().await;
     writer
-        .apply(&block(1, vec![Change::HeadDerived(Box::new(head(1, Mode::Act)))]), SIGNED)
+        .apply(&block(1, vec![FoldChange::HeadDerived(Box::new(head(1, Mode::Act)))]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     let refused = writer.record_certified_head(&certified_head(1, Mode::Hold)).await;
     assert!(matches!(refused, Err(RecordHeadError::Diverged { .. })), "{refused:?}");
     writer.record_certified_head(&certified_head(2, Mode::Hold)).await.expect("nothing is derived yet");
-    let refused =
-        writer.apply(&block(2, vec![Change::HeadDerived(Box::new(head(2, Mode::Act)))]), SIGNED).await;
+    let refused = writer
+        .apply(&block(2, vec![FoldChange::HeadDerived(Box::new(head(2, Mode::Act)))]), SIGNED_VIEW)
+        .await;
     assert!(matches!(refused, Err(ApplyError::Diverged { .. })), "{refused:?}");
     assert_eq!(count(&url, "block_headers").await, 1);
 }
 
 #[tokio::test]
-async fn a_row_that_the_store_cannot_have_written_is_named() {
+async fn the_error_names_a_corrupt_row() {
     let (writer, _, url) = fresh_store().await;
     writer.close().await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");

@@ -16,21 +16,21 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::cluster::{Cluster, Options, folder, quorate};
-use crate::harness::database::{Database, Way};
+use crate::harness::cluster::{DevTestCluster, Options, quorate, temp_directory};
+use crate::harness::database::{CopyDirection, TestPostgresServer};
 use quorate_api::status::{NotReadyReason, StatusSnapshot};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
-use quorate_consensus::{Config, Recovered, ViewTimes};
+use quorate_consensus::{Config, RecoveredHistory, ViewTimes};
 use quorate_consensus_io::task;
-use quorate_cycle::{Cycle, CycleConfig, Output as Step, Withheld};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput as Step, WithheldEndorsements};
 use quorate_disk::{SALT_BYTES, Salt};
-use quorate_knowledge::log::change::Change;
+use quorate_knowledge::log::change::FoldChange;
 use quorate_replica::Membership;
 use quorate_runtime::lifecycle::END_WITH_PARENT;
 use serde_json::Value;
 
 /// The index of the replica whose database fails.
-const PLACE: usize = 3;
+const REPLICA_UNDER_TEST: usize = 3;
 
 /// The number of blocks that the database may lag before the replica stops signing plans. In these tests that
 /// is a few seconds of windows.
@@ -44,28 +44,32 @@ const SPEED: &str = "5";
 const BACKLOG: i64 = 30;
 
 /// Returns the command that runs a replica with the database at `url`.
-fn replica(cluster: &Cluster, place: usize, url: &str) -> Command {
+fn replica(cluster: &DevTestCluster, place: usize, url: &str) -> Command {
     let mut command = quorate();
     command.args(["-o", "jsonl", "run", "--config"]).arg(cluster.replica_file(place));
     command.args(["--database-url", url, "--database-lag-max-blocks", &LAG_MAX.to_string()]);
     command
 }
 
-fn run(cluster: &mut Cluster, url: &str) {
-    let command = replica(cluster, PLACE, url);
-    cluster.put_in_place(PLACE, command);
-    cluster.eventually("the replica to answer", || cluster.status(PLACE));
+fn run(cluster: &mut DevTestCluster, url: &str) {
+    let command = replica(cluster, REPLICA_UNDER_TEST, url);
+    cluster.replace_replica(REPLICA_UNDER_TEST, command);
+    cluster.eventually("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
 }
 
 /// Waits until the replica's status satisfies `is_it`, and returns that status.
-fn until(cluster: &Cluster, what: &str, is_it: impl Fn(&StatusSnapshot) -> bool) -> StatusSnapshot {
-    cluster.eventually(what, || cluster.status(PLACE).filter(&is_it))
+fn wait_for_status(
+    cluster: &DevTestCluster,
+    what: &str,
+    is_it: impl Fn(&StatusSnapshot) -> bool,
+) -> StatusSnapshot {
+    cluster.eventually(what, || cluster.status(REPLICA_UNDER_TEST).filter(&is_it))
 }
 
 /// Waits until the replica's database has every block that was committed before this call.
-fn caught_up(cluster: &Cluster) {
-    let height = cluster.status(PLACE).expect("the process is running").height;
-    until(cluster, "the database to be caught up", |status| {
+fn wait_until_caught_up(cluster: &DevTestCluster) {
+    let height = cluster.status(REPLICA_UNDER_TEST).expect("the process is running").height;
+    wait_for_status(cluster, "the database to be caught up", |status| {
         status.store.state.as_str() == "storing"
             && status.store.applied_height >= height
             && !status.store.holds_plans
@@ -75,9 +79,10 @@ fn caught_up(cluster: &Cluster) {
 
 /// Waits until the status, `/readyz` and `/metrics` all report the store state `name`, and checks that the
 /// replica keeps committing.
-fn in_trouble(cluster: &Cluster, name: &str) {
-    assert!(cluster.takes_telemetry(PLACE), "telemetry is accepted while Postgres fails");
-    let status = until(cluster, &format!("the state {name}"), |status| status.store.state.as_str() == name);
+fn wait_for_store_failure(cluster: &DevTestCluster, name: &str) {
+    assert!(cluster.accepts_telemetry(REPLICA_UNDER_TEST), "telemetry is accepted while Postgres fails");
+    let status =
+        wait_for_status(cluster, &format!("the state {name}"), |status| status.store.state.as_str() == name);
     let reason = status.not_ready.iter().find(|reason| reason.reason == NotReadyReason::StoreFailing);
     // Readiness may have changed since the status was built. If the reason is present, it must have the same
     // name.
@@ -86,23 +91,23 @@ fn in_trouble(cluster: &Cluster, name: &str) {
         assert!(reason.detail.contains("behind by "), "{}", reason.detail);
     }
     cluster.eventually("/readyz to report the failure", || {
-        let answer = ask(cluster, "/readyz")?;
+        let answer = raw_get(cluster, "/readyz")?;
         (answer.starts_with("HTTP/1.1 503") && answer.contains("\"store_failing\"") && answer.contains(name))
             .then_some(())
     });
     cluster.eventually("/metrics to report the failure", || {
-        let answer = ask(cluster, "/metrics")?;
+        let answer = raw_get(cluster, "/metrics")?;
         let line = format!("quorate_store_state{{state=\"{name}\"}} 1\n");
         (answer.contains(&line) && answer.contains("quorate_store_up 0\n")).then_some(())
     });
     let height = status.height.number() + 5;
-    until(cluster, "consensus to continue", |status| status.height.number() >= height);
+    wait_for_status(cluster, "consensus to continue", |status| status.height.number() >= height);
 }
 
 /// Sends a GET request and returns the raw response, whatever its status code.
-fn ask(cluster: &Cluster, path: &str) -> Option<String> {
+fn raw_get(cluster: &DevTestCluster, path: &str) -> Option<String> {
     let patience = Duration::from_secs(5);
-    let mut stream = TcpStream::connect_timeout(&cluster.http(PLACE), patience).ok()?;
+    let mut stream = TcpStream::connect_timeout(&cluster.http(REPLICA_UNDER_TEST), patience).ok()?;
     stream.set_read_timeout(Some(patience)).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").ok()?;
     let mut answer = String::new();
@@ -111,12 +116,12 @@ fn ask(cluster: &Cluster, path: &str) -> Option<String> {
 }
 
 /// Runs a command until it exits and returns its output.
-fn ended(cluster: &Cluster, command: Command) -> Output {
-    ended_after(cluster, command, || ())
+fn run_to_exit(cluster: &DevTestCluster, command: Command) -> Output {
+    run_to_exit_after(cluster, command, || ())
 }
 
 /// Starts a command, calls `what` while it runs, and returns the command's output once it exits.
-fn ended_after(cluster: &Cluster, mut command: Command, what: impl FnOnce()) -> Output {
+fn run_to_exit_after(cluster: &DevTestCluster, mut command: Command, what: impl FnOnce()) -> Output {
     // If the replica is not refused, it still exits with this test.
     command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = Some(command.spawn().expect("it starts"));
@@ -129,23 +134,23 @@ fn ended_after(cluster: &Cluster, mut command: Command, what: impl FnOnce()) -> 
 }
 
 /// Asserts that the command exited with `code`, and that its error contains all `words`.
-fn refused(output: &Output, code: i32, words: &[&str]) {
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{told}");
+fn assert_refused(output: &Output, code: i32, words: &[&str]) {
+    let reported = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{reported}");
     for word in words {
-        assert!(told.contains(word), "{word:?} is not in: {told}");
+        assert!(reported.contains(word), "{word:?} is not in: {reported}");
     }
 }
 
 /// The database contents that the journal implies up to a height: row counts by table, the block at that
 /// height, and the windows.
-struct Expected {
+struct ExpectedRows {
     rows: BTreeMap<&'static str, u64>,
     tip: String,
     windows: Vec<String>,
 }
 
-fn expected(replica_file: &Path, height: u64) -> Expected {
+fn expected(replica_file: &Path, height: u64) -> ExpectedRows {
     let flags = ReplicaFlags { config: Some(replica_file.to_owned()), ..ReplicaFlags::default() };
     let config = ReplicaConfig::resolve(flags).expect("the replica ran with this file");
     let Membership { root, genesis, me, key, .. } =
@@ -161,11 +166,11 @@ fn expected(replica_file: &Path, height: u64) -> Expected {
     };
     let salt = Salt::new([7; SALT_BYTES]);
     let opened = task::open(core, &config.data_dir.join("journal"), salt);
-    let (_, Recovered { blocks, .. }) = opened.expect("the journal is sound");
+    let (_, RecoveredHistory { blocks, .. }) = opened.expect("the journal is sound");
     let mut cycle = Cycle::new(CycleConfig { former: Vec::new(), genesis, committee, operators, me, key })
         .expect("the genesis is sound");
-    cycle.withhold(Withheld::Everything);
-    let mut expected = Expected { rows: BTreeMap::new(), tip: String::new(), windows: Vec::new() };
+    cycle.withhold(WithheldEndorsements::Everything);
+    let mut expected = ExpectedRows { rows: BTreeMap::new(), tip: String::new(), windows: Vec::new() };
     for committed in blocks.iter().take_while(|committed| committed.block.height().number() <= height) {
         cycle.commit(&committed.block);
         expected.tip = committed.block.id().to_string();
@@ -179,36 +184,36 @@ fn expected(replica_file: &Path, height: u64) -> Expected {
     expected
 }
 
-impl Expected {
+impl ExpectedRows {
     fn count(&mut self, table: &'static str, rows: usize) {
         *self.rows.entry(table).or_default() += rows as u64;
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "changes without their own row are not counted")]
-    fn take(&mut self, change: &Change) {
+    fn take(&mut self, change: &FoldChange) {
         match change {
-            Change::WindowClosed(closed) => {
+            FoldChange::WindowClosed(closed) => {
                 self.count("merged_windows", 1);
                 self.count("readings", closed.readings.len());
                 self.count("window_values", closed.series.values().map(BTreeMap::len).sum());
                 self.windows.push(format!("{} {}", closed.window.index(), closed.cycle.number()));
             }
-            Change::Gap { .. } => self.count("window_gaps", 1),
-            Change::Found { .. } => self.count("findings", 1),
-            Change::PlanLogged(plan) => {
+            FoldChange::Gap { .. } => self.count("window_gaps", 1),
+            FoldChange::Found { .. } => self.count("findings", 1),
+            FoldChange::PlanLogged(plan) => {
                 self.count("plans", 1);
                 self.count("certificates", 1);
                 self.count("certificate_signatures", plan.signers().len());
             }
-            Change::HeadDerived(_) => self.count("heads", 1),
-            Change::ReceiptLogged { .. } => self.count("receipts", 1),
-            Change::PlanRefused { .. }
-            | Change::ReceiptRefused { .. }
-            | Change::ReportRefused { .. }
-            | Change::OperatorRequestRefused { .. }
-            | Change::EvidenceRefused { .. }
-            | Change::RootRefused(_)
-            | Change::Malformed => self.count("refusals", 1),
+            FoldChange::HeadDerived(_) => self.count("heads", 1),
+            FoldChange::ReceiptLogged { .. } => self.count("receipts", 1),
+            FoldChange::PlanRefused { .. }
+            | FoldChange::ReceiptRefused { .. }
+            | FoldChange::ReportRefused { .. }
+            | FoldChange::OperatorRequestRefused { .. }
+            | FoldChange::EvidenceRefused { .. }
+            | FoldChange::RootRefused(_)
+            | FoldChange::Malformed => self.count("refusals", 1),
             _ => {}
         }
     }
@@ -216,14 +221,14 @@ impl Expected {
 
 /// Stops all replicas and compares the database with the journal. Small sets of rows are compared one by one,
 /// and the others by count.
-fn nothing_is_lost_or_stored_twice(cluster: &mut Cluster, database: &Database, name: &str) {
+fn nothing_is_lost_or_stored_twice(cluster: &mut DevTestCluster, database: &TestPostgresServer, name: &str) {
     // Wait for enough windows to compare, even if the test has run quickly so far.
-    cluster.told("r0", "window_final", |told| told["cycle"].as_u64() > Some(6));
-    caught_up(cluster);
-    cluster.end_replicas();
+    cluster.wait_for_event("r0", "window_final", |reported| reported["cycle"].as_u64() > Some(6));
+    wait_until_caught_up(cluster);
+    cluster.stop_replicas();
     let one = |query: &str| database.column(name, query).remove(0);
     let height: u64 = one("SELECT height::text FROM applied_height").parse().expect("a height");
-    let expected = expected(&cluster.replica_file(PLACE), height);
+    let expected = expected(&cluster.replica_file(REPLICA_UNDER_TEST), height);
     assert_eq!(one("SELECT encode(digest, 'hex') FROM applied_height"), expected.tip);
     assert!(expected.rows["merged_windows"] > 5 && expected.rows["plans"] > 0, "{:?}", expected.rows);
     for (table, rows) in &expected.rows {
@@ -249,53 +254,53 @@ fn keeps_every_block() -> Options {
 
 #[test]
 fn ordering_and_signing_outlive_every_fault_of_a_database_and_nothing_is_lost() {
-    let mut cluster = Cluster::start(&keeps_every_block());
+    let mut cluster = DevTestCluster::start(&keeps_every_block());
     let engine = cluster.engine();
-    let mut database = Database::start(folder());
-    let small = database.create_in_small_room("r3");
+    let mut database = TestPostgresServer::start(temp_directory());
+    let small = database.create_on_small_disk("r3");
     let url = small.clone().unwrap_or_else(|| database.create("r3"));
-    cluster.told("r0", "window_final", |told| told["series"] != 0);
-    cluster.kill(&[PLACE]);
+    cluster.wait_for_event("r0", "window_final", |reported| reported["series"] != 0);
+    cluster.kill(&[REPLICA_UNDER_TEST]);
     run(&mut cluster, &url);
-    caught_up(&cluster);
+    wait_until_caught_up(&cluster);
 
     // Stop the database for longer than the lag limit. With r2 down, r0 and r1 cannot commit without this
     // replica's votes, and cannot certify a plan without its signature.
     database.stop();
-    in_trouble(&cluster, "unreachable");
-    until(&cluster, "plans to be held", |status| status.store.holds_plans);
+    wait_for_store_failure(&cluster, "unreachable");
+    wait_for_status(&cluster, "plans to be held", |status| status.store.holds_plans);
     cluster.kill(&[2]);
-    engine.wait_for_slots(BACKLOG);
-    let derived = cluster.told("r0", "plan_derived", |_| true);
-    let height = cluster.status(PLACE).expect("the process is running").height.number() + 10;
-    until(&cluster, "voting to continue", |status| status.height.number() >= height);
+    engine.set_backlog(BACKLOG);
+    let derived = cluster.wait_for_event("r0", "plan_derived", |_| true);
+    let height = cluster.status(REPLICA_UNDER_TEST).expect("the process is running").height.number() + 10;
+    wait_for_status(&cluster, "voting to continue", |status| status.height.number() >= height);
     assert_eq!(cluster.events("r0", "plan_certified"), Vec::<Value>::new(), "derived: {derived}");
     database.start_again();
-    let logged = cluster.told("r0", "plan_logged", |_| true);
+    let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     assert_eq!(logged["signers"], serde_json::json!(["r0", "r1", "r3"]), "it signs plans again");
-    caught_up(&cluster);
+    wait_until_caught_up(&cluster);
     cluster.restart(2);
 
     database.kill();
-    in_trouble(&cluster, "unreachable");
+    wait_for_store_failure(&cluster, "unreachable");
     database.start_again();
-    caught_up(&cluster);
+    wait_until_caught_up(&cluster);
 
     let session = database.lock("r3", "block_headers");
-    in_trouble(&cluster, "locked");
+    wait_for_store_failure(&cluster, "locked");
     database.unlock(session);
-    caught_up(&cluster);
+    wait_until_caught_up(&cluster);
 
     database.pause();
-    in_trouble(&cluster, "timeout");
-    database.go_on();
-    caught_up(&cluster);
+    wait_for_store_failure(&cluster, "timeout");
+    database.unpause();
+    wait_until_caught_up(&cluster);
 
     if small.is_some() {
-        database.fill_room();
-        in_trouble(&cluster, "disk_full");
-        database.empty_room();
-        caught_up(&cluster);
+        database.fill_disk();
+        wait_for_store_failure(&cluster, "disk_full");
+        database.free_disk();
+        wait_until_caught_up(&cluster);
     } else {
         println!("SKIPPED: the full disk needs the right to mount a file system");
     }
@@ -304,24 +309,24 @@ fn ordering_and_signing_outlive_every_fault_of_a_database_and_nothing_is_lost() 
 }
 
 #[test]
-fn a_database_from_a_backup_or_an_empty_one_is_filled_once_and_old_days_go_while_windows_flow() {
-    let mut cluster = Cluster::start(&keeps_every_block());
+fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_under_load() {
+    let mut cluster = DevTestCluster::start(&keeps_every_block());
     let engine = cluster.engine();
-    let mut database = Database::start(folder());
+    let mut database = TestPostgresServer::start(temp_directory());
     let url = database.create("r3");
-    engine.wait_for_slots(BACKLOG);
-    cluster.told("r0", "plan_logged", |_| true);
-    cluster.kill(&[PLACE]);
+    engine.set_backlog(BACKLOG);
+    cluster.wait_for_event("r0", "plan_logged", |_| true);
+    cluster.kill(&[REPLICA_UNDER_TEST]);
     run(&mut cluster, &url);
-    caught_up(&cluster);
+    wait_until_caught_up(&cluster);
 
     // Restore an older backup while the replica runs.
-    database.copy(Way::Save);
-    caught_up(&cluster);
-    let saved = cluster.status(PLACE).expect("the process is running").height.number();
-    until(&cluster, "more blocks", |status| status.store.applied_height.number() > saved + 10);
-    database.copy(Way::Restore);
-    caught_up(&cluster);
+    database.copy(CopyDirection::Save);
+    wait_until_caught_up(&cluster);
+    let saved = cluster.status(REPLICA_UNDER_TEST).expect("the process is running").height.number();
+    wait_for_status(&cluster, "more blocks", |status| status.store.applied_height.number() > saved + 10);
+    database.copy(CopyDirection::Restore);
+    wait_until_caught_up(&cluster);
 
     // Replace the database with an empty one while the replica runs.
     database.create("r3");
@@ -331,11 +336,11 @@ fn a_database_from_a_backup_or_an_empty_one_is_filled_once_and_old_days_go_while
     cluster.eventually("the empty database to be filled", || {
         (database.column("r3", tables) == ["1"]).then_some(())
     });
-    caught_up(&cluster);
+    wait_until_caught_up(&cluster);
 
     // Create expired daily partitions, one of them detached but not dropped, as an earlier process might
     // leave it.
-    cluster.kill(&[PLACE]);
+    cluster.kill(&[REPLICA_UNDER_TEST]);
     let old_days = "SELECT ensure_day_partitions(now() - day * interval '1 day') FROM generate_series(40, 44) AS day;
         INSERT INTO merged_windows SELECT now() - day * interval '1 day', day, 0, now(), 'confirmed', '{}', '{}', 0
         FROM generate_series(40, 44) AS day";
@@ -352,88 +357,92 @@ fn a_database_from_a_backup_or_an_empty_one_is_filled_once_and_old_days_go_while
             || to_char((now() + interval '5 days') AT TIME ZONE 'UTC', 'YYYYMMDD'); END $$";
     database.execute("r3", ahead);
     run(&mut cluster, &url);
-    until(&cluster, "old partitions to be dropped", |status| {
+    wait_for_status(&cluster, "old partitions to be dropped", |status| {
         // Queries keep working during the sweep.
         let newest = "SELECT count(*)::text FROM merged_windows WHERE start_at > now() - interval '1 day'";
         assert_ne!(database.column("r3", newest), ["0"]);
         status.store.tables_dropped == 21
     });
     assert_eq!(database.column("r3", tables), ["0"]);
-    caught_up(&cluster);
-    assert_eq!(cluster.status(PLACE).expect("the process is running").store.sweeps_failed, 0);
+    wait_until_caught_up(&cluster);
+    assert_eq!(cluster.status(REPLICA_UNDER_TEST).expect("the process is running").store.sweeps_failed, 0);
     drop(engine);
     nothing_is_lost_or_stored_twice(&mut cluster, &database, "r3");
 }
 
 #[test]
-fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is_signed() {
-    let mut cluster = Cluster::start(&Options { speed: Some(SPEED), ..Options::default() });
-    let mut database = Database::start(folder());
+fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_signed() {
+    let mut cluster = DevTestCluster::start(&Options { speed: Some(SPEED), ..Options::default() });
+    let mut database = TestPostgresServer::start(temp_directory());
     let url = database.create("r3");
-    cluster.kill(&[PLACE]);
-    let journal = cluster.replica_file(PLACE).with_file_name("journal");
+    cluster.kill(&[REPLICA_UNDER_TEST]);
+    let journal = cluster.replica_file(REPLICA_UNDER_TEST).with_file_name("journal");
     assert!(journal.is_dir(), "{}", journal.display());
     let copy = |from: &Path, to: &Path| {
         let _ = fs::remove_dir_all(to);
         assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp starts").success());
     };
-    let elsewhere = cluster.folder().join("elsewhere");
+    let elsewhere = cluster.directory().join("elsewhere");
     fs::create_dir(&elsewhere).expect("the directory is ours");
     copy(&journal, &elsewhere.join("journal"));
     run(&mut cluster, &url);
-    caught_up(&cluster);
+    wait_until_caught_up(&cluster);
 
     // Start another replica on this replica's database, and then a second process of this replica.
     cluster.kill(&[2]);
-    refused(
-        &ended(&cluster, replica(&cluster, 2, &url)),
+    assert_refused(
+        &run_to_exit(&cluster, replica(&cluster, 2, &url)),
         4,
         &["belongs to replica r3 of cluster", "give this replica a database of its own"],
     );
-    let mut second = replica(&cluster, PLACE, &url);
+    let mut second = replica(&cluster, REPLICA_UNDER_TEST, &url);
     second.arg("--data-dir").arg(&elsewhere);
-    refused(&ended(&cluster, second), 4, &["is in use by quorate r3 (process ", "end that process"]);
+    assert_refused(
+        &run_to_exit(&cluster, second),
+        4,
+        &["is in use by quorate r3 (process ", "end that process"],
+    );
     cluster.restart(2);
 
     // Start with a missing journal, and then with an older copy of it.
-    cluster.kill(&[PLACE]);
-    let aside = |name: &str| cluster.folder().join(name);
+    cluster.kill(&[REPLICA_UNDER_TEST]);
+    let aside = |name: &str| cluster.directory().join(name);
     let (older, newest) = (aside("older"), aside("newest"));
     copy(&journal, &older);
     run(&mut cluster, &url);
-    caught_up(&cluster);
-    let height = cluster.status(PLACE).expect("the process is running").height.number() + 10;
-    until(&cluster, "more signatures", |status| status.store.applied_height.number() >= height);
-    cluster.kill(&[PLACE]);
+    wait_until_caught_up(&cluster);
+    let height = cluster.status(REPLICA_UNDER_TEST).expect("the process is running").height.number() + 10;
+    wait_for_status(&cluster, "more signatures", |status| status.store.applied_height.number() >= height);
+    cluster.kill(&[REPLICA_UNDER_TEST]);
     fs::rename(&journal, &newest).expect("the test directory is writable");
     let lost =
         ["was lost or is an older copy, so this replica does not vote", "next: put the newest journal"];
     let missing = ["is missing, so this replica does not vote", "next: put the newest journal"];
-    refused(&ended(&cluster, replica(&cluster, PLACE, &url)), 4, &missing);
+    assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &missing);
     copy(&older, &journal);
-    refused(&ended(&cluster, replica(&cluster, PLACE, &url)), 4, &lost);
+    assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &lost);
 
     // If the database is down at startup, the old journal is detected once the database is back.
     database.stop();
-    let late = replica(&cluster, PLACE, &url);
-    let late = ended_after(&cluster, late, || {
-        cluster.eventually("the replica to answer", || cluster.status(PLACE));
+    let late = replica(&cluster, REPLICA_UNDER_TEST, &url);
+    let late = run_to_exit_after(&cluster, late, || {
+        cluster.eventually("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
         database.start_again();
     });
-    refused(&late, 4, &lost);
+    assert_refused(&late, 4, &lost);
 
     // Start on a database that a newer version has migrated.
     copy(&newest, &journal);
     run(&mut cluster, &url);
-    caught_up(&cluster);
-    cluster.kill(&[PLACE]);
+    wait_until_caught_up(&cluster);
+    cluster.kill(&[REPLICA_UNDER_TEST]);
     let newer = "INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time)
         VALUES (9000, 'later', true, '\\x00', 0)";
     database.execute("r3", newer);
     let words = ["are of version 9000", "run the newer program", "an empty database"];
-    refused(&ended(&cluster, replica(&cluster, PLACE, &url)), 4, &words);
+    assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &words);
     let bad = "postgres://bob:hunter2@host:port/db";
-    let output = ended(&cluster, replica(&cluster, PLACE, bad));
-    refused(&output, 78, &["the database URL is malformed", "next: correct database_url"]);
+    let output = run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, bad));
+    assert_refused(&output, 78, &["the database URL is malformed", "next: correct database_url"]);
     assert!(!String::from_utf8_lossy(&output.stderr).contains("hunter2"));
 }

@@ -8,21 +8,21 @@ use std::{
 };
 
 use base64::Engine as _;
-use quorate_consensus::{Command, Config, Core, Input, Output, Recovery, ViewTimes};
-use quorate_consensus_io::task::Frame;
+use quorate_consensus::{Command, Config, Core, CoreRecovery, Input, Output, ViewTimes};
+use quorate_consensus_io::task::PeerPayload;
 use quorate_cycle::{Cycle, CycleConfig};
 use quorate_documents::{
     genesis::{Genesis, Parameters},
     observation::{SeriesKey, SeriesSummary, WindowSummary},
     plan::OnStale,
     policy::{
-        Action, Change, Combine, Condition, Controls, Indicator, Mode, Policy, Risk, Selector, Side,
-        Statistic, Target, TargetKind,
+        ActionKind, Condition, Indicator, Policy, PolicyAction, PolicyControls, PolicyMode, Risk, Selector,
+        SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
     root::Operators,
     rules::Rules,
 };
-use quorate_monitor::Unseen;
+use quorate_monitor::UnseenSources;
 use quorate_types::{
     Committee, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, TargetId, WindowIndex,
 };
@@ -31,22 +31,22 @@ const REPLICAS: u16 = 4;
 const WINDOW: Millis = Millis::from_secs(10);
 const FIRST_WINDOW: u64 = 1000;
 
-struct Replica {
+struct TappedReplica {
     core: Core,
     cycle: Cycle,
 }
 
 /// A frame in flight.
-struct Sent {
+struct FrameInFlight {
     from: ReplicaIndex,
     to: ReplicaIndex,
     bytes: Vec<u8>,
 }
 
-struct Cluster {
+struct TappedCluster {
     now: Millis,
-    replicas: Vec<Replica>,
-    wires: VecDeque<Sent>,
+    replicas: Vec<TappedReplica>,
+    wires: VecDeque<FrameInFlight>,
     /// Every frame sent so far.
     recorded: Vec<Vec<u8>>,
     /// The bodies of the plans that were derived.
@@ -55,7 +55,7 @@ struct Cluster {
     certified_at: Option<usize>,
 }
 
-impl Cluster {
+impl TappedCluster {
     fn new() -> Self {
         let keys: Vec<SecretKey> =
             (1..=REPLICAS).map(|place| SecretKey::from_seed(&[place.to_le_bytes()[0]; 32])).collect();
@@ -80,7 +80,10 @@ impl Cluster {
                 me,
                 key,
             });
-            Replica { core: Recovery::new(core).finish(), cycle: cycle.expect("the genesis is sound") }
+            TappedReplica {
+                core: CoreRecovery::new(core).finish(),
+                cycle: cycle.expect("the genesis is sound"),
+            }
         };
         Self {
             now: Millis::ZERO,
@@ -92,23 +95,23 @@ impl Cluster {
         }
     }
 
-    fn send(&mut self, from: ReplicaIndex, to: Option<ReplicaIndex>, frame: &Frame) {
+    fn send(&mut self, from: ReplicaIndex, to: Option<ReplicaIndex>, frame: &PeerPayload) {
         let bytes = borsh::to_vec(frame).expect("writing to memory does not fail");
         self.recorded.push(bytes.clone());
         let peers = (0..REPLICAS).map(ReplicaIndex::new).filter(|peer| *peer != from);
         let addressed = peers.filter(|peer| to.is_none_or(|to| to == *peer));
-        self.wires.extend(addressed.map(|to| Sent { from, to, bytes: bytes.clone() }));
+        self.wires.extend(addressed.map(|to| FrameInFlight { from, to, bytes: bytes.clone() }));
     }
 
     /// Processes a replica's outputs until there are none left.
-    fn carry_out(&mut self, me: ReplicaIndex) {
+    fn process_outputs(&mut self, me: ReplicaIndex) {
         loop {
             let replica = &mut self.replicas[me.as_usize()];
             if let Some(output) = replica.core.poll_output() {
                 match output {
                     Output::Persist(_) | Output::Append(_) => {}
-                    Output::Send { to, message } => self.send(me, Some(to), &Frame::Consensus(message)),
-                    Output::Broadcast(message) => self.send(me, None, &Frame::Consensus(message)),
+                    Output::Send { to, message } => self.send(me, Some(to), &PeerPayload::Consensus(message)),
+                    Output::Broadcast(message) => self.send(me, None, &PeerPayload::Consensus(message)),
                     Output::Commit(committed) => replica.cycle.commit(&committed.block),
                     Output::Stable { .. } | Output::Diverged { .. } | Output::Install { .. } => {
                         panic!("no checkpoint is made")
@@ -120,10 +123,10 @@ impl Cluster {
                 }
             } else if let Some(output) = replica.cycle.poll_output() {
                 match output {
-                    quorate_cycle::Output::Endorse(endorsement) => {
-                        self.send(me, None, &Frame::Endorsement(endorsement));
+                    quorate_cycle::CycleOutput::Endorse(endorsement) => {
+                        self.send(me, None, &PeerPayload::Endorsement(endorsement));
                     }
-                    quorate_cycle::Output::Submit(command) => {
+                    quorate_cycle::CycleOutput::Submit(command) => {
                         let command = Command::new(command.head, command.body)
                             .expect("the command is within the size limit");
                         replica
@@ -131,17 +134,17 @@ impl Cluster {
                             .handle(self.now, Input::Submit(command))
                             .expect("the queue has capacity");
                     }
-                    quorate_cycle::Output::Decided(decided) => {
+                    quorate_cycle::CycleOutput::Decided(decided) => {
                         self.plans.extend(decided.plans.iter().map(|(_, plan)| plan.to_bytes()));
                     }
-                    quorate_cycle::Output::PlanCertified(_) => {
+                    quorate_cycle::CycleOutput::PlanCertified(_) => {
                         self.certified_at = self.certified_at.or(Some(self.recorded.len()));
                     }
-                    quorate_cycle::Output::Alarm(alarm) => panic!("no replica is faulty: {alarm:?}"),
-                    quorate_cycle::Output::Seal(_)
-                    | quorate_cycle::Output::Folded(_)
-                    | quorate_cycle::Output::AdviceCertified { .. }
-                    | quorate_cycle::Output::HeadCertified(_) => {}
+                    quorate_cycle::CycleOutput::Alarm(alarm) => panic!("no replica is faulty: {alarm:?}"),
+                    quorate_cycle::CycleOutput::Seal(_)
+                    | quorate_cycle::CycleOutput::Folded(_)
+                    | quorate_cycle::CycleOutput::AdviceCertified { .. }
+                    | quorate_cycle::CycleOutput::HeadCertified(_) => {}
                 }
             } else {
                 return;
@@ -150,19 +153,19 @@ impl Cluster {
     }
 
     fn settle(&mut self) {
-        while let Some(Sent { from, to, bytes }) = self.wires.pop_front() {
+        while let Some(FrameInFlight { from, to, bytes }) = self.wires.pop_front() {
             let replica = &mut self.replicas[to.as_usize()];
             match borsh::from_slice(&bytes).expect("what is sent can be read") {
-                Frame::Consensus(message) => {
+                PeerPayload::Consensus(message) => {
                     let input = Input::Message { from, message };
                     replica.core.handle(self.now, input).expect("an honest message");
                 }
-                Frame::Batch(_) => panic!("cores send complete proposals, never batches"),
-                Frame::Endorsement(endorsement) => {
+                PeerPayload::Batch(_) => panic!("cores send complete proposals, never batches"),
+                PeerPayload::Endorsement(endorsement) => {
                     replica.cycle.receive(from, endorsement).expect("an honest endorsement");
                 }
             }
-            self.carry_out(to);
+            self.process_outputs(to);
         }
     }
 
@@ -172,14 +175,14 @@ impl Cluster {
         let reported_at = window.close(WINDOW).plus(Millis::from_secs(2));
         for place in (0..REPLICAS).map(ReplicaIndex::new) {
             let cycle = &mut self.replicas[place.as_usize()].cycle;
-            cycle.report(window, summary(backlog), &Unseen::default(), reported_at);
-            self.carry_out(place);
+            cycle.report(window, summary(backlog), &UnseenSources::default(), reported_at);
+            self.process_outputs(place);
         }
         self.settle();
         // Advance the clock, so that the replica whose turn it is submits the certificate.
         for place in (0..REPLICAS).map(ReplicaIndex::new) {
             self.replicas[place.as_usize()].cycle.tick(reported_at.plus(Millis::from_secs(2)));
-            self.carry_out(place);
+            self.process_outputs(place);
         }
         self.settle();
     }
@@ -202,7 +205,7 @@ fn genesis() -> Genesis {
             agent: SecretKey::from_seed(&[21; 32]).public(),
             seen: Vec::new(),
             labels: Default::default(),
-            mode: Mode::Act,
+            mode: PolicyMode::Act,
         }],
         policies: vec![Policy {
             name: "backlog".to_owned(),
@@ -213,23 +216,23 @@ fn genesis() -> Genesis {
                     attributes: Default::default(),
                 },
                 statistic: Statistic::Last,
-                combine: Combine::Sum,
+                combine: SeriesAggregation::Sum,
             },
             condition: Condition::Threshold {
-                side: Side::Above,
+                side: ThresholdSide::Above,
                 enter: Quantity::from_i64(20),
                 leave: Quantity::from_i64(5),
                 hold: Millis::ZERO,
             },
-            action: Some(Action {
+            action: Some(PolicyAction {
                 target,
-                change: Change::AddSlots(3),
+                change: ActionKind::AddSlots(3),
                 cooldown: minute,
                 expiry: Millis::from_secs(900),
                 risk: Risk::Low,
                 on_stale: OnStale::Hold,
                 verify_within: minute,
-                controls: Controls::ACTING,
+                controls: PolicyControls::ACTING,
                 witnesses: Vec::new(),
             }),
             for_each: None,
@@ -257,7 +260,7 @@ fn summary(backlog: i64) -> WindowSummary {
 /// That part is the target and the fields after it, because other documents start with the same leading
 /// fields. It starts at a multiple of three bytes, where its Base64 encoding does not depend on earlier
 /// bytes.
-fn holds(bytes: &[u8], plan: &[u8]) -> bool {
+fn contains_plan(bytes: &[u8], plan: &[u8]) -> bool {
     let telling = &plan[90..150];
     let encoded = base64::engine::general_purpose::STANDARD.encode(telling);
     [telling, encoded.as_bytes()]
@@ -267,7 +270,7 @@ fn holds(bytes: &[u8], plan: &[u8]) -> bool {
 
 #[test]
 fn no_frame_holds_a_plan_before_a_quorum_has_endorsed_it() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TappedCluster::new();
     cluster.observe(FIRST_WINDOW, 2);
     cluster.observe(FIRST_WINDOW + 1, 37);
     assert_eq!(cluster.plans.len(), usize::from(REPLICAS), "every replica derives the plan");
@@ -275,6 +278,6 @@ fn no_frame_holds_a_plan_before_a_quorum_has_endorsed_it() {
     assert!(cluster.plans.iter().all(|other| *other == plan), "and all derive the same bytes");
     let certified_at = cluster.certified_at.expect("a quorum endorsed it");
     let (before, after) = cluster.recorded.split_at(certified_at);
-    assert!(before.iter().all(|frame| !holds(frame, &plan)));
-    assert!(after.iter().any(|frame| holds(frame, &plan)), "the certificate itself carries the plan");
+    assert!(before.iter().all(|frame| !contains_plan(frame, &plan)));
+    assert!(after.iter().any(|frame| contains_plan(frame, &plan)), "the certificate itself carries the plan");
 }

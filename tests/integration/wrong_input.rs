@@ -15,13 +15,13 @@ use std::{
 };
 
 /// The user ID of `nobody`, which owns no files.
-const NOBODY: u32 = 65_534;
+const UNPRIVILEGED_UID: u32 = 65_534;
 
 /// Runs the command line in a directory, and returns its exit code and standard error.
-fn told(folder: &Path, line: &str) -> (Option<i32>, String) {
+fn run_for_stderr(directory: &Path, line: &str) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(line.split_whitespace())
-        .current_dir(folder)
+        .current_dir(directory)
         .stdin(Stdio::null())
         .output()
         .expect("the binary starts");
@@ -29,10 +29,10 @@ fn told(folder: &Path, line: &str) -> (Option<i32>, String) {
 }
 
 /// Runs each row's command line, and asserts its exit code and that its message contains all the given parts.
-fn assert_told(folder: &Path, rows: &[(&str, i32, &[&str])]) {
+fn assert_errors(directory: &Path, rows: &[(&str, i32, &[&str])]) {
     let mut wrong = Vec::new();
     for (line, code, words) in rows {
-        let (got, message) = told(folder, line);
+        let (got, message) = run_for_stderr(directory, line);
         if got != Some(*code) || words.iter().any(|part| !message.contains(part)) {
             wrong.push(format!("{line}: {got:?}: {message}"));
         }
@@ -41,10 +41,10 @@ fn assert_told(folder: &Path, rows: &[(&str, i32, &[&str])]) {
 }
 
 #[test]
-fn wrong_flags_are_named_with_the_nearest_and_the_range() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    assert_told(
-        folder.path(),
+fn flag_errors_show_the_closest_match_or_the_valid_range() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    assert_errors(
+        directory.path(),
         &[
             ("dev --replicas 14", 2, &["--replicas", "14 is not in 1..=13"]),
             ("dev --replicas 0", 2, &["0 is not in 1..=13"]),
@@ -96,24 +96,24 @@ fn wrong_flags_are_named_with_the_nearest_and_the_range() {
         ],
     );
     assert!(
-        fs::read_dir(folder.path())
+        fs::read_dir(directory.path())
             .expect("it is there")
             .all(|entry| { entry.is_ok_and(|entry| entry.file_name() == "x") })
     );
 }
 
 #[test]
-fn a_wrong_recording_is_told_with_file_line_column_and_what_is_allowed() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
+fn recording_errors_show_the_file_line_column_and_allowed_values() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let write = |name: &str, text: &str| {
-        fs::write(folder.path().join(name), text).expect("the test owns this file or process")
+        fs::write(directory.path().join(name), text).expect("the test owns this file or process")
     };
     write("right.csv", "timestamp,value\n2026-12-01 14:30:00,1\n");
     write("header.csv", "time;cpu;memory\n1;2;3\n");
     write("value.csv", "timestamp,value\n2026-12-01 14:30:00,1\n2026-12-01 14:35:00,high\n");
     write("time.csv", "timestamp,value\n04/05/2026,1\n");
-    assert_told(
-        folder.path(),
+    assert_errors(
+        directory.path(),
         &[
             ("analyze --in right.csv", 2, &["were not provided", "--out <FILE.csv>"]),
             (
@@ -143,20 +143,20 @@ fn a_wrong_recording_is_told_with_file_line_column_and_what_is_allowed() {
             ("analyze --in right.csv --out no/o", 1, &["cannot write no/o", "No such file"]),
         ],
     );
-    assert!(!folder.path().join("o").exists(), "nothing is written when anything is wrong");
+    assert!(!directory.path().join("o").exists(), "nothing is written when anything is wrong");
 }
 
 #[test]
-fn wrong_configuration_is_told_with_file_line_and_column() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
+fn configuration_errors_show_the_file_line_and_column() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let write = |name: &str, text: &str| {
-        fs::write(folder.path().join(name), text).expect("the test owns this file or process")
+        fs::write(directory.path().join(name), text).expect("the test owns this file or process")
     };
     write("replica.toml", "data_dir = \"a\"\npeer = []\n");
     write("policy.toml", "[cycle]\nwindow = \"10\"\n");
     write("twice.toml", "[cycle]\nwindow = \"10s\"\nwindow = \"10s\"\n");
-    assert_told(
-        folder.path(),
+    assert_errors(
+        directory.path(),
         &[
             ("config check replica.toml", 78, &["replica.toml:2:1: `peer` is not known", "mean `peers`?"]),
             ("run --config replica.toml", 78, &["replica.toml:2:1: `peer` is not known", "mean `peers`?"]),
@@ -172,8 +172,8 @@ fn wrong_configuration_is_told_with_file_line_and_column() {
 
 #[test]
 fn broken_documents_and_recordings_are_refused_by_name() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let path = |name: &str| folder.path().join(name);
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let path = |name: &str| directory.path().join(name);
     let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/airflow-incident.otlp.gz");
     let recording = fs::read(recording).expect("it is there");
     fs::write(path("cut.gz"), &recording[..3_000]).expect("the test owns this file or process");
@@ -182,8 +182,8 @@ fn broken_documents_and_recordings_are_refused_by_name() {
     fs::write(path("zeros"), [0; 300_000]).expect("the test owns this file or process");
     fs::create_dir(path("folder")).expect("the test owns this file or process");
     fs::write(path("folder/index.jsonl"), "\n{\"n\":1,\n").expect("the test owns this file or process");
-    assert_told(
-        folder.path(),
+    assert_errors(
+        directory.path(),
         &[
             ("verify --root none --plan none", 1, &["cannot read none: No such file"]),
             ("verify --root . --plan object", 1, &["cannot read .: Is a directory"]),
@@ -206,13 +206,13 @@ fn skipped(why: &str) {
 }
 
 /// Runs the command line as an unprivileged user. Returns `None` if that is not possible on this machine.
-fn told_to_nobody(folder: &Path, line: &str) -> Option<(Option<i32>, String)> {
+fn run_unprivileged(directory: &Path, line: &str) -> Option<(Option<i32>, String)> {
     if !geteuid().is_root() {
         skipped("only root can become another user");
         return None;
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.args(line.split_whitespace()).current_dir(folder).stdin(Stdio::null()).uid(NOBODY);
+    command.args(line.split_whitespace()).current_dir(directory).stdin(Stdio::null()).uid(UNPRIVILEGED_UID);
     match command.output() {
         Ok(output) => Some((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())),
         Err(error) => {
@@ -227,54 +227,54 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 /// Creates a cluster of one replica with short windows. Returns its replica file and the address of its API.
-fn found_one(folder: &Path) -> (PathBuf, String) {
+fn create_single_replica_cluster(directory: &Path) -> (PathBuf, String) {
     let ports = [0, 0].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("there are free ports"));
     let [peer, http] = ports.map(|port| port.local_addr().expect("it is bound").to_string());
     let policy = "[cycle]\nwindow = \"1s\"\n\n[[target]]\nid = \"pool\"\n\
         pool = { initial = 3, min = 2, max = 12, max_step = 3 }\ncooldown = \"2m\"\nplans_per_hour = 6\n";
-    fs::write(folder.join("policy.toml"), policy).expect("the test owns this file or process");
+    fs::write(directory.join("policy.toml"), policy).expect("the test owns this file or process");
     let line = format!("init --dir cluster --policy policy.toml --replica {peer}={http}");
-    let (code, message) = told(folder, &line);
+    let (code, message) = run_for_stderr(directory, &line);
     assert_eq!(code, Some(0), "{message}");
-    (folder.join("cluster/replicas/r0/replica.toml"), http)
+    (directory.join("cluster/replicas/r0/replica.toml"), http)
 }
 
 #[test]
 fn files_with_the_wrong_permissions_are_named() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let (file, _) = found_one(folder.path());
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let (file, _) = create_single_replica_cluster(directory.path());
     let key = file.with_file_name("replica.key");
     let run = format!("run --config {}", file.display());
-    set_mode(folder.path(), 0o755);
+    set_mode(directory.path(), 0o755);
     for part in ["cluster", "cluster/replicas", "cluster/replicas/r0"] {
-        set_mode(&folder.path().join(part), 0o755);
+        set_mode(&directory.path().join(part), 0o755);
     }
     set_mode(&key, 0o644);
-    assert_told(folder.path(), &[(&run, 78, &["replica.key", "chmod 600", "defaultMode"])]);
+    assert_errors(directory.path(), &[(&run, 78, &["replica.key", "chmod 600", "defaultMode"])]);
     set_mode(&key, 0o600);
-    if let Some((code, message)) = told_to_nobody(folder.path(), &run) {
+    if let Some((code, message)) = run_unprivileged(directory.path(), &run) {
         assert_eq!(code, Some(78), "{message}");
         assert!(message.contains("replica.key") && message.contains("Permission denied"), "{message}");
     }
     // The key is now readable, but this user cannot write to the data directory.
     if geteuid().is_root() {
-        std::os::unix::fs::chown(&key, Some(NOBODY), None).expect("we are root");
+        std::os::unix::fs::chown(&key, Some(UNPRIVILEGED_UID), None).expect("we are root");
     }
-    if let Some((code, message)) = told_to_nobody(folder.path(), &run) {
+    if let Some((code, message)) = run_unprivileged(directory.path(), &run) {
         assert_eq!(code, Some(4), "{message}");
         assert!(message.contains("journal's folder cannot be created"), "{message}");
     }
 }
 
 #[test]
-fn a_port_that_somebody_else_has_is_named_with_what_to_do() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let (file, http) = found_one(folder.path());
+fn the_error_for_a_port_in_use_names_it_and_suggests_a_fix() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let (file, http) = create_single_replica_cluster(directory.path());
     let taken = TcpListener::bind(&http).expect("it was free a moment ago");
     let run = format!("run --config {}", file.display());
     let relay = format!("relay --to http://127.0.0.1:1 --queue queue --listen {http}");
     let words = [&format!("cannot listen on {http}")[..], "choose another port"];
-    assert_told(folder.path(), &[(&run, 1, &words), (&relay, 1, &words)]);
+    assert_errors(directory.path(), &[(&run, 1, &words), (&relay, 1, &words)]);
     drop(taken);
 }
 
@@ -282,13 +282,13 @@ fn a_port_that_somebody_else_has_is_named_with_what_to_do() {
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(folder: PathBuf, size: &str) -> Option<Self> {
-        fs::create_dir(&folder).expect("the test directory is writable");
+    fn mount(directory: PathBuf, size: &str) -> Option<Self> {
+        fs::create_dir(&directory).expect("the test directory is writable");
         let options = format!("size={size}");
         let mount =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&folder).output();
+            Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&directory).output();
         if mount.is_ok_and(|mount| mount.status.success()) {
-            return Some(Self(folder));
+            return Some(Self(directory));
         }
         skipped("no disk can be mounted here");
         None
@@ -316,30 +316,30 @@ impl Drop for SmallDisk {
 }
 
 #[test]
-fn a_replica_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let Some(disk) = SmallDisk::mount(folder.path().join("disk"), "512k") else { return };
-    let (file, _) = found_one(&disk.0);
+fn a_replica_reports_a_full_disk_and_continues_once_there_is_free_space() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let Some(disk) = SmallDisk::mount(directory.path().join("disk"), "512k") else { return };
+    let (file, _) = create_single_replica_cluster(&disk.0);
     let run = format!("run --config {}", file.display());
     let full = ["no space is left on the disk", "make room on the disk, or repair it, and start again"];
 
     disk.fill(0);
-    assert_told(&disk.0, &[(&run, 1, &full)]);
+    assert_errors(&disk.0, &[(&run, 1, &full)]);
 
     // The replica runs until the disk is full, and then exits with the reason.
     disk.clear();
     disk.fill(24 * 1024);
-    assert_told(&disk.0, &[(&run, 1, &full)]);
-    let before = committed(&disk, &run);
+    assert_errors(&disk.0, &[(&run, 1, &full)]);
+    let before = height_at_start(&disk, &run);
 
     // With free space, it continues from its previous height.
     disk.clear();
     disk.fill(48 * 1024);
-    assert!(committed(&disk, &run) >= before, "nothing that was committed is lost");
+    assert!(height_at_start(&disk, &run) >= before, "nothing that was committed is lost");
 }
 
 /// Runs a replica until its disk is full, and returns the height at which it started.
-fn committed(disk: &SmallDisk, run: &str) -> u64 {
+fn height_at_start(disk: &SmallDisk, run: &str) -> u64 {
     disk.clear();
     disk.fill(12 * 1024);
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))

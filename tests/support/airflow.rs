@@ -26,7 +26,7 @@ pub(crate) const PASSWORD: &str = "(password)";
 
 /// The mock server's configurable state and its request log.
 #[derive(Debug)]
-pub(crate) struct Engine {
+pub(crate) struct MockAirflowState {
     /// The token that the server accepts and that a login returns.
     pub(crate) token: String,
     /// The name of the recorded response that is sent for any other token.
@@ -62,7 +62,7 @@ pub(crate) struct Engine {
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedAirflow {
     pub(crate) url: String,
-    engine: Arc<Mutex<Engine>>,
+    engine: Arc<Mutex<MockAirflowState>>,
     answers: Arc<BTreeMap<String, (StatusCode, Value)>>,
 }
 
@@ -70,7 +70,7 @@ impl RecordedAirflow {
     /// Starts a server with the pool `extract_pool` (3 slots) and the unpaused DAG `flaky_ingest`, which has
     /// two failed runs.
     pub(crate) async fn start() -> Self {
-        let engine = Engine {
+        let engine = MockAirflowState {
             token: "token-1".to_owned(),
             other_token: "token_expired",
             slots: [("extract_pool", 3), ("default_pool", 128)].into(),
@@ -107,20 +107,20 @@ impl RecordedAirflow {
     }
 
     /// Locks the server's state so that a test can inspect or change it.
-    pub(crate) fn engine(&self) -> MutexGuard<'_, Engine> {
+    pub(crate) fn engine(&self) -> MutexGuard<'_, MockAirflowState> {
         self.engine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the requests received since the last call.
-    pub(crate) fn asked(&self) -> Vec<String> {
+    pub(crate) fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut self.engine().asked)
     }
 
-    fn answer(&self, name: &str) -> Response {
-        self.answer_with(name, |_| {})
+    fn recorded_response(&self, name: &str) -> Response {
+        self.recorded_response_with(name, |_| {})
     }
 
-    fn answer_with(&self, name: &str, change: impl FnOnce(&mut Value)) -> Response {
+    fn recorded_response_with(&self, name: &str, change: impl FnOnce(&mut Value)) -> Response {
         let (status, body) =
             self.answers.get(name).unwrap_or_else(|| panic!("no recorded response named {name}"));
         let mut body = body.clone();
@@ -146,7 +146,7 @@ impl RecordedAirflow {
             Some(_) => engine.other_token,
         };
         drop(engine);
-        Some(self.answer(refusal))
+        Some(self.recorded_response(refusal))
     }
 }
 
@@ -170,7 +170,12 @@ fn recorded_answers() -> BTreeMap<String, (StatusCode, Value)> {
     answers.collect()
 }
 
-fn shown(method: &Method, path: &str, query: &BTreeMap<String, String>, body: Option<&Value>) -> String {
+fn format_request(
+    method: &Method,
+    path: &str,
+    query: &BTreeMap<String, String>,
+    body: Option<&Value>,
+) -> String {
     let query: Vec<String> = query.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let query = if query.is_empty() { String::new() } else { format!("?{}", query.join("&")) };
     let body = body.map_or_else(String::new, |body| format!(" {body}"));
@@ -183,10 +188,10 @@ async fn log_in(State(server): State<RecordedAirflow>, Json(body): Json<Value>) 
         return (status, "upstream is away").into_response();
     }
     if body != json!({ "username": USER, "password": PASSWORD }) {
-        return server.answer("token_wrong_password");
+        return server.recorded_response("token_wrong_password");
     }
     let token = server.engine().token.clone();
-    server.answer_with("token", |answer| answer["access_token"] = token.into())
+    server.recorded_response_with("token", |answer| answer["access_token"] = token.into())
 }
 
 async fn version(State(server): State<RecordedAirflow>) -> Json<Value> {
@@ -203,7 +208,7 @@ async fn pool(
 ) -> Response {
     let body = body.map(|Json(body)| body);
     let path = format!("/api/v2/pools/{name}");
-    if let Some(refusal) = server.admit(&headers, shown(&method, &path, &query, body.as_ref())) {
+    if let Some(refusal) = server.admit(&headers, format_request(&method, &path, &query, body.as_ref())) {
         return refusal;
     }
     let engine = server.engine();
@@ -211,10 +216,14 @@ async fn pool(
     drop(engine);
     let is_default = name == "default_pool";
     let Some(slots) = known else {
-        return server.answer(if method == Method::GET { "pool_missing" } else { "pool_patch_missing" });
+        return server.recorded_response(if method == Method::GET {
+            "pool_missing"
+        } else {
+            "pool_patch_missing"
+        });
     };
     let Some(body) = body else {
-        return server.answer_with(if is_default { "default_pool" } else { "pool" }, |answer| {
+        return server.recorded_response_with(if is_default { "default_pool" } else { "pool" }, |answer| {
             answer["slots"] = slots.into();
             answer["include_deferred"] = include_deferred.into();
         });
@@ -222,14 +231,14 @@ async fn pool(
     if !is_default {
         match (body.get("pool"), body.get("include_deferred")) {
             (Some(_), Some(_)) => {}
-            (None, None) => return server.answer("pool_patch_slots_alone"),
-            (Some(_), None) => return server.answer("pool_patch_without_include_deferred"),
-            (None, Some(_)) => return server.answer("pool_patch_without_pool"),
+            (None, None) => return server.recorded_response("pool_patch_slots_alone"),
+            (Some(_), None) => return server.recorded_response("pool_patch_without_include_deferred"),
+            (None, Some(_)) => return server.recorded_response("pool_patch_without_pool"),
         }
     }
     let slots = body["slots"].as_i64().expect("slots is a number");
     if slots < -1 {
-        return server.answer("pool_patch_below_minus_one");
+        return server.recorded_response("pool_patch_below_minus_one");
     }
     let mut engine = server.engine();
     *engine.slots.get_mut(name.as_str()).expect("the pool exists") = slots;
@@ -240,7 +249,7 @@ async fn pool(
     }
     drop(engine);
     let recorded = if is_default { "default_pool_patch_slots_alone" } else { "pool_patch" };
-    server.answer_with(recorded, |answer| answer["slots"] = slots.into())
+    server.recorded_response_with(recorded, |answer| answer["slots"] = slots.into())
 }
 
 async fn dag(
@@ -253,19 +262,23 @@ async fn dag(
 ) -> Response {
     let body = body.map(|Json(body)| body);
     let path = format!("/api/v2/dags/{id}");
-    if let Some(refusal) = server.admit(&headers, shown(&method, &path, &query, body.as_ref())) {
+    if let Some(refusal) = server.admit(&headers, format_request(&method, &path, &query, body.as_ref())) {
         return refusal;
     }
     if id != "flaky_ingest" {
-        return server.answer(if method == Method::GET { "dag_missing" } else { "dag_patch_missing" });
+        return server.recorded_response(if method == Method::GET {
+            "dag_missing"
+        } else {
+            "dag_patch_missing"
+        });
     }
     match body {
-        None => server.answer(if server.engine().is_paused { "dag_paused" } else { "dag" }),
+        None => server.recorded_response(if server.engine().is_paused { "dag_paused" } else { "dag" }),
         Some(body) => match body["is_paused"].as_bool() {
-            None => server.answer("dag_patch_other_field"),
+            None => server.recorded_response("dag_patch_other_field"),
             Some(is_paused) => {
                 server.engine().is_paused = is_paused;
-                server.answer(if is_paused { "dag_patch_pause" } else { "dag_patch_unpause" })
+                server.recorded_response(if is_paused { "dag_patch_pause" } else { "dag_patch_unpause" })
             }
         },
     }
@@ -278,23 +291,23 @@ async fn new_run(
     Json(body): Json<Value>,
 ) -> Response {
     let path = format!("/api/v2/dags/{id}/dagRuns");
-    let request = shown(&Method::POST, &path, &BTreeMap::new(), Some(&body));
+    let request = format_request(&Method::POST, &path, &BTreeMap::new(), Some(&body));
     if let Some(refusal) = server.admit(&headers, request) {
         return refusal;
     }
     if body.get("logical_date").is_none() {
-        return server.answer("run_without_logical_date");
+        return server.recorded_response("run_without_logical_date");
     }
     let run = body["dag_run_id"].as_str().expect("the request has a run ID").to_owned();
     if server.engine().runs.contains(&run) {
-        return server.answer("run_again");
+        return server.recorded_response("run_again");
     }
     // Simulate the run's effect: it sets the pool's slots to the value in the run's configuration.
     if let Some(slots) = body["conf"]["slots"].as_i64() {
         server.engine().slots.insert("extract_pool", slots);
     }
     server.engine().runs.push(run);
-    server.answer("run")
+    server.recorded_response("run")
 }
 
 async fn tasks(
@@ -304,11 +317,11 @@ async fn tasks(
     headers: HeaderMap,
 ) -> Response {
     let path = format!("/api/v2/dags/{id}/dagRuns/~/taskInstances");
-    if let Some(refusal) = server.admit(&headers, shown(&Method::GET, &path, &query, None)) {
+    if let Some(refusal) = server.admit(&headers, format_request(&Method::GET, &path, &query, None)) {
         return refusal;
     }
     if id != "flaky_ingest" {
-        return server.answer("failed_dag_missing");
+        return server.recorded_response("failed_dag_missing");
     }
     assert_eq!(query.get("state").map(String::as_str), Some("failed"), "{query:?}");
     let engine = server.engine();
@@ -322,7 +335,7 @@ async fn tasks(
             && query.get("end_date_gte").is_none_or(|from| ended >= from.as_str())
             && query.get("end_date_lte").is_none_or(|to| ended <= to.as_str())
     };
-    server.answer_with("failed", |answer| {
+    server.recorded_response_with("failed", |answer| {
         let tasks = answer["task_instances"].as_array_mut().expect("task_instances is an array");
         let older = tasks.iter().map(|task| {
             let mut task = task.clone();
@@ -349,16 +362,16 @@ async fn clear(
     Json(body): Json<Value>,
 ) -> Response {
     let path = format!("/api/v2/dags/{id}/clearTaskInstances");
-    let request = shown(&Method::POST, &path, &BTreeMap::new(), Some(&body));
+    let request = format_request(&Method::POST, &path, &BTreeMap::new(), Some(&body));
     if let Some(refusal) = server.admit(&headers, request) {
         return refusal;
     }
     if id != "flaky_ingest" {
-        return server.answer("clear_dag_missing");
+        return server.recorded_response("clear_dag_missing");
     }
     let run = body["dag_run_id"].as_str().unwrap_or_default();
     if !["manual__one", "manual__two"].contains(&run) {
-        return server.answer("clear_run_missing");
+        return server.recorded_response("clear_run_missing");
     }
     // If the request lists no tasks, all failed tasks of the run are cleared.
     let has = |task: Value| body["task_ids"].as_array().is_none_or(|tasks| tasks.contains(&task));
@@ -392,7 +405,7 @@ async fn clear(
         }
     }
     drop(engine);
-    server.answer_with(if is_dry { "clear_dry_run" } else { "clear" }, |answer| {
+    server.recorded_response_with(if is_dry { "clear_dry_run" } else { "clear" }, |answer| {
         let tasks = answer["task_instances"].as_array_mut().expect("task_instances is an array");
         let one = tasks.first().expect("the recorded task list is not empty").clone();
         *tasks = cleared

@@ -5,15 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rules::Breach;
+use super::rules::TidyViolation;
 
 /// Returns all label violations. `files` holds the path and text of each file.
-pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<Breach> {
+pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
     let mut breaches = Vec::new();
-    let mut breach = |path: &str, line: usize, rule: String| breaches.push(Breach::new(path, line, rule));
+    let mut breach =
+        |path: &str, line: usize, rule: String| breaches.push(TidyViolation::new(path, line, rule));
     let mut defined = BTreeMap::new();
     for (path, line, text) in lines(files) {
-        if let Some(label) = definition(text)
+        if let Some(label) = defined_label(text)
             && let Some((other, at)) = defined.insert(label, (path, line))
         {
             breach(path, line, format!("{label} is already defined at {other}:{at}"));
@@ -54,7 +55,7 @@ fn lines(files: &[(String, String)]) -> impl Iterator<Item = (&str, usize, &str)
 }
 
 /// Returns the label of the rule that starts on this line of module documentation.
-fn definition(line: &str) -> Option<&str> {
+fn defined_label(line: &str) -> Option<&str> {
     let (label, _) = line.strip_prefix("//! - **")?.split_once("** ")?;
     labels(label).next().filter(|found| *found == label)
 }
@@ -79,7 +80,7 @@ fn prefix(label: &str) -> Option<&str> {
 }
 
 #[test]
-fn a_label_is_defined_once_and_named_where_its_rule_is_kept() {
+fn a_label_is_defined_once_and_cited_where_its_rule_is_enforced() {
     let rules = "//! - **ZZ-A1** One.\n//! - **ZZ-A2** Two, see ZZ-A1.\n";
     let breaches = |code: &str, other: &str| {
         let files = [("src/z.rs", format!("{rules}{code}")), ("src/y.rs", other.to_owned())];

@@ -5,14 +5,14 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use super::rules::Breach;
+use super::rules::TidyViolation;
 
 /// Returns a violation for each broken link in `files`, whose paths are relative to `root`.
-pub(crate) fn check_links(root: &Path, files: &[(String, String)]) -> Vec<Breach> {
+pub(crate) fn check_links(root: &Path, files: &[(String, String)]) -> Vec<TidyViolation> {
     let pages = files.iter().filter(|(path, _)| path.ends_with(".md"));
-    let broken = |(page, text): &(String, String)| -> Vec<Breach> {
-        let broken = links(text).filter(|(_, link)| leads_nowhere(root, files, page, link));
-        broken.map(|(line, link)| Breach::new(page, line, format!("broken link: {link}"))).collect()
+    let broken = |(page, text): &(String, String)| -> Vec<TidyViolation> {
+        let broken = links(text).filter(|(_, link)| is_broken_link(root, files, page, link));
+        broken.map(|(line, link)| TidyViolation::new(page, line, format!("broken link: {link}"))).collect()
     };
     pages.flat_map(broken).collect()
 }
@@ -24,12 +24,12 @@ fn links(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-fn leads_nowhere(root: &Path, files: &[(String, String)], page: &str, link: &str) -> bool {
+fn is_broken_link(root: &Path, files: &[(String, String)], page: &str, link: &str) -> bool {
     if link.contains(':') {
         return false;
     }
     let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-    let path = if file.is_empty() { PathBuf::from(page) } else { beside(page, file) };
+    let path = if file.is_empty() { PathBuf::from(page) } else { resolve_relative(page, file) };
     let text = files.iter().find(|(known, _)| Path::new(known) == path).map(|(_, text)| text);
     match text {
         Some(text) => !heading.is_empty() && !headings(text).any(|known| known == heading),
@@ -38,10 +38,10 @@ fn leads_nowhere(root: &Path, files: &[(String, String)], page: &str, link: &str
 }
 
 /// Resolves `file` relative to the directory of `page`, and returns its path from the repository root.
-fn beside(page: &str, file: &str) -> PathBuf {
-    let folder = Path::new(page).parent().unwrap_or(Path::new(""));
+fn resolve_relative(page: &str, file: &str) -> PathBuf {
+    let directory = Path::new(page).parent().unwrap_or(Path::new(""));
     let mut path = PathBuf::new();
-    for part in folder.join(file).components() {
+    for part in directory.join(file).components() {
         if part == Component::ParentDir {
             path.pop();
         } else {

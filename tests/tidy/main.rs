@@ -3,7 +3,7 @@
 //!
 //! Style is left to the compiler, clippy and rustfmt. Invariant: every rule has a test that violates it.
 
-mod circles;
+mod import_cycles;
 mod labels;
 mod links;
 mod messages;
@@ -16,21 +16,21 @@ use std::{
     process::Command,
 };
 
-use circles::check_circles;
+use import_cycles::check_import_cycles;
 use labels::check_labels;
 use links::check_links;
 use rules::{IO, check, check_io_entry};
 
 #[test]
-fn the_tree_keeps_its_rules() {
-    let files = tree();
+fn the_repository_has_no_rule_violations() {
+    let files = project_files();
     assert!(files.iter().any(|(path, _)| path == "src/lib.rs"), "the repository's files were not found");
     let breaches: Vec<String> = files
         .iter()
         .flat_map(|(path, text)| check(path, text))
         .chain(IO.iter().filter_map(|entry| check_io_entry(entry, &files)))
         .chain(check_labels(&files))
-        .chain(check_circles(&files))
+        .chain(check_import_cycles(&files))
         .chain(check_links(Path::new(env!("CARGO_MANIFEST_DIR")), &files))
         .map(|breach| breach.to_string())
         .collect();
@@ -40,8 +40,8 @@ fn the_tree_keeps_its_rules() {
 /// Checks that migration numbers are unique. The database tracks migrations by number and rejects a second
 /// one with the same number.
 #[test]
-fn no_two_migrations_have_one_number() {
-    let files = tree();
+fn migration_numbers_are_unique() {
+    let files = project_files();
     let numbers: Vec<&str> = files
         .iter()
         .filter_map(|(path, _)| path.strip_prefix("migrations/")?.split_once('_').map(|(number, _)| number))
@@ -52,7 +52,7 @@ fn no_two_migrations_have_one_number() {
 /// Checks that the additional migrations are backward compatible. Binaries for rules 1 must keep working on a
 /// migrated database: they insert rows without the added columns and read only the original ones.
 #[test]
-fn additions_to_the_tables_only_add() {
+fn additional_migrations_are_backward_compatible() {
     let adds = |statement: &str| {
         let words = statement.split_whitespace().collect::<Vec<_>>().join(" ");
         let is_new = ["CREATE TABLE ", "CREATE INDEX ", "CREATE VIEW ", "CREATE FUNCTION ", "COMMENT ON "];
@@ -70,7 +70,7 @@ fn additions_to_the_tables_only_add() {
     };
     assert!(adds("ALTER TABLE a ADD COLUMN b integer NOT NULL DEFAULT 1"));
     assert!(!adds("ALTER TABLE a ADD COLUMN b integer NOT NULL") && !adds("DROP TABLE a"));
-    let files = tree();
+    let files = project_files();
     let additions = files.iter().filter(|(path, _)| path.starts_with("migrations/additions/"));
     for (path, text) in additions {
         let code: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("--")).collect();
@@ -83,8 +83,8 @@ fn additions_to_the_tables_only_add() {
 /// Checks that the tests listed in the fault table exist. Each is written as `file::test`: its file or
 /// directory, and the function name.
 #[test]
-fn every_test_that_a_fault_is_said_to_have_exists() {
-    let files = tree();
+fn every_test_in_the_fault_table_exists() {
+    let files = project_files();
     let table =
         files.iter().find(|(path, _)| path == "tests/data/faults.md").expect("the fault table exists");
     let named: Vec<(&str, &str)> = table.1.split('`').filter_map(|name| name.split_once("::")).collect();
@@ -121,14 +121,14 @@ fn every_planted_bug_still_applies() {
 }
 
 /// Returns the path, relative to the repository root, and the content of every text file in the project.
-fn tree() -> Vec<(String, String)> {
-    const FOLDERS: &[&str] = &["src", "tests", "benches", "examples", "scripts", "docs", "migrations"];
+fn project_files() -> Vec<(String, String)> {
+    const DIRECTORIES: &[&str] = &["src", "tests", "benches", "examples", "scripts", "docs", "migrations"];
     const FILES: &[&str] =
         &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "justfile", "Cargo.toml"];
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
-    for folder in FOLDERS {
-        collect(root, &root.join(folder), &mut found);
+    for directory in DIRECTORIES {
+        collect(root, &root.join(directory), &mut found);
     }
     for file in FILES {
         if let Ok(text) = fs::read_to_string(root.join(file)) {
@@ -139,9 +139,9 @@ fn tree() -> Vec<(String, String)> {
     found
 }
 
-fn collect(root: &Path, folder: &Path, found: &mut Vec<(String, String)>) {
-    const KINDS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", ""];
-    let Ok(entries) = fs::read_dir(folder) else { return };
+fn collect(root: &Path, directory: &Path, found: &mut Vec<(String, String)>) {
+    const EXTENSIONS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", ""];
+    let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries {
         let path = entry.expect("the directory is readable").path();
         if path.is_dir() {
@@ -153,7 +153,7 @@ fn collect(root: &Path, folder: &Path, found: &mut Vec<(String, String)>) {
         let kind = path.extension().map_or("", |kind| kind.to_str().unwrap_or("not text"));
         let name = path.strip_prefix(root).expect("the path is under the repository root").to_string_lossy();
         match fs::read_to_string(&path) {
-            Ok(text) if KINDS.contains(&kind) => found.push((name.into_owned(), text)),
+            Ok(text) if EXTENSIONS.contains(&kind) => found.push((name.into_owned(), text)),
             // These rules do not apply to binary files such as recordings and images.
             Ok(_) | Err(_) => {}
         }

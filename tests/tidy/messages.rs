@@ -7,26 +7,26 @@
 use std::{collections::BTreeSet, fmt::Write as _, fs, path::Path, process::Command};
 
 use super::{
-    source::{Piece, pieces, without_tests},
-    tree,
+    project_files,
+    source::{SourceSpan, split_source, without_tests},
 };
 
 /// The path of the committed list. `just references` regenerates it.
 const FILE: &str = "tests/data/messages.txt";
 
 /// The code that precedes string literals that only developers see.
-const FOR_DEVELOPERS: [&str; 7] =
+const DEVELOPER_TEXT_PREFIXES: [&str; 7] =
     [".expect(", "panic!(", "unreachable!(", "reason = ", "describe(", "env!(", "env::var_os("];
 
 /// The prefixes that identify SQL statements.
-const STATEMENTS: [&str; 9] =
+const SQL_PREFIXES: [&str; 9] =
     ["SELECT ", "INSERT ", "UPDATE ", "DELETE ", "CREATE ", "DROP ", "ALTER ", "SET ", "RESET "];
 
 #[test]
-fn every_message_stands_in_the_list_that_people_read() {
+fn the_message_list_is_up_to_date() {
     let mut list = String::new();
-    help_of(&[], &mut list);
-    for (path, text) in tree().into_iter().filter(|(path, _)| is_product(path)) {
+    append_help(&[], &mut list);
+    for (path, text) in project_files().into_iter().filter(|(path, _)| is_product(path)) {
         let messages = messages(without_tests(&path, &text));
         if !messages.is_empty() {
             write!(list, "\n== {path}\n{}\n", messages.join("\n")).expect("writing to memory does not fail");
@@ -50,7 +50,7 @@ fn is_product(path: &str) -> bool {
 }
 
 /// Appends the help of a command and all its subcommands to `list`.
-fn help_of(command: &[&str], list: &mut String) {
+fn append_help(command: &[&str], list: &mut String) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_quorate"));
     let help = program.env_clear().args(command).arg("--help").output().expect("the program starts");
     let help = String::from_utf8(help.stdout).expect("help is text");
@@ -67,7 +67,7 @@ fn help_of(command: &[&str], list: &mut String) {
     {
         let below = below.split_whitespace().next().unwrap_or_default();
         if below != "help" {
-            help_of(&[command, &[below]].concat(), list);
+            append_help(&[command, &[below]].concat(), list);
         }
     }
 }
@@ -75,30 +75,30 @@ fn help_of(command: &[&str], list: &mut String) {
 /// Returns the string literals that have more than one word, in order and without duplicates.
 fn messages(source: &str) -> Vec<String> {
     let (mut before, mut seen, mut found) = ("", BTreeSet::new(), Vec::new());
-    for piece in pieces(source) {
+    for piece in split_source(source) {
         match piece {
-            Piece::Code(code) => {
+            SourceSpan::Code(code) => {
                 if !code.trim().is_empty() {
                     before = code.trim_end();
                 }
             }
-            Piece::Text(text) => {
-                let is_hidden = FOR_DEVELOPERS.iter().any(|call| before.ends_with(call.trim_end()));
-                let text = plain(text);
+            SourceSpan::Text(text) => {
+                let is_hidden = DEVELOPER_TEXT_PREFIXES.iter().any(|call| before.ends_with(call.trim_end()));
+                let text = literal_content(text);
                 let words = text.split_whitespace().filter(|word| word.chars().any(char::is_alphabetic));
-                let is_statement = STATEMENTS.iter().any(|begin| text.trim_start().starts_with(begin));
+                let is_statement = SQL_PREFIXES.iter().any(|begin| text.trim_start().starts_with(begin));
                 if words.count() > 1 && !is_hidden && !is_statement && seen.insert(text.clone()) {
                     found.push(text);
                 }
             }
-            Piece::Other(_) => {}
+            SourceSpan::Other(_) => {}
         }
     }
     found
 }
 
 /// Returns the content of a string literal, without its quotes and line continuations.
-fn plain(literal: &str) -> String {
+fn literal_content(literal: &str) -> String {
     let inner = literal.trim_start_matches(['r', '#']).trim_end_matches('#');
     let inner = inner.strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(inner);
     let mut parts = inner.split("\\\n");
@@ -107,7 +107,7 @@ fn plain(literal: &str) -> String {
 }
 
 #[test]
-fn texts_are_found_as_they_read() {
+fn messages_are_extracted_without_quotes_and_line_continuations() {
     let source = "fn a() { say(\"one two\"); b.expect(\"three four\"); // \"five six\"\n say(\"word\"); say(\"seven \\\n   eight\"); \
         query(\"SELECT a FROM b\"); say(r#\"nine \"ten\"\"#); say(\"one two\") }";
     assert_eq!(messages(source), ["one two", "seven eight", "nine \"ten\""]);

@@ -28,7 +28,7 @@ pub(crate) const IO: &[&str] = &[
 ];
 
 /// The standard library paths that only the files in [`IO`] may use.
-const WORLD: &[&[&str]] = &[
+const IO_ONLY_PATHS: &[&[&str]] = &[
     &["std", "env"],
     &["std", "fs"],
     &["std", "net"],
@@ -45,7 +45,7 @@ const QUORUM_ARITHMETIC: &str = "src/types/quorum.rs";
 
 /// Phrases that mark unfinished work or describe how the text was produced. Each is split in two so that this
 /// file passes its own check.
-const UNWANTED: &[&str] = &[
+const FORBIDDEN_PHRASES: &[&str] = &[
     concat!("todo", "!"),
     concat!("unimplemented", "!"),
     concat!("TO", "DO"),
@@ -63,30 +63,30 @@ const MAIN_LINES: usize = 60;
 
 /// A violation of one rule at one line of a file.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Breach {
+pub(crate) struct TidyViolation {
     path: String,
     line: usize,
     rule: String,
 }
 
-impl Breach {
+impl TidyViolation {
     pub(crate) fn new(path: &str, line: usize, rule: String) -> Self {
         Self { path: path.to_owned(), line, rule }
     }
 }
 
-impl fmt::Display for Breach {
+impl fmt::Display for TidyViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: {}", self.path, self.line, self.rule)
     }
 }
 
 /// Returns all violations in one file.
-pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
+pub(crate) fn check(path: &str, text: &str) -> Vec<TidyViolation> {
     let mut breaches = Vec::new();
-    let mut breach = |line: usize, rule: String| breaches.push(Breach::new(path, line, rule));
+    let mut breach = |line: usize, rule: String| breaches.push(TidyViolation::new(path, line, rule));
     for (number, line) in text.lines().enumerate() {
-        for word in UNWANTED.iter().filter(|word| stands_in(line, word)) {
+        for word in FORBIDDEN_PHRASES.iter().filter(|word| contains_word(line, word)) {
             breach(number + 1, format!("{word:?} is not allowed in the project"));
         }
     }
@@ -106,7 +106,7 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
     let code = without_comments_and_strings(text);
     let shipped = without_tests(path, &code);
     for (line, named) in paths(shipped) {
-        check_world(path, line, &named, &mut breach);
+        check_io_usage(path, line, &named, &mut breach);
     }
     if path.starts_with("src/") {
         for line in logs_without_target(shipped) {
@@ -123,19 +123,19 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
 
 /// Returns whether `word` appears in `line` as a whole word. This keeps `mktemp` templates from counting as
 /// unfinished work.
-fn stands_in(line: &str, word: &str) -> bool {
+fn contains_word(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
         let after = &line[at + word.len()..];
         !line[..at].ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)
     })
 }
 
-fn check_world(path: &str, line: usize, named: &[String], breach: &mut impl FnMut(usize, String)) {
+fn check_io_usage(path: &str, line: usize, named: &[String], breach: &mut impl FnMut(usize, String)) {
     let is_core = path.starts_with("src/") || path.starts_with("tests/sim/src/");
     if !is_core || IO.iter().any(|entry| covers(entry, path)) {
         return;
     }
-    for world in WORLD {
+    for world in IO_ONLY_PATHS {
         if named.len() >= world.len() && named.iter().zip(*world).all(|(part, other)| part == other) {
             breach(line, format!("`{}` is only allowed in the files listed as I/O", world.join("::")));
         }
@@ -147,9 +147,9 @@ fn covers(entry: &str, path: &str) -> bool {
 }
 
 /// Checks that an entry of [`IO`] exists.
-pub(crate) fn check_io_entry(entry: &str, files: &[(String, String)]) -> Option<Breach> {
+pub(crate) fn check_io_entry(entry: &str, files: &[(String, String)]) -> Option<TidyViolation> {
     let exists = files.iter().any(|(path, _)| covers(entry, path));
-    (!exists).then(|| Breach::new(entry, 1, "is listed as I/O but does not exist".to_owned()))
+    (!exists).then(|| TidyViolation::new(entry, 1, "is listed as I/O but does not exist".to_owned()))
 }
 
 /// Returns the lines of log events and spans that do not name their target.
@@ -189,12 +189,12 @@ fn is_quorum_arithmetic(line: &str) -> bool {
     plus_one || dense.contains("-1)/3") || dense.contains("*2/3")
 }
 
-fn rules(path: &str, code: &str) -> Vec<String> {
+fn violated_rules(path: &str, code: &str) -> Vec<String> {
     check(path, &format!("//! A file.\n{code}")).into_iter().map(|breach| breach.rule).collect()
 }
 
 #[test]
-fn the_world_is_refused_outside_the_listed_files() {
+fn io_is_rejected_outside_the_listed_files() {
     for code in [
         "use std::{collections::BTreeMap, fs};",
         "use std::time::{Duration, Instant};",
@@ -203,12 +203,15 @@ fn the_world_is_refused_outside_the_listed_files() {
         "fn f() { let _ = std::env::var(\"HOME\"); }",
         "use std::net::SocketAddr;",
     ] {
-        assert_eq!(rules("src/consensus/hotstuff/core.rs", code).len(), 1, "{code}");
-        assert_eq!(rules("src/runtime/clock.rs", code), Vec::<String>::new(), "{code}");
+        assert_eq!(violated_rules("src/consensus/hotstuff/core.rs", code).len(), 1, "{code}");
+        assert_eq!(violated_rules("src/runtime/clock.rs", code), Vec::<String>::new(), "{code}");
     }
-    assert_eq!(rules("src/consensus/hotstuff/core.rs", "use std::time::Duration;"), Vec::<String>::new());
+    assert_eq!(
+        violated_rules("src/consensus/hotstuff/core.rs", "use std::time::Duration;"),
+        Vec::<String>::new()
+    );
     let in_tests = "#[cfg(test)]\nmod tests {\n    use std::fs;\n}";
-    assert_eq!(rules("src/consensus/hotstuff/core.rs", in_tests), Vec::<String>::new());
+    assert_eq!(violated_rules("src/consensus/hotstuff/core.rs", in_tests), Vec::<String>::new());
 }
 
 #[test]
@@ -227,7 +230,7 @@ fn log_events_and_spans_name_their_target() {
         ("fn f() { warn!(\n    target: LOG_TARGET,\n    \"lost\"\n); }", 0),
         ("fn f() { work().instrument(span); compile_error!(\"no\"); }", 0),
     ] {
-        assert_eq!(rules("src/relay/run.rs", code).len(), breaches, "{code}");
+        assert_eq!(violated_rules("src/relay/run.rs", code).len(), breaches, "{code}");
     }
 }
 
@@ -240,20 +243,20 @@ fn quorum_arithmetic_lives_in_one_file() {
         "let q = n * 2 / 3;",
         "if votes > 2 * self.faults + 1 {}",
     ] {
-        assert_eq!(rules("src/consensus/hotstuff/core.rs", code).len(), 1, "{code}");
-        assert_eq!(rules("src/types/quorum.rs", code), Vec::<String>::new(), "{code}");
+        assert_eq!(violated_rules("src/consensus/hotstuff/core.rs", code).len(), 1, "{code}");
+        assert_eq!(violated_rules("src/types/quorum.rs", code), Vec::<String>::new(), "{code}");
     }
     for code in ["let next = buf + 1;", "let x = f + 10;", "let trimmed = 2 * size.faults();"] {
-        assert_eq!(rules("src/consensus/hotstuff/core.rs", code), Vec::<String>::new(), "{code}");
+        assert_eq!(violated_rules("src/consensus/hotstuff/core.rs", code), Vec::<String>::new(), "{code}");
     }
 }
 
 #[test]
-fn a_file_without_its_opening_a_long_main_and_unfinished_work_are_refused() {
+fn missing_module_docs_a_long_main_and_unfinished_work_are_rejected() {
     assert_eq!(check("src/plan/policy.rs", "use std::fmt;").len(), 1);
-    assert_eq!(rules("src/main.rs", &"\n".repeat(60)).len(), 1);
-    assert_eq!(rules("src/main.rs", &"\n".repeat(59)).len(), 0);
-    assert_eq!(rules("src/plan/policy.rs", concat!("fn f() { to", "do!() }")).len(), 1);
+    assert_eq!(violated_rules("src/main.rs", &"\n".repeat(60)).len(), 1);
+    assert_eq!(violated_rules("src/main.rs", &"\n".repeat(59)).len(), 0);
+    assert_eq!(violated_rules("src/plan/policy.rs", concat!("fn f() { to", "do!() }")).len(), 1);
     assert_eq!(check("docs/operations.md", concat!("This is enough for", " now.")).len(), 1);
     assert_eq!(check("scripts/demo", concat!("# XX", "X: ports")).len(), 1);
     assert_eq!(check("scripts/demo", "mktemp -d demo.XXXXXX").len(), 0);

@@ -5,7 +5,7 @@
 //! step preserves line numbers.
 
 /// A verbatim span of source text.
-pub(crate) enum Piece<'a> {
+pub(crate) enum SourceSpan<'a> {
     /// Code outside comments, string literals and character literals.
     Code(&'a str),
     /// A string literal, including its quotes.
@@ -15,7 +15,7 @@ pub(crate) enum Piece<'a> {
 }
 
 /// Splits source text into code, string literals, and comments or character literals, in order.
-pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
+pub(crate) fn split_source(text: &str) -> Vec<SourceSpan<'_>> {
     let mut pieces = Vec::new();
     let (mut from, mut at) = (0, 0);
     while let Some(first) = text[at..].chars().next() {
@@ -34,23 +34,23 @@ pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
             continue;
         }
         let piece = &rest[..taken];
-        pieces.push(Piece::Code(&text[from..at]));
-        pieces.push(if is_text { Piece::Text(piece) } else { Piece::Other(piece) });
+        pieces.push(SourceSpan::Code(&text[from..at]));
+        pieces.push(if is_text { SourceSpan::Text(piece) } else { SourceSpan::Other(piece) });
         at += taken;
         from = at;
     }
-    pieces.push(Piece::Code(&text[from..]));
+    pieces.push(SourceSpan::Code(&text[from..]));
     pieces
 }
 
 /// Returns `text` with comments and literals replaced by spaces.
 pub(crate) fn without_comments_and_strings(text: &str) -> String {
     let blank = |piece: &str| piece.chars().map(|c| if c == '\n' { '\n' } else { ' ' }).collect();
-    let shown = |piece: Piece<'_>| match piece {
-        Piece::Code(code) => code.to_owned(),
-        Piece::Text(piece) | Piece::Other(piece) => blank(piece),
+    let shown = |piece: SourceSpan<'_>| match piece {
+        SourceSpan::Code(code) => code.to_owned(),
+        SourceSpan::Text(piece) | SourceSpan::Other(piece) => blank(piece),
     };
-    pieces(text).into_iter().map(shown).collect()
+    split_source(text).into_iter().map(shown).collect()
 }
 
 fn string_length(text: &str) -> usize {
@@ -103,7 +103,7 @@ pub(crate) fn without_tests<'a>(path: &str, code: &'a str) -> &'a str {
 pub(crate) fn paths(code: &str) -> Vec<(usize, Vec<String>)> {
     let mut found = Vec::new();
     let (mut at, mut line) = (0, 1);
-    while let Some(offset) = code[at..].find(begins_name) {
+    while let Some(offset) = code[at..].find(is_identifier_start) {
         line += code[at..at + offset].matches('\n').count();
         at += offset;
         let mut branches = Vec::new();
@@ -116,7 +116,7 @@ pub(crate) fn paths(code: &str) -> Vec<(usize, Vec<String>)> {
     found
 }
 
-fn begins_name(c: char) -> bool {
+fn is_identifier_start(c: char) -> bool {
     c.is_alphabetic() || c == '_'
 }
 
@@ -129,13 +129,16 @@ fn path_tree<'a>(code: &'a str, prefix: &mut Vec<String>, found: &mut Vec<Vec<St
         Some(after) if after.starts_with('{') => {
             rest = after[1..].trim_start();
             while let Some(next) = rest.chars().next().filter(|next| *next != '}') {
-                rest =
-                    if begins_name(next) { path_tree(rest, prefix, found) } else { &rest[next.len_utf8()..] };
+                rest = if is_identifier_start(next) {
+                    path_tree(rest, prefix, found)
+                } else {
+                    &rest[next.len_utf8()..]
+                };
                 rest = rest.trim_start();
             }
             rest = rest.strip_prefix('}').unwrap_or(rest);
         }
-        Some(after) if after.starts_with(begins_name) => rest = path_tree(after, prefix, found),
+        Some(after) if after.starts_with(is_identifier_start) => rest = path_tree(after, prefix, found),
         Some(after) => {
             found.push(prefix.clone());
             rest = after;
@@ -147,7 +150,7 @@ fn path_tree<'a>(code: &'a str, prefix: &mut Vec<String>, found: &mut Vec<Vec<St
 }
 
 #[test]
-fn comments_and_strings_are_no_code() {
+fn comments_and_strings_are_blanked() {
     let code = "a /* b\n */ c \"d \\\" e\" f r#\"g \" h\"# 'i' '\\'' '\\u{1}' j::<'k>(\"\") // l\nm";
     let blanked = without_comments_and_strings(code);
     let words: Vec<&str> = blanked.split_whitespace().collect();
@@ -156,7 +159,7 @@ fn comments_and_strings_are_no_code() {
 }
 
 #[test]
-fn groups_of_imports_are_written_out() {
+fn import_groups_are_expanded() {
     let code = "\nuse a::{self, b::{c, d as e},\n f::*};\ng::h(i)";
     let found: Vec<String> =
         paths(code).into_iter().map(|(line, path)| format!("{line} {}", path.join("::"))).collect();

@@ -1,23 +1,23 @@
 //! [`AnyActuator`] dispatches to the actuator selected by the flags or the config file.
 
-use super::{Actuator, ActuatorError, Airflow, Exec, Http, Listed, WorkerPool};
-use crate::engine::Engine;
+use super::{Actuator, ActuatorError, AirflowActuator, ExecActuator, HttpActuator, ListedState, WorkerPool};
+use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
-use quorate_execute::agent::{Aim, Attempt};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::Millis;
 
 /// One of the built-in actuators.
 #[derive(Debug)]
 pub enum AnyActuator {
     /// Runs an external command.
-    Exec(Exec),
+    Exec(ExecActuator),
     /// Sends the HTTP requests defined in a file.
-    Http(Http),
+    Http(HttpActuator),
     /// Controls an Airflow pool or DAG.
-    Airflow(Airflow),
+    Airflow(AirflowActuator),
     /// Controls a worker pool inside this process.
     WorkerPool(WorkerPool),
 }
@@ -35,20 +35,25 @@ impl Actuator for AnyActuator {
     async fn observe(
         &self,
         probe: &Plan,
-        engine: &Engine,
+        engine: &EngineLimiter,
         max_age: Millis,
-    ) -> Option<Result<Listed, ActuatorError>> {
+    ) -> Option<Result<ListedState, ActuatorError>> {
         match self {
             Self::Exec(_) | Self::Http(_) => None,
             Self::Airflow(airflow) => airflow.observe(probe, engine, max_age).await,
             Self::WorkerPool(pool) => {
                 let at = quorate_runtime::clock::wall_clock();
-                Some(pool.read(probe).await.map(|state| Listed { state: Some(state), at }))
+                Some(pool.read(probe).await.map(|state| ListedState { state: Some(state), at }))
             }
         }
     }
 
-    async fn set(&self, plan: &Certified<Plan>, aim: Aim, attempt: Attempt) -> Result<(), ActuatorError> {
+    async fn set(
+        &self,
+        plan: &Certified<Plan>,
+        aim: ApplyGoal,
+        attempt: PlanAttempt,
+    ) -> Result<(), ActuatorError> {
         match self {
             Self::Exec(exec) => exec.set(plan, aim, attempt).await,
             Self::Http(http) => http.set(plan, aim, attempt).await,

@@ -20,24 +20,24 @@ use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
-use quorate_execute::agent::{Aim, Attempt};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::from_strict_json;
 
 /// The maximum number of bytes kept from standard output. A state is about 30 bytes, and the rest allows for
 /// whitespace.
-const STATE_BYTES: u64 = 4 * 1024;
+const MAX_STDOUT_BYTES: u64 = 4 * 1024;
 /// The maximum number of bytes kept from standard error for the error message.
-const COMPLAINT_BYTES: u64 = 4 * 1024;
+const MAX_STDERR_BYTES: u64 = 4 * 1024;
 
 /// An actuator that runs an operator-supplied command.
 #[derive(Clone, Debug)]
-pub struct Exec {
+pub struct ExecActuator {
     program: String,
     arguments: Vec<String>,
     timeout: Duration,
 }
 
-impl Exec {
+impl ExecActuator {
     /// Creates an actuator that runs `program` with these leading arguments. A call that exceeds `timeout` is
     /// killed.
     #[must_use]
@@ -60,7 +60,7 @@ impl Exec {
             .map_err(failed)?;
         let group = child.id();
         let (status, output, complaint) =
-            match tokio::time::timeout(self.timeout, converse(&mut child, input)).await {
+            match tokio::time::timeout(self.timeout, communicate(&mut child, input)).await {
                 Ok(ended) => ended.map_err(failed)?,
                 Err(_) => {
                     kill_group(group);
@@ -78,7 +78,7 @@ impl Exec {
     }
 }
 
-impl Actuator for Exec {
+impl Actuator for ExecActuator {
     async fn read(&self, _: &Plan) -> Result<DesiredState, ActuatorError> {
         let output = self.run("read", b"").await?;
         from_strict_json(&output).map_err(|error| ActuatorError::NoState {
@@ -87,10 +87,10 @@ impl Actuator for Exec {
         })
     }
 
-    async fn set(&self, plan: &Certified<Plan>, aim: Aim, _: Attempt) -> Result<(), ActuatorError> {
+    async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let verb = match aim {
-            Aim::Desired => "apply",
-            Aim::Rollback | Aim::Revert => "rollback",
+            ApplyGoal::Desired => "apply",
+            ApplyGoal::Rollback | ApplyGoal::Revert => "rollback",
         };
         self.run(verb, plan.envelope().unverified_body()).await.map(drop)
     }
@@ -98,7 +98,7 @@ impl Actuator for Exec {
 
 /// Writes the input, reads both outputs and waits for the process to exit. These run concurrently so that a
 /// full pipe cannot block.
-async fn converse(
+async fn communicate(
     child: &mut Child,
     input: &[u8],
 ) -> std::io::Result<(std::process::ExitStatus, Vec<u8>, Vec<u8>)> {
@@ -109,13 +109,17 @@ async fn converse(
             let _ = stdin.write_all(input).await;
         }
     };
-    let ((), output, complaint, status) =
-        tokio::join!(write, read_some(stdout, STATE_BYTES), read_some(stderr, COMPLAINT_BYTES), child.wait());
+    let ((), output, complaint, status) = tokio::join!(
+        write,
+        read_truncated(stdout, MAX_STDOUT_BYTES),
+        read_truncated(stderr, MAX_STDERR_BYTES),
+        child.wait()
+    );
     Ok((status?, output?, complaint?))
 }
 
 /// Reads the pipe to the end and returns the first `keep` bytes.
-async fn read_some(pipe: Option<impl AsyncRead + Unpin>, keep: u64) -> std::io::Result<Vec<u8>> {
+async fn read_truncated(pipe: Option<impl AsyncRead + Unpin>, keep: u64) -> std::io::Result<Vec<u8>> {
     let mut kept = Vec::new();
     if let Some(mut pipe) = pipe {
         (&mut pipe).take(keep).read_to_end(&mut kept).await?;
@@ -134,49 +138,53 @@ fn kill_group(group: Option<u32>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Actuator as _, ActuatorError, Exec};
+    use super::{Actuator as _, ActuatorError, ExecActuator};
     use quorate_documents::{
         fixtures::{certified_plan, plan},
         plan::DesiredState,
     };
-    use quorate_execute::agent::{Aim, Attempt};
+    use quorate_execute::agent::{ApplyGoal, PlanAttempt};
     use std::{
         path::{Path, PathBuf},
         time::Duration,
     };
 
     /// Returns an actuator that runs a shell script, with the directory as `$0` and the subcommand as `$1`.
-    fn shell(script: &str, folder: &Path, timeout: Duration) -> Exec {
-        let arguments = ["-c", script, &folder.to_string_lossy()].map(str::to_owned).to_vec();
-        Exec::new("/bin/sh".to_owned(), arguments, timeout)
+    fn shell(script: &str, directory: &Path, timeout: Duration) -> ExecActuator {
+        let arguments = ["-c", script, &directory.to_string_lossy()].map(str::to_owned).to_vec();
+        ExecActuator::new("/bin/sh".to_owned(), arguments, timeout)
     }
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
     async fn a_command_reads_the_target_and_gets_the_plans_exact_bytes() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let script = r#"case $1 in
             read) echo '{"kind":"slots", "slots":6}' ;;
             *) cat > "$0/$1" ;;
         esac"#;
-        let exec = shell(script, folder.path(), LONG);
+        let exec = shell(script, directory.path(), LONG_TIMEOUT);
         assert_eq!(
             exec.read(&plan()).await.expect("the command prints a state"),
             DesiredState::Slots { slots: 6 }
         );
-        for (aim, verb) in [(Aim::Desired, "apply"), (Aim::Rollback, "rollback"), (Aim::Revert, "rollback")] {
-            exec.set(&certified_plan(&plan()), aim, Attempt::FIRST).await.expect("it succeeds");
-            let path = folder.path().join(verb);
+        for (aim, verb) in [
+            (ApplyGoal::Desired, "apply"),
+            (ApplyGoal::Rollback, "rollback"),
+            (ApplyGoal::Revert, "rollback"),
+        ] {
+            exec.set(&certified_plan(&plan()), aim, PlanAttempt::FIRST).await.expect("it succeeds");
+            let path = directory.path().join(verb);
             assert_eq!(std::fs::read(&path).expect("it was called"), plan().to_bytes());
             std::fs::remove_file(&path).expect("it is there");
         }
     }
 
     #[tokio::test]
-    async fn failures_and_nonsense_are_told_with_their_words() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let failing = shell("echo no such pool >&2; exit 3", folder.path(), LONG);
+    async fn command_failures_and_invalid_output_are_reported() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let failing = shell("echo no such pool >&2; exit 3", directory.path(), LONG_TIMEOUT);
         match failing.read(&plan()).await {
             Err(ActuatorError::Failed { status, complaint, .. }) => {
                 assert_eq!((status.code(), complaint.as_str()), (Some(3), "no such pool"));
@@ -184,43 +192,47 @@ mod tests {
             other => panic!("{other:?}"),
         }
         for nonsense in ["six", r#"{"kind":"slots"}"#, r#"{"kind":"slots","slots":6,"of":"x"}"#, ""] {
-            let read = shell(&format!("echo '{nonsense}'"), folder.path(), LONG).read(&plan()).await;
+            let read =
+                shell(&format!("echo '{nonsense}'"), directory.path(), LONG_TIMEOUT).read(&plan()).await;
             assert!(matches!(read, Err(ActuatorError::NoState { .. })), "{nonsense}: {read:?}");
         }
-        let missing = Exec::new("/does/not/exist".to_owned(), Vec::new(), LONG).read(&plan()).await;
+        let missing =
+            ExecActuator::new("/does/not/exist".to_owned(), Vec::new(), LONG_TIMEOUT).read(&plan()).await;
         assert!(matches!(missing, Err(ActuatorError::Command { .. })));
     }
 
     #[tokio::test]
-    async fn a_command_that_neither_reads_nor_stops_writing_is_survived() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let deaf = shell("exec <&-; head -c 1000000 /dev/zero; exit 0", folder.path(), LONG);
-        deaf.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("it succeeds");
+    async fn a_command_that_ignores_stdin_and_floods_stdout_does_not_block() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let deaf = shell("exec <&-; head -c 1000000 /dev/zero; exit 0", directory.path(), LONG_TIMEOUT);
+        deaf.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+            .await
+            .expect("it succeeds");
     }
 
     #[tokio::test]
     async fn a_command_that_hangs_is_killed_with_its_children() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let script = r#"FOLDER=$0 sleep 600 & wait"#;
-        let hanging = shell(script, folder.path(), Duration::from_millis(500));
+        let hanging = shell(script, directory.path(), Duration::from_millis(500));
         let read = hanging.read(&plan()).await;
         assert!(matches!(read, Err(ActuatorError::Timeout { .. })), "{read:?}");
         // The child process may exit slightly later.
         let gone = async {
-            while is_given(folder.path()) {
+            while is_used_by_a_process(directory.path()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(LONG, gone).await.expect("all of the command's processes have exited");
+        tokio::time::timeout(LONG_TIMEOUT, gone).await.expect("all of the command's processes have exited");
     }
 
     /// Returns whether any running process has the directory in its arguments or environment.
-    fn is_given(folder: &Path) -> bool {
-        let folder = folder.as_os_str().as_encoded_bytes();
+    fn is_used_by_a_process(directory: &Path) -> bool {
+        let directory = directory.as_os_str().as_encoded_bytes();
         let names = |file: PathBuf| {
             // The read fails if the process has exited.
             let text = std::fs::read(file).unwrap_or_default();
-            text.windows(folder.len()).any(|part| part == folder)
+            text.windows(directory.len()).any(|part| part == directory)
         };
         let processes = std::fs::read_dir("/proc").expect("it is Linux");
         processes

@@ -12,11 +12,11 @@ mod secret;
 mod worker_pool;
 
 pub use airflow::{
-    Airflow, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget, PASSWORD_VARIABLE,
+    AirflowActuator, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget, PASSWORD_VARIABLE,
 };
 pub use any::AnyActuator;
-pub use exec::Exec;
-pub use http::{Http, HttpFile, percent_encoded};
+pub use exec::ExecActuator;
+pub use http::{HttpActuator, HttpFile, percent_encoded};
 pub use secret::{Secret, SecretError, SecretSource};
 pub use worker_pool::{PoolMetrics, WorkerPool, WorkerPoolError, WorkerPoolSettings};
 
@@ -24,13 +24,13 @@ use std::{future::Future, time::Duration};
 
 use axum::http::StatusCode;
 
-use crate::engine::Engine;
+use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Limits, Plan},
 };
-use quorate_execute::agent::{Aim, Attempt};
-use quorate_runtime::http::client::{HttpAnswer, HttpError};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
+use quorate_runtime::http::client::{HttpError, HttpResponse};
 use quorate_types::{Millis, UnixMillis};
 
 /// Reads and sets the state of one target.
@@ -48,9 +48,9 @@ pub trait Actuator: Send + Sync {
     fn observe(
         &self,
         probe: &Plan,
-        engine: &Engine,
+        engine: &EngineLimiter,
         max_age: Millis,
-    ) -> impl Future<Output = Option<Result<Listed, ActuatorError>>> + Send {
+    ) -> impl Future<Output = Option<Result<ListedState, ActuatorError>>> + Send {
         let _ = (probe, engine, max_age);
         async { None }
     }
@@ -61,14 +61,14 @@ pub trait Actuator: Send + Sync {
     fn set(
         &self,
         plan: &Certified<Plan>,
-        aim: Aim,
-        attempt: Attempt,
+        aim: ApplyGoal,
+        attempt: PlanAttempt,
     ) -> impl Future<Output = Result<(), ActuatorError>> + Send;
 }
 
 /// A target's state, taken from a list of all targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedState {
     /// The target's state, or `None` if the list changed while it was being read and may have skipped the
     /// target.
     pub state: Option<DesiredState>,
@@ -207,7 +207,7 @@ impl ActuatorError {
 }
 
 /// Describes the plan's kind of target for error messages.
-const fn kind(plan: &Plan) -> &'static str {
+const fn describe_target_kind(plan: &Plan) -> &'static str {
     match &plan.limits {
         Limits::Slots { .. } => "a pool's slots",
         Limits::Switch {} => "a pause/resume switch",
@@ -219,23 +219,23 @@ const fn kind(plan: &Plan) -> &'static str {
 }
 
 /// The maximum number of characters of a response body to quote in an error.
-const SAID_CHARACTERS: usize = 200;
+const MAX_EXCERPT_CHARS: usize = 200;
 
 /// Returns the start of an engine's response body, on one line and with secrets redacted.
-pub fn said<'a>(answer: &HttpAnswer, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
-    shown(String::from_utf8_lossy(&answer.body).into_owned(), secrets)
+pub fn response_excerpt<'a>(answer: &HttpResponse, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
+    redacted_excerpt(String::from_utf8_lossy(&answer.body).into_owned(), secrets)
 }
 
 /// Returns the start of `text`, on one line and with secrets redacted.
-fn shown<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
-    let hidden = secrets.into_iter().fold(text, |text, secret| secret.hide_in(&text));
+fn redacted_excerpt<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
+    let hidden = secrets.into_iter().fold(text, |text, secret| secret.redact(&text));
     let line = hidden.trim().chars().map(|character| if character.is_control() { ' ' } else { character });
-    let said: String = line.take(SAID_CHARACTERS).collect();
-    if said.is_empty() { "nothing".to_owned() } else { said }
+    let output: String = line.take(MAX_EXCERPT_CHARS).collect();
+    if output.is_empty() { "nothing".to_owned() } else { output }
 }
 
 /// Returns the suggested next step for an HTTP error status.
-const fn advice(status: StatusCode) -> &'static str {
+const fn advice_for_status(status: StatusCode) -> &'static str {
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             "next: check the user, the password or token, and the user's permissions"

@@ -11,13 +11,13 @@ use quorate_runtime::{
 };
 
 /// The maximum size of a secret. Tokens with many claims are about 4 KiB, so a larger file is the wrong file.
-const SECRET_BYTES: u64 = 16 * 1024;
+const MAX_SECRET_BYTES: u64 = 16 * 1024;
 
 /// The length from which one component of a secret URL may be a credential by itself, and is redacted.
-const LONG_PART: usize = 8;
+const MIN_REDACTED_PART_LENGTH: usize = 8;
 
 /// The text that replaces a redacted secret.
-pub(super) const HIDDEN: &str = "(secret)";
+pub(super) const REDACTED: &str = "(secret)";
 
 /// The location that a secret is read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl SecretSource {
                 let unreadable = |source| SecretFileError::Unreadable { path: path.clone(), source };
                 // Read more than twice the limit, so that an oversized UTF-16 secret is still too long after
                 // truncation.
-                let text = text_file::read_from(open_secret(path)?.take(2 * SECRET_BYTES + 8))
+                let text = text_file::read_from(open_secret(path)?.take(2 * MAX_SECRET_BYTES + 8))
                     .map_err(unreadable)?;
                 (path.display().to_string(), text)
             }
@@ -72,7 +72,7 @@ impl SecretSource {
         let text = text.trim_end_matches(['\r', '\n']);
         let problem = if text.is_empty() {
             Some("it is empty")
-        } else if text.len() as u64 > SECRET_BYTES {
+        } else if text.len() as u64 > MAX_SECRET_BYTES {
             Some("it is longer than 16 KiB")
         } else if text.contains(char::is_control) {
             Some("it has more than one line or a control character")
@@ -99,10 +99,10 @@ impl Secret {
 
     /// Redacts this secret from `text`, in case an engine echoed it. If the secret is a URL, its long
     /// components are redacted too.
-    pub(super) fn hide_in(&self, text: &str) -> String {
-        let text = text.replace(&self.0, HIDDEN);
-        let parts = self.0.split(['/', '?', '&', '=']).filter(|part| part.len() >= LONG_PART);
-        parts.filter(|part| *part != self.0).fold(text, |text, part| text.replace(part, HIDDEN))
+    pub(super) fn redact(&self, text: &str) -> String {
+        let text = text.replace(&self.0, REDACTED);
+        let parts = self.0.split(['/', '?', '&', '=']).filter(|part| part.len() >= MIN_REDACTED_PART_LENGTH);
+        parts.filter(|part| *part != self.0).fold(text, |text, part| text.replace(part, REDACTED))
     }
 }
 
@@ -118,12 +118,12 @@ mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
     #[test]
-    fn a_file_holds_one_line_that_not_everybody_can_read() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("token");
+    fn a_secret_file_must_hold_one_line_and_not_be_world_readable() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("token");
         let source = SecretSource::File(path.clone());
         assert!(matches!(source.read(), Err(SecretError::File(SecretFileError::Unreadable { .. }))));
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
             .expect("the test owns the path");
         let rows: [(&[u8], u32, Option<&str>); 7] = [
             (b"s3cret\n", 0o600, None),
@@ -149,21 +149,21 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_is_missing_is_named() {
+    fn the_error_names_a_missing_variable() {
         let missing = SecretSource::Environment("QUORATE_NO_SUCH_VARIABLE".to_owned()).read();
         assert!(missing.expect_err("it is not set").to_string().contains("QUORATE_NO_SUCH_VARIABLE"));
         assert!(SecretSource::Environment("PATH".to_owned()).read().is_ok());
     }
 
     #[test]
-    fn a_secret_is_neither_shown_nor_repeated() {
+    fn a_secret_is_redacted_from_debug_output_and_responses() {
         let secret = super::Secret::received("s3cret".to_owned());
         assert_eq!(format!("{secret:?}"), "Secret(..)");
-        assert_eq!(secret.hide_in("bad token s3cret!"), "bad token (secret)!");
+        assert_eq!(secret.redact("bad token s3cret!"), "bad token (secret)!");
         let hook =
             super::Secret::received("https://chat.example/services/team/hook-4711?sig=signature".to_owned());
         assert_eq!(
-            hook.hide_in("no /services/team/hook-4711, signature"),
+            hook.redact("no /services/team/hook-4711, signature"),
             "no /(secret)/team/(secret), (secret)"
         );
     }

@@ -26,27 +26,28 @@ use tokio::{
     time::{Interval, MissedTickBehavior},
 };
 
-use super::{Actuator, ActuatorError, kind};
+use super::{Actuator, ActuatorError, describe_target_kind};
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Limits, Plan},
 };
-use quorate_execute::agent::{Aim, Attempt};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::{
     clock::wall_clock,
     durable::replace_file,
-    http::client::{Bounds, HttpClient},
+    http::client::{HttpClient, ResponseLimits},
 };
 use quorate_types::{TargetId, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::worker_pool";
 
 /// The maximum number of queued jobs. Further jobs are dropped, because a longer queue serves no purpose.
-const LONGEST_QUEUE: u64 = 100_000;
+const MAX_QUEUED_JOBS: u64 = 100_000;
 /// The capacity of the request channel. It is small because only one agent uses the pool.
-const REQUESTS: usize = 4;
+const REQUEST_CHANNEL_CAPACITY: usize = 4;
 /// The timeout and response size limit for a metrics export. A collector's response is empty or one line.
-const EXPORT_BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
+const EXPORT_BOUNDS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
 
 /// The initial state and workload of a worker pool.
 #[derive(Clone, Debug)]
@@ -68,10 +69,10 @@ pub struct WorkerPoolSettings {
 /// An exporter that posts the metrics of any number of pools in one request. It stops when the last clone is
 /// dropped.
 #[derive(Clone, Debug)]
-pub struct PoolMetrics(Arc<Mutex<BTreeMap<TargetId, Levels>>>);
+pub struct PoolMetrics(Arc<Mutex<BTreeMap<TargetId, PoolGauges>>>);
 
 /// A pool's numbers of slots, running jobs and queued jobs.
-type Levels = [u64; 3];
+type PoolGauges = [u64; 3];
 
 impl PoolMetrics {
     /// Starts posting metrics to `address` (with `/v1/metrics` appended) once per `period`. Requires a tokio
@@ -81,7 +82,7 @@ impl PoolMetrics {
         let pools = Self(Arc::default());
         let (shared, client, started) = (Arc::downgrade(&pools.0), HttpClient::new(), wall_clock());
         tokio::spawn(async move {
-            let mut exports = every(period);
+            let mut exports = new_interval(period);
             loop {
                 exports.tick().await;
                 let Some(pools) = shared.upgrade() else { return };
@@ -94,7 +95,7 @@ impl PoolMetrics {
         pools
     }
 
-    fn set(&self, pool: &TargetId, levels: Levels) {
+    fn set(&self, pool: &TargetId, levels: PoolGauges) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(pool.clone(), levels);
     }
 }
@@ -129,14 +130,14 @@ pub struct WorkerPool {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Kept {
+struct WorkerPoolState {
     slots: u32,
     paused: bool,
 }
 
 #[derive(Debug)]
 enum PoolRequest {
-    Read(oneshot::Sender<Kept>),
+    Read(oneshot::Sender<WorkerPoolState>),
     Set(DesiredState, oneshot::Sender<io::Result<()>>),
 }
 
@@ -148,35 +149,35 @@ impl WorkerPool {
     /// Returns [`WorkerPoolError`] if the state file exists but is unreadable or corrupt.
     pub fn start(settings: WorkerPoolSettings) -> Result<Self, WorkerPoolError> {
         let path = settings.state_file.clone();
-        let kept = match std::fs::read(&path) {
+        let state = match std::fs::read(&path) {
             Ok(bytes) => {
                 serde_json::from_slice(&bytes).map_err(|error| WorkerPoolError::Damaged { path, error })?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Kept { slots: settings.initial_slots, paused: false }
+                WorkerPoolState { slots: settings.initial_slots, paused: false }
             }
             Err(source) => return Err(WorkerPoolError::Read { path, source }),
         };
-        let (requests, received) = mpsc::channel(REQUESTS);
-        let pool = Pool { kept, queued: 0, running: JoinSet::new(), settings };
+        let (requests, received) = mpsc::channel(REQUEST_CHANNEL_CAPACITY);
+        let pool = WorkerPoolTask { state, queued: 0, running: JoinSet::new(), settings };
         tokio::spawn(pool.run(received));
         Ok(Self { requests })
     }
 
-    async fn kept(&self) -> Result<Kept, ActuatorError> {
+    async fn read_state(&self) -> Result<WorkerPoolState, ActuatorError> {
         let (answer, answered) = oneshot::channel();
-        self.requests.send(PoolRequest::Read(answer)).await.map_err(|_| ended())?;
-        answered.await.map_err(|_| ended())
+        self.requests.send(PoolRequest::Read(answer)).await.map_err(|_| stopped_error())?;
+        answered.await.map_err(|_| stopped_error())
     }
 }
 
-fn ended() -> ActuatorError {
+fn stopped_error() -> ActuatorError {
     ActuatorError::Pool("the pool has stopped".to_owned())
 }
 
 impl Actuator for WorkerPool {
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
-        let Kept { slots, paused } = self.kept().await?;
+        let WorkerPoolState { slots, paused } = self.read_state().await?;
         match (&plan.limits, paused) {
             (Limits::Slots { .. }, _) => Ok(DesiredState::Slots { slots }),
             // For a worker pool, the number is how many jobs run concurrently.
@@ -185,61 +186,61 @@ impl Actuator for WorkerPool {
             (Limits::Switch {}, false) => Ok(DesiredState::Running {}),
             (Limits::Tasks { .. } | Limits::Choice { .. } | Limits::Notice {}, _) => {
                 let actuator = "a worker pool, which has slots and can be paused".to_owned();
-                Err(ActuatorError::OtherKind { plan: kind(plan), actuator })
+                Err(ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator })
             }
         }
     }
 
-    async fn set(&self, plan: &Certified<Plan>, aim: Aim, _: Attempt) -> Result<(), ActuatorError> {
+    async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let (answer, answered) = oneshot::channel();
         let request = PoolRequest::Set(aim.of(plan.document()), answer);
-        self.requests.send(request).await.map_err(|_| ended())?;
-        let kept = answered.await.map_err(|_| ended())?;
+        self.requests.send(request).await.map_err(|_| stopped_error())?;
+        let kept = answered.await.map_err(|_| stopped_error())?;
         kept.map_err(|error| ActuatorError::Pool(format!("cannot save the state: {error}")))
     }
 }
 
 /// The state owned by the pool's task.
-struct Pool {
-    kept: Kept,
+struct WorkerPoolTask {
+    state: WorkerPoolState,
     queued: u64,
     running: JoinSet<()>,
     settings: WorkerPoolSettings,
 }
 
-impl Pool {
+impl WorkerPoolTask {
     async fn run(mut self, mut requests: mpsc::Receiver<PoolRequest>) {
-        let mut arrivals = self.settings.job_every.map(every);
+        let mut arrivals = self.settings.job_every.map(new_interval);
         loop {
-            self.begin_jobs();
+            self.start_jobs();
             if let Some(metrics) = &self.settings.metrics {
                 metrics.set(
                     &self.settings.target,
-                    [self.kept.slots.into(), self.running.len() as u64, self.queued],
+                    [self.state.slots.into(), self.running.len() as u64, self.queued],
                 );
             }
             tokio::select! {
                 request = requests.recv() => match request {
-                    Some(request) => self.answer(request),
+                    Some(request) => self.handle_request(request),
                     None => return,
                 },
-                () = tick(&mut arrivals) => self.queued = (self.queued + 1).min(LONGEST_QUEUE),
+                () = tick(&mut arrivals) => self.queued = (self.queued + 1).min(MAX_QUEUED_JOBS),
                 Some(_) = self.running.join_next() => {}
             }
         }
     }
 
-    fn begin_jobs(&mut self) {
-        while !self.kept.paused && self.queued > 0 && self.running.len() < self.kept.slots as usize {
+    fn start_jobs(&mut self) {
+        while !self.state.paused && self.queued > 0 && self.running.len() < self.state.slots as usize {
             self.queued -= 1;
             self.running.spawn(tokio::time::sleep(self.settings.job_takes));
         }
     }
 
-    fn answer(&mut self, request: PoolRequest) {
+    fn handle_request(&mut self, request: PoolRequest) {
         // Ignore send errors: the caller has stopped waiting for the reply.
         match request {
-            PoolRequest::Read(answer) => drop(answer.send(self.kept)),
+            PoolRequest::Read(answer) => drop(answer.send(self.state)),
             PoolRequest::Set(state, answer) => drop(answer.send(self.set(state))),
         }
     }
@@ -247,10 +248,10 @@ impl Pool {
     fn set(&mut self, state: DesiredState) -> io::Result<()> {
         let next = match state {
             DesiredState::Slots { slots } | DesiredState::Number { value: slots } => {
-                Kept { slots, ..self.kept }
+                WorkerPoolState { slots, ..self.state }
             }
-            DesiredState::Paused {} => Kept { paused: true, ..self.kept },
-            DesiredState::Running {} => Kept { paused: false, ..self.kept },
+            DesiredState::Paused {} => WorkerPoolState { paused: true, ..self.state },
+            DesiredState::Running {} => WorkerPoolState { paused: false, ..self.state },
             DesiredState::Retried { .. }
             | DesiredState::Chosen { .. }
             | DesiredState::Untold {}
@@ -259,13 +260,13 @@ impl Pool {
             }
         };
         replace_file(&self.settings.state_file, &serde_json::to_vec(&next)?)?;
-        self.kept = next;
+        self.state = next;
         Ok(())
     }
 }
 
 fn metrics(
-    pools: &BTreeMap<TargetId, Levels>,
+    pools: &BTreeMap<TargetId, PoolGauges>,
     started: UnixMillis,
     now: UnixMillis,
 ) -> ExportMetricsServiceRequest {
@@ -273,7 +274,7 @@ fn metrics(
         [("worker_pool.slots", "{slot}"), ("worker_pool.running", "{job}"), ("worker_pool.queued", "{job}")];
     let nanos = |time: UnixMillis| time.as_millis().saturating_mul(1_000_000);
     let point = |pool: &TargetId, value: u64| NumberDataPoint {
-        attributes: vec![text("pool", pool.as_str())],
+        attributes: vec![string_attribute("pool", pool.as_str())],
         start_time_unix_nano: nanos(started),
         time_unix_nano: nanos(now),
         value: Some(number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX))),
@@ -291,8 +292,10 @@ fn metrics(
         metrics: gauges.into_iter().enumerate().map(gauge).collect(),
         ..ScopeMetrics::default()
     };
-    let resource =
-        Resource { attributes: vec![text("service.name", "quorate-worker-pool")], ..Resource::default() };
+    let resource = Resource {
+        attributes: vec![string_attribute("service.name", "quorate-worker-pool")],
+        ..Resource::default()
+    };
     ExportMetricsServiceRequest {
         resource_metrics: vec![ResourceMetrics {
             resource: Some(resource),
@@ -302,12 +305,12 @@ fn metrics(
     }
 }
 
-fn text(key: &str, value: &str) -> KeyValue {
+fn string_attribute(key: &str, value: &str) -> KeyValue {
     let value = AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) };
     KeyValue { key: key.to_owned(), value: Some(value), ..KeyValue::default() }
 }
 
-fn every(period: Duration) -> Interval {
+fn new_interval(period: Duration) -> Interval {
     // A zero period would busy-loop, so use at least 1 ms.
     let mut interval = tokio::time::interval(period.max(Duration::from_millis(1)));
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -345,14 +348,14 @@ mod tests {
         fixtures::{certified_plan, plan, target},
         plan::{DesiredState, Limits, Plan, Preconditions},
     };
-    use quorate_execute::agent::{Aim, Attempt};
+    use quorate_execute::agent::{ApplyGoal, PlanAttempt};
     use std::{collections::BTreeMap, path::Path, time::Duration};
     use tokio::sync::mpsc;
 
-    fn settings(folder: &Path) -> WorkerPoolSettings {
+    fn settings(directory: &Path) -> WorkerPoolSettings {
         WorkerPoolSettings {
             target: target(),
-            state_file: folder.join("pool"),
+            state_file: directory.join("pool"),
             initial_slots: 3,
             job_every: None,
             job_takes: Duration::from_millis(1),
@@ -365,22 +368,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pool_has_the_slots_it_was_given_also_after_a_restart() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let pool = WorkerPool::start(settings(folder.path())).expect("it is new");
+    async fn a_pool_keeps_its_slots_across_a_restart() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let pool = WorkerPool::start(settings(directory.path())).expect("it is new");
         assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(3));
-        pool.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("it runs");
+        pool.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it runs");
         assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(6));
-        let again = WorkerPool::start(settings(folder.path())).expect("the state file is intact");
+        let again = WorkerPool::start(settings(directory.path())).expect("the state file is intact");
         assert_eq!(again.read(&plan()).await.expect("it runs"), slots(6));
-        again.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("it runs");
+        again.set(&certified_plan(&plan()), ApplyGoal::Rollback, PlanAttempt::FIRST).await.expect("it runs");
         assert_eq!(again.read(&plan()).await.expect("it runs"), slots(3));
     }
 
     #[tokio::test]
     async fn a_pool_can_be_paused_and_resumed_and_keeps_its_slots() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let pool = WorkerPool::start(settings(folder.path())).expect("it is new");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let pool = WorkerPool::start(settings(directory.path())).expect("it is new");
         let pause = Plan {
             limits: Limits::Switch {},
             preconditions: Preconditions { state: DesiredState::Running {} },
@@ -389,22 +392,22 @@ mod tests {
             ..plan()
         };
         assert_eq!(pool.read(&pause).await.expect("it runs"), DesiredState::Running {});
-        pool.set(&certified_plan(&pause), Aim::Desired, Attempt::FIRST).await.expect("it runs");
+        pool.set(&certified_plan(&pause), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it runs");
         assert_eq!(pool.read(&pause).await.expect("it runs"), DesiredState::Paused {});
         assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(3));
-        pool.set(&certified_plan(&pause), Aim::Rollback, Attempt::FIRST).await.expect("it runs");
+        pool.set(&certified_plan(&pause), ApplyGoal::Rollback, PlanAttempt::FIRST).await.expect("it runs");
         assert_eq!(pool.read(&pause).await.expect("it runs"), DesiredState::Running {});
     }
 
     #[tokio::test]
     async fn a_damaged_file_is_refused() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        std::fs::write(folder.path().join("pool"), b"{\"slots\":3}").expect("the directory is writable");
-        assert!(WorkerPool::start(settings(folder.path())).is_err());
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(directory.path().join("pool"), b"{\"slots\":3}").expect("the directory is writable");
+        assert!(WorkerPool::start(settings(directory.path())).is_err());
     }
 
     #[tokio::test]
-    async fn jobs_run_up_to_the_slots_and_the_rest_waits_as_the_metrics_tell() {
+    async fn metrics_show_jobs_running_up_to_the_slot_count_and_the_rest_queued() {
         let (sender, mut exports) = mpsc::channel::<Bytes>(1);
         let receive = move |body: Bytes| async move { drop(sender.send(body).await) };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -412,12 +415,12 @@ mod tests {
         let routes = Router::new().route("/v1/metrics", post(receive));
         tokio::spawn(axum::serve(listener, routes).into_future());
 
-        let folder = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let pool = WorkerPool::start(WorkerPoolSettings {
             job_every: Some(Duration::from_millis(1)),
             job_takes: Duration::from_secs(600),
             metrics: Some(super::PoolMetrics::start(address, Duration::from_millis(5))),
-            ..settings(folder.path())
+            ..settings(directory.path())
         })
         .expect("it is new");
         let mut seen = BTreeMap::new();
@@ -425,7 +428,7 @@ mod tests {
             seen = gauges(&exports.recv().await.expect("it exports"));
         }
         assert_eq!(seen.get("worker_pool.slots"), Some(&3));
-        pool.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("it runs");
+        pool.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it runs");
         while seen.get("worker_pool.running") != Some(&6) {
             seen = gauges(&exports.recv().await.expect("it exports"));
         }

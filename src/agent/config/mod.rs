@@ -8,7 +8,7 @@ mod pattern;
 mod targets;
 mod text;
 
-pub use pattern::Pattern;
+pub use pattern::TargetPattern;
 pub use targets::FileTargets;
 
 use std::{
@@ -22,11 +22,11 @@ use std::{
 use toml::Spanned;
 
 use self::{
-    pattern::{Parts, parts_in},
-    text::{AirflowText, EngineText, FileText, PoolMetricsText, TargetText, Texts},
+    pattern::{NameCaptures, placeholder_names},
+    text::{AgentFileText, AirflowText, EngineTargetText, EngineText, PoolMetricsText, StringOrList},
 };
 use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
-use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::{Millis, ShortName, TargetId};
 
 /// An example config file that uses every key.
@@ -34,7 +34,7 @@ pub const AGENT_EXAMPLE: &str = include_str!("agent.example.toml");
 
 /// The default number of concurrent requests per engine. A plan takes three or four requests, so an engine
 /// that responds in 100 ms can apply 1,000 plans within 10 s.
-const AT_ONCE: NonZeroU16 = NonZeroU16::new(48).expect("not zero");
+const DEFAULT_CONCURRENCY: NonZeroU16 = NonZeroU16::new(48).expect("not zero");
 /// The default `reads_per_second` for Airflow. Its list endpoints return 5,000 DAGs in 50 requests.
 const AIRFLOW_READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(4).expect("not zero");
 /// The default command timeout, the same as for `--command-timeout`.
@@ -76,31 +76,31 @@ pub struct AgentFile {
 #[derive(Debug)]
 struct EngineTable {
     name: String,
-    at_once: NonZeroU16,
+    max_concurrency: NonZeroU16,
     reads_per_second: Option<NonZeroU16>,
     ca_file: Option<PathBuf>,
     pool_metrics: Option<PoolMetricsText>,
-    targets: Vec<(Cover, Through)>,
+    targets: Vec<(TargetSelector, ActuatorConfig)>,
 }
 
 /// The patterns that select the targets of one `[[engine.target]]` table.
 #[derive(Clone, Debug)]
-struct Cover {
-    ids: Vec<Pattern>,
-    except: Vec<Pattern>,
+struct TargetSelector {
+    ids: Vec<TargetPattern>,
+    except: Vec<TargetPattern>,
 }
 
 /// The actuator settings of one `[[engine.target]]` table, with placeholders not yet substituted.
 #[derive(Debug)]
-enum Through {
+enum ActuatorConfig {
     Airflow(AirflowSettings),
     Http(PathBuf),
-    Exec(Command),
+    Exec(ExecCommandConfig),
     WorkerPool { slots: u32 },
 }
 
 #[derive(Clone, Debug)]
-struct Command {
+struct ExecCommandConfig {
     program: String,
     arguments: Vec<String>,
     timeout: Duration,
@@ -127,13 +127,13 @@ impl AgentFile {
         Self::parse(&name, &text, path.parent().unwrap_or(Path::new("")))
     }
 
-    /// Parses and validates the text of a config file. Paths in it are relative to `folder`.
+    /// Parses and validates the text of a config file. Paths in it are relative to `base_dir`.
     ///
     /// # Errors
     /// See [`Self::read`].
-    pub fn parse(name: &str, text: &str, folder: &Path) -> Result<Self, ConfigError> {
-        let checking = Checking { source: Source { file: name, text }, folder };
-        let file: FileText = checking.source.parse()?;
+    pub fn parse(name: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
+        let checking = AgentFileValidator { source: ConfigText { file: name, text }, base_dir };
+        let file: AgentFileText = checking.source.parse()?;
         if file.engine.is_empty() {
             return Err(ConfigError::of_file(
                 name,
@@ -147,7 +147,7 @@ impl AgentFile {
             }
             engines.push(checking.engine(engine)?);
         }
-        let path = |path: Option<PathBuf>| path.map(|path| folder.join(path));
+        let path = |path: Option<PathBuf>| path.map(|path| base_dir.join(path));
         Ok(Self {
             root_file: path(file.root_file),
             key_file: path(file.key_file),
@@ -155,8 +155,8 @@ impl AgentFile {
             replicas: file.replicas,
             ca_file: path(file.ca_file),
             token_file: path(file.token_file),
-            stale_after: checking.span(file.stale_after.as_ref())?,
-            clock_tolerance: checking.span(file.clock_tolerance.as_ref())?,
+            stale_after: checking.duration(file.stale_after.as_ref())?,
+            clock_tolerance: checking.duration(file.clock_tolerance.as_ref())?,
             envelopes_dir: path(file.envelopes_dir),
             http: file.http,
             otlp_traces: file.otlp_traces,
@@ -167,17 +167,22 @@ impl AgentFile {
     }
 }
 
-impl Cover {
+impl TargetSelector {
     /// Returns the index of the pattern that matches a target, and the values of that pattern's placeholders.
-    fn parts(&self, target: &TargetId, labels: &Parts) -> Option<(usize, Parts)> {
-        let found =
-            self.ids.iter().enumerate().find_map(|(place, id)| Some((place, id.values(target, labels)?)));
-        found.filter(|_| !self.except.iter().any(|except| except.values(target, labels).is_some()))
+    fn match_target(&self, target: &TargetId, labels: &NameCaptures) -> Option<(usize, NameCaptures)> {
+        let found = self
+            .ids
+            .iter()
+            .enumerate()
+            .find_map(|(place, id)| Some((place, id.captures_with_labels(target, labels)?)));
+        found.filter(|_| {
+            !self.except.iter().any(|except| except.captures_with_labels(target, labels).is_some())
+        })
     }
 
     /// Validates the `{target.NAME}` placeholders that an actuator uses. An actuator that cannot distinguish
     /// its targets would apply all of their plans to the same resource.
-    fn check_use(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
+    fn check_placeholders(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
         for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
             if !id.has_part(part) {
                 return Err(format!(
@@ -195,13 +200,13 @@ impl Cover {
     }
 }
 
-struct Checking<'a> {
-    source: Source<'a>,
-    folder: &'a Path,
+struct AgentFileValidator<'a> {
+    source: ConfigText<'a>,
+    base_dir: &'a Path,
 }
 
-impl Checking<'_> {
-    fn span(&self, span: Option<&Spanned<SpanText>>) -> Result<Option<Millis>, ConfigError> {
+impl AgentFileValidator<'_> {
+    fn duration(&self, span: Option<&Spanned<DurationText>>) -> Result<Option<Millis>, ConfigError> {
         match span {
             Some(span) if span.get_ref().0 < Millis::from_secs(1) => {
                 Err(self.source.error(span.span(), "the duration must be at least 1s"))
@@ -210,15 +215,19 @@ impl Checking<'_> {
         }
     }
 
-    fn owners(&self, texts: &Spanned<Texts>) -> Result<BTreeSet<String>, ConfigError> {
+    fn owners(&self, texts: &Spanned<StringOrList>) -> Result<BTreeSet<String>, ConfigError> {
         match texts.get_ref().all() {
             [] => Err(self.source.error(texts.span(), "list at least one owner, using its name in the root")),
             owners => Ok(owners.iter().cloned().collect()),
         }
     }
 
-    fn timeout(&self, span: Option<&Spanned<SpanText>>, default: Millis) -> Result<Duration, ConfigError> {
-        Ok(Duration::from_millis(self.span(span)?.unwrap_or(default).as_millis()))
+    fn timeout(
+        &self,
+        span: Option<&Spanned<DurationText>>,
+        default: Millis,
+    ) -> Result<Duration, ConfigError> {
+        Ok(Duration::from_millis(self.duration(span)?.unwrap_or(default).as_millis()))
     }
 
     fn engine(&self, engine: EngineText) -> Result<EngineTable, ConfigError> {
@@ -230,9 +239,9 @@ impl Checking<'_> {
         }
         Ok(EngineTable {
             name: name.into_inner(),
-            at_once: at_once.unwrap_or(AT_ONCE),
+            max_concurrency: at_once.unwrap_or(DEFAULT_CONCURRENCY),
             reads_per_second: reads_per_second.or(airflow.as_ref().map(|_| AIRFLOW_READS_PER_SECOND)),
-            ca_file: ca_file.map(|path| self.folder.join(path)),
+            ca_file: ca_file.map(|path| self.base_dir.join(path)),
             pool_metrics: worker_pool_metrics,
             targets: target
                 .into_iter()
@@ -241,19 +250,19 @@ impl Checking<'_> {
         })
     }
 
-    fn patterns(&self, texts: &Spanned<Texts>) -> Result<Vec<Pattern>, ConfigError> {
+    fn patterns(&self, texts: &Spanned<StringOrList>) -> Result<Vec<TargetPattern>, ConfigError> {
         let patterns: Result<_, String> = texts.get_ref().all().iter().map(|text| text.parse()).collect();
         patterns.map_err(|error| self.source.error(texts.span(), error))
     }
 
     fn target(
         &self,
-        table: TargetText,
+        table: EngineTargetText,
         airflow: Option<&AirflowText>,
-    ) -> Result<(Cover, Through), ConfigError> {
+    ) -> Result<(TargetSelector, ActuatorConfig), ConfigError> {
         let wrong = |message: &str| self.source.error(table.id.span(), message);
         let except = table.except.as_ref().map(|except| self.patterns(except)).transpose()?;
-        let cover = Cover { ids: self.patterns(&table.id)?, except: except.unwrap_or_default() };
+        let cover = TargetSelector { ids: self.patterns(&table.id)?, except: except.unwrap_or_default() };
         if cover.ids.is_empty() {
             return Err(wrong("`id` must list at least one target"));
         }
@@ -267,39 +276,43 @@ impl Checking<'_> {
             let airflow =
                 airflow.ok_or_else(|| wrong("this target's engine needs `airflow = { url = ... }`"))?;
             texts.push(target.name_mut().clone());
-            ways.push(Through::Airflow(self.airflow(airflow, target)?));
+            ways.push(ActuatorConfig::Airflow(self.airflow(airflow, target)?));
         }
         if let Some(words) = table.command {
             let (program, arguments) = words.split_first().ok_or_else(|| wrong("`command` is empty"))?;
             // As in a shell, a bare name is looked up in PATH.
             let program = if program.contains('/') {
-                self.folder.join(program).display().to_string()
+                self.base_dir.join(program).display().to_string()
             } else {
                 program.clone()
             };
             let timeout = self.timeout(table.command_timeout.as_ref(), COMMAND_TIMEOUT)?;
-            ways.push(Through::Exec(Command { program, arguments: arguments.to_vec(), timeout }));
+            ways.push(ActuatorConfig::Exec(ExecCommandConfig {
+                program,
+                arguments: arguments.to_vec(),
+                timeout,
+            }));
             texts.extend(words);
         } else if let Some(timeout) = &table.command_timeout {
             return Err(self
                 .source
                 .error(timeout.span(), "`command_timeout` is set, but this table has no `command`"));
         }
-        ways.extend(table.http_file.map(|path| Through::Http(self.folder.join(path))));
-        ways.extend(table.worker_pool.map(|pool| Through::WorkerPool { slots: pool.slots }));
+        ways.extend(table.http_file.map(|path| ActuatorConfig::Http(self.base_dir.join(path))));
+        ways.extend(table.worker_pool.map(|pool| ActuatorConfig::WorkerPool { slots: pool.slots }));
         let through = ways.pop().filter(|_| ways.is_empty()).ok_or_else(|| {
             wrong("give exactly one of airflow_pool, airflow_dag, airflow_failed_tasks, http_file, command and worker_pool")
         })?;
         if !texts.is_empty() {
-            let parts: Vec<&str> = texts.iter().flat_map(|text| parts_in(text)).collect();
+            let parts: Vec<&str> = texts.iter().flat_map(|text| placeholder_names(text)).collect();
             let uses_name = texts.iter().any(|text| text.contains("{target}"));
-            cover.check_use(&parts, uses_name).map_err(|why| wrong(&why))?;
+            cover.check_placeholders(&parts, uses_name).map_err(|why| wrong(&why))?;
         }
         Ok((cover, through))
     }
 
     fn airflow(&self, text: &AirflowText, target: AirflowTarget) -> Result<AirflowSettings, ConfigError> {
-        let file = |path: &PathBuf| SecretSource::File(self.folder.join(path));
+        let file = |path: &PathBuf| SecretSource::File(self.base_dir.join(path));
         let login = match (&text.user, &text.password_file, &text.token_file) {
             (Some(user), password, None) => {
                 let variable = || SecretSource::Environment(PASSWORD_VARIABLE.to_owned());

@@ -9,60 +9,60 @@ use quorate_types::TargetId;
 
 /// The maximum number of wildcards in a pattern. It is limited because matching tries every length for each
 /// wildcard.
-const MOST_WILDCARDS: usize = 4;
+const MAX_WILDCARDS: usize = 4;
 
 /// The parts captured from a target name, keyed by placeholder name.
-pub(super) type Parts = BTreeMap<String, String>;
+pub(super) type NameCaptures = BTreeMap<String, String>;
 
 /// A pattern for target names. `*` matches any text, and `{NAME}` captures a part that contains no `/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern {
+pub struct TargetPattern {
     text: String,
-    pieces: Vec<Piece>,
+    segments: Vec<PatternSegment>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum PatternSegment {
     Text(String),
     Any,
     Part(String),
 }
 
-impl FromStr for Pattern {
+impl FromStr for TargetPattern {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("{text:?} is not a valid target name or pattern: {why}");
-        let (mut pieces, mut rest) = (Vec::new(), text);
-        while !rest.is_empty() || pieces.is_empty() {
+        let (mut segments, mut rest) = (Vec::new(), text);
+        while !rest.is_empty() || segments.is_empty() {
             let piece;
             (piece, rest) = if let Some(after) = rest.strip_prefix('*') {
-                (Piece::Any, after)
+                (PatternSegment::Any, after)
             } else if let Some(after) = rest.strip_prefix('{') {
                 let part = after.split_once('}').filter(|(name, _)| is_name(name));
                 let (name, after) = part.ok_or_else(|| wrong("write a placeholder like {dag_id}"))?;
-                if pieces.contains(&Piece::Part(name.to_owned())) {
+                if segments.contains(&PatternSegment::Part(name.to_owned())) {
                     return Err(wrong("it uses the same placeholder twice"));
                 }
-                (Piece::Part(name.to_owned()), after)
+                (PatternSegment::Part(name.to_owned()), after)
             } else {
                 let (plain, after) = rest.split_at(rest.find(['*', '{']).unwrap_or(rest.len()));
                 TargetId::new(plain)
                     .map_err(|_| wrong("names have 1 to 128 characters of a-z A-Z 0-9 . _ - / :"))?;
-                (Piece::Text(plain.to_owned()), after)
+                (PatternSegment::Text(plain.to_owned()), after)
             };
-            pieces.push(piece);
+            segments.push(piece);
         }
-        if pieces.iter().filter(|piece| !matches!(piece, Piece::Text(_))).count() > MOST_WILDCARDS {
+        if segments.iter().filter(|piece| !matches!(piece, PatternSegment::Text(_))).count() > MAX_WILDCARDS {
             return Err(wrong(&format!(
-                "it may have at most {MOST_WILDCARDS} `*` wildcards and placeholders in total"
+                "it may have at most {MAX_WILDCARDS} `*` wildcards and placeholders in total"
             )));
         }
-        Ok(Self { text: text.to_owned(), pieces })
+        Ok(Self { text: text.to_owned(), segments })
     }
 }
 
-impl Pattern {
+impl TargetPattern {
     /// Returns the single target that the pattern matches, if it has no wildcards.
     #[must_use]
     pub fn only(&self) -> Option<TargetId> {
@@ -72,36 +72,43 @@ impl Pattern {
     /// Returns whether the pattern matches this target.
     #[must_use]
     pub fn matches(&self, target: &TargetId) -> bool {
-        self.parts(target).is_some()
+        self.captures(target).is_some()
     }
 
     /// Returns the parts captured from the target's name, or `None` if it does not match. Earlier wildcards
     /// match as little as possible.
-    pub(super) fn parts(&self, target: &TargetId) -> Option<Parts> {
-        parts(&self.pieces, target.as_str())
+    pub(super) fn captures(&self, target: &TargetId) -> Option<NameCaptures> {
+        match_segments(&self.segments, target.as_str())
     }
 
     /// Returns the captured parts like [`Self::parts`], but a label overrides the part with the same name. A
     /// label that contains `/` can match several path segments.
-    pub(super) fn values(&self, target: &TargetId, labels: &Parts) -> Option<Parts> {
+    pub(super) fn captures_with_labels(
+        &self,
+        target: &TargetId,
+        labels: &NameCaptures,
+    ) -> Option<NameCaptures> {
         let label = |key: &String| labels.get(key).filter(|label| !matches!(label.as_str(), "." | ".."));
-        let labelled = |piece: &Piece| match piece {
-            Piece::Part(key) => label(key).map_or_else(|| piece.clone(), |label| Piece::Text(label.clone())),
-            Piece::Text(_) | Piece::Any => piece.clone(),
+        let labelled = |piece: &PatternSegment| match piece {
+            PatternSegment::Part(key) => {
+                label(key).map_or_else(|| piece.clone(), |label| PatternSegment::Text(label.clone()))
+            }
+            PatternSegment::Text(_) | PatternSegment::Any => piece.clone(),
         };
-        let by_labels = || parts(&self.pieces.iter().map(labelled).collect::<Vec<_>>(), target.as_str());
-        let mut values = self.parts(target).or_else(by_labels)?;
+        let by_labels =
+            || match_segments(&self.segments.iter().map(labelled).collect::<Vec<_>>(), target.as_str());
+        let mut values = self.captures(target).or_else(by_labels)?;
         let own = labels.keys().filter(|key| self.has_part(key));
         values.extend(own.filter_map(|key| Some((key.clone(), label(key)?.clone()))));
         Some(values)
     }
 
     pub(super) fn has_part(&self, name: &str) -> bool {
-        self.pieces.contains(&Piece::Part(name.to_owned()))
+        self.segments.contains(&PatternSegment::Part(name.to_owned()))
     }
 }
 
-impl fmt::Display for Pattern {
+impl fmt::Display for TargetPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
@@ -113,14 +120,14 @@ fn is_name(name: &str) -> bool {
 
 /// Matches `name` against the segments and returns the captured parts. Names are ASCII, so they can be split
 /// at any byte.
-fn parts(pieces: &[Piece], name: &str) -> Option<Parts> {
-    let Some((first, others)) = pieces.split_first() else { return name.is_empty().then(Parts::new) };
+fn match_segments(pieces: &[PatternSegment], name: &str) -> Option<NameCaptures> {
+    let Some((first, others)) = pieces.split_first() else { return name.is_empty().then(NameCaptures::new) };
     match first {
-        Piece::Text(text) => parts(others, name.strip_prefix(text)?),
-        Piece::Any => (0..=name.len()).find_map(|end| parts(others, &name[end..])),
-        Piece::Part(key) => (1..=name.find('/').unwrap_or(name.len())).find_map(|end| {
+        PatternSegment::Text(text) => match_segments(others, name.strip_prefix(text)?),
+        PatternSegment::Any => (0..=name.len()).find_map(|end| match_segments(others, &name[end..])),
+        PatternSegment::Part(key) => (1..=name.find('/').unwrap_or(name.len())).find_map(|end| {
             let (part, rest) = name.split_at(end);
-            let mut found = parts(others, rest).filter(|_| !matches!(part, "." | ".."))?;
+            let mut found = match_segments(others, rest).filter(|_| !matches!(part, "." | ".."))?;
             found.insert(key.clone(), part.to_owned());
             Some(found)
         }),
@@ -128,13 +135,13 @@ fn parts(pieces: &[Piece], name: &str) -> Option<Parts> {
 }
 
 /// Returns the names used in the `{target.NAME}` placeholders of `text`.
-pub(super) fn parts_in(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn placeholder_names(text: &str) -> impl Iterator<Item = &str> {
     text.split("{target.").skip(1).map(|rest| rest.split_once('}').map_or(rest, |(name, _)| name))
 }
 
 /// Returns the text with `{target}` and each `{target.NAME}` replaced. Braces inside a substituted value are
 /// not expanded.
-pub(super) fn fill(text: &str, target: &TargetId, parts: &Parts) -> String {
+pub(super) fn fill_placeholders(text: &str, target: &TargetId, parts: &NameCaptures) -> String {
     let mut pieces = text.split('{');
     let first = pieces.next().unwrap_or_default().to_owned();
     pieces.fold(first, |filled, piece| {
@@ -151,11 +158,11 @@ pub(super) fn fill(text: &str, target: &TargetId, parts: &Parts) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Pattern, TargetId, fill};
+    use super::{TargetId, TargetPattern, fill_placeholders};
 
     #[test]
-    fn a_label_replaces_the_part_of_its_name() {
-        let pattern: Pattern = "pool/{pool}".parse().expect("a valid pattern");
+    fn a_label_overrides_the_captured_part_with_the_same_name() {
+        let pattern: TargetPattern = "pool/{pool}".parse().expect("a valid pattern");
         for (name, label, expected) in [
             ("pool/nightly_etl-1a2b", "nightly etl", Some("nightly etl")),
             ("pool/team/a", "team/a", Some("team/a")),
@@ -165,13 +172,15 @@ mod tests {
         ] {
             let (target, labels) =
                 (TargetId::new(name).expect(name), [("pool".to_owned(), label.to_owned())].into());
-            let filled = pattern.values(&target, &labels).map(|parts| fill("{target.pool}", &target, &parts));
+            let filled = pattern
+                .captures_with_labels(&target, &labels)
+                .map(|parts| fill_placeholders("{target.pool}", &target, &parts));
             assert_eq!(filled.as_deref(), expected, "{name} with {label}");
         }
     }
 
     #[test]
-    fn a_placeholder_takes_one_part_of_a_name_and_a_star_any_text() {
+    fn a_placeholder_matches_one_segment_and_a_star_matches_any_text() {
         for (pattern, name, expected) in [
             ("dag/{a}", "dag/etl", Some("dag/etl etl")),
             ("dag/{a}", "dag/etl/failed_tasks", None),
@@ -182,12 +191,13 @@ mod tests {
             ("dag", "dags", None),
         ] {
             let (target, read) =
-                (TargetId::new(name).expect(name), pattern.parse::<Pattern>().expect(pattern));
-            let filled = read.parts(&target).map(|parts| fill("{target} {target.a}", &target, &parts));
+                (TargetId::new(name).expect(name), pattern.parse::<TargetPattern>().expect(pattern));
+            let filled =
+                read.captures(&target).map(|parts| fill_placeholders("{target} {target.a}", &target, &parts));
             assert_eq!(filled.as_deref(), expected, "{pattern} and {name}");
         }
         for wrong in ["", "a b", "{", "{}", "a}", "{a}/{a}", "{target.a}", "*/*/*/*/*", "é"] {
-            assert!(wrong.parse::<Pattern>().is_err(), "{wrong}");
+            assert!(wrong.parse::<TargetPattern>().is_err(), "{wrong}");
         }
     }
 }

@@ -9,16 +9,16 @@ use std::{
 };
 
 use super::{
-    AgentFile, Command, Cover, EngineTable, Through,
-    pattern::{Parts, fill, parts_in},
+    ActuatorConfig, AgentFile, EngineTable, ExecCommandConfig, TargetSelector,
+    pattern::{NameCaptures, fill_placeholders, placeholder_names},
 };
 use crate::{
     actuator::{
-        Airflow, AirflowTarget, AnyActuator, Exec, Http, HttpFile, PoolMetrics, WorkerPool,
-        WorkerPoolSettings,
+        AirflowActuator, AirflowTarget, AnyActuator, ExecActuator, HttpActuator, HttpFile, PoolMetrics,
+        WorkerPool, WorkerPoolSettings,
     },
-    engine::Engine,
-    fleet::Targets,
+    engine::EngineLimiter,
+    fleet::TargetProvider,
     state_file::target_file,
 };
 use quorate_runtime::{
@@ -31,26 +31,26 @@ use quorate_types::TargetId;
 /// The targets that an agent's config file matches, and the means to create their actuators.
 #[derive(Debug)]
 pub struct FileTargets {
-    tables: Vec<Table>,
-    state_folder: PathBuf,
+    tables: Vec<EngineTargetTable>,
+    state_dir: PathBuf,
     owners: Option<BTreeSet<String>>,
 }
 
 #[derive(Debug)]
-struct Table {
-    cover: Cover,
+struct EngineTargetTable {
+    selector: TargetSelector,
     /// The indexes of the patterns that have matched at least one target.
     matched: BTreeSet<usize>,
-    engine: Engine,
-    model: Model,
+    engine: EngineLimiter,
+    prototype: ActuatorPrototype,
 }
 
 /// The prototype from which each target's actuator is created.
 #[derive(Debug)]
-enum Model {
-    Airflow(Airflow, AirflowTarget),
-    Http(Http),
-    Exec(Command),
+enum ActuatorPrototype {
+    Airflow(AirflowActuator, AirflowTarget),
+    Http(HttpActuator),
+    Exec(ExecCommandConfig),
     WorkerPool { slots: u32, metrics: Option<PoolMetrics> },
 }
 
@@ -59,20 +59,20 @@ impl FileTargets {
     ///
     /// # Errors
     /// Returns a [`ConfigError`] that names the engine and what is missing or invalid.
-    pub fn open(file: &AgentFile, state_folder: &Path) -> Result<Self, ConfigError> {
+    pub fn open(file: &AgentFile, state_directory: &Path) -> Result<Self, ConfigError> {
         let mut tables = Vec::new();
         for engine in &file.engines {
             let refused = |why| ConfigError::of_file(&file.name, format!("engine {}: {why}", engine.name));
             tables.extend(open_engine(engine).map_err(refused)?);
         }
-        Ok(Self { tables, state_folder: state_folder.to_owned(), owners: file.owners.clone() })
+        Ok(Self { tables, state_dir: state_directory.to_owned(), owners: file.owners.clone() })
     }
 
     /// Returns one actuator per Airflow and kind of target, for checking logins and versions.
-    pub fn airflows(&self) -> impl Iterator<Item = &Airflow> {
+    pub fn airflows(&self) -> impl Iterator<Item = &AirflowActuator> {
         let mut seen = Vec::new();
         self.tables.iter().filter_map(move |table| {
-            let Model::Airflow(airflow, target) = &table.model else { return None };
+            let ActuatorPrototype::Airflow(airflow, target) = &table.prototype else { return None };
             let kind = (table.engine.name(), std::mem::discriminant(target));
             (!seen.contains(&kind)).then(|| {
                 seen.push(kind);
@@ -82,62 +82,76 @@ impl FileTargets {
     }
 }
 
-fn open_engine(table: &EngineTable) -> Result<Vec<Table>, String> {
+fn open_engine(table: &EngineTable) -> Result<Vec<EngineTargetTable>, String> {
     let settings = ClientSettings { ca: table.ca_file.clone(), token_file: None, is_for_engines: true };
     let client = HttpClient::with(&settings).map_err(|error| with_causes(&error))?;
     let engine = table
         .reads_per_second
         .into_iter()
-        .fold(Engine::new(&table.name, table.at_once), Engine::with_reads_per_second);
+        .fold(EngineLimiter::new(&table.name, table.max_concurrency), EngineLimiter::with_reads_per_second);
     let metrics = table.pool_metrics.as_ref().map(|metrics| {
         PoolMetrics::start(metrics.otlp.clone(), Duration::from_millis(metrics.every.0.as_millis()))
     });
-    let mut tables: Vec<Table> = Vec::new();
+    let mut tables: Vec<EngineTargetTable> = Vec::new();
     for (cover, through) in &table.targets {
-        let model = match through {
-            Through::Airflow(settings) => {
+        let prototype = match through {
+            ActuatorConfig::Airflow(settings) => {
                 let shared = tables.iter().find_map(|earlier| {
-                    let Model::Airflow(airflow, _) = &earlier.model else { return None };
+                    let ActuatorPrototype::Airflow(airflow, _) = &earlier.prototype else { return None };
                     Some(airflow.for_target(settings.target.clone()))
                 });
-                let airflow = shared.unwrap_or_else(|| Airflow::new(settings.clone(), client.clone()));
-                Model::Airflow(airflow.map_err(|error| with_causes(&error))?, settings.target.clone())
+                let airflow =
+                    shared.unwrap_or_else(|| AirflowActuator::new(settings.clone(), client.clone()));
+                ActuatorPrototype::Airflow(
+                    airflow.map_err(|error| with_causes(&error))?,
+                    settings.target.clone(),
+                )
             }
-            Through::Http(path) => {
+            ActuatorConfig::Http(path) => {
                 let file = HttpFile::read(path).map_err(|error| error.to_string())?;
-                let checked = cover.check_use(&file.labels().collect::<Vec<_>>(), file.suits_any_target());
+                let checked =
+                    cover.check_placeholders(&file.labels().collect::<Vec<_>>(), file.suits_any_target());
                 checked.map_err(|why| format!("{}: {why}", path.display()))?;
-                Model::Http(Http::new(file, client.clone()))
+                ActuatorPrototype::Http(HttpActuator::new(file, client.clone()))
             }
-            Through::Exec(command) => Model::Exec(command.clone()),
-            Through::WorkerPool { slots } => Model::WorkerPool { slots: *slots, metrics: metrics.clone() },
+            ActuatorConfig::Exec(command) => ActuatorPrototype::Exec(command.clone()),
+            ActuatorConfig::WorkerPool { slots } => {
+                ActuatorPrototype::WorkerPool { slots: *slots, metrics: metrics.clone() }
+            }
         };
-        tables.push(Table { cover: cover.clone(), matched: BTreeSet::new(), engine: engine.clone(), model });
+        tables.push(EngineTargetTable {
+            selector: cover.clone(),
+            matched: BTreeSet::new(),
+            engine: engine.clone(),
+            prototype,
+        });
     }
     Ok(tables)
 }
 
-impl Targets for FileTargets {
+impl TargetProvider for FileTargets {
     type Actuator = AnyActuator;
 
-    fn actuator(&mut self, target: &TargetId) -> Option<Result<(AnyActuator, Engine), String>> {
-        self.actuator_with_labels(target, &Parts::new())
+    fn actuator(&mut self, target: &TargetId) -> Option<Result<(AnyActuator, EngineLimiter), String>> {
+        self.actuator_with_labels(target, &NameCaptures::new())
     }
 
     fn actuator_with_labels(
         &mut self,
         target: &TargetId,
-        labels: &Parts,
-    ) -> Option<Result<(AnyActuator, Engine), String>> {
-        self.tables.iter_mut().find_map(|Table { cover, matched, engine, model }| {
-            let (place, parts) = cover.parts(target, labels)?;
+        labels: &NameCaptures,
+    ) -> Option<Result<(AnyActuator, EngineLimiter), String>> {
+        self.tables.iter_mut().find_map(|EngineTargetTable { selector, matched, engine, prototype }| {
+            let (place, parts) = selector.match_target(target, labels)?;
             matched.insert(place);
-            Some(model.actuator(target, parts, &self.state_folder).map(|actuator| (actuator, engine.clone())))
+            Some(
+                prototype.actuator(target, parts, &self.state_dir).map(|actuator| (actuator, engine.clone())),
+            )
         })
     }
 
-    fn covers(&self, target: &TargetId, labels: &Parts) -> bool {
-        self.tables.iter().any(|table| table.cover.parts(target, labels).is_some())
+    fn covers(&self, target: &TargetId, labels: &NameCaptures) -> bool {
+        self.tables.iter().any(|table| table.selector.match_target(target, labels).is_some())
     }
 
     fn owners(&self) -> Option<BTreeSet<String>> {
@@ -146,15 +160,20 @@ impl Targets for FileTargets {
 
     fn unmatched(&self) -> Vec<String> {
         let unmatched = self.tables.iter().flat_map(|table| {
-            table.cover.ids.iter().enumerate().filter(|(place, _)| !table.matched.contains(place))
+            table.selector.ids.iter().enumerate().filter(|(place, _)| !table.matched.contains(place))
         });
         unmatched.map(|(_, id)| id.to_string()).collect()
     }
 }
 
-impl Model {
-    fn actuator(&self, target: &TargetId, parts: Parts, state_folder: &Path) -> Result<AnyActuator, String> {
-        let fill = |text: &String| fill(text, target, &parts);
+impl ActuatorPrototype {
+    fn actuator(
+        &self,
+        target: &TargetId,
+        parts: NameCaptures,
+        state_directory: &Path,
+    ) -> Result<AnyActuator, String> {
+        let fill = |text: &String| fill_placeholders(text, target, &parts);
         match self {
             Self::Airflow(airflow, template) => {
                 let mut own = template.clone();
@@ -162,14 +181,14 @@ impl Model {
                 airflow.for_target(own).map(AnyActuator::Airflow).map_err(|error| with_causes(&error))
             }
             Self::Http(http) => Ok(AnyActuator::Http(http.for_target(parts))),
-            Self::Exec(Command { program, arguments, timeout }) => {
+            Self::Exec(ExecCommandConfig { program, arguments, timeout }) => {
                 let is_odd = |value: &String| !target.as_str().contains(value) || value.contains('/');
-                if parts_in(program).filter_map(|key| parts.get(key)).any(is_odd) {
+                if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_odd) {
                     return Err(
                         "a label cannot be part of a program's path; pass it as an argument".to_owned()
                     );
                 }
-                Ok(AnyActuator::Exec(Exec::new(
+                Ok(AnyActuator::Exec(ExecActuator::new(
                     fill(program),
                     arguments.iter().map(fill).collect(),
                     *timeout,
@@ -178,7 +197,7 @@ impl Model {
             Self::WorkerPool { slots, metrics } => {
                 let pool = WorkerPool::start(WorkerPoolSettings {
                     target: target.clone(),
-                    state_file: target_file(state_folder, target, "pool"),
+                    state_file: target_file(state_directory, target, "pool"),
                     initial_slots: *slots,
                     job_every: None,
                     job_takes: Duration::ZERO,

@@ -10,14 +10,14 @@ use serde_json::json;
 use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{AGENT_EXAMPLE, AgentFile, FileTargets};
-use crate::{Targets as _, actuator::Actuator as _};
+use crate::{TargetProvider as _, actuator::Actuator as _};
 use quorate_documents::{fixtures::plan, plan::DesiredState};
 use quorate_runtime::durable::replace_private_file;
 use quorate_types::TargetId;
 
 #[test]
-fn mistakes_are_refused_with_their_place() {
-    for (right, wrong, told) in [
+fn config_errors_are_reported_with_their_location() {
+    for (right, wrong, reported) in [
         ("at_once = 8", "at_once = 0", "f:51:11: invalid value"),
         ("at_once = 8", "atonce = 8", "did you mean `at_once`?"),
         ("name = \"trial\"", "name = \"prefect\"", "another engine has this name"),
@@ -34,7 +34,7 @@ fn mistakes_are_refused_with_their_place() {
     ] {
         let error =
             AgentFile::parse("f", &AGENT_EXAMPLE.replace(right, wrong), Path::new("")).expect_err(wrong);
-        assert!(error.to_string().contains(told), "{wrong}: {error}");
+        assert!(error.to_string().contains(reported), "{wrong}: {error}");
     }
 }
 
@@ -49,9 +49,9 @@ async fn each_target_is_read_under_its_own_name_and_all_share_one_login() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, engine).into_future());
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let write = |name, text: &str| {
-        replace_private_file(&folder.path().join(name), text.as_bytes()).expect("the test owns the path");
+        replace_private_file(&directory.path().join(name), text.as_bytes()).expect("the test owns the path");
     };
     let requests = include_str!("../../../examples/engines/prefect-work-pool.toml")
         .replace("http://127.0.0.1:4200", &url)
@@ -62,11 +62,11 @@ async fn each_target_is_read_under_its_own_name_and_all_share_one_login() {
         .replace("https://airflow.example", &url)
         .replace("worker_pool_metrics", "# ")
         .replace("\"./scale\"", r#""sh", "-c", 'printf "{\"kind\":\"slots\",\"slots\":$1}"'"#);
-    let file = AgentFile::parse("f", &text, folder.path()).expect("it is the example");
-    let error = FileTargets::open(&file, folder.path()).expect_err("the request file hard-codes one pool");
+    let file = AgentFile::parse("f", &text, directory.path()).expect("it is the example");
+    let error = FileTargets::open(&file, directory.path()).expect_err("the request file hard-codes one pool");
     assert!(error.message().contains("prefect.toml: these targets would all change the same"), "{error}");
     write("prefect.toml", &requests.replace("work_pools/etl", "work_pools/{target.pool}"));
-    let mut targets = FileTargets::open(&file, folder.path()).expect("all referenced files exist");
+    let mut targets = FileTargets::open(&file, directory.path()).expect("all referenced files exist");
 
     let mut actuator = |name: &str| targets.actuator(&TargetId::new(name).expect(name));
     assert!(actuator("airflow/dag/billing_eu").is_none() && actuator("other").is_none());

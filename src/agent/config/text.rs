@@ -6,21 +6,21 @@ use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf};
 use serde::Deserialize;
 use toml::Spanned;
 
-use quorate_runtime::config_file::SpanText;
+use quorate_runtime::config_file::DurationText;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct FileText {
+pub(super) struct AgentFileText {
     pub(super) root_file: Option<PathBuf>,
     pub(super) key_file: Option<PathBuf>,
     pub(super) state_dir: Option<PathBuf>,
-    pub(super) owner: Option<Spanned<Texts>>,
+    pub(super) owner: Option<Spanned<StringOrList>>,
     #[serde(default)]
     pub(super) replicas: Vec<String>,
     pub(super) ca_file: Option<PathBuf>,
     pub(super) token_file: Option<PathBuf>,
-    pub(super) stale_after: Option<Spanned<SpanText>>,
-    pub(super) clock_tolerance: Option<Spanned<SpanText>>,
+    pub(super) stale_after: Option<Spanned<DurationText>>,
+    pub(super) clock_tolerance: Option<Spanned<DurationText>>,
     pub(super) envelopes_dir: Option<PathBuf>,
     pub(super) http: Option<SocketAddr>,
     pub(super) otlp_traces: Option<String>,
@@ -38,7 +38,7 @@ pub(super) struct EngineText {
     pub(super) airflow: Option<AirflowText>,
     pub(super) worker_pool_metrics: Option<PoolMetricsText>,
     #[serde(default)]
-    pub(super) target: Vec<TargetText>,
+    pub(super) target: Vec<EngineTargetText>,
 }
 
 #[derive(Deserialize)]
@@ -50,27 +50,27 @@ pub(super) struct AirflowText {
     pub(super) token_file: Option<PathBuf>,
     #[serde(default)]
     pub(super) in_clear: bool,
-    pub(super) timeout: Option<Spanned<SpanText>>,
+    pub(super) timeout: Option<Spanned<DurationText>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PoolMetricsText {
     pub(super) otlp: String,
-    pub(super) every: SpanText,
+    pub(super) every: DurationText,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct TargetText {
-    pub(super) id: Spanned<Texts>,
-    pub(super) except: Option<Spanned<Texts>>,
+pub(super) struct EngineTargetText {
+    pub(super) id: Spanned<StringOrList>,
+    pub(super) except: Option<Spanned<StringOrList>>,
     pub(super) airflow_pool: Option<String>,
     pub(super) airflow_dag: Option<String>,
     pub(super) airflow_failed_tasks: Option<String>,
     pub(super) http_file: Option<PathBuf>,
     pub(super) command: Option<Vec<String>>,
-    pub(super) command_timeout: Option<Spanned<SpanText>>,
+    pub(super) command_timeout: Option<Spanned<DurationText>>,
     pub(super) worker_pool: Option<PoolText>,
 }
 
@@ -82,12 +82,12 @@ pub(super) struct PoolText {
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected a name, a pattern, or a list of them")]
-pub(super) enum Texts {
+pub(super) enum StringOrList {
     One(String),
     Several(Vec<String>),
 }
 
-impl Texts {
+impl StringOrList {
     pub(super) fn all(&self) -> &[String] {
         match self {
             Self::One(text) => std::slice::from_ref(text),

@@ -6,23 +6,23 @@ use std::{
     sync::Arc,
 };
 
-use super::Targets;
+use super::TargetProvider;
 use crate::{
-    common::{Common, View},
-    engine::Engine,
+    context::{AgentContext, AgentView},
+    engine::EngineLimiter,
     error::AgentError,
-    event::{Event, TargetEvent},
+    event::{AgentEvent, TargetEvent},
     state_file::read_state,
     supervise::NewWorkers,
-    worker::{Grant, Worker},
+    worker::{Grant, TargetWorker},
 };
 use quorate_documents::roster::RosterEntry;
 use quorate_execute::agent::check_entitlement;
 use quorate_runtime::causes::with_causes;
 use quorate_types::{Digest, TargetId};
 
-pub(super) struct Assignment<T> {
-    common: Arc<Common>,
+pub(super) struct WorkerAssignment<T> {
+    common: Arc<AgentContext>,
     targets: T,
     /// The owners whose targets may be served, or `None` until they are pinned.
     owners: Option<Arc<BTreeSet<String>>>,
@@ -34,10 +34,10 @@ pub(super) struct Assignment<T> {
 }
 
 /// A target without a worker, and its roster entry if the replicas support rosters.
-type Candidate = (TargetId, Option<RosterEntry>);
+type WorkerCandidate = (TargetId, Option<RosterEntry>);
 
-impl<T: Targets> Assignment<T> {
-    pub(super) fn new(common: Arc<Common>, targets: T) -> Result<Self, AgentError> {
+impl<T: TargetProvider> WorkerAssignment<T> {
+    pub(super) fn new(common: Arc<AgentContext>, targets: T) -> Result<Self, AgentError> {
         let owners = match targets.owners() {
             Some(owners) => Some(owners),
             None => common.paths.owners()?,
@@ -51,22 +51,24 @@ impl<T: Targets> Assignment<T> {
         let common = Arc::clone(&self.common);
         for target in ended {
             self.served.remove(&target);
-            common.insight.remove(&target);
+            common.status.remove(&target);
         }
         let (candidates, named, is_complete) = {
             let view = common.view.borrow();
-            for (target, _) in self.refused.extract_if(.., |target, _| !view.places.contains_key(target)) {
-                common.insight.remove(&target);
+            for (target, _) in
+                self.refused.extract_if(.., |target, _| !view.target_shards.contains_key(target))
+            {
+                common.status.remove(&target);
             }
             let is_complete = view.shards.values().all(|shard| shard.head.is_none() || shard.is_confirmed());
-            (self.candidates(&view), view.places.len(), is_complete)
+            (self.candidates(&view), view.target_shards.len(), is_complete)
         };
         let (mut workers, mut events) = (Vec::new(), Vec::new());
         if self.owners.is_none() && is_complete {
             events.extend(self.pin_owners(&candidates)?);
         }
         for (target, entry) in candidates {
-            match self.worker(&target, entry) {
+            match self.create_worker(&target, entry) {
                 None => {}
                 Some(Ok(worker)) => {
                     self.refused.remove(&target);
@@ -76,24 +78,24 @@ impl<T: Targets> Assignment<T> {
                 Some(Err(error)) if self.refused.get(&target) == Some(&error) => {}
                 Some(Err(error)) => {
                     self.refused.insert(target.clone(), error.clone());
-                    events.push(TargetEvent { event: Event::NotServed { error }, target: Some(target) });
+                    events.push(TargetEvent { event: AgentEvent::NotServed { error }, target: Some(target) });
                 }
             }
         }
         let (targets, others) = (self.served.len(), named.saturating_sub(self.served.len()));
         if is_complete && self.counts.replace((targets, others)) != Some((targets, others)) {
             let unmatched = if named == 0 { Vec::new() } else { self.targets.unmatched() };
-            events.push(Event::Serving { targets, others, unmatched }.into());
+            events.push(AgentEvent::Serving { targets, others, unmatched }.into());
         }
         Ok((workers, events))
     }
 
     /// Returns the selected targets that have no worker and whose roster is known.
-    fn candidates(&self, view: &View) -> Vec<Candidate> {
-        let unserved = view.places.keys().filter(|target| !self.served.contains(*target));
+    fn candidates(&self, view: &AgentView) -> Vec<WorkerCandidate> {
+        let unserved = view.target_shards.keys().filter(|target| !self.served.contains(*target));
         let candidate = |target: &TargetId| {
             // Before the first head, the saved roster lets a worker follow its plan's `on_stale`.
-            let shard = view.of(target).filter(|shard| shard.head.is_none() || shard.is_confirmed())?;
+            let shard = view.shard_of(target).filter(|shard| shard.head.is_none() || shard.is_confirmed())?;
             let entry = shard.roster.entry(target);
             let is_covered =
                 self.targets.covers(target, entry.map_or(&BTreeMap::new(), |entry| &entry.labels));
@@ -104,10 +106,10 @@ impl<T: Targets> Assignment<T> {
     }
 
     /// Pins the owners of the selected targets that the agent's key is bound to, if there are any.
-    fn pin_owners(&mut self, candidates: &[Candidate]) -> Result<Option<TargetEvent>, AgentError> {
+    fn pin_owners(&mut self, candidates: &[WorkerCandidate]) -> Result<Option<TargetEvent>, AgentError> {
         let (key, view) = (self.common.key.public().id(), self.common.view.borrow());
         // Include targets that were served before rosters were available. They already have workers.
-        let served = self.served.iter().filter_map(|target| view.of(target)?.roster.entry(target));
+        let served = self.served.iter().filter_map(|target| view.shard_of(target)?.roster.entry(target));
         let entries = candidates.iter().filter_map(|(_, entry)| entry.as_ref()).chain(served);
         let owners: BTreeSet<String> =
             entries.filter(|it| it.agents.contains(&key)).map(|it| it.owner.clone()).collect();
@@ -121,16 +123,16 @@ impl<T: Targets> Assignment<T> {
             "the agent's config file sets no `owner`; from now on only targets owned by {names} are \
                  served"
         );
-        Ok(Some(Event::Warning { message }.into()))
+        Ok(Some(AgentEvent::Warning { message }.into()))
     }
 
     /// Creates a target's worker, or returns the reason why it gets none. Returns `None` if the target does
     /// not belong to this agent, or if that is not known yet.
-    fn worker(
+    fn create_worker(
         &mut self,
         target: &TargetId,
         entry: Option<RosterEntry>,
-    ) -> Option<Result<Box<Worker<T::Actuator>>, String>> {
+    ) -> Option<Result<Box<TargetWorker<T::Actuator>>, String>> {
         let (key, mut labels) = (self.common.key.public().id(), BTreeMap::new());
         let grant = match entry {
             None => Grant::ByName,
@@ -155,10 +157,10 @@ impl<T: Targets> Assignment<T> {
         target: &TargetId,
         grant: Grant,
         actuator: T::Actuator,
-        engine: Engine,
-    ) -> Result<Box<Worker<T::Actuator>>, AgentError> {
+        engine: EngineLimiter,
+    ) -> Result<Box<TargetWorker<T::Actuator>>, AgentError> {
         let roots = self.common.view.borrow().roots.clone();
-        let state = read_state(&self.common.paths.state_of(target), &roots, target)?;
-        Worker::new(Arc::clone(&self.common), (target.clone(), grant), state, actuator, engine)
+        let state = read_state(&self.common.paths.target_state_path(target), &roots, target)?;
+        TargetWorker::new(Arc::clone(&self.common), (target.clone(), grant), state, actuator, engine)
     }
 }

@@ -4,13 +4,13 @@ use axum::{body::Body, http::Request};
 use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;
 
-use super::Insight;
-use quorate_api::entrance::EntranceMetrics;
+use super::AgentStatusHandle;
+use quorate_api::listener::ListenerMetrics;
 use quorate_documents::fixtures::target;
-use quorate_runtime::{edge::EdgeLimits, edges::SharedEdge};
+use quorate_runtime::{circuit_breaker::CircuitBreakerLimits, dependencies::SharedCircuitBreaker};
 use quorate_types::Millis;
 
-pub(super) const LIMITS: EdgeLimits = EdgeLimits {
+pub(super) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::from_secs(60),
     longest: Millis::from_secs(60),
@@ -18,16 +18,16 @@ pub(super) const LIMITS: EdgeLimits = EdgeLimits {
 };
 
 /// Returns the status handle of an agent that needs two of three replicas.
-pub fn insight() -> Insight {
-    let edge = |name: &str| SharedEdge::new(name, LIMITS);
-    let insight = Insight::new(Some(target()), 2, ["r0", "r1", "r2"].map(edge).into());
+pub fn insight() -> AgentStatusHandle {
+    let edge = |name: &str| SharedCircuitBreaker::new(name, LIMITS);
+    let insight = AgentStatusHandle::new(Some(target()), 2, ["r0", "r1", "r2"].map(edge).into());
     insight.add(target(), edge("engine"));
     insight
 }
 
-pub async fn ask(insight: &Insight, path: &str) -> (u16, String) {
+pub async fn ask(insight: &AgentStatusHandle, path: &str) -> (u16, String) {
     let request = Request::get(path).body(Body::empty()).expect("a valid request");
-    let answer = insight.routes(EntranceMetrics::default()).oneshot(request).await;
+    let answer = insight.routes(ListenerMetrics::default()).oneshot(request).await;
     let answer = answer.expect("a router does not fail");
     let status = answer.status().as_u16();
     let body = answer.into_body().collect().await.expect("it is in memory").to_bytes();

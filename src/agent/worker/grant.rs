@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::Worker;
-use crate::{actuator::Actuator, error::AgentError, event::Event};
-use quorate_execute::agent::{Idle, check_entitlement};
+use super::TargetWorker;
+use crate::{actuator::Actuator, error::AgentError, event::AgentEvent};
+use quorate_execute::agent::{IdleReason, check_entitlement};
 use quorate_types::Digest;
 
 /// The basis on which a worker is authorized to serve its target.
@@ -22,61 +22,61 @@ pub(crate) enum Grant {
 
 /// The action that a worker is currently allowed to take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Permission {
+pub(super) enum WorkerPermission {
     Act,
     /// The worker applies no new plan until the roster is confirmed.
     AwaitRoster,
     /// The worker keeps running but does not access the target.
     Wait,
     /// The worker exits. The target gets a new worker if it still qualifies.
-    End,
+    Exit,
 }
 
-impl<A: Actuator> Worker<A> {
-    pub(super) async fn permission(&mut self) -> Result<Permission, AgentError> {
-        let shard = self.rounds.borrow().of(&self.trust.target).cloned();
+impl<A: Actuator> TargetWorker<A> {
+    pub(super) async fn permission(&mut self) -> Result<WorkerPermission, AgentError> {
+        let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
         let is_of_fleet = !matches!(self.grant, Grant::OneTarget { .. });
         let Some(shard) = shard else {
             if is_of_fleet {
-                self.tell_idle(Idle::Removed).await?;
+                self.emit_idle(IdleReason::Removed).await?;
             }
-            return Ok(if is_of_fleet { Permission::End } else { Permission::Act });
+            return Ok(if is_of_fleet { WorkerPermission::Exit } else { WorkerPermission::Act });
         };
         let has_digest = shard.head.as_ref().is_some_and(|head| head.document().roster.is_some());
         if shard.head.is_some() && !shard.is_confirmed() && (is_of_fleet || has_digest) {
-            return Ok(Permission::AwaitRoster);
+            return Ok(WorkerPermission::AwaitRoster);
         }
-        let (entry, key) = (shard.roster.entry(&self.trust.target), self.common.key.public().id());
+        let (entry, key) = (shard.roster.entry(&self.trust.target), self.context.key.public().id());
         Ok(match (&mut self.grant, entry) {
-            (Grant::OneTarget { .. }, None) => Permission::Act,
-            (Grant::ByName, None) if shard.roster.is_unsupported => Permission::Act,
+            (Grant::OneTarget { .. }, None) => WorkerPermission::Act,
+            (Grant::ByName, None) if shard.roster.is_unsupported => WorkerPermission::Act,
             (Grant::OneTarget { owners }, Some(entry)) => {
                 if owners.is_none() {
-                    self.common.paths.save_owners(owners.insert([entry.owner.clone()].into()))?;
+                    self.context.paths.save_owners(owners.insert([entry.owner.clone()].into()))?;
                 }
                 if owners.as_ref().is_some_and(|owners| check_entitlement(entry, None, owners).is_ok()) {
-                    return Ok(Permission::Act);
+                    return Ok(WorkerPermission::Act);
                 }
                 let error = format!(
                     "the target now belongs to {}; to accept the new owner, delete `owners` in the \
                      state directory and restart the agent",
                     entry.owner
                 );
-                if self.told.trouble.replace(error.clone()).as_ref() != Some(&error) {
-                    self.tell(Event::NotServed { error }).await?;
+                if self.last_emitted.error.replace(error.clone()).as_ref() != Some(&error) {
+                    self.emit(AgentEvent::NotServed { error }).await?;
                 }
-                Permission::Wait
+                WorkerPermission::Wait
             }
             (Grant::ByRoster { owners, labels }, Some(entry))
                 if check_entitlement(entry, Some(key), owners).is_ok()
                     && *labels == Digest::of_value(&entry.labels) =>
             {
-                Permission::Act
+                WorkerPermission::Act
             }
             // Before rules version 3, a roster can be ahead of the head. Wait for the head that shows the
             // removal.
-            (Grant::ByRoster { .. } | Grant::ByName, None) => Permission::Wait,
-            (Grant::ByRoster { .. } | Grant::ByName, Some(_)) => Permission::End,
+            (Grant::ByRoster { .. } | Grant::ByName, None) => WorkerPermission::Wait,
+            (Grant::ByRoster { .. } | Grant::ByName, Some(_)) => WorkerPermission::Exit,
         })
     }
 }

@@ -12,11 +12,11 @@ use quorate_documents::{
     finding::{Finding, Interval, Symptom},
     genesis::{Genesis, Parameters},
     observation::{Attributes, SeriesKey},
-    policy::{Combine, Condition, Indicator, Policy, Selector, Side, Statistic},
-    reading::Reading,
+    policy::{Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide},
+    reading::IndicatorReading,
     rules::Rules,
 };
-use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
+use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
 use quorate_types::{CycleNumber, Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
@@ -27,7 +27,7 @@ fn policy(name: &str, condition: Condition) -> Policy {
         indicator: Indicator {
             selector: Selector { source: None, name: "series".to_owned(), attributes: Attributes::new() },
             statistic: Statistic::Last,
-            combine: Combine::Sum,
+            combine: SeriesAggregation::Sum,
         },
         condition,
         action: None,
@@ -50,7 +50,7 @@ fn genesis(conditions: &[Condition]) -> Genesis {
     }
 }
 
-fn threshold(side: Side, enter: i64, leave: i64, hold_secs: u64) -> Condition {
+fn threshold(side: ThresholdSide, enter: i64, leave: i64, hold_secs: u64) -> Condition {
     Condition::Threshold {
         side,
         enter: Quantity::from_i64(enter),
@@ -60,15 +60,15 @@ fn threshold(side: Side, enter: i64, leave: i64, hold_secs: u64) -> Condition {
 }
 
 /// Returns the agreed time for window `index`: 3 s after it closes in event time at `(index + 1) * 10 s`.
-fn agreed(index: u64) -> UnixMillis {
+fn agreed_time(index: u64) -> UnixMillis {
     WindowIndex::new(index).close(WINDOW).plus(Millis::from_secs(3))
 }
 
-fn closed(index: u64, finality: Finality, readings: Vec<Reading>) -> ClosedWindow {
-    ClosedWindow {
+fn closed_window(index: u64, finality: Finality, readings: Vec<IndicatorReading>) -> MergedWindow {
+    MergedWindow {
         window: WindowIndex::new(index),
         cycle: CycleNumber::new(index),
-        closed_at: agreed(index),
+        closed_at: agreed_time(index),
         finality,
         reporters: Vec::new(),
         readings,
@@ -86,21 +86,24 @@ fn interval(low: i64, median: i64, high: i64) -> Interval {
     }
 }
 
-fn exactly(value: i64) -> Reading {
-    Reading::Fresh(interval(value, value, value))
+fn exactly(value: i64) -> IndicatorReading {
+    IndicatorReading::Fresh(interval(value, value, value))
 }
 
-fn between(low: i64, median: i64, high: i64) -> Reading {
-    Reading::Fresh(interval(low, median, high))
+fn between(low: i64, median: i64, high: i64) -> IndicatorReading {
+    IndicatorReading::Fresh(interval(low, median, high))
 }
 
 /// Returns a reading that repeats the value of an earlier window.
-fn held(value: i64, window: u64) -> Reading {
-    Reading::Held { value: interval(value, value, value), since: WindowIndex::new(window).close(WINDOW) }
+fn held(value: i64, window: u64) -> IndicatorReading {
+    IndicatorReading::Held {
+        value: interval(value, value, value),
+        since: WindowIndex::new(window).close(WINDOW),
+    }
 }
 
-fn silent(since_window: Option<u64>, learned_interval_ms: u64) -> Reading {
-    Reading::NoSamples {
+fn silent(since_window: Option<u64>, learned_interval_ms: u64) -> IndicatorReading {
+    IndicatorReading::NoSamples {
         since: since_window.map(|index| WindowIndex::new(index).close(WINDOW)),
         learned_interval_ms,
     }
@@ -108,11 +111,14 @@ fn silent(since_window: Option<u64>, learned_interval_ms: u64) -> Reading {
 
 /// Runs one policy over consecutive windows. Returns the symptom in each window, if any, and the time at
 /// which it started.
-fn findings(condition: Condition, steps: &[(Finality, Reading)]) -> Vec<Option<(Symptom, UnixMillis)>> {
+fn findings(
+    condition: Condition,
+    steps: &[(Finality, IndicatorReading)],
+) -> Vec<Option<(Symptom, UnixMillis)>> {
     let mut analyzer = Analyzer::new(&genesis(&[condition]));
     let mut seen = Vec::new();
     for (index, (finality, reading)) in (100..).zip(steps) {
-        let found = analyzer.advance(&closed(index, *finality, vec![*reading]), agreed(index));
+        let found = analyzer.advance(&closed_window(index, *finality, vec![*reading]), agreed_time(index));
         let about_policy: Vec<&Finding> = found.iter().filter(|finding| finding.policy.is_some()).collect();
         assert!(about_policy.len() <= 1, "a policy has at most one finding per window");
         assert_eq!(found.len() - about_policy.len(), usize::from(*finality == Finality::Unconfirmed));
@@ -121,100 +127,106 @@ fn findings(condition: Condition, steps: &[(Finality, Reading)]) -> Vec<Option<(
     seen
 }
 
-fn confirmed(readings: &[Reading]) -> Vec<(Finality, Reading)> {
+fn confirmed(readings: &[IndicatorReading]) -> Vec<(Finality, IndicatorReading)> {
     readings.iter().map(|reading| (Finality::Confirmed, *reading)).collect()
 }
 
 /// A test case: its description, the condition, the readings from window 100 on, and the expected symptom and
 /// start window for each reading.
-type Row = (&'static str, Condition, Vec<Reading>, Vec<Option<(Symptom, u64)>>);
+type ThresholdCase = (&'static str, Condition, Vec<IndicatorReading>, Vec<Option<(Symptom, u64)>>);
 
-const fn at(symptom: Symptom, window: u64) -> Option<(Symptom, u64)> {
+const fn symptom_since(symptom: Symptom, window: u64) -> Option<(Symptom, u64)> {
     Some((symptom, window))
 }
 
-fn finds(rows: Vec<Row>) {
+fn assert_findings(rows: Vec<ThresholdCase>) {
     for (what, condition, readings, expected) in rows {
         let expected: Vec<_> = expected
             .into_iter()
-            .map(|step| step.map(|(symptom, window)| (symptom, agreed(window))))
+            .map(|step| step.map(|(symptom, window)| (symptom, agreed_time(window))))
             .collect();
         assert_eq!(findings(condition, &confirmed(&readings)), expected, "{what}");
     }
 }
 
 #[test]
-fn a_threshold_enters_lasts_and_leaves() {
-    finds(vec![
+fn a_threshold_symptom_starts_at_enter_and_ends_at_leave() {
+    assert_findings(vec![
         (
             "the symptom starts at `enter`, stays active between the bounds and ends at `leave`",
-            threshold(Side::Above, 20, 5, 0),
+            threshold(ThresholdSide::Above, 20, 5, 0),
             [19, 20, 6, 5, 19, 21].map(exactly).to_vec(),
             vec![
                 None,
-                at(Symptom::Threshold, 101),
-                at(Symptom::Threshold, 101),
+                symptom_since(Symptom::Threshold, 101),
+                symptom_since(Symptom::Threshold, 101),
                 None,
                 None,
-                at(Symptom::Threshold, 105),
+                symptom_since(Symptom::Threshold, 105),
             ],
         ),
         (
             "below works the other way round",
-            threshold(Side::Below, 5, 20, 0),
+            threshold(ThresholdSide::Below, 5, 20, 0),
             [6, 5, 19, 20, 6].map(exactly).to_vec(),
-            vec![None, at(Symptom::Threshold, 101), at(Symptom::Threshold, 101), None, None],
+            vec![
+                None,
+                symptom_since(Symptom::Threshold, 101),
+                symptom_since(Symptom::Threshold, 101),
+                None,
+                None,
+            ],
         ),
         (
             "without hysteresis a value at the threshold keeps the symptom active",
-            threshold(Side::Above, 20, 20, 0),
+            threshold(ThresholdSide::Above, 20, 20, 0),
             [20, 20, 19].map(exactly).to_vec(),
-            vec![at(Symptom::Threshold, 100), at(Symptom::Threshold, 100), None],
+            vec![symptom_since(Symptom::Threshold, 100), symptom_since(Symptom::Threshold, 100), None],
         ),
         (
             "the hold time runs from the close of the first window",
-            threshold(Side::Above, 20, 5, 20),
+            threshold(ThresholdSide::Above, 20, 5, 20),
             [25, 25, 25, 25].map(exactly).to_vec(),
-            vec![None, None, at(Symptom::Threshold, 100), at(Symptom::Threshold, 100)],
+            vec![None, None, symptom_since(Symptom::Threshold, 100), symptom_since(Symptom::Threshold, 100)],
         ),
         (
             "an interruption restarts the hold time",
-            threshold(Side::Above, 20, 5, 20),
+            threshold(ThresholdSide::Above, 20, 5, 20),
             [25, 25, 4, 25, 25, 25].map(exactly).to_vec(),
-            vec![None, None, None, None, None, at(Symptom::Threshold, 103)],
+            vec![None, None, None, None, None, symptom_since(Symptom::Threshold, 103)],
         ),
     ]);
 }
 
 #[test]
 fn an_interval_across_a_bound_is_disputed() {
-    finds(vec![
+    assert_findings(vec![
         (
             "an interval across the threshold is disputed regardless of its median",
-            threshold(Side::Above, 20, 5, 0),
+            threshold(ThresholdSide::Above, 20, 5, 0),
             vec![between(19, 19, 21), between(19, 20, 20), exactly(4)],
-            vec![at(Symptom::Disputed, 100), at(Symptom::Disputed, 101), None],
+            vec![symptom_since(Symptom::Disputed, 100), symptom_since(Symptom::Disputed, 101), None],
         ),
         (
             "an interval across `leave` is disputed and does not end the symptom",
-            threshold(Side::Above, 20, 5, 0),
+            threshold(ThresholdSide::Above, 20, 5, 0),
             vec![exactly(30), between(4, 10, 30), between(4, 5, 30), exactly(10)],
             vec![
-                at(Symptom::Threshold, 100),
-                at(Symptom::Disputed, 100),
-                at(Symptom::Disputed, 100),
-                at(Symptom::Threshold, 100),
+                symptom_since(Symptom::Threshold, 100),
+                symptom_since(Symptom::Disputed, 100),
+                symptom_since(Symptom::Disputed, 100),
+                symptom_since(Symptom::Threshold, 100),
             ],
         ),
         (
             "an interval that is past the threshold as a whole is not a dispute",
-            threshold(Side::Above, 20, 5, 0),
+            threshold(ThresholdSide::Above, 20, 5, 0),
             vec![between(20, 30, 400)],
-            vec![at(Symptom::Threshold, 100)],
+            vec![symptom_since(Symptom::Threshold, 100)],
         ),
         (
             "nothing is disputed before its hold time has passed",
-            threshold(Side::Above, 20, 5, 10),
+            threshold(ThresholdSide::Above, 20, 5, 10),
             vec![between(3, 3, 90), between(3, 3, 90)],
             vec![None, None],
         ),
@@ -222,29 +234,41 @@ fn an_interval_across_a_bound_is_disputed() {
 }
 
 #[test]
-fn a_threshold_needs_a_value_but_not_a_new_one() {
-    finds(vec![
+fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
+    assert_findings(vec![
         (
             "silence ends a symptom",
-            threshold(Side::Above, 20, 5, 10),
+            threshold(ThresholdSide::Above, 20, 5, 10),
             vec![exactly(25), exactly(25), silent(Some(101), 10_000), exactly(25), exactly(25)],
-            vec![None, at(Symptom::Threshold, 100), None, None, at(Symptom::Threshold, 103)],
+            vec![
+                None,
+                symptom_since(Symptom::Threshold, 100),
+                None,
+                None,
+                symptom_since(Symptom::Threshold, 103),
+            ],
         ),
         (
             "a held value is not a new measurement, but keeps the symptom active",
-            threshold(Side::Above, 20, 5, 10),
+            threshold(ThresholdSide::Above, 20, 5, 10),
             vec![exactly(25), held(25, 100), held(25, 100), exactly(25), held(25, 103)],
-            vec![None, None, None, at(Symptom::Threshold, 100), at(Symptom::Threshold, 100)],
+            vec![
+                None,
+                None,
+                None,
+                symptom_since(Symptom::Threshold, 100),
+                symptom_since(Symptom::Threshold, 100),
+            ],
         ),
         (
             "a single outlying reading gives no finding, however long it is held",
-            threshold(Side::Below, 5, 20, 10),
+            threshold(ThresholdSide::Below, 5, 20, 10),
             vec![exactly(500), exactly(0), held(0, 101), held(0, 101), exactly(500)],
             vec![None; 5],
         ),
         (
             "a series that was never seen gives no finding",
-            threshold(Side::Below, 5, 20, 0),
+            threshold(ThresholdSide::Below, 5, 20, 0),
             vec![silent(None, 0)],
             vec![None],
         ),
@@ -252,41 +276,41 @@ fn a_threshold_needs_a_value_but_not_a_new_one() {
 }
 
 #[test]
-fn what_cannot_be_seen_is_unconfirmed_and_breaks_a_hold_time_that_is_still_running() {
+fn unknown_readings_are_unconfirmed_and_restart_a_running_hold_time() {
     use Finality::{Confirmed, Unconfirmed};
     let past = exactly(25);
     let steps = [
         (Confirmed, past),
-        (Confirmed, Reading::Unknown),
+        (Confirmed, IndicatorReading::Unknown),
         (Confirmed, past),
         (Confirmed, past),
         (Unconfirmed, past),
         (Unconfirmed, exactly(4)),
-        (Confirmed, Reading::Unknown),
+        (Confirmed, IndicatorReading::Unknown),
         (Confirmed, past),
     ];
     let expected = [
         None,
-        Some((Symptom::Unconfirmed, agreed(101))),
+        Some((Symptom::Unconfirmed, agreed_time(101))),
         None,
-        Some((Symptom::Threshold, agreed(102))),
-        Some((Symptom::Unconfirmed, agreed(102))),
+        Some((Symptom::Threshold, agreed_time(102))),
+        Some((Symptom::Unconfirmed, agreed_time(102))),
         None,
-        Some((Symptom::Unconfirmed, agreed(106))),
-        Some((Symptom::Threshold, agreed(102))),
+        Some((Symptom::Unconfirmed, agreed_time(106))),
+        Some((Symptom::Threshold, agreed_time(102))),
     ];
-    assert_eq!(findings(threshold(Side::Above, 20, 5, 10), &steps), expected);
+    assert_eq!(findings(threshold(ThresholdSide::Above, 20, 5, 10), &steps), expected);
 }
 
 #[test]
-fn a_gap_is_one_finding_and_breaks_a_hold_time_that_is_still_running() {
-    let mut analyzer = Analyzer::new(&genesis(&[threshold(Side::Above, 20, 5, 20)]));
+fn a_gap_is_one_finding_and_restarts_a_running_hold_time() {
+    let mut analyzer = Analyzer::new(&genesis(&[threshold(ThresholdSide::Above, 20, 5, 20)]));
     let advance = |analyzer: &mut Analyzer, index| {
-        let window = closed(index, Finality::Confirmed, vec![exactly(25)]);
-        analyzer.advance(&window, agreed(index)).len()
+        let window = closed_window(index, Finality::Confirmed, vec![exactly(25)]);
+        analyzer.advance(&window, agreed_time(index)).len()
     };
     assert_eq!(advance(&mut analyzer, 100), 0);
-    let gap = analyzer.pass_gap(WindowIndex::new(109), agreed(109));
+    let gap = analyzer.pass_gap(WindowIndex::new(109), agreed_time(109));
     assert_eq!((gap.policy, gap.symptom, gap.window), (None, Symptom::Gap, WindowIndex::new(109)));
     let found: Vec<usize> = (110..114).map(|index| advance(&mut analyzer, index)).collect();
     assert_eq!(found, [0, 0, 1, 1]);
@@ -312,7 +336,11 @@ fn silence_is_absence_after_the_allowed_number_of_learned_intervals() {
         ),
         ("a series that was never seen is not absent", silent(None, 10_000), None),
         ("without a learned interval nothing is absent", silent(Some(1), 0), None),
-        ("a held value is not absent", Reading::Held { value: interval(1, 1, 1), since: since(98) }, None),
+        (
+            "a held value is not absent",
+            IndicatorReading::Held { value: interval(1, 1, 1), since: since(98) },
+            None,
+        ),
         ("zero is a value", exactly(0), None),
     ];
     for (what, reading, expected) in rows {
@@ -321,12 +349,12 @@ fn silence_is_absence_after_the_allowed_number_of_learned_intervals() {
 }
 
 #[test]
-fn an_absence_lasts_since_the_same_time_until_a_value_comes() {
+fn an_absence_keeps_its_start_time_until_a_value_arrives() {
     let mut analyzer = Analyzer::new(&genesis(&[Condition::Absence { after_milli_intervals: 1500 }]));
     let since = Some(WindowIndex::new(98).close(WINDOW));
     let steps = [
         ("two windows are long enough", Finality::Confirmed, silent(Some(98), 10_000), since),
-        ("the reading is unknown", Finality::Confirmed, Reading::Unknown, None),
+        ("the reading is unknown", Finality::Confirmed, IndicatorReading::Unknown, None),
         ("the window is unconfirmed", Finality::Unconfirmed, silent(Some(99), 10_000), since),
         ("the series may have recovered unobserved", Finality::Confirmed, silent(Some(102), 10_000), None),
         ("the same absence is confirmed again", Finality::Confirmed, silent(Some(102), 10_000), since),
@@ -334,27 +362,28 @@ fn an_absence_lasts_since_the_same_time_until_a_value_comes() {
         ("the new silence is still short", Finality::Confirmed, silent(Some(105), 10_000), None),
     ];
     for ((what, finality, reading, expected), index) in steps.into_iter().zip(100..) {
-        let found = analyzer.advance(&closed(index, finality, vec![reading]), agreed(index));
+        let found = analyzer.advance(&closed_window(index, finality, vec![reading]), agreed_time(index));
         let absences = found.iter().filter(|finding| finding.against.is_some());
         assert_eq!(absences.map(|finding| finding.since).next(), expected, "{what}");
     }
 }
 
 #[test]
-fn an_absence_says_how_long_the_silence_may_be() {
+fn an_absence_finding_includes_the_allowed_silence() {
     let mut analyzer = Analyzer::new(&genesis(&[Condition::Absence { after_milli_intervals: 1500 }]));
-    let found =
-        analyzer.advance(&closed(100, Finality::Confirmed, vec![silent(Some(90), 10_000)]), agreed(100));
+    let found = analyzer
+        .advance(&closed_window(100, Finality::Confirmed, vec![silent(Some(90), 10_000)]), agreed_time(100));
     let against: Vec<_> = found.iter().map(|finding| (finding.observed, finding.against)).collect();
     assert_eq!(against, [(None, Some(Quantity::from_i64(15)))]);
 }
 
 #[test]
-fn the_newest_new_events_are_remembered_and_nothing_else_is() {
-    let mut genesis = genesis(&[threshold(Side::Above, 1, 0, 0), threshold(Side::Above, 1, 0, 0)]);
+fn only_the_newest_finding_of_fresh_events_is_remembered() {
+    let mut genesis =
+        genesis(&[threshold(ThresholdSide::Above, 1, 0, 0), threshold(ThresholdSide::Above, 1, 0, 0)]);
     genesis.policies[1].indicator.statistic = Statistic::Increase;
     let mut analyzer = Analyzer::new(&genesis);
-    let held = Reading::Held { value: interval(2, 2, 2), since: agreed(103) };
+    let held = IndicatorReading::Held { value: interval(2, 2, 2), since: agreed_time(103) };
     let unconfirmed = Finality::Unconfirmed;
     let steps = [
         ("nothing yet", Finality::Confirmed, exactly(0), None),
@@ -364,11 +393,11 @@ fn the_newest_new_events_are_remembered_and_nothing_else_is() {
         ("a held value", Finality::Confirmed, held, Some(103)),
         ("a disputed count", Finality::Confirmed, between(0, 1, 1), Some(103)),
         ("events in an unconfirmed window", unconfirmed, exactly(5), Some(103)),
-        ("an unknown reading", Finality::Confirmed, Reading::Unknown, Some(103)),
+        ("an unknown reading", Finality::Confirmed, IndicatorReading::Unknown, Some(103)),
         ("silence", Finality::Confirmed, silent(Some(103), 10_000), Some(103)),
     ];
     for ((what, finality, reading, expected), index) in steps.into_iter().zip(100..) {
-        let _ = analyzer.advance(&closed(index, finality, vec![reading, reading]), agreed(index));
+        let _ = analyzer.advance(&closed_window(index, finality, vec![reading, reading]), agreed_time(index));
         let remembered: Vec<_> = analyzer
             .remembered()
             .map(|finding| (finding.policy.clone(), finding.symptom, finding.window.index()))
@@ -376,24 +405,25 @@ fn the_newest_new_events_are_remembered_and_nothing_else_is() {
         let expected = expected.map(|window| (Some("p1".to_owned()), Symptom::Threshold, window));
         assert_eq!(remembered, Vec::from_iter(expected), "{what}");
     }
-    assert!(analyzer.fits(&genesis));
+    assert!(analyzer.matches_genesis(&genesis));
     genesis.policies[1].indicator.statistic = Statistic::Last;
-    assert!(!analyzer.fits(&genesis));
+    assert!(!analyzer.matches_genesis(&genesis));
 }
 
 #[test]
-fn the_state_survives_its_encoding() {
-    let conditions = [threshold(Side::Above, 20, 5, 30), Condition::Absence { after_milli_intervals: 1500 }];
+fn the_state_round_trips_through_its_encoding() {
+    let conditions =
+        [threshold(ThresholdSide::Above, 20, 5, 30), Condition::Absence { after_milli_intervals: 1500 }];
     let mut analyzer = Analyzer::new(&genesis(&conditions));
-    let window = closed(100, Finality::Confirmed, vec![exactly(25), exactly(1)]);
+    let window = closed_window(100, Finality::Confirmed, vec![exactly(25), exactly(1)]);
     let before = Digest::of_value(&analyzer);
-    let _ = analyzer.advance(&window, agreed(100));
+    let _ = analyzer.advance(&window, agreed_time(100));
     assert_ne!(before, Digest::of_value(&analyzer), "a pending symptom is part of the state");
     let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Analyzer>(&bytes).expect("the encoded state decodes"), analyzer);
 }
 
-fn any_reading() -> impl Strategy<Value = Reading> {
+fn any_reading() -> impl Strategy<Value = IndicatorReading> {
     let point = -5i64..40;
     let value = (point.clone(), point.clone(), point)
         .prop_map(|(a, b, c)| {
@@ -403,23 +433,22 @@ fn any_reading() -> impl Strategy<Value = Reading> {
         })
         .boxed();
     prop_oneof![
-        value.clone().prop_map(Reading::Fresh),
+        value.clone().prop_map(IndicatorReading::Fresh),
         (value, any::<u64>())
-            .prop_map(|(value, since)| Reading::Held { value, since: UnixMillis::new(since) }),
-        (any::<Option<u64>>(), any::<u64>()).prop_map(|(since, learned_interval_ms)| Reading::NoSamples {
-            since: since.map(UnixMillis::new),
-            learned_interval_ms
+            .prop_map(|(value, since)| IndicatorReading::Held { value, since: UnixMillis::new(since) }),
+        (any::<Option<u64>>(), any::<u64>()).prop_map(|(since, learned_interval_ms)| {
+            IndicatorReading::NoSamples { since: since.map(UnixMillis::new), learned_interval_ms }
         }),
-        Just(Reading::Unknown),
+        Just(IndicatorReading::Unknown),
     ]
 }
 
 fn any_condition() -> impl Strategy<Value = Condition> {
-    let side = prop_oneof![Just(Side::Above), Just(Side::Below)];
+    let side = prop_oneof![Just(ThresholdSide::Above), Just(ThresholdSide::Below)];
     prop_oneof![
         (side, -5i64..40, -5i64..40, 0u64..40).prop_map(|(side, a, b, hold)| match side {
-            Side::Above => threshold(side, a.max(b), a.min(b), hold),
-            Side::Below => threshold(side, a.min(b), a.max(b), hold),
+            ThresholdSide::Above => threshold(side, a.max(b), a.min(b), hold),
+            ThresholdSide::Below => threshold(side, a.min(b), a.max(b), hold),
         }),
         any::<u32>().prop_map(|after_milli_intervals| Condition::Absence { after_milli_intervals }),
     ]
@@ -427,14 +456,14 @@ fn any_condition() -> impl Strategy<Value = Condition> {
 
 proptest! {
     #[test]
-    fn a_threshold_finding_is_past_leave_at_every_point_and_only_confirmed_windows_make_one(
+    fn threshold_findings_need_a_confirmed_window_and_an_interval_entirely_past_leave(
         condition in any_condition(),
         steps in proptest::collection::vec((any::<bool>(), any_reading(), any::<u64>()), 1..30),
     ) {
         let mut analyzer = Analyzer::new(&genesis(std::slice::from_ref(&condition)));
         for (index, (is_confirmed, reading, now)) in steps.into_iter().enumerate() {
             let finality = if is_confirmed { Finality::Confirmed } else { Finality::Unconfirmed };
-            let window = closed(index as u64, finality, vec![reading]);
+            let window = closed_window(index as u64, finality, vec![reading]);
             for finding in analyzer.advance(&window, UnixMillis::new(now)) {
                 let actionable = matches!(finding.symptom, Symptom::Threshold | Symptom::Absence);
                 prop_assert!(is_confirmed || !actionable);
@@ -447,8 +476,8 @@ proptest! {
                 let seen = finding.observed.expect("a threshold finding has a value");
                 for point in [seen.low, seen.median, seen.high] {
                     let past = match side {
-                        Side::Above => point > leave || point >= enter,
-                        Side::Below => point < leave || point <= enter,
+                        ThresholdSide::Above => point > leave || point >= enter,
+                        ThresholdSide::Below => point < leave || point <= enter,
                     };
                     prop_assert!(past);
                 }
@@ -460,7 +489,7 @@ proptest! {
     fn findings_name_their_window_for_any_window_number_and_length(
         window in any::<u64>(), now in any::<u64>(), length in any::<u64>(), reading in any_reading(),
     ) {
-        let mut genesis = genesis(&[threshold(Side::Above, 3, 1, 5), Condition::Absence { after_milli_intervals: u32::MAX }]);
+        let mut genesis = genesis(&[threshold(ThresholdSide::Above, 3, 1, 5), Condition::Absence { after_milli_intervals: u32::MAX }]);
         genesis.parameters.window = Millis::new(length);
         let mut analyzer = Analyzer::new(&genesis);
         let mut findings = analyzer.advance(&closed_at(window, vec![reading, reading]), UnixMillis::new(now));
@@ -472,16 +501,16 @@ proptest! {
     }
 }
 
-fn closed_at(window: u64, readings: Vec<Reading>) -> ClosedWindow {
-    ClosedWindow {
+fn closed_at(window: u64, readings: Vec<IndicatorReading>) -> MergedWindow {
+    MergedWindow {
         window: WindowIndex::new(window),
         closed_at: UnixMillis::ZERO,
-        ..closed(0, Finality::Confirmed, readings)
+        ..closed_window(0, Finality::Confirmed, readings)
     }
 }
 
 #[test]
-fn a_source_that_does_not_add_up_is_found_by_its_checks_name_and_nothing_is_learned_of_what_was_not_seen() {
+fn a_conservation_imbalance_is_reported_under_its_policy_and_reset_by_missed_windows() {
     let selector =
         |name: &str| Selector { source: None, name: name.to_owned(), attributes: Attributes::new() };
     let mut genesis = genesis(&[Condition::Conservation {
@@ -506,7 +535,7 @@ fn a_source_that_does_not_add_up_is_found_by_its_checks_name_and_nothing_is_lear
             };
             (key, BTreeMap::from([(statistic, interval(value, value, value))]))
         });
-        ClosedWindow { series: series.into(), ..closed(index, finality, vec![exactly(inflow)]) }
+        MergedWindow { series: series.into(), ..closed_window(index, finality, vec![exactly(inflow)]) }
     };
     let mut analyzer = Analyzer::new(&genesis);
     let (yes, no) = (Finality::Confirmed, Finality::Unconfirmed);
@@ -518,15 +547,15 @@ fn a_source_that_does_not_add_up_is_found_by_its_checks_name_and_nothing_is_lear
         (yes, 0, 7, None),
     ];
     for (index, (finality, inflow, stock, expected)) in (100..).zip(steps) {
-        let found = analyzer.advance(&window(index, finality, inflow, stock), agreed(index));
+        let found = analyzer.advance(&window(index, finality, inflow, stock), agreed_time(index));
         let found: Vec<&Finding> =
             found.iter().filter(|found| found.policy.as_deref() == Some("p0")).collect();
         assert_eq!(found.first().map(|found| found.symptom), expected, "{index}");
-        assert!(analyzer.fits(&genesis), "the state matches the genesis");
+        assert!(analyzer.matches_genesis(&genesis), "the state matches the genesis");
     }
-    assert_eq!(analyzer.advance(&window(106, yes, 4, 7), agreed(106)).len(), 1);
-    drop(analyzer.pass_gap(WindowIndex::new(107), agreed(107)));
-    assert_eq!(analyzer.advance(&window(108, yes, 0, 7), agreed(108)), []);
+    assert_eq!(analyzer.advance(&window(106, yes, 4, 7), agreed_time(106)).len(), 1);
+    drop(analyzer.pass_gap(WindowIndex::new(107), agreed_time(107)));
+    assert_eq!(analyzer.advance(&window(108, yes, 0, 7), agreed_time(108)), []);
     assert_eq!(analyzer.remembered().count(), 0, "an imbalance is not remembered as an event");
     let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Analyzer>(&bytes).ok(), Some(analyzer));

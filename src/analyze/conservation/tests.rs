@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-use super::{Books, Conservation, Merged};
-use crate::sight::Moment;
+use super::{BalanceSettings, ConservationDetector, MergedWindowSeries};
+use crate::detector_io::WindowContext;
 use quorate_documents::{
     finding::{Interval, Symptom},
     observation::{AttributeValue, Attributes, SeriesKey},
@@ -29,8 +29,8 @@ fn selector(name: &str) -> Selector {
 
 /// Returns a detector that checks that arrivals minus completions equal the change in backlog over one
 /// minute, with a tolerance of five.
-fn detector() -> Conservation {
-    Conservation::new(Books {
+fn detector() -> ConservationDetector {
+    ConservationDetector::new(BalanceSettings {
         inflow: selector("arrivals"),
         outflow: selector("completions"),
         stock: selector("backlog"),
@@ -57,7 +57,11 @@ fn key(name: &str, queue: i64) -> SeriesKey {
 }
 
 /// Returns a window in which each of the three terms has one series or none.
-fn seen(inflow: Option<Interval>, outflow: Option<Interval>, stock: Option<Interval>) -> Merged {
+fn merged_window(
+    inflow: Option<Interval>,
+    outflow: Option<Interval>,
+    stock: Option<Interval>,
+) -> MergedWindowSeries {
     let terms = [
         ("arrivals", Statistic::Increase, inflow),
         ("completions", Statistic::Increase, outflow),
@@ -69,28 +73,28 @@ fn seen(inflow: Option<Interval>, outflow: Option<Interval>, stock: Option<Inter
     series.collect()
 }
 
-fn all(inflow: i64, outflow: i64, stock: i64) -> Merged {
-    seen(Some(exactly(inflow)), Some(exactly(outflow)), Some(exactly(stock)))
+fn exact_window(inflow: i64, outflow: i64, stock: i64) -> MergedWindowSeries {
+    merged_window(Some(exactly(inflow)), Some(exactly(outflow)), Some(exactly(stock)))
 }
 
-fn moment(index: u64) -> Moment {
+fn window_context(index: u64) -> WindowContext {
     let window = WindowIndex::new(index);
-    Moment { rules: Rules::NEWEST, window, length: WINDOW, now: agreed(index) }
+    WindowContext { rules: Rules::NEWEST, window, length: WINDOW, now: agreed_time(index) }
 }
 
-fn agreed(index: u64) -> UnixMillis {
+fn agreed_time(index: u64) -> UnixMillis {
     WindowIndex::new(index).close(WINDOW).plus(Millis::from_secs(3))
 }
 
 /// Runs the detector on windows from index 100 on. Returns the symptom, its start window and the shortfall
 /// for each window.
-fn found(windows: &[Merged]) -> Vec<Option<(Symptom, u64, Interval)>> {
+fn findings(windows: &[MergedWindowSeries]) -> Vec<Option<(Symptom, u64, Interval)>> {
     let mut detector = detector();
     let steps = (100..).zip(windows);
-    let look = |(index, merged): (u64, &Merged)| {
-        let sighting = detector.look(moment(index), merged)?;
+    let look = |(index, merged): (u64, &MergedWindowSeries)| {
+        let sighting = detector.observe(window_context(index), merged)?;
         let since = (100..=index)
-            .find(|index| agreed(*index) == sighting.since)
+            .find(|index| agreed_time(*index) == sighting.since)
             .expect("`since` is the agreed time of an earlier window");
         assert_eq!(sighting.against, number(5));
         Some((sighting.symptom, since, sighting.observed.expect("the finding includes the shortfall")))
@@ -99,31 +103,39 @@ fn found(windows: &[Merged]) -> Vec<Option<(Symptom, u64, Interval)>> {
 }
 
 #[test]
-fn what_does_not_add_up_is_found_in_each_window_in_which_it_lasts() {
+fn an_imbalance_is_reported_in_every_window_while_it_lasts() {
     let (threshold, disputed) = (Symptom::Threshold, Symptom::Disputed);
     let missing = |symptom, since, low, high| Some((symptom, since, between(low, high)));
-    let wide = seen(Some(between(10, 20)), Some(exactly(0)), Some(exactly(17)));
-    let none = seen(None, None, None);
-    let no_stock = seen(Some(exactly(9)), Some(exactly(0)), None);
-    let mut two_queues = all(5, 0, 12);
+    let wide = merged_window(Some(between(10, 20)), Some(exactly(0)), Some(exactly(17)));
+    let none = merged_window(None, None, None);
+    let no_stock = merged_window(Some(exactly(9)), Some(exactly(0)), None);
+    let mut two_queues = exact_window(5, 0, 12);
     two_queues.insert(key("arrivals", 1), BTreeMap::from([(Statistic::Increase, exactly(70))]));
-    let leak = |stock| all(10, 0, stock);
+    let leak = |stock| exact_window(10, 0, stock);
     let table = [
-        ("balanced flows", vec![all(9, 0, 7), all(5, 2, 10), all(0, 10, 0)], vec![None, None, None]),
+        (
+            "balanced flows",
+            vec![exact_window(9, 0, 7), exact_window(5, 2, 10), exact_window(0, 10, 0)],
+            vec![None, None, None],
+        ),
         (
             "ANA-B4 flows of the first window are before the period",
-            vec![all(900, 0, 7), all(0, 0, 7)],
+            vec![exact_window(900, 0, 7), exact_window(0, 0, 7)],
             vec![None, None],
         ),
-        ("within the tolerance", vec![all(0, 0, 7), all(5, 0, 7), all(0, 0, 7)], vec![None, None, None]),
+        (
+            "within the tolerance",
+            vec![exact_window(0, 0, 7), exact_window(5, 0, 7), exact_window(0, 0, 7)],
+            vec![None, None, None],
+        ),
         (
             "ANA-B5 the stock grew by less than the inflow",
-            vec![all(0, 0, 7), all(6, 0, 7), all(0, 0, 7), all(0, 6, 7)],
+            vec![exact_window(0, 0, 7), exact_window(6, 0, 7), exact_window(0, 0, 7), exact_window(0, 6, 7)],
             vec![None, missing(threshold, 101, 6, 6), missing(threshold, 101, 6, 6), None],
         ),
         (
             "ANA-B5 the stock grew by more than the inflow",
-            vec![all(0, 0, 7), all(0, 0, 40)],
+            vec![exact_window(0, 0, 7), exact_window(0, 0, 40)],
             vec![None, missing(threshold, 101, -33, -33)],
         ),
         (
@@ -133,34 +145,38 @@ fn what_does_not_add_up_is_found_in_each_window_in_which_it_lasts() {
         ),
         (
             "ANA-B5 only some points exceed the tolerance",
-            vec![all(0, 0, 7), wide, all(0, 0, 17)],
+            vec![exact_window(0, 0, 7), wide, exact_window(0, 0, 17)],
             vec![None, missing(disputed, 101, 0, 10), missing(disputed, 101, 0, 10)],
         ),
         (
             "ANA-B2 windows without samples are skipped and do not reset the detector",
-            vec![all(0, 0, 7), none.clone(), all(9, 0, 7), none, all(0, 0, 7)],
+            vec![exact_window(0, 0, 7), none.clone(), exact_window(9, 0, 7), none, exact_window(0, 0, 7)],
             vec![None, None, missing(threshold, 102, 9, 9), None, missing(threshold, 102, 9, 9)],
         ),
-        ("ANA-B3 a term is missing", vec![all(0, 0, 7), no_stock, all(0, 0, 7)], vec![None, None, None]),
+        (
+            "ANA-B3 a term is missing",
+            vec![exact_window(0, 0, 7), no_stock, exact_window(0, 0, 7)],
+            vec![None, None, None],
+        ),
         (
             "ANA-B3 a new series appeared",
-            vec![all(0, 0, 7), two_queues.clone(), two_queues],
+            vec![exact_window(0, 0, 7), two_queues.clone(), two_queues],
             vec![None, None, missing(threshold, 102, 75, 75)],
         ),
     ];
     for (name, windows, expected) in table {
-        assert_eq!(found(&windows), expected, "{name}");
+        assert_eq!(findings(&windows), expected, "{name}");
     }
 }
 
 #[test]
-fn it_remembers_its_span_and_no_more() {
+fn the_detector_stores_only_the_windows_of_its_period() {
     let mut detector = detector();
     for index in 0..1_000 {
-        assert_eq!(detector.look(moment(100 + index), &all(1, 1, 7)), None);
-        assert!(detector.points.len() <= 7, "six windows, and the stock before them");
+        assert_eq!(detector.observe(window_context(100 + index), &exact_window(1, 1, 7)), None);
+        assert!(detector.windows.len() <= 7, "six windows, and the stock before them");
     }
-    detector.begin_anew();
+    detector.reset();
     assert_eq!(detector, super::tests::detector());
 }
 
@@ -173,11 +189,11 @@ proptest! {
         choices in proptest::collection::vec(proptest::collection::vec(0.0_f64..1.0, 18), 40),
     ) {
         let interval = |(low, width): (i64, i64)| Some(between(low, low + width));
-        let merged: Vec<Merged> = windows
+        let merged: Vec<MergedWindowSeries> = windows
             .iter()
-            .map(|(inflow, outflow, stock)| seen(interval(*inflow), interval(*outflow), interval(*stock)))
+            .map(|(inflow, outflow, stock)| merged_window(interval(*inflow), interval(*outflow), interval(*stock)))
             .collect();
-        let verdict = found(&merged).pop().flatten().map(|(symptom, ..)| symptom);
+        let verdict = findings(&merged).pop().flatten().map(|(symptom, ..)| symptom);
         // Test both extremes and points between them.
         let least = |place: usize| if place.is_multiple_of(3) { 0.0 } else { 1.0 };
         let extremes = [false, true].map(|most| {

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Analyzer, budget::BUDGET};
+use crate::{Analyzer, budget::MAX_FINDINGS_PER_PERIOD};
 use quorate_documents::{
     finding::{Finding, Interval, Symptom},
     genesis::{Genesis, Parameters},
     observation::Attributes,
-    policy::{Combine, Condition, Detection, Indicator, Policy, Selector, Statistic},
-    reading::Reading,
+    policy::{Condition, DetectorSpec, Indicator, Policy, Selector, SeriesAggregation, Statistic},
+    reading::IndicatorReading,
     rules::Rules,
 };
-use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
+use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
 use quorate_types::{CycleNumber, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
@@ -20,11 +20,11 @@ const FIRST: u64 = 1_000_000;
 
 fn series(name: &str, statistic: Statistic) -> Indicator {
     let selector = Selector { source: None, name: name.to_owned(), attributes: Attributes::new() };
-    Indicator { selector, statistic, combine: Combine::Sum }
+    Indicator { selector, statistic, combine: SeriesAggregation::Sum }
 }
 
-fn policy(name: String, detection: Detection, hold_secs: u64) -> Policy {
-    let counts = matches!(detection, Detection::BurnRate { .. } | Detection::Stall { .. });
+fn policy(name: String, detection: DetectorSpec, hold_secs: u64) -> Policy {
+    let counts = matches!(detection, DetectorSpec::BurnRate { .. } | DetectorSpec::Stall { .. });
     Policy {
         name,
         indicator: series("own", if counts { Statistic::Increase } else { Statistic::Last }),
@@ -51,15 +51,15 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
     genesis
 }
 
-fn burn_rate() -> Detection {
-    Detection::BurnRate {
+fn burn_rate() -> DetectorSpec {
+    DetectorSpec::BurnRate {
         objective: Quantity::from_nanos(999_000_000),
         of: series("all", Statistic::Increase),
     }
 }
 
-fn stall() -> Detection {
-    Detection::Stall { backlog: series("backlog", Statistic::Last) }
+fn stall() -> DetectorSpec {
+    DetectorSpec::Stall { backlog: series("backlog", Statistic::Last) }
 }
 
 /// Builds a quantity from thousandths, so that noise can be written with integers.
@@ -67,36 +67,36 @@ fn milli(value: i64) -> Quantity {
     Quantity::from_nanos(i128::from(value) * 1_000_000)
 }
 
-fn between(low: i64, median: i64, high: i64) -> Reading {
-    Reading::Fresh(Interval { low: milli(low), median: milli(median), high: milli(high) })
+fn between(low: i64, median: i64, high: i64) -> IndicatorReading {
+    IndicatorReading::Fresh(Interval { low: milli(low), median: milli(median), high: milli(high) })
 }
 
-fn exactly(value: i64) -> Reading {
+fn exactly(value: i64) -> IndicatorReading {
     between(value, value, value)
 }
 
 /// Returns a normal value, in thousandths, that is within 5 of 50.
-fn usual(window: u64) -> i64 {
+fn normal_value(window: u64) -> i64 {
     50_000 + i64::try_from(window * 7919 % 10_000).expect("small") - 5_000
 }
 
 /// An analyzer and the index of the next window to feed it.
-struct Seen {
+struct AnalyzerFixture {
     analyzer: Analyzer,
     next: u64,
 }
 
-impl Seen {
-    fn of(detection: Detection, hold_secs: u64) -> Self {
+impl AnalyzerFixture {
+    fn new(detection: DetectorSpec, hold_secs: u64) -> Self {
         let policies = vec![policy("p".to_owned(), detection, hold_secs)];
         Self { analyzer: Analyzer::new(&genesis(policies)), next: FIRST }
     }
 
-    fn window(&mut self, finality: Finality, readings: Vec<Reading>) -> Vec<Finding> {
+    fn feed_window(&mut self, finality: Finality, readings: Vec<IndicatorReading>) -> Vec<Finding> {
         let window = WindowIndex::new(self.next);
         let now = window.close(WINDOW).plus(Millis::from_secs(3));
         self.next += 1;
-        let closed = ClosedWindow {
+        let closed = MergedWindow {
             window,
             cycle: CycleNumber::new(self.next),
             closed_at: now,
@@ -111,18 +111,18 @@ impl Seen {
     }
 
     /// Feeds the next window and returns the policy's finding.
-    fn look(&mut self, own: Reading, beside: Reading) -> Option<Finding> {
-        self.window(Finality::Confirmed, vec![own, beside]).into_iter().next()
+    fn observe(&mut self, own: IndicatorReading, beside: IndicatorReading) -> Option<Finding> {
+        self.feed_window(Finality::Confirmed, vec![own, beside]).into_iter().next()
     }
 
-    fn symptom(&mut self, own: Reading) -> Option<Symptom> {
-        self.look(own, Reading::Unknown).map(|finding| finding.symptom)
+    fn symptom(&mut self, own: IndicatorReading) -> Option<Symptom> {
+        self.observe(own, IndicatorReading::Unknown).map(|finding| finding.symptom)
     }
 
     /// Feeds normal values until the detector has warmed up.
-    fn learn(mut self) -> Self {
+    fn warm_up(mut self) -> Self {
         for window in 0..1500 {
-            assert_eq!(self.symptom(exactly(usual(window))), None, "at {window}");
+            assert_eq!(self.symptom(exactly(normal_value(window))), None, "at {window}");
         }
         self
     }
@@ -133,13 +133,13 @@ impl Seen {
 }
 
 #[test]
-fn a_detector_says_what_keeps_it_from_finding_anything() {
-    let why = |seen: &Seen| {
-        let hindered: Vec<_> =
-            seen.analyzer.hindered().map(|(policy, why)| format!("{policy}: {why}")).collect();
-        hindered.join(", ")
+fn a_detector_reports_why_it_is_not_ready() {
+    let why = |seen: &AnalyzerFixture| {
+        let blocked: Vec<_> =
+            seen.analyzer.not_ready().map(|(policy, why)| format!("{policy}: {why}")).collect();
+        blocked.join(", ")
     };
-    let mut seen = Seen::of(Detection::Novelty, 0);
+    let mut seen = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
     assert_eq!(why(&seen), "", "the series has no samples yet");
     for _ in 0..40 {
         assert_eq!(seen.symptom(exactly(5_000)), None);
@@ -154,37 +154,38 @@ fn a_detector_says_what_keeps_it_from_finding_anything() {
     );
     let _ = seen.symptom(exactly(5_001));
     assert_eq!(why(&seen), "");
-    let mut seen = Seen::of(Detection::Frozen, 0);
+    let mut seen = AnalyzerFixture::new(DetectorSpec::Frozen, 0);
     assert_eq!(seen.symptom(exactly(1)).or(seen.symptom(exactly(2))), None);
     assert_eq!(why(&seen), "p: the detector is warming up (1 of 20 samples)");
-    assert_eq!(why(&Seen::of(Detection::Outlier, 0).learn()), "");
+    assert_eq!(why(&AnalyzerFixture::new(DetectorSpec::Outlier, 0).warm_up()), "");
 }
 
 /// Returns the close time of the last window that was fed.
-fn closing(seen: &Seen) -> UnixMillis {
+fn last_close(seen: &AnalyzerFixture) -> UnixMillis {
     WindowIndex::new(seen.next - 1).close(WINDOW)
 }
 
 #[test]
-fn a_value_unlike_all_others_is_found_with_what_it_is_held_against_for_as_long_as_it_holds() {
+fn an_anomalous_value_is_reported_with_its_expected_value_while_it_is_held() {
     for (detection, symptom, against) in [
-        (Detection::Novelty, Symptom::Novelty, 48_000..52_000),
-        (Detection::Outlier, Symptom::Outlier, 45_000..55_000),
+        (DetectorSpec::Novelty, Symptom::Novelty, 48_000..52_000),
+        (DetectorSpec::Outlier, Symptom::Outlier, 45_000..55_000),
         // `holt` is an alias for `outlier`.
-        (Detection::Holt, Symptom::Outlier, 45_000..55_000),
+        (DetectorSpec::Holt, Symptom::Outlier, 45_000..55_000),
     ] {
-        let mut seen = Seen::of(detection, 0).learn();
-        let finding = seen.look(exactly(200_000), Reading::Unknown).expect("the value is far from normal");
-        let (observed, since) = (finding.observed.expect("a value"), closing(&seen));
+        let mut seen = AnalyzerFixture::new(detection, 0).warm_up();
+        let finding =
+            seen.observe(exactly(200_000), IndicatorReading::Unknown).expect("the value is far from normal");
+        let (observed, since) = (finding.observed.expect("a value"), last_close(&seen));
         assert_eq!((finding.symptom, observed.low, observed.high), (symptom, milli(200_000), milli(200_000)));
         assert_eq!(finding.since, since);
         let expected = finding.against.expect("the finding has an expected value");
         assert!((milli(against.start)..milli(against.end)).contains(&expected), "{symptom:?} {expected}");
 
         let learned = seen.bytes();
-        let held = Reading::Held { value: observed, since };
-        assert_eq!(seen.look(held, Reading::Unknown).map(|finding| finding.since), Some(since));
-        let silent = Reading::NoSamples { since: Some(since), learned_interval_ms: 10_000 };
+        let held = IndicatorReading::Held { value: observed, since };
+        assert_eq!(seen.observe(held, IndicatorReading::Unknown).map(|finding| finding.since), Some(since));
+        let silent = IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 10_000 };
         assert_eq!(seen.symptom(held), Some(symptom), "a held value keeps the same finding");
         assert_eq!(seen.bytes(), learned, "a held value does not change the state");
         assert_eq!(seen.symptom(silent), None, "{symptom:?}");
@@ -192,17 +193,18 @@ fn a_value_unlike_all_others_is_found_with_what_it_is_held_against_for_as_long_a
 }
 
 #[test]
-fn a_level_that_has_moved_is_found_with_the_window_in_which_it_did() {
-    let mut seen = Seen::of(Detection::LevelShift, 0).learn();
+fn a_level_shift_is_reported_with_the_window_in_which_it_started() {
+    let mut seen = AnalyzerFixture::new(DetectorSpec::LevelShift, 0).warm_up();
     let moved = WindowIndex::new(seen.next).close(WINDOW);
-    let found = (0..100).find_map(|window| seen.look(exactly(usual(window) + 40_000), Reading::Unknown));
+    let found = (0..100)
+        .find_map(|window| seen.observe(exactly(normal_value(window) + 40_000), IndicatorReading::Unknown));
     let found = found.expect("the shifted level persists");
     assert_eq!((found.symptom, found.since), (Symptom::LevelShift, moved));
     assert!(found.against.is_some_and(|level| (milli(48_000)..milli(52_000)).contains(&level)), "{found:?}");
 }
 
 #[test]
-fn reports_that_disagree_about_what_is_unusual_are_disputed() {
+fn an_interval_that_contains_normal_values_is_disputed() {
     let rows = [
         ("the whole interval is far above normal", between(150_000, 200_000, 250_000), None),
         ("the lower bound is normal", between(50_000, 200_000, 250_000), Some(Symptom::Disputed)),
@@ -213,11 +215,12 @@ fn reports_that_disagree_about_what_is_unusual_are_disputed() {
             Some(Symptom::Disputed),
         ),
     ];
-    for (detection, symptom) in [(Detection::Novelty, Symptom::Novelty), (Detection::Range, Symptom::Outlier)]
+    for (detection, symptom) in
+        [(DetectorSpec::Novelty, Symptom::Novelty), (DetectorSpec::Range, Symptom::Outlier)]
     {
-        let learned = Seen::of(detection, 0).learn();
+        let learned = AnalyzerFixture::new(detection, 0).warm_up();
         for (what, reading, expected) in rows {
-            let mut seen = Seen { analyzer: learned.analyzer.clone(), next: learned.next };
+            let mut seen = AnalyzerFixture { analyzer: learned.analyzer.clone(), next: learned.next };
             assert_eq!(seen.symptom(reading), Some(expected.unwrap_or(symptom)), "{symptom:?}: {what}");
         }
     }
@@ -225,10 +228,10 @@ fn reports_that_disagree_about_what_is_unusual_are_disputed() {
 
 #[test]
 fn the_state_advances_on_the_median_alone() {
-    let mut agreed = Seen::of(Detection::Novelty, 0);
-    let mut disturbed = Seen::of(Detection::Novelty, 0);
+    let mut agreed = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
+    let mut disturbed = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
     for window in 0..400 {
-        let value = usual(window);
+        let value = normal_value(window);
         agreed.symptom(exactly(value));
         // One of four replicas reports a different value in every window.
         disturbed.symptom(between(value - 3_000, value, value + 70_000));
@@ -239,72 +242,75 @@ fn the_state_advances_on_the_median_alone() {
 }
 
 #[test]
-fn an_error_budget_is_burnt_by_the_errors_of_all_and_not_by_few_of_few() {
-    let mut seen = Seen::of(burn_rate(), 0);
+fn the_burn_rate_compares_errors_with_the_total_number_of_events() {
+    let mut seen = AnalyzerFixture::new(burn_rate(), 0);
     // Two hours with an error rate of 1 in 10,000.
     for _ in 0..720 {
-        assert_eq!(seen.look(exactly(100), exactly(1_000_000)), None);
+        assert_eq!(seen.observe(exactly(100), exactly(1_000_000)), None);
     }
-    let found = (0..360).find_map(|_| seen.look(exactly(50_000), exactly(1_000_000)));
+    let found = (0..360).find_map(|_| seen.observe(exactly(50_000), exactly(1_000_000)));
     let found = found.expect("the error rate is fifty times the budget");
     assert_eq!((found.symptom, found.against), (Symptom::BurnRate, Some(milli(14_400))));
-    assert_eq!(found.since, closing(&seen));
+    assert_eq!(found.since, last_close(&seen));
     // If reports disagree about the counts, the error rate may be within the budget.
-    let found = seen.look(between(0, 50_000, 50_000), between(1_000_000, 1_000_000, 1_000_000_000_000));
+    let found = seen.observe(between(0, 50_000, 50_000), between(1_000_000, 1_000_000, 1_000_000_000_000));
     assert_eq!(found.map(|finding| finding.symptom), Some(Symptom::Disputed));
 }
 
 /// An application counts its errors, and the proxy in front of it counts all requests. Each sends once a
 /// minute, at a different time.
 #[test]
-fn errors_count_with_the_next_number_of_all_events() {
+fn errors_are_counted_with_the_next_event_total() {
     for (errors, expected) in [(600_000, Some(Symptom::BurnRate)), (1_000, None)] {
-        let mut seen = Seen::of(burn_rate(), 0);
+        let mut seen = AnalyzerFixture::new(burn_rate(), 0);
         let found = (0..720).find_map(|window| {
-            let held = |value| Reading::Held {
+            let held = |value| IndicatorReading::Held {
                 value: Interval { low: value, median: value, high: value },
-                since: closing(&seen),
+                since: last_close(&seen),
             };
             let own = if window % 6 == 2 { exactly(errors) } else { held(milli(errors)) };
             let all = if window % 6 == 5 { exactly(6_000_000) } else { held(milli(6_000_000)) };
-            seen.look(own, all)
+            seen.observe(own, all)
         });
         assert_eq!(found.map(|finding| finding.symptom), expected, "{errors}");
         // Without an event total there is no burn rate, however many errors arrive.
-        let silence = Reading::NoSamples { since: Some(closing(&seen)), learned_interval_ms: 60_000 };
-        let ended = (0..10).map(|_| seen.look(exactly(errors), silence)).last().flatten();
+        let silence =
+            IndicatorReading::NoSamples { since: Some(last_close(&seen)), learned_interval_ms: 60_000 };
+        let ended = (0..10).map(|_| seen.observe(exactly(errors), silence)).last().flatten();
         assert_eq!(ended, None, "{errors}");
     }
 }
 
 #[test]
-fn events_that_their_engine_does_not_post_have_not_happened() {
-    let silence =
-        |seen: &Seen| Reading::NoSamples { since: Some(closing(seen)), learned_interval_ms: 10_000 };
+fn a_silent_event_counter_counts_as_zero_events() {
+    let silence = |seen: &AnalyzerFixture| IndicatorReading::NoSamples {
+        since: Some(last_close(seen)),
+        learned_interval_ms: 10_000,
+    };
     // One error in ten minutes, at 100 jobs per window, is a sixth of what a 99.9% objective allows.
-    let mut rare = Seen::of(burn_rate(), 0);
+    let mut rare = AnalyzerFixture::new(burn_rate(), 0);
     for window in 0..3_000 {
         let errors = if window % 60 == 0 { exactly(1_000) } else { silence(&rare) };
-        assert_eq!(rare.look(errors, exactly(100_000)), None, "window {window}");
+        assert_eq!(rare.observe(errors, exactly(100_000)), None, "window {window}");
     }
     // Jobs stop completing, and the engine sends the counter only when a job completes.
-    let mut stalled = Seen::of(stall(), 0);
+    let mut stalled = AnalyzerFixture::new(stall(), 0);
     for _ in 0..200 {
-        assert_eq!(stalled.look(exactly(5_000), exactly(3_000)), None);
+        assert_eq!(stalled.observe(exactly(5_000), exactly(3_000)), None);
     }
     let found = (0..200).find_map(|_| {
         let silence = silence(&stalled);
-        stalled.look(silence, exactly(3_000))
+        stalled.observe(silence, exactly(3_000))
     });
     assert_eq!(found.map(|finding| finding.symptom), Some(Symptom::Stall));
 }
 
 #[test]
 fn a_limit_is_found_before_it_is_reached() {
-    let limit = Detection::Limit { limit: milli(1_000_000), within: Millis::from_secs(600) };
-    let mut seen = Seen::of(limit, 0);
+    let limit = DetectorSpec::Limit { limit: milli(1_000_000), within: Millis::from_secs(600) };
+    let mut seen = AnalyzerFixture::new(limit, 0);
     // The value rises by one per window and reaches the limit after 1,000 windows.
-    let found = (0..1000).find_map(|value| seen.look(exactly(value * 1000), Reading::Unknown));
+    let found = (0..1000).find_map(|value| seen.observe(exactly(value * 1000), IndicatorReading::Unknown));
     let found = found.expect("the value rises towards the limit");
     assert_eq!((found.symptom, found.against), (Symptom::Limit, Some(milli(600_000))));
     let seconds = found.observed.expect("a time").median;
@@ -315,15 +321,16 @@ fn a_limit_is_found_before_it_is_reached() {
 fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough() {
     let (waiting, empty) = (exactly(4_000), exactly(0));
     let after = |hold_secs: u64| {
-        let mut seen = Seen::of(stall(), hold_secs);
+        let mut seen = AnalyzerFixture::new(stall(), hold_secs);
         for window in 0..100 {
-            assert_eq!(seen.look(exactly(window % 2 * 1000), waiting), None);
+            assert_eq!(seen.observe(exactly(window % 2 * 1000), waiting), None);
         }
         seen
     };
     // A job completes every 20 s, most recently in the last of these windows.
-    let first = |seen: &mut Seen, backlog| {
-        (1..=60).find_map(|windows| seen.look(exactly(0), backlog).map(|finding| (windows, finding.symptom)))
+    let first = |seen: &mut AnalyzerFixture, backlog| {
+        (1..=60)
+            .find_map(|windows| seen.observe(exactly(0), backlog).map(|finding| (windows, finding.symptom)))
     };
     assert_eq!(first(&mut after(0), waiting), Some((6, Symptom::Stall)));
     assert_eq!(
@@ -336,9 +343,9 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
 
     let mut unseen = after(0);
     for _ in 0..5 {
-        unseen.look(exactly(0), waiting);
+        unseen.observe(exactly(0), waiting);
     }
-    let unconfirmed = unseen.window(Finality::Unconfirmed, vec![exactly(0), waiting]);
+    let unconfirmed = unseen.feed_window(Finality::Unconfirmed, vec![exactly(0), waiting]);
     assert!(unconfirmed.iter().all(|finding| finding.symptom == Symptom::Unconfirmed), "{unconfirmed:?}");
     let after_that = first(&mut unseen, waiting);
     assert_eq!(
@@ -349,11 +356,12 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
 }
 
 #[test]
-fn a_level_that_usually_moves_is_found_when_it_stands_still() {
-    let mut seen = Seen::of(Detection::Frozen, 0).learn();
+fn a_value_that_normally_changes_is_reported_when_it_freezes() {
+    let mut seen = AnalyzerFixture::new(DetectorSpec::Frozen, 0).warm_up();
     let frozen = WindowIndex::new(seen.next).close(WINDOW);
     seen.symptom(exactly(50_001));
-    let found = (1..100).find_map(|window| Some((window, seen.look(exactly(50_001), Reading::Unknown)?)));
+    let found =
+        (1..100).find_map(|window| Some((window, seen.observe(exactly(50_001), IndicatorReading::Unknown)?)));
     let (window, finding) = found.expect("the value stays frozen");
     assert_eq!((finding.symptom, finding.since), (Symptom::Stall, frozen));
     assert_eq!(window, 3, "three times the usual interval between changes");
@@ -361,75 +369,83 @@ fn a_level_that_usually_moves_is_found_when_it_stands_still() {
 }
 
 #[test]
-fn a_kind_that_finds_too_much_is_withheld_and_no_other_kind_with_it() {
-    let names = (0..BUDGET + 3).map(|index| format!("novelty-{index:02}"));
-    let mut policies: Vec<Policy> = names.map(|name| policy(name, Detection::Novelty, 0)).collect();
-    policies.push(policy("outlier".to_owned(), Detection::Outlier, 0));
+fn findings_over_budget_are_withheld_without_affecting_other_kinds() {
+    let names = (0..MAX_FINDINGS_PER_PERIOD + 3).map(|index| format!("novelty-{index:02}"));
+    let mut policies: Vec<Policy> = names.map(|name| policy(name, DetectorSpec::Novelty, 0)).collect();
+    policies.push(policy("outlier".to_owned(), DetectorSpec::Outlier, 0));
     let count = policies.len();
-    let mut seen = Seen { analyzer: Analyzer::new(&genesis(policies)), next: FIRST };
+    let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis(policies)), next: FIRST };
     let mut show = |value: i64| -> BTreeMap<Symptom, usize> {
         let mut found = BTreeMap::new();
-        for finding in seen.window(Finality::Confirmed, vec![exactly(value); count]) {
+        for finding in seen.feed_window(Finality::Confirmed, vec![exactly(value); count]) {
             *found.entry(finding.symptom).or_default() += 1;
         }
         found
     };
     for window in 0..1500 {
-        assert_eq!(show(usual(window)), BTreeMap::new());
+        assert_eq!(show(normal_value(window)), BTreeMap::new());
     }
-    let crowded = BTreeMap::from([(Symptom::Novelty, BUDGET), (Symptom::Withheld, 3), (Symptom::Outlier, 1)]);
+    let crowded = BTreeMap::from([
+        (Symptom::Novelty, MAX_FINDINGS_PER_PERIOD),
+        (Symptom::Withheld, 3),
+        (Symptom::Outlier, 1),
+    ]);
     assert_eq!(show(200_000), crowded);
     for window in 0..360 {
-        assert_eq!(show(usual(window)), BTreeMap::new());
+        assert_eq!(show(normal_value(window)), BTreeMap::new());
     }
-    assert_eq!(show(900_000).get(&Symptom::Novelty), Some(&BUDGET), "the budget has recovered after an hour");
+    assert_eq!(
+        show(900_000).get(&Symptom::Novelty),
+        Some(&MAX_FINDINGS_PER_PERIOD),
+        "the budget has recovered after an hour"
+    );
 }
 
 #[test]
-fn what_one_source_shows_uses_up_no_other_sources_budget_except_under_rules_1() {
+fn sources_have_separate_budgets_except_under_rules_1() {
     let of = |source: &str| {
-        let mut policy = policy(source.to_owned(), Detection::Range, 0);
+        let mut policy = policy(source.to_owned(), DetectorSpec::Range, 0);
         policy.indicator.selector.source = SourceId::new(source).ok();
         policy
     };
     for (rules, expected) in [(Rules::One, Symptom::Withheld), (Rules::Two, Symptom::Outlier)] {
         let genesis = Genesis { rules, ..genesis(vec![of("flapping"), of("steady")]) };
-        let mut seen = Seen { analyzer: Analyzer::new(&genesis), next: FIRST };
+        let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis), next: FIRST };
         for window in 0..1_000 {
-            seen.window(Finality::Confirmed, vec![exactly(usual(window)); 2]);
+            seen.feed_window(Finality::Confirmed, vec![exactly(normal_value(window)); 2]);
         }
         // The first source flaps, and each spike is far larger than all earlier ones.
-        for times in 1..=u32::try_from(BUDGET).expect("it is small") {
-            seen.window(Finality::Confirmed, vec![exactly(50_000 * 4_i64.pow(times)), exactly(50_000)]);
-            seen.window(Finality::Confirmed, vec![exactly(50_000); 2]);
+        for times in 1..=u32::try_from(MAX_FINDINGS_PER_PERIOD).expect("it is small") {
+            seen.feed_window(Finality::Confirmed, vec![exactly(50_000 * 4_i64.pow(times)), exactly(50_000)]);
+            seen.feed_window(Finality::Confirmed, vec![exactly(50_000); 2]);
         }
-        let found = seen.window(Finality::Confirmed, vec![exactly(50_000), exactly(200_000)]);
+        let found = seen.feed_window(Finality::Confirmed, vec![exactly(50_000), exactly(200_000)]);
         let found: Vec<Symptom> = found.iter().map(|finding| finding.symptom).collect();
         assert_eq!(found, [expected], "{rules}");
         let written = borsh::to_vec(&seen.analyzer).expect("writing to memory does not fail");
         let read: Analyzer = borsh::from_slice(&written).expect("the encoded state decodes");
-        assert!(read.fits(&genesis) && read == seen.analyzer, "{rules}");
+        assert!(read.matches_genesis(&genesis) && read == seen.analyzer, "{rules}");
     }
 }
 
 #[test]
-fn a_state_is_restored_if_windows_could_have_led_to_it_and_else_refused() {
+fn a_corrupted_state_is_either_rejected_or_safe_to_use() {
     let detections = [
-        Detection::Novelty,
-        Detection::Holt,
-        Detection::Range,
-        Detection::LevelShift,
+        DetectorSpec::Novelty,
+        DetectorSpec::Holt,
+        DetectorSpec::Range,
+        DetectorSpec::LevelShift,
         burn_rate(),
-        Detection::Limit { limit: milli(70_000), within: Millis::from_secs(600) },
+        DetectorSpec::Limit { limit: milli(70_000), within: Millis::from_secs(600) },
         stall(),
     ];
     let policies =
         detections.into_iter().zip(0..).map(|(detection, n)| policy(format!("p{n}"), detection, 0));
     let genesis = genesis(policies.collect());
-    let mut seen = Seen { analyzer: Analyzer::new(&genesis), next: FIRST };
-    let readings = |window: u64| vec![exactly(usual(window)); 9];
+    let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis), next: FIRST };
+    let readings = |window: u64| vec![exactly(normal_value(window)); 9];
     for window in 0..700 {
-        seen.window(Finality::Confirmed, readings(window));
+        seen.feed_window(Finality::Confirmed, readings(window));
     }
     let bytes = seen.bytes();
     let (mut taken, mut refused) = (0, 0);
@@ -443,19 +459,19 @@ fn a_state_is_restored_if_windows_could_have_led_to_it_and_else_refused() {
             refused += 1;
             continue;
         };
-        if !analyzer.fits(&genesis) {
+        if !analyzer.matches_genesis(&genesis) {
             refused += 1;
             continue;
         }
         taken += 1;
-        let mut restored = Seen { analyzer, next: seen.next };
+        let mut restored = AnalyzerFixture { analyzer, next: seen.next };
         for window in 0..3 {
-            restored.window(Finality::Confirmed, readings(window));
+            restored.feed_window(Finality::Confirmed, readings(window));
         }
         restored.bytes();
     }
     assert!(taken > 100 && refused > 100, "{taken} accepted, {refused} rejected");
     let restored: Analyzer = borsh::from_slice(&bytes).expect("the unmodified state decodes");
-    assert!(restored.fits(&genesis));
+    assert!(restored.matches_genesis(&genesis));
     assert_eq!(restored, seen.analyzer);
 }

@@ -4,7 +4,7 @@
 //! rate, so it starts late and ends early.
 //!
 //! - **BURN-1** A window's burn rate is its error ratio divided by the budget, which is 1 - objective.
-//! - **BURN-2** [`PAIRS`] lists the window pairs, each with a factor, a long window and a short window. A
+//! - **BURN-2** [`WINDOW_PAIRS`] lists the window pairs, each with a factor, a long window and a short window. A
 //!   pair's strength is the smaller of its two rates divided by the factor. The strongest pair determines the
 //!   verdict.
 //! - **BURN-3** A window is used only once samples cover all of it. Half an hour of samples cannot give a
@@ -17,40 +17,42 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    explanation::{Explanation, Seen},
-    sample::{FOUND, MOST, Sample, Verdict, is_count, seconds},
+    explanation::{Anomaly, Explanation},
+    sample::{
+        DetectorVerdict, FINDING_THRESHOLD, MAX_COUNT, SeriesSample, is_plausible_non_negative, seconds,
+    },
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 const MINUTE: u64 = 60_000;
 /// The window pairs: the burn rate factor, and the lengths of the long and the short window in milliseconds.
-const PAIRS: [(f64, u64, u64); 3] =
+const WINDOW_PAIRS: [(f64, u64, u64); 3] =
     [(14.4, 60 * MINUTE, 5 * MINUTE), (6.0, 360 * MINUTE, 30 * MINUTE), (1.0, 4320 * MINUTE, 360 * MINUTE)];
 /// The number of time slots per window.
 const SLOTS: u64 = 12;
 /// The length of the slot buffer: the slots of one window plus the one that is filling.
-const PLACES: usize = 13;
+const BUFFER_LEN: usize = 13;
 
 /// The burn rate detector and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct BurnRate {
     budget: f64,
-    first: Option<UnixMillis>,
-    windows: Vec<(Window, Window)>,
+    first_sample_at: Option<UnixMillis>,
+    windows: Vec<(BurnWindow, BurnWindow)>,
     found_since: Option<UnixMillis>,
 }
 
 /// The error and event counts in one sliding window.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Window {
+struct BurnWindow {
     length: Millis,
     /// The index of the newest slot, counted from the Unix epoch.
     newest: u64,
-    slots: [Slot; PLACES],
+    slots: [BurnSlot; BUFFER_LEN],
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Slot {
+struct BurnSlot {
     errors: f64,
     events: f64,
 }
@@ -58,44 +60,49 @@ struct Slot {
 /// The error for an objective that is not strictly between 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an objective must be greater than 0 and less than 1, such as 0.999")]
-pub struct NoObjective;
+pub struct InvalidObjective;
 
 impl BurnRate {
     /// Creates a detector for `objective`, the promised success ratio.
     ///
     /// # Errors
-    /// Returns [`NoObjective`] unless the objective is strictly between 0 and 1.
-    pub fn new(objective: Quantity) -> Result<Self, NoObjective> {
+    /// Returns [`InvalidObjective`] unless the objective is strictly between 0 and 1.
+    pub fn new(objective: Quantity) -> Result<Self, InvalidObjective> {
         if objective <= Quantity::ZERO || objective >= Quantity::ONE {
-            return Err(NoObjective);
+            return Err(InvalidObjective);
         }
-        Ok(Self::of_budget(Quantity::ONE.minus(objective).to_f64()))
+        Ok(Self::with_budget(Quantity::ONE.minus(objective).to_f64()))
     }
 
-    fn of_budget(budget: f64) -> Self {
-        let pair = |(_, long, short)| (Window::new(long), Window::new(short));
-        Self { budget, first: None, windows: PAIRS.into_iter().map(pair).collect(), found_since: None }
+    fn with_budget(budget: f64) -> Self {
+        let pair = |(_, long, short)| (BurnWindow::new(long), BurnWindow::new(short));
+        Self {
+            budget,
+            first_sample_at: None,
+            windows: WINDOW_PAIRS.into_iter().map(pair).collect(),
+            found_since: None,
+        }
     }
 
     /// Resets the detector to its initial state.
-    pub(super) fn begin_anew(&mut self) {
-        *self = Self::of_budget(self.budget);
+    pub(super) fn reset(&mut self) {
+        *self = Self::with_budget(self.budget);
     }
 
     /// Scores the next sample, whose value is an error ratio.
-    pub fn look(&mut self, sample: Sample) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         self.count(sample.at, sample.value, Quantity::ONE)
     }
 
     /// Adds the errors and events since the previous call and returns the verdict. `events` is the total,
     /// including the errors.
-    pub fn count(&mut self, at: UnixMillis, errors: Quantity, events: Quantity) -> Verdict {
+    pub fn count(&mut self, at: UnixMillis, errors: Quantity, events: Quantity) -> DetectorVerdict {
         let events = events.to_f64().max(0.0);
         let errors = errors.to_f64().clamp(0.0, events);
-        let first = *self.first.get_or_insert(at);
+        let first = *self.first_sample_at.get_or_insert(at);
         let seen_for = at.since(first);
-        let mut worst: Option<(f64, Seen)> = None;
-        for ((long, short), (allowed, ..)) in self.windows.iter_mut().zip(PAIRS) {
+        let mut worst: Option<(f64, Anomaly)> = None;
+        for ((long, short), (allowed, ..)) in self.windows.iter_mut().zip(WINDOW_PAIRS) {
             long.push(at, errors, events);
             short.push(at, errors, events);
             // BURN-3.
@@ -103,41 +110,41 @@ impl BurnRate {
                 continue;
             }
             // BURN-1, BURN-2.
-            let (slow, fast) = (long.share() / self.budget, short.share() / self.budget);
+            let (slow, fast) = (long.error_ratio() / self.budget, short.error_ratio() / self.budget);
             let strength = slow.min(fast) / allowed;
             if worst.is_none_or(|(before, _)| strength > before) {
                 let hours = seconds(long.length) / 3600.0;
-                worst = Some((strength, Seen::Burning { long: slow, short: fast, allowed, hours }));
+                worst = Some((strength, Anomaly::Burning { long: slow, short: fast, allowed, hours }));
             }
         }
         let Some((strength, seen)) = worst else {
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         };
         let since = self.found_since.unwrap_or(at);
-        let verdict = Verdict::new(strength, Explanation { seen, since });
+        let verdict = DetectorVerdict::new(strength, Explanation { seen, since });
         // BURN-5.
-        self.found_since = (verdict.score >= FOUND).then_some(since);
+        self.found_since = (verdict.score >= FINDING_THRESHOLD).then_some(since);
         verdict
     }
 
     /// Ends the current run of findings, because the missed samples may have had no errors.
-    pub(super) const fn lose_sight(&mut self) {
+    pub(super) const fn handle_gap(&mut self) {
         self.found_since = None;
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        let Self { budget, first: _, windows, found_since: _ } = self;
+    pub(super) fn is_valid(&self) -> bool {
+        let Self { budget, first_sample_at: _, windows, found_since: _ } = self;
         let lengths = windows.iter().map(|(long, short)| (long.length.as_millis(), short.length.as_millis()));
         (0.0..1.0).contains(budget)
             && *budget > 0.0
-            && lengths.eq(PAIRS.map(|(_, long, short)| (long, short)))
-            && windows.iter().all(|(long, short)| long.is_sound() && short.is_sound())
+            && lengths.eq(WINDOW_PAIRS.map(|(_, long, short)| (long, short)))
+            && windows.iter().all(|(long, short)| long.is_valid() && short.is_valid())
     }
 }
 
-impl Window {
+impl BurnWindow {
     fn new(length_ms: u64) -> Self {
-        Self { length: Millis::new(length_ms), newest: 0, slots: [Slot::default(); PLACES] }
+        Self { length: Millis::new(length_ms), newest: 0, slots: [BurnSlot::default(); BUFFER_LEN] }
     }
 
     fn push(&mut self, at: UnixMillis, errors: f64, events: f64) {
@@ -145,26 +152,36 @@ impl Window {
         // BURN-4.
         let slot = (at.as_millis() / (self.length.as_millis() / SLOTS)).max(self.newest);
         for passed in (self.newest + 1..=slot).rev().take(self.slots.len()) {
-            self.slots[place(passed, places)] = Slot::default();
+            self.slots[buffer_index(passed, places)] = BurnSlot::default();
         }
         self.newest = slot;
-        let slot = &mut self.slots[place(slot, places)];
+        let slot = &mut self.slots[buffer_index(slot, places)];
         slot.errors += errors;
         slot.events += events;
     }
 
-    fn share(&self) -> f64 {
+    fn error_ratio(&self) -> f64 {
         let errors: f64 = self.slots.iter().map(|slot| slot.errors).sum();
         let events: f64 = self.slots.iter().map(|slot| slot.events).sum();
         if events > 0.0 { errors / events } else { 0.0 }
     }
 
-    fn is_sound(&self) -> bool {
-        let counts = |slot: &Slot| is_count(slot.errors) && is_count(slot.events);
-        self.newest < MOST && self.slots.iter().all(counts)
+    fn is_valid(&self) -> bool {
+        let counts = |slot: &BurnSlot| {
+            is_plausible_non_negative(slot.errors) && is_plausible_non_negative(slot.events)
+        };
+        self.newest < MAX_COUNT && self.slots.iter().all(counts)
     }
 }
 
-fn place(slot: u64, places: u64) -> usize {
+fn buffer_index(slot: u64, places: u64) -> usize {
     usize::try_from(slot % places).expect("the index is below 13")
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl BurnRate {
+    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        self.observe(sample)
+    }
 }

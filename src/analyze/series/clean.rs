@@ -7,11 +7,11 @@
 
 use strum::VariantArray;
 
-use super::sample::Sample;
+use super::sample::SeriesSample;
 use quorate_types::{Quantity, UnixMillis};
 
 /// The number of samples per day.
-const DAY: u64 = 288;
+const SAMPLES_PER_DAY: u64 = 288;
 const SPACING_MS: u64 = 300_000;
 
 /// The kinds of anomaly-free series.
@@ -51,7 +51,7 @@ impl CleanSeries {
 
 /// An endless iterator over the samples of an anomaly-free series.
 #[derive(Clone, Debug)]
-pub struct Clean {
+pub struct CleanSamples {
     kind: CleanSeries,
     state: u64,
     level: f64,
@@ -63,7 +63,7 @@ pub struct Clean {
     memory: f64,
 }
 
-impl Clean {
+impl CleanSamples {
     /// Creates the series for this kind and seed.
     #[must_use]
     pub fn new(kind: CleanSeries, seed: u64) -> Self {
@@ -76,20 +76,22 @@ impl Clean {
         // Over 10,000 samples, the trend adds 2 to 200 times the noise.
         let steepness = clean.uniform();
         clean.slope = upward * clean.noise * 2.0 * (1.0 + 99.0 * steepness * steepness) / 10_000.0;
-        clean.phase = clean.bits() % (7 * DAY);
+        clean.phase = clean.next_bits() % (7 * SAMPLES_PER_DAY);
         clean
     }
 
-    fn value(&mut self) -> f64 {
+    fn next_value(&mut self) -> f64 {
         let noise = self.noise * self.normal();
         let place = self.next + self.phase;
         match self.kind {
             CleanSeries::Constant => self.level,
             CleanSeries::Noisy => self.level + noise,
             CleanSeries::Trending => self.level + self.slope * to_f64(self.next) + noise,
-            CleanSeries::Daily => self.level + 20.0 * wave(place) + noise,
-            CleanSeries::Weekly if place / DAY % 7 < 5 => self.level + 20.0 * wave(place) + noise,
-            CleanSeries::Weekly => self.level - 15.0 + 8.0 * wave(place) + noise,
+            CleanSeries::Daily => self.level + 20.0 * daily_cycle(place) + noise,
+            CleanSeries::Weekly if place / SAMPLES_PER_DAY % 7 < 5 => {
+                self.level + 20.0 * daily_cycle(place) + noise
+            }
+            CleanSeries::Weekly => self.level - 15.0 + 8.0 * daily_cycle(place) + noise,
             CleanSeries::Remembering => {
                 self.memory = 0.9 * self.memory + noise;
                 self.level + self.memory
@@ -114,21 +116,21 @@ impl Clean {
                 let rate = 0.2 + 0.01 * self.level;
                 (0..20).map(|_| if self.uniform() < rate / 20.0 { 1.0 } else { 0.0 }).sum()
             }
-            CleanSeries::Gaps => self.level + 20.0 * wave(place) + noise,
+            CleanSeries::Gaps => self.level + 20.0 * daily_cycle(place) + noise,
         }
     }
 
     /// Returns the number of samples to skip before the next one.
-    fn missing(&mut self) -> u64 {
+    fn samples_to_skip(&mut self) -> u64 {
         if self.kind != CleanSeries::Gaps {
             return 0;
         }
         let chance = self.uniform();
-        if chance < 0.001 { self.bits() % 60 } else { u64::from(chance < 0.2) }
+        if chance < 0.001 { self.next_bits() % 60 } else { u64::from(chance < 0.2) }
     }
 
     /// Returns the next 64 random bits, using xorshift (Marsaglia 2003).
-    const fn bits(&mut self) -> u64 {
+    const fn next_bits(&mut self) -> u64 {
         self.state ^= self.state << 13;
         self.state ^= self.state >> 7;
         self.state ^= self.state << 17;
@@ -137,7 +139,7 @@ impl Clean {
 
     /// Returns a uniform random number from 0 to 1.
     fn uniform(&mut self) -> f64 {
-        to_f64(self.bits() >> 11) / to_f64(1 << 53)
+        to_f64(self.next_bits() >> 11) / to_f64(1 << 53)
     }
 
     fn normal(&mut self) -> f64 {
@@ -145,20 +147,20 @@ impl Clean {
     }
 }
 
-impl Iterator for Clean {
-    type Item = Sample;
+impl Iterator for CleanSamples {
+    type Item = SeriesSample;
 
-    fn next(&mut self) -> Option<Sample> {
-        let value = self.value();
+    fn next(&mut self) -> Option<SeriesSample> {
+        let value = self.next_value();
         let at = UnixMillis::new(1_700_000_000_000 + SPACING_MS * self.next);
-        self.next += 1 + self.missing();
-        Some(Sample { at, value: Quantity::from_f64(value).expect("clean values are small") })
+        self.next += 1 + self.samples_to_skip();
+        Some(SeriesSample { at, value: Quantity::from_f64(value).expect("clean values are small") })
     }
 }
 
 /// Returns the daily cycle, from -1 to 1. Two parabolas approximate a sine wave.
-fn wave(place: u64) -> f64 {
-    let half = 2.0 * to_f64(place % DAY) / to_f64(DAY);
+fn daily_cycle(place: u64) -> f64 {
+    let half = 2.0 * to_f64(place % SAMPLES_PER_DAY) / to_f64(SAMPLES_PER_DAY);
     if half < 1.0 { 4.0 * half * (1.0 - half) } else { -4.0 * (half - 1.0) * (2.0 - half) }
 }
 

@@ -10,14 +10,14 @@ use quorate_types::UnixMillis;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Explanation {
     /// The observed anomaly.
-    pub seen: Seen,
+    pub seen: Anomaly,
     /// The time at which the anomaly started, by the timestamps of the series.
     pub since: UnixMillis,
 }
 
 /// An observed anomaly, with the reference that it was compared with.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Seen {
+pub enum Anomaly {
     /// A pair of value and long-term mean that is far from every earlier pair.
     Novel {
         /// The observed value.
@@ -85,7 +85,7 @@ pub enum Seen {
     },
 }
 
-impl Seen {
+impl Anomaly {
     /// Returns the reference for the comparison: an expected value, or the threshold for [`Self::measured`].
     #[must_use]
     pub fn against(self) -> f64 {
@@ -115,7 +115,7 @@ impl Seen {
     /// Returns the distance from the value to the nearest completely normal value. Returns infinity for
     /// monotonic detectors, where no normal value can lie between two anomalous ones.
     #[must_use]
-    pub fn apart(self) -> f64 {
+    pub fn distance_from_normal(self) -> f64 {
         match self {
             Self::Novel { distance, .. } => distance,
             Self::Surprise { value, predicted, .. } => (value - predicted).abs(),
@@ -130,41 +130,41 @@ impl Seen {
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.seen {
-            Seen::Novel { value, mean, distance, usual } => {
-                let [value, mean, distance, usual] = [value, mean, distance, usual].map(Rounded);
+            Anomaly::Novel { value, mean, distance, usual } => {
+                let [value, mean, distance, usual] = [value, mean, distance, usual].map(SixDigits);
                 write!(
                     f,
                     "value {value} with recent mean {mean} is at distance {distance} from the nearest \
                      earlier value/mean pair; the usual distance is {usual}"
                 )
             }
-            Seen::Surprise { value, predicted, usual } => {
-                let [value, predicted, usual] = [value, predicted, usual].map(Rounded);
+            Anomaly::Surprise { value, predicted, usual } => {
+                let [value, predicted, usual] = [value, predicted, usual].map(SixDigits);
                 write!(
                     f,
                     "value {value} where {predicted} was predicted; the usual prediction error is {usual}"
                 )
             }
-            Seen::Outside { value, end, width } => {
-                let [value, end, width] = [value, end, width].map(Rounded);
+            Anomaly::Outside { value, end, width } => {
+                let [value, end, width] = [value, end, width].map(SixDigits);
                 write!(
                     f,
                     "value {value} is beyond the previous extreme of {end}; the range of earlier \
                      values is {width} wide"
                 )
             }
-            Seen::Shift { from, to } => {
-                write!(f, "the level moved from {} to {}", Rounded(from), Rounded(to))
+            Anomaly::Shift { from, to } => {
+                write!(f, "the level moved from {} to {}", SixDigits(from), SixDigits(to))
             }
-            Seen::Burning { long, short, allowed, hours } => write!(
+            Anomaly::Burning { long, short, allowed, hours } => write!(
                 f,
                 "the error budget burn rate is {long:.1} over {hours:.1} h and {short:.1} over the \
                  short window; the threshold is {allowed:.1}"
             ),
-            Seen::Near { level, limit, hours, .. } => {
-                write!(f, "level {} reaches {} in {hours:.1} h", Rounded(level), Rounded(limit))
+            Anomaly::Near { level, limit, hours, .. } => {
+                write!(f, "level {} reaches {} in {hours:.1} h", SixDigits(level), SixDigits(limit))
             }
-            Seen::Stalled { silent, usual } => {
+            Anomaly::Stalled { silent, usual } => {
                 write!(f, "nothing has changed for {silent:.0} s; the usual maximum is {usual:.0} s")
             }
         }
@@ -172,9 +172,9 @@ impl fmt::Display for Explanation {
 }
 
 /// A number that is displayed with six significant digits, regardless of its magnitude.
-struct Rounded(f64);
+struct SixDigits(f64);
 
-impl fmt::Display for Rounded {
+impl fmt::Display for SixDigits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rounded: f64 = format!("{:.5e}", self.0).parse().map_err(|_| fmt::Error)?;
         let is_usual = rounded == 0.0 || (1e-6..1e15).contains(&rounded.abs());
@@ -182,14 +182,23 @@ impl fmt::Display for Rounded {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Anomaly {
+    #[must_use]
+    pub fn apart(self) -> f64 {
+        self.distance_from_normal()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Rounded;
+    use super::SixDigits;
 
     #[test]
-    fn values_are_told_in_six_digits_whatever_their_size() {
+    fn values_of_any_magnitude_are_shown_with_six_significant_digits() {
         let values = [0.0, 12.0, -1.5, 123_456.78, 0.000_012_345_678, 3.2e-9, 9e28, 1_234_567.0];
-        let told = values.map(|value| Rounded(value).to_string());
-        assert_eq!(told, ["0", "12", "-1.5", "123457", "0.0000123457", "3.2e-9", "9e28", "1234570"]);
+        let reported = values.map(|value| SixDigits(value).to_string());
+        assert_eq!(reported, ["0", "12", "-1.5", "123457", "0.0000123457", "3.2e-9", "9e28", "1234570"]);
     }
 }

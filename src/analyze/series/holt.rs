@@ -3,12 +3,12 @@
 //! increases the usual error. Invariant: one value changes the usual error by a bounded factor, however
 //! extreme it is.
 //!
-//! - **HOLT-1** The prediction is level + trend. The level is smoothed with the factor [`LEVEL`], and the
-//!   trend follows the change in level with the factor [`TREND`] (Holt 1957).
+//! - **HOLT-1** The prediction is level + trend. The level is smoothed with the factor [`LEVEL_SMOOTHING`], and the
+//!   trend follows the change in level with the factor [`TREND_SMOOTHING`] (Holt 1957).
 //! - **HOLT-2** The usual error is the mean absolute error, with each error capped at [`CLIP`] times the
 //!   usual error so far (a Huber mean). After [`WARM_UP`] samples it is 0 only if all errors were 0.
-//! - **HOLT-3** The strength is the error divided by the larger of [`BOUND`] times the usual error and
-//!   [`AGAIN`] times the largest error so far. The largest error decays with a half-life of about 3,500
+//! - **HOLT-3** The strength is the error divided by the larger of [`THRESHOLD`] times the usual error and
+//!   [`PEAK_FACTOR`] times the largest error so far. The largest error decays with a half-life of about 3,500
 //!   samples. This keeps a recent pattern, such as the start of a weekend, from being reported again. The
 //!   usual error is at least a millionth of the value.
 //! - **HOLT-4** Level and trend are updated with the error capped as in HOLT-2, so that one spike has little
@@ -17,25 +17,25 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    explanation::{Explanation, Seen},
-    sample::{Sample, Verdict, count, is_count, is_number},
+    explanation::{Anomaly, Explanation},
+    sample::{DetectorVerdict, SeriesSample, count_to_f64, is_plausible, is_plausible_non_negative},
 };
 
 /// The smoothing factor for the level.
-const LEVEL: f64 = 0.2;
+const LEVEL_SMOOTHING: f64 = 0.2;
 /// The smoothing factor for the trend.
-const TREND: f64 = 0.02;
+const TREND_SMOOTHING: f64 = 0.02;
 /// The smoothing factor for the usual error.
-const ERROR: f64 = 0.01;
+const ERROR_SMOOTHING: f64 = 0.01;
 /// The cap on a single error, as a multiple of the usual error.
 const CLIP: f64 = 4.0;
 /// The threshold for a finding, as a multiple of the usual error. Normally distributed noise exceeds it less
 /// than once in a million samples.
-const BOUND: f64 = 7.0;
+const THRESHOLD: f64 = 7.0;
 /// The threshold for a finding, as a multiple of the largest recent error.
-const AGAIN: f64 = 1.5;
+const PEAK_FACTOR: f64 = 1.5;
 /// The per-sample decay factor for the largest error.
-const FADES: f64 = 0.9998;
+const PEAK_DECAY: f64 = 0.9998;
 /// The number of initial samples that train the detector without producing findings.
 const WARM_UP: u64 = 200;
 
@@ -44,8 +44,8 @@ const WARM_UP: u64 = 200;
 pub struct Holt {
     level: f64,
     trend: f64,
-    usual: f64,
-    largest: f64,
+    usual_error: f64,
+    largest_error: f64,
     samples: u64,
 }
 
@@ -53,50 +53,61 @@ impl Holt {
     /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
-        Self { level: 0.0, trend: 0.0, usual: 0.0, largest: 0.0, samples: 0 }
+        Self { level: 0.0, trend: 0.0, usual_error: 0.0, largest_error: 0.0, samples: 0 }
     }
 
     /// Scores the next sample and learns from it.
-    pub fn look(&mut self, sample: Sample) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         self.samples = self.samples.saturating_add(1);
         if self.samples == 1 {
             self.level = value;
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         }
         // HOLT-1.
         let predicted = self.level + self.trend;
         let error = value - predicted;
         // HOLT-3.
         let floor = 1e-6 * (predicted.abs() + 1e-3);
-        let usual = self.usual.max(floor);
+        let usual = self.usual_error.max(floor);
         let known = self.samples > WARM_UP;
         // HOLT-4.
         let reach = if known { CLIP * usual } else { f64::MAX };
-        self.follow(predicted, error.clamp(-reach, reach));
-        let largest = self.largest * FADES;
-        self.largest = largest.max(error.abs());
+        self.update(predicted, error.clamp(-reach, reach));
+        let largest = self.largest_error * PEAK_DECAY;
+        self.largest_error = largest.max(error.abs());
         if !known {
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         }
-        let strength = error.abs() / (BOUND * usual).max(AGAIN * largest);
-        Verdict::new(
+        let strength = error.abs() / (THRESHOLD * usual).max(PEAK_FACTOR * largest);
+        DetectorVerdict::new(
             strength,
-            Explanation { seen: Seen::Surprise { value, predicted, usual }, since: sample.at },
+            Explanation { seen: Anomaly::Surprise { value, predicted, usual }, since: sample.at },
         )
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        let Self { level, trend, usual, largest, samples: _ } = *self;
-        is_number(level) && is_number(trend) && is_count(usual) && is_count(largest)
+    pub(super) fn is_valid(&self) -> bool {
+        let Self { level, trend, usual_error, largest_error, samples: _ } = *self;
+        is_plausible(level)
+            && is_plausible(trend)
+            && is_plausible_non_negative(usual_error)
+            && is_plausible_non_negative(largest_error)
     }
 
-    fn follow(&mut self, predicted: f64, error: f64) {
-        let level = predicted + LEVEL * error;
-        self.trend += TREND * (level - self.level - self.trend);
+    fn update(&mut self, predicted: f64, error: f64) {
+        let level = predicted + LEVEL_SMOOTHING * error;
+        self.trend += TREND_SMOOTHING * (level - self.level - self.trend);
         self.level = level;
         // HOLT-2. Use a plain mean at first, so that the first errors do not dominate.
-        let weight = (1.0 / count(self.samples)).max(ERROR);
-        self.usual += weight * (error.abs() - self.usual);
+        let weight = (1.0 / count_to_f64(self.samples)).max(ERROR_SMOOTHING);
+        self.usual_error += weight * (error.abs() - self.usual_error);
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Holt {
+    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        self.observe(sample)
     }
 }

@@ -2,65 +2,65 @@
 //! happened once. This detector reports a remembered outage every time it recurs. Invariant: it reports
 //! everything that novelty alone reports.
 //!
-//! - **INCIDENTS-1** A novelty finding that reaches [`STRONG`] times its threshold is remembered as an
-//!   incident. The incident covers its value, plus or minus [`REACH`] times the value's distance from the
+//! - **INCIDENTS-1** A novelty finding that reaches [`INCIDENT_STRENGTH`] times its threshold is remembered as an
+//!   incident. The incident covers its value, plus or minus [`MATCH_TOLERANCE`] times the value's distance from the
 //!   recent mean.
-//! - **INCIDENTS-2** A value that matches an incident is reported again, with strength [`AGAIN`], if the
-//!   series has not matched that incident for [`AWAY`] samples.
+//! - **INCIDENTS-2** A value that matches an incident is reported again, with strength [`RECURRENCE_STRENGTH`], if the
+//!   series has not matched that incident for [`MIN_RECURRENCE_GAP`] samples.
 //! - **INCIDENTS-3** A lasting or frequent value becomes normal. An incident is forgotten when the series
-//!   stays at its value for [`STAYS`] samples, or has recently returned to it [`OFTEN`] times. Only the
-//!   newest [`KNOWN`] incidents are remembered.
+//!   stays at its value for [`MAX_INCIDENT_SAMPLES`] samples, or has recently returned to it [`MAX_RECURRENCES`] times. Only the
+//!   newest [`MAX_INCIDENTS`] incidents are remembered.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use super::{
-    explanation::{Explanation, Seen},
-    novelty::{Mean, Novelty},
-    sample::{Sample, Verdict, bar, is_count, is_number},
+    explanation::{Anomaly, Explanation},
+    novelty::{MovingMean, Novelty},
+    sample::{DetectorVerdict, SeriesSample, is_plausible, is_plausible_non_negative, threshold_factor},
 };
 use quorate_types::Sensitivity;
 
 /// The strength at which a finding is remembered as an incident, as a multiple of the threshold.
-const STRONG: f64 = 20.0;
+const INCIDENT_STRENGTH: f64 = 20.0;
 /// The tolerance for matching an incident, as a fraction of the incident's distance from the mean.
-const REACH: f64 = 0.2;
+const MATCH_TOLERANCE: f64 = 0.2;
 /// The number of non-matching samples after which a match counts as a recurrence: about half an hour at one
 /// sample per minute.
-const AWAY: u32 = 28;
+const MIN_RECURRENCE_GAP: u32 = 28;
 /// The strength of a recurrence, relative to the threshold. It is the same at every sensitivity.
-const AGAIN: f64 = 1.25;
+const RECURRENCE_STRENGTH: f64 = 1.25;
 /// The maximum length of an incident, in samples.
-const STAYS: u32 = 300;
+const MAX_INCIDENT_SAMPLES: u32 = 300;
 /// The number of recurrences at which an incident is forgotten. The count decays with a half-life of about
 /// 1,400 samples.
-const OFTEN: f64 = 4.0;
-const FADES: f64 = 0.9995;
+const MAX_RECURRENCES: f64 = 4.0;
+const RECURRENCE_DECAY: f64 = 0.9995;
 /// The maximum number of remembered incidents.
-const KNOWN: usize = 8;
+const MAX_INCIDENTS: usize = 8;
 /// The number of samples over which the usual distance from the mean is averaged.
-const SPAN: f64 = 2000.0;
+const AVERAGING_SAMPLES: f64 = 2000.0;
 
 /// The novelty detector that remembers incidents, and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Incidents {
     sensitivity: Sensitivity,
     novelty: Novelty,
-    known: VecDeque<Incident>,
+    incidents: VecDeque<RememberedIncident>,
     /// The usual distance of a value from the recent mean.
-    usual: Mean,
+    usual_distance: MovingMean,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Incident {
+struct RememberedIncident {
     value: f64,
-    reach: f64,
+    tolerance: f64,
     /// The number of samples since the series last matched this incident.
-    away: u32,
+    samples_since_match: u32,
     /// The number of matching samples in the latest occurrence.
-    stayed: u32,
+    matching_samples: u32,
     /// The decaying count of recent recurrences.
-    returns: f64,
+    recurrences: f64,
 }
 
 impl Incidents {
@@ -74,69 +74,91 @@ impl Incidents {
         &self.novelty
     }
 
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = Self::new(self.sensitivity);
     }
 
     /// Scores the next sample and learns from it.
-    pub fn look(&mut self, sample: Sample) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let (value, mean) = (sample.value.to_f64(), self.novelty.long_mean());
-        let novel = self.novelty.see(sample);
-        let Some(mean) = mean else { return Verdict::QUIET };
+        let novel = self.novelty.measure(sample);
+        let Some(mean) = mean else { return DetectorVerdict::QUIET };
         let distance = (value - mean).abs();
-        let (is_known, is_back) = self.recall(value);
-        if !is_known && novel.is_some_and(|(strength, _)| strength >= STRONG) {
-            if self.known.len() == KNOWN {
-                self.known.pop_front();
+        let (is_known, is_back) = self.match_incidents(value);
+        if !is_known && novel.is_some_and(|(strength, _)| strength >= INCIDENT_STRENGTH) {
+            if self.incidents.len() == MAX_INCIDENTS {
+                self.incidents.pop_front();
             }
             // INCIDENTS-1.
-            let reach = REACH * distance;
-            self.known.push_back(Incident { value, reach, away: 0, stayed: 1, returns: 0.0 });
+            let tolerance = MATCH_TOLERANCE * distance;
+            self.incidents.push_back(RememberedIncident {
+                value,
+                tolerance,
+                samples_since_match: 0,
+                matching_samples: 1,
+                recurrences: 0.0,
+            });
         }
-        let usual = self.usual.mean();
-        self.usual.push(distance, SPAN);
-        let verdict = novel.map_or(Verdict::QUIET, |(strength, explanation)| {
-            Verdict::new(strength / bar(self.sensitivity), explanation)
+        let usual = self.usual_distance.mean();
+        self.usual_distance.push(distance, AVERAGING_SAMPLES);
+        let verdict = novel.map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
+            DetectorVerdict::new(strength / threshold_factor(self.sensitivity), explanation)
         });
         if is_back && verdict.finding.is_none() {
-            let seen = Seen::Surprise { value, predicted: mean, usual };
-            return Verdict::new(AGAIN, Explanation { seen, since: sample.at });
+            let seen = Anomaly::Surprise { value, predicted: mean, usual };
+            return DetectorVerdict::new(RECURRENCE_STRENGTH, Explanation { seen, since: sample.at });
         }
         verdict
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        let Self { sensitivity: _, novelty, known, usual } = self;
-        novelty.is_sound() && known.len() <= KNOWN && known.iter().all(Incident::is_sound) && usual.is_sound()
+    pub(super) fn is_valid(&self) -> bool {
+        let Self { sensitivity: _, novelty, incidents, usual_distance } = self;
+        novelty.is_valid()
+            && incidents.len() <= MAX_INCIDENTS
+            && incidents.iter().all(RememberedIncident::is_valid)
+            && usual_distance.is_valid()
     }
 
     /// Updates the remembered incidents. Returns whether the value matches one, and whether that match is a
     /// recurrence.
-    fn recall(&mut self, value: f64) -> (bool, bool) {
+    fn match_incidents(&mut self, value: f64) -> (bool, bool) {
         let (mut is_known, mut is_back) = (false, false);
-        for incident in &mut self.known {
-            incident.returns *= FADES;
-            if (value - incident.value).abs() > incident.reach {
-                incident.away = incident.away.saturating_add(1);
+        for incident in &mut self.incidents {
+            incident.recurrences *= RECURRENCE_DECAY;
+            if (value - incident.value).abs() > incident.tolerance {
+                incident.samples_since_match = incident.samples_since_match.saturating_add(1);
                 continue;
             }
             is_known = true;
             // INCIDENTS-2.
-            if incident.away >= AWAY {
+            if incident.samples_since_match >= MIN_RECURRENCE_GAP {
                 is_back = true;
-                (incident.stayed, incident.returns) = (0, incident.returns + 1.0);
+                (incident.matching_samples, incident.recurrences) = (0, incident.recurrences + 1.0);
             }
-            (incident.away, incident.stayed) = (0, incident.stayed + 1);
+            (incident.samples_since_match, incident.matching_samples) = (0, incident.matching_samples + 1);
         }
         // INCIDENTS-3.
-        self.known.retain(|incident| incident.stayed < STAYS && incident.returns < OFTEN);
+        self.incidents.retain(|incident| {
+            incident.matching_samples < MAX_INCIDENT_SAMPLES && incident.recurrences < MAX_RECURRENCES
+        });
         (is_known, is_back)
     }
 }
 
-impl Incident {
-    fn is_sound(&self) -> bool {
-        let Self { value, reach, away: _, stayed, returns } = *self;
-        is_number(value) && is_count(reach) && stayed < STAYS && (0.0..OFTEN).contains(&returns)
+impl RememberedIncident {
+    fn is_valid(&self) -> bool {
+        let Self { value, tolerance, samples_since_match: _, matching_samples, recurrences } = *self;
+        is_plausible(value)
+            && is_plausible_non_negative(tolerance)
+            && matching_samples < MAX_INCIDENT_SAMPLES
+            && (0.0..MAX_RECURRENCES).contains(&recurrences)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Incidents {
+    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        self.observe(sample)
     }
 }

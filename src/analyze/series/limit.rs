@@ -13,33 +13,35 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    explanation::{Explanation, Seen},
-    sample::{FOUND, Sample, Verdict, is_count, is_number, seconds},
+    explanation::{Anomaly, Explanation},
+    sample::{
+        DetectorVerdict, FINDING_THRESHOLD, SeriesSample, is_plausible, is_plausible_non_negative, seconds,
+    },
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The factor by which a sample's weight decays with each later sample.
-const KEEPS: f64 = 0.99;
+const WEIGHT_DECAY: f64 = 0.99;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 60;
 /// The default warning horizon for a limit. It leaves an operator enough time to respond.
-pub const SOON: Millis = Millis::from_secs(4 * 60 * 60);
+pub const DEFAULT_HORIZON: Millis = Millis::from_secs(4 * 60 * 60);
 
 /// The detector for a trend towards a limit, and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub struct Limit {
+pub struct LimitForecast {
     limit: f64,
     within_hours: f64,
-    last: Option<UnixMillis>,
+    last_sample_at: Option<UnixMillis>,
     samples: u64,
-    sums: Sums,
+    sums: RegressionSums,
     found_since: Option<UnixMillis>,
 }
 
 /// The weighted sums for the least-squares fit. `t` is the time in hours, zero at the newest sample and
 /// negative before it. `v` is the value relative to the limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Sums {
+struct RegressionSums {
     w: f64,
     t: f64,
     v: f64,
@@ -48,15 +50,22 @@ struct Sums {
     vv: f64,
 }
 
-impl Limit {
+impl LimitForecast {
     /// Creates a detector that reports when a rising series will reach `limit` within `within`.
     #[must_use]
     pub fn new(limit: Quantity, within: Millis) -> Self {
-        Self::of(limit.to_f64(), seconds(within) / 3600.0)
+        Self::from_floats(limit.to_f64(), seconds(within) / 3600.0)
     }
 
-    fn of(limit: f64, within_hours: f64) -> Self {
-        Self { limit, within_hours, last: None, samples: 0, sums: Sums::default(), found_since: None }
+    fn from_floats(limit: f64, within_hours: f64) -> Self {
+        Self {
+            limit,
+            within_hours,
+            last_sample_at: None,
+            samples: 0,
+            sums: RegressionSums::default(),
+            found_since: None,
+        }
     }
 
     /// Returns the number of samples that the detector has learned from.
@@ -65,83 +74,83 @@ impl Limit {
     }
 
     /// Resets the detector to its initial state.
-    pub(super) fn begin_anew(&mut self) {
-        *self = Self::of(self.limit, self.within_hours);
+    pub(super) fn reset(&mut self) {
+        *self = Self::from_floats(self.limit, self.within_hours);
     }
 
     /// Scores the next sample and learns from it.
-    pub fn look(&mut self, sample: Sample) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
-        let span = self.last.map_or(0.0, |last| seconds(sample.at.since(last)) / 3600.0);
-        self.last = Some(sample.at);
+        let span = self.last_sample_at.map_or(0.0, |last| seconds(sample.at.since(last)) / 3600.0);
+        self.last_sample_at = Some(sample.at);
         self.samples = self.samples.saturating_add(1);
-        self.sums.age(span);
+        self.sums.advance_time(span);
         self.sums.add(value - self.limit);
         // LIMIT-4.
         if self.samples <= WARM_UP {
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         }
-        let Some((below, hours)) = self.reach(value) else {
+        let Some((below, hours)) = self.time_to_limit(value) else {
             self.found_since = None;
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         };
         let since = self.found_since.unwrap_or(sample.at);
         // LIMIT-3.
         let strength = if hours > 0.0 { (self.within_hours / hours).min(1e12) } else { 1e12 };
-        let seen = Seen::Near {
+        let seen = Anomaly::Near {
             level: self.limit + below,
             limit: self.limit,
             hours,
             within_hours: self.within_hours,
         };
-        let verdict = Verdict::new(strength, Explanation { seen, since });
+        let verdict = DetectorVerdict::new(strength, Explanation { seen, since });
         // LIMIT-5.
-        self.found_since = (verdict.score >= FOUND).then_some(since);
+        self.found_since = (verdict.score >= FINDING_THRESHOLD).then_some(since);
         verdict
     }
 
     /// Ends the current run of findings, because the series may have fallen during the missed samples.
-    pub(super) const fn lose_sight(&mut self) {
+    pub(super) const fn handle_gap(&mut self) {
         self.found_since = None;
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        let Self { limit, within_hours, last: _, samples: _, sums, found_since: _ } = self;
-        let Sums { w, t, v, tt, tv, vv } = *sums;
-        is_number(*limit)
-            && is_count(*within_hours)
-            && is_count(w)
-            && [t, v, tt, tv, vv].into_iter().all(is_number)
+    pub(super) fn is_valid(&self) -> bool {
+        let Self { limit, within_hours, last_sample_at: _, samples: _, sums, found_since: _ } = self;
+        let RegressionSums { w, t, v, tt, tv, vv } = *sums;
+        is_plausible(*limit)
+            && is_plausible_non_negative(*within_hours)
+            && is_plausible_non_negative(w)
+            && [t, v, tt, tv, vv].into_iter().all(is_plausible)
     }
 
     /// Returns the level relative to the limit and the hours until the limit is reached, or `None` if there
     /// is no rising trend.
-    fn reach(&self, value: f64) -> Option<(f64, f64)> {
+    fn time_to_limit(&self, value: f64) -> Option<(f64, f64)> {
         if value >= self.limit {
             return Some((value - self.limit, 0.0));
         }
-        let line = self.sums.line()?;
+        let line = self.sums.rising_trend()?;
         let hours = if line.level >= 0.0 { 0.0 } else { -line.level / line.slope };
         Some((line.level, hours))
     }
 }
 
-struct Rising {
+struct RisingTrend {
     level: f64,
     slope: f64,
 }
 
-impl Sums {
+impl RegressionSums {
     /// Moves the time origin forward by `span` hours and decays the weights (LIMIT-1).
-    fn age(&mut self, span: f64) {
+    fn advance_time(&mut self, span: f64) {
         let Self { w, t, v, tt, tv, vv } = *self;
         *self = Self {
-            w: KEEPS * w,
-            t: KEEPS * (t - span * w),
-            v: KEEPS * v,
-            tt: KEEPS * (tt - 2.0 * span * t + span * span * w),
-            tv: KEEPS * (tv - span * v),
-            vv: KEEPS * vv,
+            w: WEIGHT_DECAY * w,
+            t: WEIGHT_DECAY * (t - span * w),
+            v: WEIGHT_DECAY * v,
+            tt: WEIGHT_DECAY * (tt - 2.0 * span * t + span * span * w),
+            tv: WEIGHT_DECAY * (tv - span * v),
+            vv: WEIGHT_DECAY * vv,
         };
     }
 
@@ -152,7 +161,7 @@ impl Sums {
     }
 
     /// Returns the current level and the slope per hour, if the line rises and fits well enough (LIMIT-2).
-    fn line(&self) -> Option<Rising> {
+    fn rising_trend(&self) -> Option<RisingTrend> {
         let times = self.tt - self.t * self.t / self.w;
         let values = self.vv - self.v * self.v / self.w;
         let both = self.tv - self.t * self.v / self.w;
@@ -160,6 +169,14 @@ impl Sums {
             return None;
         }
         let slope = both / times;
-        (slope > 0.0).then(|| Rising { level: (self.v - slope * self.t) / self.w, slope })
+        (slope > 0.0).then(|| RisingTrend { level: (self.v - slope * self.t) / self.w, slope })
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl LimitForecast {
+    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        self.observe(sample)
     }
 }

@@ -1,106 +1,113 @@
 //! Fits a least-squares line to the whole history of a series, using the means of equal-sized blocks, and
-//! decides whether the history is linear. It does not score values. Invariant: there are at most [`BLOCKS`]
+//! decides whether the history is linear. It does not score values. Invariant: there are at most [`MAX_BLOCKS`]
 //! blocks. At that limit neighbouring blocks are merged, so the blocks always cover the whole history.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::sample::{MOST, count, is_number};
+use super::sample::{MAX_COUNT, count_to_f64, is_plausible};
 
 /// The maximum number of blocks.
-const BLOCKS: usize = 32;
+const MAX_BLOCKS: usize = 32;
 /// The minimum number of blocks needed to distinguish a line from chance.
-const ENOUGH: usize = 8;
+const MIN_BLOCKS: usize = 8;
 /// The initial number of values per block.
-const FIRST_BLOCK: u64 = 16;
+const INITIAL_BLOCK_SIZE: u64 = 16;
 /// The fraction of the blocks' variance that a line must explain to be accepted, and then to be kept.
-const BEGINS: f64 = 0.7;
-const LASTS: f64 = 0.6;
+const ACCEPT_R_SQUARED: f64 = 0.7;
+const KEEP_R_SQUARED: f64 = 0.6;
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Line {
-    block: u64,
+pub(super) struct LinearTrend {
+    block_size: u64,
     means: Vec<f64>,
     sum: f64,
-    summed: u64,
+    values_in_block: u64,
     values: u64,
-    fit: Option<Fit>,
+    fit: Option<LineFit>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Fit {
+struct LineFit {
     start: f64,
     slope: f64,
 }
 
-impl Line {
+impl LinearTrend {
     pub(super) const fn new() -> Self {
-        Self { block: FIRST_BLOCK, means: Vec::new(), sum: 0.0, summed: 0, values: 0, fit: None }
+        Self {
+            block_size: INITIAL_BLOCK_SIZE,
+            means: Vec::new(),
+            sum: 0.0,
+            values_in_block: 0,
+            values: 0,
+            fit: None,
+        }
     }
 
     /// Returns the line's prediction for the next value, or `None` if the history is not linear.
     pub(super) fn prediction(&self) -> Option<f64> {
-        self.fit.map(|fit| fit.start + fit.slope * count(self.values))
+        self.fit.map(|fit| fit.start + fit.slope * count_to_f64(self.values))
     }
 
     pub(super) fn push(&mut self, value: f64) {
         self.values += 1;
         self.sum += value;
-        self.summed += 1;
-        if self.summed < self.block {
+        self.values_in_block += 1;
+        if self.values_in_block < self.block_size {
             return;
         }
-        self.means.push(self.sum / count(self.block));
-        (self.sum, self.summed) = (0.0, 0);
-        if self.means.len() == BLOCKS {
+        self.means.push(self.sum / count_to_f64(self.block_size));
+        (self.sum, self.values_in_block) = (0.0, 0);
+        if self.means.len() == MAX_BLOCKS {
             self.means = self.means.chunks_exact(2).map(|pair| 0.5 * (pair[0] + pair[1])).collect();
-            self.block *= 2;
+            self.block_size *= 2;
         }
-        if self.means.len() >= ENOUGH {
-            self.fit = self.fitted();
+        if self.means.len() >= MIN_BLOCKS {
+            self.fit = self.fit_line();
         }
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        let Self { block, means, sum, summed, values, fit } = self;
-        let fits = fit.is_none_or(|fit| is_number(fit.start) && is_number(fit.slope));
-        (FIRST_BLOCK..MOST).contains(block)
-            && means.len() < BLOCKS
-            && means.iter().copied().all(is_number)
-            && is_number(*sum)
-            && summed < block
-            && *values < MOST
+    pub(super) fn is_valid(&self) -> bool {
+        let Self { block_size, means, sum, values_in_block, values, fit } = self;
+        let fits = fit.is_none_or(|fit| is_plausible(fit.start) && is_plausible(fit.slope));
+        (INITIAL_BLOCK_SIZE..MAX_COUNT).contains(block_size)
+            && means.len() < MAX_BLOCKS
+            && means.iter().copied().all(is_plausible)
+            && is_plausible(*sum)
+            && values_in_block < block_size
+            && *values < MAX_COUNT
             && fits
     }
 
-    fn fitted(&self) -> Option<Fit> {
-        let blocks = count(self.means.len() as u64);
+    fn fit_line(&self) -> Option<LineFit> {
+        let blocks = count_to_f64(self.means.len() as u64);
         let middle = (blocks - 1.0) / 2.0;
         let mean = self.means.iter().sum::<f64>() / blocks;
         let (mut both, mut places, mut heights) = (0.0, 0.0, 0.0);
         for (place, height) in (0_u64..).zip(&self.means) {
-            let (place, height) = (count(place) - middle, height - mean);
+            let (place, height) = (count_to_f64(place) - middle, height - mean);
             both += place * height;
             places += place * place;
             heights += height * height;
         }
-        let needed = if self.fit.is_some() { LASTS } else { BEGINS };
+        let needed = if self.fit.is_some() { KEEP_R_SQUARED } else { ACCEPT_R_SQUARED };
         if heights <= 0.0 || both * both < needed * places * heights {
             return None;
         }
-        let block = count(self.block);
+        let block = count_to_f64(self.block_size);
         let slope = both / places / block;
-        Some(Fit { start: mean - slope * (middle * block + (block - 1.0) / 2.0), slope })
+        Some(LineFit { start: mean - slope * (middle * block + (block - 1.0) / 2.0), slope })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Line;
+    use super::LinearTrend;
 
     #[test]
-    fn a_straight_past_predicts_the_next_value_and_a_bent_one_nothing() {
-        let mut straight = Line::new();
-        let mut bent = Line::new();
+    fn only_a_linear_history_gives_a_prediction() {
+        let mut straight = LinearTrend::new();
+        let mut bent = LinearTrend::new();
         for n in 0..5000_u32 {
             straight.push(7.0 + 0.25 * f64::from(n));
             bent.push(f64::from(n % 288));

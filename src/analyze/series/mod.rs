@@ -10,7 +10,7 @@
 //!
 //! - **SERIES-1** A verdict depends only on the current and earlier samples. It does not depend on the number
 //!   or the range of later samples.
-//! - **SERIES-2** A score is a number from 0 to 1 and is comparable between series. A score of [`FOUND`] or
+//! - **SERIES-2** A score is a number from 0 to 1 and is comparable between series. A score of [`FINDING_THRESHOLD`] or
 //!   more is a finding.
 //! - **SERIES-3** A finding states what was observed, what it was compared with, and when it started.
 //! - **SERIES-4** The canonical encoding of a detector's state is at most [`MAX_STATE_BYTES`] long,
@@ -31,24 +31,24 @@ mod limit;
 mod line;
 mod novelty;
 mod outlier;
-mod past;
+mod pair_history;
 mod peaks;
 mod range;
 mod ring;
 mod sample;
 mod stall;
 
-pub use burn_rate::{BurnRate, NoObjective};
-pub use explanation::{Explanation, Seen};
+pub use burn_rate::{BurnRate, InvalidObjective};
+pub use explanation::{Anomaly, Explanation};
 pub use holt::Holt;
 pub use incidents::Incidents;
 pub use level_shift::LevelShift;
-pub use limit::{Limit, SOON};
+pub use limit::{DEFAULT_HORIZON, LimitForecast};
 pub use novelty::Novelty;
 pub use outlier::Outlier;
-pub use range::Range;
-pub use sample::{FOUND, MAX_STATE_BYTES, Sample, Verdict};
-pub use stall::{Backlog, Completed, Stall};
+pub use range::RangeDetector;
+pub use sample::{DetectorVerdict, FINDING_THRESHOLD, MAX_STATE_BYTES, SeriesSample};
+pub use stall::{BacklogState, CompletionState, Stall};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
@@ -56,19 +56,19 @@ use strum::{IntoStaticStr, VariantArray};
 
 /// A series detector of any kind.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub enum Detector {
+pub enum SeriesDetector {
     /// Detects a combination of value and long-term mean that has not occurred before.
     Novelty(Box<Novelty>),
     /// Detects a value far from the one predicted by level and trend.
     Holt(Holt),
     /// Detects a value outside the range of all earlier values.
-    Range(Range),
+    Range(RangeDetector),
     /// Detects a lasting change in level.
     LevelShift(LevelShift),
     /// Detects an error budget that is being used up too fast.
     BurnRate(BurnRate),
     /// Detects a trend that will soon reach a limit.
-    Limit(Limit),
+    Limit(LimitForecast),
     /// Detects a counter that has stopped rising.
     Stall(Stall),
     /// Detects the same anomalies as `Novelty`, and also repeats of earlier incidents.
@@ -82,7 +82,7 @@ pub enum Detector {
 /// The reason why a detector cannot produce findings yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Hindrance {
+pub enum DetectorNotReady {
     /// The detector is still warming up.
     Learning {
         /// The number of samples learned so far.
@@ -97,7 +97,7 @@ pub enum Hindrance {
     NoFinishedJob,
 }
 
-impl Hindrance {
+impl DetectorNotReady {
     /// Returns the reason as a machine-readable label.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -105,7 +105,7 @@ impl Hindrance {
     }
 }
 
-impl fmt::Display for Hindrance {
+impl fmt::Display for DetectorNotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Learning { samples, of } => {
@@ -122,7 +122,7 @@ impl fmt::Display for Hindrance {
 /// The kinds of detector that a user can select by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
-pub enum Method {
+pub enum DetectionMethod {
     /// The [`Incidents`] detector.
     Novelty,
     /// The [`Outlier`] detector.
@@ -138,19 +138,19 @@ pub enum Method {
 }
 
 #[cfg(feature = "clap")]
-impl clap::ValueEnum for Method {
+impl clap::ValueEnum for DetectionMethod {
     fn value_variants<'a>() -> &'a [Self] {
         &Self::ALL
     }
 
     fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
-        let value = clap::builder::PossibleValue::new(self.name()).help(self.finds());
+        let value = clap::builder::PossibleValue::new(self.name()).help(self.description());
         // Earlier releases used these names.
         Some(if *self == Self::Outlier { value.aliases(["holt", "range"]) } else { value })
     }
 }
 
-impl Method {
+impl DetectionMethod {
     /// All detection methods.
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the array has the length of `VARIANTS`");
@@ -164,7 +164,7 @@ impl Method {
     /// Returns the number of warm-up samples, or of completions for the stall detector. Returns 0 for the
     /// burn rate, which needs one hour of samples instead.
     #[must_use]
-    pub const fn learned_from(self) -> u64 {
+    pub const fn warm_up_samples(self) -> u64 {
         match self {
             Self::Novelty => novelty::WARM_UP,
             Self::Outlier => outlier::WARM_UP,
@@ -177,7 +177,7 @@ impl Method {
 
     /// Returns a short description of what the method detects.
     #[must_use]
-    pub const fn finds(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Novelty => {
                 "a combination of value and moving average (last 300 samples) unlike any seen before"
@@ -195,26 +195,26 @@ impl Method {
     }
 }
 
-impl Detector {
+impl SeriesDetector {
     /// Scores the next sample, which must not be older than the previous one (SERIES-6). The verdict does not
     /// depend on later samples (SERIES-1).
-    pub fn look(&mut self, sample: Sample) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         match self {
-            Self::Novelty(detector) => detector.look(sample),
-            Self::Holt(detector) => detector.look(sample),
-            Self::Range(detector) => detector.look(sample),
-            Self::LevelShift(detector) => detector.look(sample),
-            Self::BurnRate(detector) => detector.look(sample),
-            Self::Limit(detector) => detector.look(sample),
-            Self::Stall(detector) | Self::Frozen(detector) => detector.look(sample, Backlog::Waiting),
-            Self::Incidents(detector) => detector.look(sample),
-            Self::Outlier(detector) => detector.look(sample),
+            Self::Novelty(detector) => detector.observe(sample),
+            Self::Holt(detector) => detector.observe(sample),
+            Self::Range(detector) => detector.observe(sample),
+            Self::LevelShift(detector) => detector.observe(sample),
+            Self::BurnRate(detector) => detector.observe(sample),
+            Self::Limit(detector) => detector.observe(sample),
+            Self::Stall(detector) | Self::Frozen(detector) => detector.observe(sample, BacklogState::Waiting),
+            Self::Incidents(detector) => detector.observe(sample),
+            Self::Outlier(detector) => detector.observe(sample),
         }
     }
 
     /// Returns the reason why the detector cannot produce findings yet, if any. Returns `None` before the
     /// first sample.
-    pub(crate) fn hindrance(&self) -> Option<Hindrance> {
+    pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
         let novelty = |novelty: &Novelty| (novelty.samples(), novelty::WARM_UP, novelty.is_constant());
         let (samples, of, is_constant) = match self {
             Self::Novelty(detector) => novelty(detector),
@@ -229,34 +229,34 @@ impl Detector {
         // the start, without any completion.
         let has_begun = samples > 0 || matches!(self, Self::Stall(stall) if stall.has_waiting_work());
         if has_begun && samples < of {
-            Some(Hindrance::Learning { samples, of })
+            Some(DetectorNotReady::Learning { samples, of })
         } else {
-            (is_constant && samples > 0).then_some(Hindrance::Constant)
+            (is_constant && samples > 0).then_some(DetectorNotReady::Constant)
         }
     }
 
     /// Resets the detector to its initial state.
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn reset(&mut self) {
         match self {
             Self::Novelty(detector) => **detector = Novelty::new(),
             Self::Holt(detector) => *detector = Holt::new(),
-            Self::Range(detector) => *detector = Range::new(),
+            Self::Range(detector) => *detector = RangeDetector::new(),
             Self::LevelShift(detector) => *detector = LevelShift::new(),
-            Self::BurnRate(detector) => detector.begin_anew(),
-            Self::Limit(detector) => detector.begin_anew(),
+            Self::BurnRate(detector) => detector.reset(),
+            Self::Limit(detector) => detector.reset(),
             Self::Stall(detector) | Self::Frozen(detector) => *detector = Stall::new(),
-            Self::Incidents(detector) => detector.begin_anew(),
-            Self::Outlier(detector) => detector.begin_anew(),
+            Self::Incidents(detector) => detector.reset(),
+            Self::Outlier(detector) => detector.reset(),
         }
     }
 
     /// Handles missed samples by ending the current run of findings, so that the next finding gets a new
     /// start time.
-    pub(crate) const fn lose_sight(&mut self) {
+    pub(crate) const fn handle_gap(&mut self) {
         match self {
-            Self::BurnRate(detector) => detector.lose_sight(),
-            Self::Limit(detector) => detector.lose_sight(),
-            Self::Stall(detector) | Self::Frozen(detector) => detector.lose_sight(),
+            Self::BurnRate(detector) => detector.handle_gap(),
+            Self::Limit(detector) => detector.handle_gap(),
+            Self::Stall(detector) | Self::Frozen(detector) => detector.handle_gap(),
             Self::Novelty(_)
             | Self::Holt(_)
             | Self::Range(_)
@@ -268,18 +268,40 @@ impl Detector {
 
     /// Returns whether the state could have resulted from real samples. Checks only what the size bound and
     /// the arithmetic rely on (SERIES-4, SERIES-5).
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         match self {
-            Self::Novelty(detector) => detector.is_sound(),
-            Self::Holt(detector) => detector.is_sound(),
-            Self::Range(detector) => detector.is_sound(),
-            Self::LevelShift(detector) => detector.is_sound(),
-            Self::BurnRate(detector) => detector.is_sound(),
-            Self::Limit(detector) => detector.is_sound(),
-            Self::Stall(detector) | Self::Frozen(detector) => detector.is_sound(),
-            Self::Incidents(detector) => detector.is_sound(),
-            Self::Outlier(detector) => detector.is_sound(),
+            Self::Novelty(detector) => detector.is_valid(),
+            Self::Holt(detector) => detector.is_valid(),
+            Self::Range(detector) => detector.is_valid(),
+            Self::LevelShift(detector) => detector.is_valid(),
+            Self::BurnRate(detector) => detector.is_valid(),
+            Self::Limit(detector) => detector.is_valid(),
+            Self::Stall(detector) | Self::Frozen(detector) => detector.is_valid(),
+            Self::Incidents(detector) => detector.is_valid(),
+            Self::Outlier(detector) => detector.is_valid(),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl DetectionMethod {
+    #[must_use]
+    pub const fn learned_from(self) -> u64 {
+        self.warm_up_samples()
+    }
+
+    #[must_use]
+    pub const fn finds(self) -> &'static str {
+        self.description()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SeriesDetector {
+    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        self.observe(sample)
     }
 }
 

@@ -2,25 +2,25 @@
 //! unusual for its time of day. Invariant: the detector does not learn from outliers, so it also reports the
 //! next similar one.
 //!
-//! - **OUTLIER-1** The level is smoothed with the factor [`LEVEL`]. The first [`WARM_UP`] samples only train
+//! - **OUTLIER-1** The level is smoothed with the factor [`LEVEL_SMOOTHING`]. The first [`WARM_UP`] samples only train
 //!   the detector.
-//! - **OUTLIER-2** The usual distance is the one that only one in [`TAIL`] of the last [`KEPT`] distances
-//!   from the level exceeds, on the wider side. It is at least [`FARTHEST`] times the largest distance, and
-//!   is recomputed every [`EVERY`] samples. If all values were equal, it is a millionth of the level.
-//! - **OUTLIER-3** The strength is the distance divided by [`BOUND`] times the usual distance. To ignore
-//!   daily patterns, it is capped by the distance, in usual distances, to the values of the last [`DAYS`]
+//! - **OUTLIER-2** The usual distance is the one that only one in [`TAIL_DIVISOR`] of the last [`MAX_DISTANCES`] distances
+//!   from the level exceeds, on the wider side. It is at least [`MIN_FRACTION_OF_LARGEST`] times the largest distance, and
+//!   is recomputed every [`RECOMPUTE_EVERY`] samples. If all values were equal, it is a millionth of the level.
+//! - **OUTLIER-3** The strength is the distance divided by [`THRESHOLD`] times the usual distance. To ignore
+//!   daily patterns, it is capped by the distance, in usual distances, to the values of the last [`HISTORY_DAYS`]
 //!   days within an hour of the same time of day.
-//! - **OUTLIER-4** The detector does not learn from outliers. After [`LASTS`] consecutive outliers, it
+//! - **OUTLIER-4** The detector does not learn from outliers. After [`NEW_NORMAL_AFTER`] consecutive outliers, it
 //!   accepts the value as the new normal and restarts from there.
-//! - **OUTLIER-5** Frequent outliers are not reported: a finding needs [`BOUND`] times the distance of the
-//!   [`OFTEN`]th largest recent finding. These distances decay with a half-life of about 3,500 samples.
+//! - **OUTLIER-5** Frequent outliers are not reported: a finding needs [`THRESHOLD`] times the distance of the
+//!   [`FREQUENT_FINDINGS`]th largest recent finding. These distances decay with a half-life of about 3,500 samples.
 //! - **OUTLIER-6** A finding lasts until the value is back within half the distance that starts one.
 //!   Otherwise an incident near the threshold would produce many findings, and the detector would learn from
 //!   the values between them.
 //! - **OUTLIER-7** For a count of rare events, which is normally zero but has had nonzero integer values, the
 //!   usual distance is at least one event.
-//! - **OUTLIER-8** A value that arrives less than [`BRIEF`] after the previous one starts a finding by itself
-//!   only at [`ALONE`] times the threshold. A smaller outlier needs the next value to be an outlier too. The
+//! - **OUTLIER-8** A value that arrives less than [`SLOW_SAMPLING_INTERVAL`] after the previous one starts a finding by itself
+//!   only at [`SINGLE_SPIKE_FACTOR`] times the threshold. A smaller outlier needs the next value to be an outlier too. The
 //!   more often a series is sampled, the more isolated spikes it has per day, and the less each one means.
 //!   For OUTLIER-4 to OUTLIER-6, such a pending value counts as an outlier, because it may be the start of an
 //!   incident.
@@ -29,41 +29,44 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use super::{
-    explanation::{Explanation, Seen},
-    sample::{MOST, Sample, Verdict, bar, count, is_count, is_number},
+    explanation::{Anomaly, Explanation},
+    sample::{
+        DetectorVerdict, MAX_COUNT, SeriesSample, count_to_f64, is_plausible, is_plausible_non_negative,
+        threshold_factor,
+    },
 };
 use quorate_types::{Millis, Sensitivity, UnixMillis};
 
 /// The smoothing factor for the level.
-const LEVEL: f64 = 0.01;
+const LEVEL_SMOOTHING: f64 = 0.01;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 200;
 /// The number of recent distances that are stored.
-const KEPT: usize = 1000;
+const MAX_DISTANCES: usize = 1000;
 /// One in this many distances exceeds the usual distance.
-const TAIL: usize = 50;
+const TAIL_DIVISOR: usize = 50;
 /// The minimum usual distance, as a fraction of the largest stored distance.
-const FARTHEST: f64 = 0.25;
+const MIN_FRACTION_OF_LARGEST: f64 = 0.25;
 /// The number of samples between recomputations of the usual distance.
-const EVERY: u64 = 16;
+const RECOMPUTE_EVERY: u64 = 16;
 /// The threshold for a finding, as a multiple of the usual distance or of the distance of frequent findings.
-const BOUND: f64 = 2.0;
+const THRESHOLD: f64 = 2.0;
 /// The number of days for which the hourly value ranges are stored.
-const DAYS: usize = 8;
+const HISTORY_DAYS: usize = 8;
 const HOURS: usize = 24;
 const HOUR_MS: u64 = 3_600_000;
 /// The number of consecutive outliers after which the value is accepted as the new normal.
-const LASTS: u32 = 300;
+const NEW_NORMAL_AFTER: u32 = 300;
 /// The number of recent findings at which a distance counts as frequent.
-const OFTEN: usize = 5;
+const FREQUENT_FINDINGS: usize = 5;
 /// The per-sample decay factor for the distances of earlier findings.
-const FADES: f64 = 0.9998;
+const PEAK_DECAY: f64 = 0.9998;
 /// The sampling interval from which a single outlier is reported immediately. It then covers enough time to
 /// be an incident, and waiting for the next sample would take too long.
-const BRIEF: Millis = Millis::from_secs(300);
+const SLOW_SAMPLING_INTERVAL: Millis = Millis::from_secs(300);
 /// The distance at which a single outlier in a frequently sampled series is reported without a second one, as
 /// a multiple of the threshold.
-const ALONE: f64 = 3.0;
+const SINGLE_SPIKE_FACTOR: f64 = 3.0;
 
 /// The outlier detector and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -74,20 +77,20 @@ pub struct Outlier {
     samples: u64,
     /// The recent distances from the level, in single precision, oldest first.
     distances: VecDeque<f32>,
-    middle: f64,
-    usual: f64,
-    hours: [VecDeque<Day>; HOURS],
+    median_distance: f64,
+    usual_distance: f64,
+    hourly_ranges: [VecDeque<HourlyRange>; HOURS],
     /// The distances of the largest recent findings, largest first.
-    largest: [f64; OFTEN],
+    largest: [f64; FREQUENT_FINDINGS],
     /// The length of the current run of outliers and the largest distance in it.
-    row: (u32, f64),
+    run: (u32, f64),
     /// The time of the previous sample.
-    before: UnixMillis,
+    last_sample_at: UnixMillis,
 }
 
 /// The range of values in one hour of one day.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Day {
+struct HourlyRange {
     day: u32,
     low: f32,
     high: f32,
@@ -108,12 +111,12 @@ impl Outlier {
             level: 0.0,
             samples: 0,
             distances: VecDeque::new(),
-            middle: 0.0,
-            usual: 0.0,
-            hours: [const { VecDeque::new() }; HOURS],
-            largest: [0.0; OFTEN],
-            row: (0, 0.0),
-            before: UnixMillis::ZERO,
+            median_distance: 0.0,
+            usual_distance: 0.0,
+            hourly_ranges: [const { VecDeque::new() }; HOURS],
+            largest: [0.0; FREQUENT_FINDINGS],
+            run: (0, 0.0),
+            last_sample_at: UnixMillis::ZERO,
         }
     }
 
@@ -122,65 +125,80 @@ impl Outlier {
         self.samples
     }
 
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = Self::new(self.sensitivity);
     }
 
     /// Scores the next sample, and learns from it unless it is an outlier.
-    pub fn look(&mut self, sample: Sample) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
-        let span = sample.at.since(std::mem::replace(&mut self.before, sample.at));
-        self.largest.iter_mut().for_each(|distance| *distance *= FADES);
+        let span = sample.at.since(std::mem::replace(&mut self.last_sample_at, sample.at));
+        self.largest.iter_mut().for_each(|distance| *distance *= PEAK_DECAY);
         // OUTLIER-1.
         if self.samples < WARM_UP {
             self.learn(sample.at, value);
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         }
-        let level = self.level + self.middle;
+        let level = self.level + self.median_distance;
         let distance = (value - level).abs();
         // OUTLIER-2.
-        let usual = self.usual.max(1e-6 * (level.abs() + 1e-3));
+        let usual = self.usual_distance.max(1e-6 * (level.abs() + 1e-3));
         // OUTLIER-3 and OUTLIER-5.
-        let begins = bar(self.sensitivity) * BOUND * usual.max(self.largest[OFTEN - 1]);
+        let begins =
+            threshold_factor(self.sensitivity) * THRESHOLD * usual.max(self.largest[FREQUENT_FINDINGS - 1]);
         // OUTLIER-6.
-        let least = if self.row.0 == 0 { begins } else { begins / BOUND };
-        let came = self.nearest_of_hour(sample.at, value);
+        let least = if self.run.0 == 0 { begins } else { begins / THRESHOLD };
+        let came = self.nearest_at_time_of_day(sample.at, value);
         let strength =
             (distance / least).min(came.map_or(f64::INFINITY, |came| (value - came).abs() / usual));
         let predicted = came.filter(|came| (value - came).abs() < distance).unwrap_or(level);
         // OUTLIER-8.
-        let is_alone = self.row.0 == 0 && span < BRIEF;
-        let told = if is_alone { strength.min(distance / (ALONE * begins)) } else { strength };
+        let is_alone = self.run.0 == 0 && span < SLOW_SAMPLING_INTERVAL;
+        let reported =
+            if is_alone { strength.min(distance / (SINGLE_SPIKE_FACTOR * begins)) } else { strength };
         if strength < 1.0 {
-            self.end_row();
+            self.end_run();
             self.learn(sample.at, value);
         } else {
             // OUTLIER-4.
-            self.row = (self.row.0 + 1, self.row.1.max(distance));
-            if self.row.0 == LASTS {
-                self.end_row();
-                let (hours, largest) = (std::mem::take(&mut self.hours), self.largest);
-                *self = Self { hours, largest, ..Self::new(self.sensitivity) };
+            self.run = (self.run.0 + 1, self.run.1.max(distance));
+            if self.run.0 == NEW_NORMAL_AFTER {
+                self.end_run();
+                let (hourly_ranges, largest) = (std::mem::take(&mut self.hourly_ranges), self.largest);
+                *self = Self { hourly_ranges, largest, ..Self::new(self.sensitivity) };
                 self.learn(sample.at, value);
             }
         }
-        Verdict::new(told, Explanation { seen: Seen::Surprise { value, predicted, usual }, since: sample.at })
+        DetectorVerdict::new(
+            reported,
+            Explanation { seen: Anomaly::Surprise { value, predicted, usual }, since: sample.at },
+        )
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        let Self { sensitivity: _, level, samples, distances, middle, usual, hours, largest, row, before: _ } =
-            self;
-        let is_day = |day: &Day| day.low.is_finite() && day.high.is_finite();
-        is_number(*level)
-            && *samples < MOST
-            && distances.len() <= KEPT
+    pub(super) fn is_valid(&self) -> bool {
+        let Self {
+            sensitivity: _,
+            level,
+            samples,
+            distances,
+            median_distance,
+            usual_distance,
+            hourly_ranges,
+            largest,
+            run,
+            last_sample_at: _,
+        } = self;
+        let is_day = |day: &HourlyRange| day.low.is_finite() && day.high.is_finite();
+        is_plausible(*level)
+            && *samples < MAX_COUNT
+            && distances.len() <= MAX_DISTANCES
             && distances.iter().all(|distance| distance.is_finite())
-            && is_number(*middle)
-            && is_count(*usual)
-            && hours.iter().all(|days| days.len() <= DAYS && days.iter().all(is_day))
-            && largest.iter().copied().all(is_count)
-            && row.0 < LASTS
-            && is_count(row.1)
+            && is_plausible(*median_distance)
+            && is_plausible_non_negative(*usual_distance)
+            && hourly_ranges.iter().all(|days| days.len() <= HISTORY_DAYS && days.iter().all(is_day))
+            && largest.iter().copied().all(is_plausible_non_negative)
+            && run.0 < NEW_NORMAL_AFTER
+            && is_plausible_non_negative(run.1)
     }
 
     fn learn(&mut self, at: UnixMillis, value: f64) {
@@ -189,68 +207,70 @@ impl Outlier {
         }
         self.samples += 1;
         let distance = value - self.level;
-        self.level += distance * LEVEL.max(1.0 / count(self.samples));
-        if self.distances.len() == KEPT {
+        self.level += distance * LEVEL_SMOOTHING.max(1.0 / count_to_f64(self.samples));
+        if self.distances.len() == MAX_DISTANCES {
             self.distances.pop_front();
         } else if self.distances.is_empty() {
             // Reserve the exact size, because doubling would exceed the memory bound for the state.
-            self.distances.reserve_exact(KEPT);
+            self.distances.reserve_exact(MAX_DISTANCES);
         }
-        self.distances.push_back(single(distance));
-        if self.samples.is_multiple_of(EVERY) {
-            self.measure();
+        self.distances.push_back(to_f32(distance));
+        if self.samples.is_multiple_of(RECOMPUTE_EVERY) {
+            self.update_usual_distance();
         }
-        self.remember(at, single(value));
+        self.record_hourly_range(at, to_f32(value));
     }
 
     /// Recomputes the median and the usual distance (OUTLIER-2).
-    fn measure(&mut self) {
+    fn update_usual_distance(&mut self) {
         let mut sorted: Vec<f32> = self.distances.iter().copied().collect();
         sorted.sort_unstable_by(f32::total_cmp);
-        let (last, tail) = (sorted.len() - 1, sorted.len() / TAIL);
+        let (last, tail) = (sorted.len() - 1, sorted.len() / TAIL_DIVISOR);
         let at = |place: usize| f64::from(sorted[place]);
         let middle = at(last / 2);
         let wider = |place: usize| (at(last - place) - middle).max(middle - at(place));
-        (self.middle, self.usual) = (middle, wider(tail).max(FARTHEST * wider(0)));
+        (self.median_distance, self.usual_distance) =
+            (middle, wider(tail).max(MIN_FRACTION_OF_LARGEST * wider(0)));
         if self.counts_rare_events() {
-            self.usual = self.usual.max(1.0);
+            self.usual_distance = self.usual_distance.max(1.0);
         }
     }
 
     /// Returns whether the series looks like a count of rare events (OUTLIER-7).
     fn counts_rare_events(&self) -> bool {
-        let days = || self.hours.iter().flatten();
+        let days = || self.hourly_ranges.iter().flatten();
         (0.0..0.5).contains(&self.level)
             && days().all(|day| day.low.fract() == 0.0 && day.high.fract() == 0.0)
             && days().any(|day| day.high > 0.0)
     }
 
-    fn remember(&mut self, at: UnixMillis, value: f32) {
-        let (hour, day) = hour_of(at);
-        let days = &mut self.hours[hour];
+    fn record_hourly_range(&mut self, at: UnixMillis, value: f32) {
+        let (hour, day) = hour_and_day(at);
+        let days = &mut self.hourly_ranges[hour];
         match days.back_mut().filter(|newest| newest.day == day) {
             Some(today) => (today.low, today.high) = (today.low.min(value), today.high.max(value)),
             None => {
-                if days.len() == DAYS {
+                if days.len() == HISTORY_DAYS {
                     days.pop_front();
                 }
-                days.push_back(Day { day, low: value, high: value });
+                days.push_back(HourlyRange { day, low: value, high: value });
             }
         }
     }
 
     /// Returns the point nearest to `value` in the ranges recorded on earlier days within an hour of this
     /// time of day.
-    fn nearest_of_hour(&self, at: UnixMillis, value: f64) -> Option<f64> {
-        let (hour, today) = hour_of(at);
-        let near = [hour + HOURS - 1, hour, hour + 1].into_iter().flat_map(|hour| &self.hours[hour % HOURS]);
+    fn nearest_at_time_of_day(&self, at: UnixMillis, value: f64) -> Option<f64> {
+        let (hour, today) = hour_and_day(at);
+        let near =
+            [hour + HOURS - 1, hour, hour + 1].into_iter().flat_map(|hour| &self.hourly_ranges[hour % HOURS]);
         let earlier = near.filter(|day| day.day != today);
         let came = earlier.map(|day| value.clamp(f64::from(day.low), f64::from(day.high)));
         came.min_by(|one, other| (value - one).abs().total_cmp(&(value - other).abs()))
     }
 
-    fn end_row(&mut self) {
-        let mut next = std::mem::take(&mut self.row).1;
+    fn end_run(&mut self) {
+        let mut next = std::mem::take(&mut self.run).1;
         for distance in &mut self.largest {
             if *distance < next {
                 std::mem::swap(distance, &mut next);
@@ -260,7 +280,7 @@ impl Outlier {
 }
 
 /// Returns the hour of the day and the day number, in UTC.
-fn hour_of(at: UnixMillis) -> (usize, u32) {
+fn hour_and_day(at: UnixMillis) -> (usize, u32) {
     let hours = at.as_millis() / HOUR_MS;
     let day = u32::try_from(hours / HOURS as u64).unwrap_or(u32::MAX);
     (usize::try_from(hours % HOURS as u64).expect("the hour is below 24"), day)
@@ -270,6 +290,14 @@ fn hour_of(at: UnixMillis) -> (usize, u32) {
     clippy::cast_possible_truncation,
     reason = "rounding is intended, and every quantity is well within the range of f32"
 )]
-const fn single(value: f64) -> f32 {
+const fn to_f32(value: f64) -> f32 {
     value as f32
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Outlier {
+    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        self.observe(sample)
+    }
 }

@@ -9,23 +9,23 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    explanation::{Explanation, Seen},
-    sample::{Sample, Verdict, is_number},
+    explanation::{Anomaly, Explanation},
+    sample::{DetectorVerdict, SeriesSample, is_plausible},
 };
 
 /// The number of initial samples that train the detector without producing findings.
 const WARM_UP: u64 = 300;
 /// The threshold for a finding, as a fraction of the range's width.
-const SHARE: f64 = 0.25;
+const THRESHOLD_FRACTION: f64 = 0.25;
 
 /// The range detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
-pub struct Range {
+pub struct RangeDetector {
     range: Option<(f64, f64)>,
     samples: u64,
 }
 
-impl Range {
+impl RangeDetector {
     /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
@@ -33,7 +33,7 @@ impl Range {
     }
 
     /// Scores the next sample and learns from it.
-    pub fn look(&mut self, sample: Sample) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         let (low, high) = self.range.unwrap_or((value, value));
         // RANGE-3.
@@ -42,16 +42,27 @@ impl Range {
         let end = if value > high { high } else { low };
         // RANGE-1.
         if self.samples <= WARM_UP || (low..=high).contains(&value) {
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         }
         let (past, width) = ((value - end).abs(), high - low);
         // RANGE-2.
-        let strength = if width > 0.0 { past / (SHARE * width) } else { f64::MAX };
+        let strength = if width > 0.0 { past / (THRESHOLD_FRACTION * width) } else { f64::MAX };
         let strength = strength.min(1e12);
-        Verdict::new(strength, Explanation { seen: Seen::Outside { value, end, width }, since: sample.at })
+        DetectorVerdict::new(
+            strength,
+            Explanation { seen: Anomaly::Outside { value, end, width }, since: sample.at },
+        )
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        self.range.is_none_or(|(low, high)| is_number(low) && is_number(high) && low <= high)
+    pub(super) fn is_valid(&self) -> bool {
+        self.range.is_none_or(|(low, high)| is_plausible(low) && is_plausible(high) && low <= high)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl RangeDetector {
+    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        self.observe(sample)
     }
 }

@@ -3,25 +3,25 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::sample::is_number;
+use super::sample::is_plausible;
 
 /// A fixed-capacity ring buffer of the most recent values, with their sum.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Ring {
-    places: u32,
+pub(super) struct MeanRingBuffer {
+    capacity: u32,
     /// The index that the next value overwrites once the buffer is full.
     next: u32,
     values: Vec<f64>,
     sum: f64,
 }
 
-impl Ring {
-    pub(super) const fn new(places: u32) -> Self {
-        Self { places, next: 0, values: Vec::new(), sum: 0.0 }
+impl MeanRingBuffer {
+    pub(super) const fn new(capacity: u32) -> Self {
+        Self { capacity, next: 0, values: Vec::new(), sum: 0.0 }
     }
 
     pub(super) fn push(&mut self, value: f64) {
-        let places = self.places as usize;
+        let places = self.capacity as usize;
         if self.values.len() < places {
             // Reserve the exact size, because doubling would exceed the memory bound for the state.
             self.values.reserve_exact(places - self.values.len());
@@ -33,18 +33,21 @@ impl Ring {
         self.sum += value - *place;
         *place = value;
         self.next += 1;
-        if self.next == self.places {
+        if self.next == self.capacity {
             self.next = 0;
             self.sum = self.values.iter().sum();
         }
     }
 
     /// Returns whether the buffer is consistent and has the given capacity.
-    pub(super) fn is_sound(&self, places: u32) -> bool {
+    pub(super) fn is_valid(&self, places: u32) -> bool {
         let full = self.values.len() == places as usize;
         let turns =
             if full { self.next < places } else { self.next == 0 && self.values.len() < places as usize };
-        self.places == places && turns && is_number(self.sum) && self.values.iter().copied().all(is_number)
+        self.capacity == places
+            && turns
+            && is_plausible(self.sum)
+            && self.values.iter().copied().all(is_plausible)
     }
 
     /// Returns the mean of the stored values, or zero if the buffer is empty.

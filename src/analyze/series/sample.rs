@@ -7,7 +7,7 @@ use super::explanation::Explanation;
 use quorate_types::{Millis, Quantity, Sensitivity, UnixMillis};
 
 /// The minimum score at which a verdict is a finding (SERIES-2).
-pub const FOUND: f64 = 0.5;
+pub const FINDING_THRESHOLD: f64 = 0.5;
 
 /// The maximum size of a detector's canonically encoded state (SERIES-4). At this size, 10,000 series fit
 /// alongside the rest of a replica's state.
@@ -15,7 +15,7 @@ pub const MAX_STATE_BYTES: usize = 10 * 1024;
 
 /// One measured value of a series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub struct SeriesSample {
     /// The timestamp of the sample.
     pub at: UnixMillis,
     /// The measured value.
@@ -24,14 +24,14 @@ pub struct Sample {
 
 /// A detector's result for one sample.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Verdict {
+pub struct DetectorVerdict {
     /// How unusual the sample is, from 0 to 1 (SERIES-2).
     pub score: f64,
     /// The explanation, if the score is high enough for a finding (SERIES-3).
     pub finding: Option<Explanation>,
 }
 
-impl Verdict {
+impl DetectorVerdict {
     /// A verdict with a score of zero and no finding.
     pub const QUIET: Self = Self { score: 0.0, finding: None };
 
@@ -40,12 +40,12 @@ impl Verdict {
     pub(super) fn new(strength: f64, explanation: Explanation) -> Self {
         let strength = strength.max(0.0);
         let score = strength / (strength + 1.0);
-        Self { score, finding: (score >= FOUND).then_some(explanation) }
+        Self { score, finding: (score >= FINDING_THRESHOLD).then_some(explanation) }
     }
 }
 
 /// Returns the factor by which a sensitivity scales a detector's threshold.
-pub(super) const fn bar(sensitivity: Sensitivity) -> f64 {
+pub(super) const fn threshold_factor(sensitivity: Sensitivity) -> f64 {
     match sensitivity {
         Sensitivity::Low => 1.5,
         Sensitivity::Normal => 1.0,
@@ -55,17 +55,17 @@ pub(super) const fn bar(sensitivity: Sensitivity) -> f64 {
 
 /// The upper bound on counts in a detector's state. Doubles are exact below 2^53, which is centuries of
 /// samples.
-pub(super) const MOST: u64 = 1 << 53;
+pub(super) const MAX_COUNT: u64 = 1 << 53;
 
 /// Returns whether a number in a detector's state could have come from real samples. Quantities are below 2 *
 /// 10^29, and the largest sums add a few thousand of their squares, weighted by squared hours.
-pub(super) fn is_number(number: f64) -> bool {
+pub(super) fn is_plausible(number: f64) -> bool {
     number.abs() < 1e90
 }
 
 /// Returns whether a count, weight or size in a detector's state is non-negative and could have come from
 /// real samples.
-pub(super) fn is_count(number: f64) -> bool {
+pub(super) fn is_plausible_non_negative(number: f64) -> bool {
     (0.0..1e90).contains(&number)
 }
 
@@ -77,6 +77,6 @@ pub(super) const fn seconds(span: Millis) -> f64 {
 
 /// Converts a count to a float.
 #[expect(clippy::cast_precision_loss, reason = "no detector counts beyond 2^53")]
-pub(super) const fn count(count: u64) -> f64 {
+pub(super) const fn count_to_f64(count: u64) -> f64 {
     count as f64
 }

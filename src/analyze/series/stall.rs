@@ -6,27 +6,27 @@
 //! - **STALL-2** The usual interval between completions is the longest one seen, decaying by 1% with each
 //!   completion. Intervals without a backlog are ignored.
 //! - **STALL-3** The strength is the time since the last completion, or since work started waiting, divided
-//!   by [`TIMES`] times the usual interval. `since` is the start of that time.
+//!   by [`THRESHOLD`] times the usual interval. `since` is the start of that time.
 //! - **STALL-4** The first [`WARM_UP`] completions only train the detector.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    explanation::{Explanation, Seen},
-    sample::{Sample, Verdict, is_count, seconds},
+    explanation::{Anomaly, Explanation},
+    sample::{DetectorVerdict, SeriesSample, is_plausible_non_negative, seconds},
 };
 use quorate_types::{Quantity, UnixMillis};
 
 /// The threshold for a finding, as a multiple of the usual interval between completions.
-const TIMES: f64 = 3.0;
+const THRESHOLD: f64 = 3.0;
 /// The factor by which the usual interval decays with each completion.
-const FADES: f64 = 0.99;
+const INTERVAL_DECAY: f64 = 0.99;
 /// The number of initial completions that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 20;
 
 /// Whether any work is waiting in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backlog {
+pub enum BacklogState {
     /// Work is waiting.
     Waiting,
     /// No work is waiting.
@@ -35,7 +35,7 @@ pub enum Backlog {
 
 /// Whether any work was completed since the previous sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Completed {
+pub enum CompletionState {
     /// At least one job completed.
     Some,
     /// No job completed.
@@ -48,15 +48,15 @@ pub struct Stall {
     completed: Option<Quantity>,
     completions: u64,
     /// The time since which work has been waiting for the next completion.
-    waits_since: Option<UnixMillis>,
-    usual_s: f64,
+    waiting_since: Option<UnixMillis>,
+    usual_interval_s: f64,
 }
 
 impl Stall {
     /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
-        Self { completed: None, completions: 0, waits_since: None, usual_s: 0.0 }
+        Self { completed: None, completions: 0, waiting_since: None, usual_interval_s: 0.0 }
     }
 
     /// Returns the number of completions that the detector has learned from.
@@ -65,54 +65,80 @@ impl Stall {
     }
 
     pub(super) const fn has_waiting_work(&self) -> bool {
-        self.waits_since.is_some()
+        self.waiting_since.is_some()
     }
 
     /// Scores the next sample of the completion counter, given the state of the backlog.
-    pub fn look(&mut self, sample: Sample, backlog: Backlog) -> Verdict {
+    pub fn observe(&mut self, sample: SeriesSample, backlog: BacklogState) -> DetectorVerdict {
         // STALL-1.
         let before = self.completed.replace(sample.value);
         let completed = before.is_some_and(|before| before != sample.value);
-        self.see(sample.at, if completed { Completed::Some } else { Completed::Nothing }, backlog)
+        self.observe_completion(
+            sample.at,
+            if completed { CompletionState::Some } else { CompletionState::Nothing },
+            backlog,
+        )
     }
 
     /// Scores the queue, given whether any work completed since the previous call and whether work is
     /// waiting.
-    pub fn see(&mut self, at: UnixMillis, completed: Completed, backlog: Backlog) -> Verdict {
-        let waited = self.waits_since;
+    pub fn observe_completion(
+        &mut self,
+        at: UnixMillis,
+        completed: CompletionState,
+        backlog: BacklogState,
+    ) -> DetectorVerdict {
+        let waited = self.waiting_since;
         match backlog {
-            Backlog::Empty => {
-                self.waits_since = None;
-                return Verdict::QUIET;
+            BacklogState::Empty => {
+                self.waiting_since = None;
+                return DetectorVerdict::QUIET;
             }
-            Backlog::Waiting => self.waits_since = waited.or(Some(at)),
+            BacklogState::Waiting => self.waiting_since = waited.or(Some(at)),
         }
         let since = waited.unwrap_or(at);
         let silent = seconds(at.since(since));
-        if completed == Completed::Some {
+        if completed == CompletionState::Some {
             self.completions = self.completions.saturating_add(1);
-            self.waits_since = Some(at);
+            self.waiting_since = Some(at);
             // STALL-2.
             if waited.is_some() {
-                self.usual_s = (self.usual_s * FADES).max(silent);
+                self.usual_interval_s = (self.usual_interval_s * INTERVAL_DECAY).max(silent);
             }
-            return Verdict::QUIET;
+            return DetectorVerdict::QUIET;
         }
         // STALL-4.
-        if self.completions < WARM_UP || self.usual_s <= 0.0 {
-            return Verdict::QUIET;
+        if self.completions < WARM_UP || self.usual_interval_s <= 0.0 {
+            return DetectorVerdict::QUIET;
         }
         // STALL-3.
-        let seen = Seen::Stalled { silent, usual: self.usual_s };
-        Verdict::new(silent / (TIMES * self.usual_s), Explanation { seen, since })
+        let seen = Anomaly::Stalled { silent, usual: self.usual_interval_s };
+        DetectorVerdict::new(silent / (THRESHOLD * self.usual_interval_s), Explanation { seen, since })
     }
 
     /// Restarts the waiting time, because work may have completed during the missed samples.
-    pub(super) const fn lose_sight(&mut self) {
-        self.waits_since = None;
+    pub(super) const fn handle_gap(&mut self) {
+        self.waiting_since = None;
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        is_count(self.usual_s)
+    pub(super) fn is_valid(&self) -> bool {
+        is_plausible_non_negative(self.usual_interval_s)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Stall {
+    pub fn look(&mut self, sample: SeriesSample, backlog: BacklogState) -> DetectorVerdict {
+        self.observe(sample, backlog)
+    }
+
+    pub fn see(
+        &mut self,
+        at: UnixMillis,
+        completed: CompletionState,
+        backlog: BacklogState,
+    ) -> DetectorVerdict {
+        self.observe_completion(at, completed, backlog)
     }
 }

@@ -4,9 +4,10 @@
 mod services;
 
 use super::{
-    Backlog, BurnRate, Detector, FOUND, Holt, Incidents, LevelShift, Limit, MAX_STATE_BYTES, Novelty,
-    Outlier, Range, SOON, Sample, Seen, Stall, Verdict,
-    clean::{Clean, CleanSeries},
+    Anomaly, BacklogState, BurnRate, DEFAULT_HORIZON, DetectorVerdict, FINDING_THRESHOLD, Holt, Incidents,
+    LevelShift, LimitForecast, MAX_STATE_BYTES, Novelty, Outlier, RangeDetector, SeriesDetector,
+    SeriesSample, Stall,
+    clean::{CleanSamples, CleanSeries},
 };
 use quorate_types::{Digest, Hasher, Quantity, Sensitivity, UnixMillis};
 
@@ -17,64 +18,73 @@ fn number(value: f64) -> Quantity {
     Quantity::from_f64(value).expect("the value is in range")
 }
 
-fn at(index: u64, value: f64) -> Sample {
-    Sample { at: UnixMillis::new(1_700_000_000_000 + FIVE_MINUTES * index), value: number(value) }
+fn sample_at(index: u64, value: f64) -> SeriesSample {
+    SeriesSample { at: UnixMillis::new(1_700_000_000_000 + FIVE_MINUTES * index), value: number(value) }
 }
 
 /// Returns a new detector of each kind, with its name.
-fn detectors() -> [(&'static str, Detector); 9] {
+fn detectors() -> [(&'static str, SeriesDetector); 9] {
     [
-        ("novelty", Detector::Novelty(Box::default())),
-        ("holt", Detector::Holt(Holt::new())),
-        ("range", Detector::Range(Range::new())),
-        ("level-shift", Detector::LevelShift(LevelShift::new())),
-        ("burn-rate", Detector::BurnRate(BurnRate::new(number(0.999)).expect("the objective is valid"))),
-        ("limit", Detector::Limit(Limit::new(number(1e6), SOON))),
-        ("stall", Detector::Stall(Stall::new())),
-        ("incidents", Detector::Incidents(Box::default())),
-        ("outlier", Detector::Outlier(Box::default())),
+        ("novelty", SeriesDetector::Novelty(Box::default())),
+        ("holt", SeriesDetector::Holt(Holt::new())),
+        ("range", SeriesDetector::Range(RangeDetector::new())),
+        ("level-shift", SeriesDetector::LevelShift(LevelShift::new())),
+        (
+            "burn-rate",
+            SeriesDetector::BurnRate(BurnRate::new(number(0.999)).expect("the objective is valid")),
+        ),
+        ("limit", SeriesDetector::Limit(LimitForecast::new(number(1e6), DEFAULT_HORIZON))),
+        ("stall", SeriesDetector::Stall(Stall::new())),
+        ("incidents", SeriesDetector::Incidents(Box::default())),
+        ("outlier", SeriesDetector::Outlier(Box::default())),
     ]
 }
 
-fn detector(name: &str) -> Detector {
+fn detector(name: &str) -> SeriesDetector {
     let found = detectors().into_iter().find(|(other, _)| *other == name);
     found.map(|(_, detector)| detector).expect("a detector with that name exists")
 }
 
 /// Returns the indexes of the samples that produce a finding.
-fn found(name: &str, samples: impl IntoIterator<Item = Sample>) -> Vec<usize> {
+fn finding_indexes(name: &str, samples: impl IntoIterator<Item = SeriesSample>) -> Vec<usize> {
     let mut detector = detector(name);
-    let verdicts = samples.into_iter().map(|sample| detector.look(sample));
+    let verdicts = samples.into_iter().map(|sample| detector.observe(sample));
     verdicts.enumerate().filter(|(_, verdict)| verdict.finding.is_some()).map(|(index, _)| index).collect()
 }
 
 /// Returns an anomaly-free series with `by` added to the samples in `from..until`.
-fn disturbed(kind: CleanSeries, seed: u64, from: u64, until: u64, by: f64) -> impl Iterator<Item = Sample> {
-    Clean::new(kind, seed).take(LENGTH).zip(0..).map(move |(sample, index)| {
+fn series_with_offset(
+    kind: CleanSeries,
+    seed: u64,
+    from: u64,
+    until: u64,
+    by: f64,
+) -> impl Iterator<Item = SeriesSample> {
+    CleanSamples::new(kind, seed).take(LENGTH).zip(0..).map(move |(sample, index)| {
         let by = if (from..until).contains(&index) { number(by) } else { Quantity::ZERO };
-        Sample { value: sample.value.plus(by), ..sample }
+        SeriesSample { value: sample.value.plus(by), ..sample }
     })
 }
 
 #[test]
-fn a_value_that_never_was_is_novel_at_once_and_then_there_is_silence() {
+fn novelty_reports_a_new_value_immediately_and_then_cools_down() {
     for kind in [CleanSeries::Noisy, CleanSeries::Trending, CleanSeries::Daily, CleanSeries::Weekly] {
-        let alarms = found("novelty", disturbed(kind, 1, 6000, 6040, 150.0));
+        let alarms = finding_indexes("novelty", series_with_offset(kind, 1, 6000, 6040, 150.0));
         let near: Vec<_> = alarms.iter().filter(|index| (6000..6400).contains(*index)).collect();
         assert_eq!(near, [&6000], "{kind:?}: {alarms:?}");
     }
 }
 
 #[test]
-fn a_value_of_the_night_that_stands_by_day_is_found_at_the_latest_when_it_ends() {
+fn novelty_reports_a_series_that_is_stuck_at_its_nightly_low() {
     // The series stays at its nightly low for a day. No single value is new, but its pair with the mean is.
-    let samples = Clean::new(CleanSeries::Daily, 3).take(LENGTH).zip(0_u64..);
-    let level = Clean::new(CleanSeries::Constant, 3).next().expect("the series is endless").value;
+    let samples = CleanSamples::new(CleanSeries::Daily, 3).take(LENGTH).zip(0_u64..);
+    let level = CleanSamples::new(CleanSeries::Constant, 3).next().expect("the series is endless").value;
     let flat = samples.map(|(sample, index)| {
-        let stuck = Sample { value: level.minus(number(18.0)), ..sample };
+        let stuck = SeriesSample { value: level.minus(number(18.0)), ..sample };
         if (6000..6400).contains(&index) { stuck } else { sample }
     });
-    let alarms = found("novelty", flat);
+    let alarms = finding_indexes("novelty", flat);
     assert!(alarms.iter().any(|index| (6000..=6400).contains(index)), "{alarms:?}");
 }
 
@@ -82,10 +92,10 @@ fn a_value_of_the_night_that_stands_by_day_is_found_at_the_latest_when_it_ends()
 fn the_novelty_of_a_series_depends_neither_on_its_origin_nor_on_its_unit() {
     let score = |factor: i64, origin: i64| -> Vec<f64> {
         let mut novelty = Novelty::new();
-        disturbed(CleanSeries::Daily, 2, 5000, 5010, 90.0)
+        series_with_offset(CleanSeries::Daily, 2, 5000, 5010, 90.0)
             .map(|sample| {
                 let value = sample.value.times(factor).plus(Quantity::from_i64(origin));
-                novelty.look(Sample { value, ..sample }).score
+                novelty.observe(SeriesSample { value, ..sample }).score
             })
             .collect()
     };
@@ -94,7 +104,7 @@ fn the_novelty_of_a_series_depends_neither_on_its_origin_nor_on_its_unit() {
         let other = score(factor, origin);
         let same = plain.iter().zip(&other).filter(|(one, other)| (*one - *other).abs() < 1e-3).count();
         assert!(same * 1000 >= plain.len() * 995, "{same} of {} at {factor}, {origin}", plain.len());
-        assert!(other[5000] >= FOUND);
+        assert!(other[5000] >= FINDING_THRESHOLD);
     }
 }
 
@@ -110,12 +120,12 @@ fn the_same_outage_is_found_each_time() {
     ] {
         for apart in [30, 1440, 3 * 1440] {
             let is_out = |index: u64| index >= BEFORE && (index - BEFORE) % (apart + 10) < 10;
-            let samples = Clean::new(kind, 12).zip(0..BEFORE + 5 * (apart + 10));
+            let samples = CleanSamples::new(kind, 12).zip(0..BEFORE + 5 * (apart + 10));
             let samples = samples.map(|(sample, index)| {
                 let value = if is_out(index) { Quantity::ZERO } else { sample.value };
-                Sample { at: UnixMillis::new(1_700_000_000_000 + 60_000 * index), value }
+                SeriesSample { at: UnixMillis::new(1_700_000_000_000 + 60_000 * index), value }
             });
-            let found = found(name, samples);
+            let found = finding_indexes(name, samples);
             let in_time = |outage: &u64| {
                 let begin = usize::try_from(BEFORE + outage * (apart + 10)).expect("small");
                 found.iter().any(|index| (begin..begin + 2).contains(index))
@@ -126,36 +136,36 @@ fn the_same_outage_is_found_each_time() {
 }
 
 #[test]
-fn what_lasts_is_the_new_normal_and_what_comes_every_day_is_no_surprise() {
+fn the_outlier_detector_accepts_a_lasting_change_and_a_daily_pattern_as_normal() {
     let from = 3000;
-    let found = found("outlier", disturbed(CleanSeries::Noisy, 13, from, u64::MAX, 200.0));
+    let found = finding_indexes("outlier", series_with_offset(CleanSeries::Noisy, 13, from, u64::MAX, 200.0));
     assert_eq!(found, (3000..3300).collect::<Vec<_>>());
     // A daily batch job at noon may be reported only on the first day, before the pattern is known.
-    let batch = |sample: Sample| {
+    let batch = |sample: SeriesSample| {
         let is_noon = sample.at.as_millis() / 3_600_000 % 24 == 12;
-        if is_noon { Sample { value: sample.value.plus(number(300.0)), ..sample } } else { sample }
+        if is_noon { SeriesSample { value: sample.value.plus(number(300.0)), ..sample } } else { sample }
     };
     let mut detector = detector("outlier");
-    let days = Clean::new(CleanSeries::Noisy, 14).take(30 * 288).map(batch);
-    let found: Vec<bool> = days.map(|sample| detector.look(sample).finding.is_some()).collect();
+    let days = CleanSamples::new(CleanSeries::Noisy, 14).take(30 * 288).map(batch);
+    let found: Vec<bool> = days.map(|sample| detector.observe(sample).finding.is_some()).collect();
     assert!(found[288..].iter().all(|found| !found), "the batch job is not reported after the first day");
 }
 
 #[test]
-fn an_outlier_that_wavers_around_the_bound_is_one_finding() {
+fn an_outlier_that_fluctuates_around_the_threshold_is_one_finding() {
     let value = |index: u64| match index {
         1000..1020 => [101.5, 103.0, 101.5],
         _ => [101.0, 100.0, 99.0],
     };
-    let samples = (0..1020).map(|index| at(index, value(index)[(index % 3) as usize]));
+    let samples = (0..1020).map(|index| sample_at(index, value(index)[(index % 3) as usize]));
     // All samples have the same timestamp, so there is no time-of-day history, and the first outlier needs a
     // second one (OUTLIER-8).
-    let samples = samples.map(|sample| Sample { at: UnixMillis::new(0), ..sample });
-    assert_eq!(found("outlier", samples), (1001..1020).collect::<Vec<_>>());
+    let samples = samples.map(|sample| SeriesSample { at: UnixMillis::new(0), ..sample });
+    assert_eq!(finding_indexes("outlier", samples), (1001..1020).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_brief_outlier_is_found_with_its_second_value_unless_it_is_far_away() {
+fn a_short_outlier_needs_a_second_value_unless_it_is_extreme() {
     // The usual distance is 1, so the threshold is 2.
     let table: [(&str, u64, &[f64], &[usize]); 8] = [
         ("one value", 10, &[105.0], &[]),
@@ -170,31 +180,31 @@ fn a_brief_outlier_is_found_with_its_second_value_unless_it_is_far_away() {
     for (what, seconds, values, expected) in table {
         let usual = |count| [101.0, 100.0, 99.0].into_iter().cycle().take(count);
         let values = usual(1000).chain(values.iter().copied()).chain(usual(10));
-        let samples = values.zip(0..).map(|(value, index)| Sample {
+        let samples = values.zip(0..).map(|(value, index)| SeriesSample {
             at: UnixMillis::new(1000 * seconds * index),
             value: number(value),
         });
-        assert_eq!(found("outlier", samples), expected, "{what}");
+        assert_eq!(finding_indexes("outlier", samples), expected, "{what}");
     }
 }
 
 #[test]
 fn one_rare_event_is_not_an_outlier_and_several_at_once_are() {
     let events = |index| if index == 1000 { 4.0 } else { f64::from(u8::from(index % 97 == 50)) };
-    assert_eq!(found("outlier", (0..2000).map(|index| at(index, events(index)))), [1000]);
+    assert_eq!(finding_indexes("outlier", (0..2000).map(|index| sample_at(index, events(index)))), [1000]);
 }
 
 #[test]
-fn a_higher_sensitivity_finds_what_a_lower_one_does_and_more() {
-    let finds = |mut detector: Detector| {
-        let samples = disturbed(CleanSeries::HeavyTailed, 15, 6000, 6010, 30.0);
-        let found = samples.map(|sample| detector.look(sample).finding.is_some());
+fn a_higher_sensitivity_produces_more_findings() {
+    let finds = |mut detector: SeriesDetector| {
+        let samples = series_with_offset(CleanSeries::HeavyTailed, 15, 6000, 6010, 30.0);
+        let found = samples.map(|sample| detector.observe(sample).finding.is_some());
         found.filter(|found| *found).count()
     };
-    type Of = fn(Sensitivity) -> Detector;
-    let of: [Of; 2] = [
-        |sensitivity| Detector::Incidents(Box::new(Incidents::new(sensitivity))),
-        |sensitivity| Detector::Outlier(Box::new(Outlier::new(sensitivity))),
+    type DetectorConstructor = fn(Sensitivity) -> SeriesDetector;
+    let of: [DetectorConstructor; 2] = [
+        |sensitivity| SeriesDetector::Incidents(Box::new(Incidents::new(sensitivity))),
+        |sensitivity| SeriesDetector::Outlier(Box::new(Outlier::new(sensitivity))),
     ];
     for detector in of {
         let [low, normal, high] =
@@ -205,26 +215,26 @@ fn a_higher_sensitivity_finds_what_a_lower_one_does_and_more() {
 
 #[test]
 fn holt_finds_a_spike_and_follows_a_slope() {
-    assert_eq!(found("holt", disturbed(CleanSeries::Noisy, 4, 7000, 7001, 200.0)), [7000]);
-    let slope = (0..2000).map(|n| at(n, 3.0 * f64::from(u32::try_from(n).expect("small"))));
-    assert_eq!(found("holt", slope), [0_usize; 0]);
+    assert_eq!(finding_indexes("holt", series_with_offset(CleanSeries::Noisy, 4, 7000, 7001, 200.0)), [7000]);
+    let slope = (0..2000).map(|n| sample_at(n, 3.0 * f64::from(u32::try_from(n).expect("small"))));
+    assert_eq!(finding_indexes("holt", slope), [0_usize; 0]);
 }
 
 #[test]
-fn a_value_past_the_range_is_found_once_for_as_long_as_it_stays() {
-    let alarms = found("range", disturbed(CleanSeries::Daily, 5, 4000, 4500, 500.0));
+fn a_value_outside_the_earlier_range_is_reported_immediately() {
+    let alarms = finding_indexes("range", series_with_offset(CleanSeries::Daily, 5, 4000, 4500, 500.0));
     assert_eq!(alarms.first(), Some(&4000));
-    let inside = found("range", disturbed(CleanSeries::Daily, 5, 4000, 4500, 0.0));
+    let inside = finding_indexes("range", series_with_offset(CleanSeries::Daily, 5, 4000, 4500, 0.0));
     assert_eq!(inside, [0_usize; 0]);
 }
 
 #[test]
-fn a_level_that_moves_is_found_with_the_time_when_it_did_and_a_spike_is_not() {
+fn a_level_shift_is_reported_with_its_start_time_and_a_spike_is_ignored() {
     for (kind, by) in [(CleanSeries::Constant, 5.0), (CleanSeries::Noisy, 25.0), (CleanSeries::Daily, -80.0)]
     {
         let mut shift = LevelShift::new();
-        let verdicts: Vec<Verdict> =
-            disturbed(kind, 6, 5000, u64::MAX, by).map(|sample| shift.look(sample)).collect();
+        let verdicts: Vec<DetectorVerdict> =
+            series_with_offset(kind, 6, 5000, u64::MAX, by).map(|sample| shift.observe(sample)).collect();
         let (index, finding) = verdicts
             .iter()
             .enumerate()
@@ -232,24 +242,27 @@ fn a_level_that_moves_is_found_with_the_time_when_it_did_and_a_spike_is_not() {
             .expect("the shift is found");
         assert!((5000..5100).contains(&index), "{kind:?} at {index}");
         // Noise may have started the cumulative sum slightly earlier.
-        assert!((4990..=5000).any(|index| finding.since == at(index, 0.0).at), "{kind:?} {finding:?}");
-        let Seen::Shift { from, to } = finding.seen else { panic!("{finding:?}") };
+        assert!((4990..=5000).any(|index| finding.since == sample_at(index, 0.0).at), "{kind:?} {finding:?}");
+        let Anomaly::Shift { from, to } = finding.seen else { panic!("{finding:?}") };
         assert!((to - from - by).abs() < 30.0, "{kind:?} {from} {to}");
     }
-    assert_eq!(found("level-shift", disturbed(CleanSeries::Noisy, 6, 5000, 5010, 500.0)), [0_usize; 0]);
+    assert_eq!(
+        finding_indexes("level-shift", series_with_offset(CleanSeries::Noisy, 6, 5000, 5010, 500.0)),
+        [0_usize; 0]
+    );
 }
 
 /// A piecewise constant error ratio: the end minute and the ratio of each phase.
-type Steps = &'static [(u64, f64)];
+type ErrorRatioPhases = &'static [(u64, f64)];
 
 /// Feeds one sample per minute. Returns the factor and the long window, in hours, of the finding for the last
 /// sample.
-fn burn(steps: Steps) -> Option<(f64, f64)> {
+fn final_burn_finding(steps: ErrorRatioPhases) -> Option<(f64, f64)> {
     let mut detector = BurnRate::new(number(0.999)).expect("the objective is valid");
-    let (mut minute, mut last) = (0, Verdict::QUIET);
+    let (mut minute, mut last) = (0, DetectorVerdict::QUIET);
     for (until, share) in steps {
         while minute < *until {
-            last = detector.look(Sample {
+            last = detector.observe(SeriesSample {
                 at: UnixMillis::new(1_700_000_000_000 + 60_000 * minute),
                 value: number(*share),
             });
@@ -257,20 +270,20 @@ fn burn(steps: Steps) -> Option<(f64, f64)> {
         }
     }
     last.finding.map(|finding| match finding.seen {
-        Seen::Burning { allowed, hours, .. } => (allowed, hours),
-        Seen::Novel { .. }
-        | Seen::Surprise { .. }
-        | Seen::Outside { .. }
-        | Seen::Shift { .. }
-        | Seen::Near { .. }
-        | Seen::Stalled { .. } => panic!("{finding:?}"),
+        Anomaly::Burning { allowed, hours, .. } => (allowed, hours),
+        Anomaly::Novel { .. }
+        | Anomaly::Surprise { .. }
+        | Anomaly::Outside { .. }
+        | Anomaly::Shift { .. }
+        | Anomaly::Near { .. }
+        | Anomaly::Stalled { .. } => panic!("{finding:?}"),
     })
 }
 
 #[test]
-fn a_budget_burns_by_the_pair_of_windows_that_both_show_it() {
+fn a_burn_rate_finding_needs_both_windows_of_a_pair() {
     const DAY: u64 = 24 * 60;
-    let table: [(Steps, Option<(f64, f64)>); 7] = [
+    let table: [(ErrorRatioPhases, Option<(f64, f64)>); 7] = [
         (&[(DAY, 0.0)], None),
         // Twenty times the budget for 75 minutes.
         (&[(DAY, 0.0), (DAY + 75, 0.020)], Some((14.4, 1.0))),
@@ -285,7 +298,7 @@ fn a_budget_burns_by_the_pair_of_windows_that_both_show_it() {
         (&[(4 * DAY, 0.0015)], Some((1.0, 72.0))),
     ];
     for (steps, expected) in table {
-        assert_eq!(burn(steps), expected, "{steps:?}");
+        assert_eq!(final_burn_finding(steps), expected, "{steps:?}");
     }
     for objective in [-0.5, 0.0, 1.0, 1.5] {
         assert!(BurnRate::new(number(objective)).is_err(), "{objective}");
@@ -295,52 +308,56 @@ fn a_budget_burns_by_the_pair_of_windows_that_both_show_it() {
 #[test]
 fn a_filling_disk_is_found_four_hours_before_it_is_full() {
     // The value rises by 0.1 every five minutes, or 1.2 per hour, and reaches the limit at sample 1000.
-    let mut limit = Limit::new(number(100.0), SOON);
-    let fill = |n: u64| at(n, 0.1 * f64::from(u32::try_from(n).expect("small")));
-    let first = (0..1000).find_map(|n| limit.look(fill(n)).finding.map(|finding| (n, finding)));
+    let mut limit = LimitForecast::new(number(100.0), DEFAULT_HORIZON);
+    let fill = |n: u64| sample_at(n, 0.1 * f64::from(u32::try_from(n).expect("small")));
+    let first = (0..1000).find_map(|n| limit.observe(fill(n)).finding.map(|finding| (n, finding)));
     let (index, finding) = first.expect("the disk fills up");
     assert_eq!(index, 1000 - 48);
-    let Seen::Near { hours, .. } = finding.seen else { panic!("{finding:?}") };
+    let Anomaly::Near { hours, .. } = finding.seen else { panic!("{finding:?}") };
     assert!((hours - 4.0).abs() < 0.01, "{hours}");
     assert!(finding.to_string().ends_with("reaches 100 in 4.0 h"), "{finding}");
 
-    let mut limit = Limit::new(number(100.0), SOON);
-    let draining = (0..990).map(|n| at(n, 99.0 - 0.1 * f64::from(u32::try_from(n).expect("small"))));
-    assert!(draining.map(|sample| limit.look(sample)).all(|verdict| verdict.finding.is_none()));
+    let mut limit = LimitForecast::new(number(100.0), DEFAULT_HORIZON);
+    let draining = (0..990).map(|n| sample_at(n, 99.0 - 0.1 * f64::from(u32::try_from(n).expect("small"))));
+    assert!(draining.map(|sample| limit.observe(sample)).all(|verdict| verdict.finding.is_none()));
 }
 
 #[test]
 fn a_queue_is_stalled_when_work_waits_and_nothing_is_completed() {
     let mut stall = Stall::new();
     let minute =
-        |n: u64, done: i64| Sample { at: UnixMillis::new(60_000 * n), value: Quantity::from_i64(done) };
+        |n: u64, done: i64| SeriesSample { at: UnixMillis::new(60_000 * n), value: Quantity::from_i64(done) };
     for n in 0..100 {
         let done = i64::try_from(n / 2).expect("small");
-        assert_eq!(stall.look(minute(n, done), Backlog::Waiting).finding, None);
+        assert_eq!(stall.observe(minute(n, done), BacklogState::Waiting).finding, None);
     }
     let idle = stall.clone();
     // The last completion was at minute 98 and the usual interval is two minutes, so six minutes without one
     // are a finding.
     let finds = |stall: &mut Stall, backlog| -> Vec<u64> {
-        let found = |n: &u64| stall.look(minute(*n, 49), backlog).finding.is_some();
+        let found = |n: &u64| stall.observe(minute(*n, 49), backlog).finding.is_some();
         (100..110).filter(found).collect()
     };
-    assert_eq!(finds(&mut stall, Backlog::Waiting), [104, 105, 106, 107, 108, 109]);
-    assert_eq!(finds(&mut idle.clone(), Backlog::Empty), [0_u64; 0]);
+    assert_eq!(finds(&mut stall, BacklogState::Waiting), [104, 105, 106, 107, 108, 109]);
+    assert_eq!(finds(&mut idle.clone(), BacklogState::Empty), [0_u64; 0]);
 }
 
 #[test]
-fn no_state_exceeds_its_bound_and_every_score_is_a_share() {
+fn state_size_is_bounded_and_scores_are_between_0_and_1() {
     for (name, mut detector) in detectors() {
-        let hard =
-            Clean::new(CleanSeries::Noisy, 9).take(3000).zip(0..).map(|(sample, index): (Sample, i64)| {
+        let hard = CleanSamples::new(CleanSeries::Noisy, 9).take(3000).zip(0..).map(
+            |(sample, index): (SeriesSample, i64)| {
                 // Values that jump across many orders of magnitude, up to the limits of a quantity.
                 let factor = 10_i64.pow(u32::try_from(index % 18).expect("small"));
-                Sample { value: sample.value.times(if index % 2 == 0 { factor } else { -factor }), ..sample }
-            });
-        let wide = Clean::new(CleanSeries::Trending, 9).take(2000);
+                SeriesSample {
+                    value: sample.value.times(if index % 2 == 0 { factor } else { -factor }),
+                    ..sample
+                }
+            },
+        );
+        let wide = CleanSamples::new(CleanSeries::Trending, 9).take(2000);
         for sample in hard.chain(wide) {
-            let score = detector.look(sample).score;
+            let score = detector.observe(sample).score;
             assert!((0.0..=1.0).contains(&score), "{name} {score}");
         }
         let bytes = borsh::to_vec(&detector).expect("the state contains no NaN").len();
@@ -349,26 +366,26 @@ fn no_state_exceeds_its_bound_and_every_score_is_a_share() {
 }
 
 #[test]
-fn a_state_that_is_stored_goes_on_as_if_it_had_not_been() {
+fn a_restored_detector_behaves_like_the_original() {
     for (name, mut whole) in detectors() {
         let mut resumed = whole.clone();
-        for (sample, index) in disturbed(CleanSeries::Daily, 7, 900, 950, 70.0).take(1500).zip(0..) {
+        for (sample, index) in series_with_offset(CleanSeries::Daily, 7, 900, 950, 70.0).take(1500).zip(0..) {
             if index % 100 == 0 {
                 let bytes = borsh::to_vec(&resumed).expect("the state contains no NaN");
                 resumed = borsh::from_slice(&bytes).expect("the encoded state decodes");
             }
-            assert_eq!(whole.look(sample), resumed.look(sample), "{name} at {index}");
+            assert_eq!(whole.observe(sample), resumed.observe(sample), "{name} at {index}");
         }
     }
 }
 
 /// Returns a digest of all scores and of the final state, over every kind of series.
-fn digest(before: &Detector) -> Digest {
+fn digest(before: &SeriesDetector) -> Digest {
     let mut hasher = Hasher::default();
     for kind in CleanSeries::ALL {
         let mut detector = before.clone();
-        for sample in disturbed(kind, 11, 6000, 6100, 60.0) {
-            hasher.update(&detector.look(sample).score.to_bits().to_le_bytes());
+        for sample in series_with_offset(kind, 11, 6000, 6100, 60.0) {
+            hasher.update(&detector.observe(sample).score.to_bits().to_le_bytes());
         }
         hasher.update(&borsh::to_vec(&detector).expect("the state contains no NaN"));
     }

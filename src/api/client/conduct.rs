@@ -7,10 +7,12 @@
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-use super::{Handed, OperatorClient, OperatorClientError, StatusPart, agreed, post, words};
+use super::{
+    OperatorClient, OperatorClientError, StatusPart, SubmitResponse, error_messages, find_agreed, post,
+};
 use crate::status::StatusSnapshot;
 use quorate_documents::root::VerifiedRoot;
-use quorate_knowledge::conduct::{Overview, VerifiedCase};
+use quorate_knowledge::conduct::{ConductOverview, VerifiedCase};
 use quorate_types::{Envelope, KeyId, ReplicaIndex};
 
 impl OperatorClient {
@@ -29,10 +31,10 @@ impl OperatorClient {
     pub async fn conduct(
         &self,
         root: &VerifiedRoot,
-        is_awaited: impl Fn(&Overview) -> bool,
-        progress: impl FnMut(&str, &Handed),
-    ) -> Result<(Option<Overview>, Vec<StatusSnapshot>), OperatorClientError> {
-        self.conduct_in(StatusPart::Whole, root, is_awaited, progress).await
+        is_awaited: impl Fn(&ConductOverview) -> bool,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<(Option<ConductOverview>, Vec<StatusSnapshot>), OperatorClientError> {
+        self.fetch_conduct(StatusPart::Whole, root, is_awaited, progress).await
     }
 
     /// Works like [`Self::conduct`], but reads only the [summary](StatusSnapshot::summary) of each status.
@@ -42,34 +44,34 @@ impl OperatorClient {
     pub async fn conduct_summary(
         &self,
         root: &VerifiedRoot,
-        is_awaited: impl Fn(&Overview) -> bool,
-        progress: impl FnMut(&str, &Handed),
-    ) -> Result<(Option<Overview>, Vec<StatusSnapshot>), OperatorClientError> {
-        self.conduct_in(StatusPart::Summary, root, is_awaited, progress).await
+        is_awaited: impl Fn(&ConductOverview) -> bool,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<(Option<ConductOverview>, Vec<StatusSnapshot>), OperatorClientError> {
+        self.fetch_conduct(StatusPart::Summary, root, is_awaited, progress).await
     }
 
-    async fn conduct_in(
+    async fn fetch_conduct(
         &self,
         part: StatusPart,
         root: &VerifiedRoot,
-        is_awaited: impl Fn(&Overview) -> bool,
-        mut progress: impl FnMut(&str, &Handed),
-    ) -> Result<(Option<Overview>, Vec<StatusSnapshot>), OperatorClientError> {
-        let (needed, mut found) = (self.enough(root), None);
-        let mut answers = self.ask_status(part);
+        is_awaited: impl Fn(&ConductOverview) -> bool,
+        mut progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<(Option<ConductOverview>, Vec<StatusSnapshot>), OperatorClientError> {
+        let (needed, mut found) = (self.agreement_threshold(root), None);
+        let mut answers = self.poll_status(part);
         while answers.next(&mut progress).await {
-            let said = answers.read(|status| Some(status.clone()));
-            let overviews = said.iter().map(|said| said.conduct.as_ref());
+            let output = answers.read(|status| Some(status.clone()));
+            let overviews = output.iter().map(|output| output.conduct.as_ref());
             let overviews: Vec<_> = overviews.filter(|overview| overview.is_none_or(&is_awaited)).collect();
-            let overview = agreed(&overviews, needed).map(|(overview, _)| overview.cloned());
-            let have_all_answered = answers.latest.len() == self.given();
-            let is_hopeless = said.len() + answers.open(said.len()) < needed;
-            found = overview.or(found.map(|(earlier, _)| earlier)).map(|overview| (overview, said));
+            let overview = find_agreed(&overviews, needed).map(|(overview, _)| overview.cloned());
+            let have_all_answered = answers.latest.len() == self.replica_count();
+            let is_hopeless = output.len() + answers.pending_count(output.len()) < needed;
+            found = overview.or(found.map(|(earlier, _)| earlier)).map(|overview| (overview, output));
             if is_hopeless || found.is_some() && have_all_answered {
                 break;
             }
         }
-        found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+        found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
     /// Fetches the conduct overview from replicas that have already processed the request with this counter
@@ -81,18 +83,18 @@ impl OperatorClient {
         &self,
         root: &VerifiedRoot,
         (key, counter): (KeyId, u64),
-        mut progress: impl FnMut(&str, &Handed),
-    ) -> Result<Overview, OperatorClientError> {
-        let needed = self.enough(root);
-        let mut answers = self.ask_status(StatusPart::Summary);
+        mut progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ConductOverview, OperatorClientError> {
+        let needed = self.agreement_threshold(root);
+        let mut answers = self.poll_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let said = answers
+            let output = answers
                 .read(|status| (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?));
-            if let Some((overview, _)) = agreed(&said, needed) {
+            if let Some((overview, _)) = find_agreed(&output, needed) {
                 return Ok(overview.clone());
             }
         }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
     /// Fetches the conduct case of a replica, once f + 1 replicas have signed the same case.
@@ -103,20 +105,20 @@ impl OperatorClient {
         &self,
         replica: ReplicaIndex,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &Handed),
+        mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<VerifiedCase, OperatorClientError> {
         let needed = root.committee().size().one_honest();
-        let mut answers = self.ask(&format!("/v1/replicas/{replica}/case"), 0);
+        let mut answers = self.poll(&format!("/v1/replicas/{replica}/case"), 0);
         while answers.next(&mut progress).await {
-            let said = answers.read(|answer| Some(answer.body.to_vec()));
-            if let Some(case) = VerifiedCase::gather(said.iter().map(Vec::as_slice), root.committee()) {
+            let output = answers.read(|answer| Some(answer.body.to_vec()));
+            if let Some(case) = VerifiedCase::gather(output.iter().map(Vec::as_slice), root.committee()) {
                 return Ok(case);
             }
-            if said.len() + answers.open(said.len()) < needed {
+            if output.len() + answers.pending_count(output.len()) < needed {
                 break;
             }
         }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
     /// Submits a standby root to all replicas.
@@ -127,20 +129,23 @@ impl OperatorClient {
     pub async fn submit_standby(
         &self,
         root: &Envelope,
-        mut progress: impl FnMut(&str, &Handed),
+        mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(), OperatorClientError> {
         let mut handed = BTreeMap::new();
         for (place, url) in self.replicas.iter().enumerate() {
-            let answer = post(&self.client, &self.edges[place], url, "roots", root.to_json()).await;
-            let said = answer.err().unwrap_or(Handed::Taken);
-            progress(url, &said);
-            handed.insert(place, said);
+            let answer = post(&self.client, &self.breakers[place], url, "roots", root.to_json()).await;
+            let output = answer.err().unwrap_or(SubmitResponse::Taken);
+            progress(url, &output);
+            handed.insert(place, output);
         }
-        let any = |is_it: fn(&Handed) -> bool| handed.values().any(is_it);
-        match (any(|said| matches!(said, Handed::Taken)), any(|said| matches!(said, Handed::Refused(_)))) {
+        let any = |is_it: fn(&SubmitResponse) -> bool| handed.values().any(is_it);
+        match (
+            any(|output| matches!(output, SubmitResponse::Taken)),
+            any(|output| matches!(output, SubmitResponse::Refused(_))),
+        ) {
             (true, _) => Ok(()),
-            (false, true) => Err(OperatorClientError::Refused(words(&handed, |_| true))),
-            (false, false) => Err(OperatorClientError::Unanswered(words(&handed, |_| true))),
+            (false, true) => Err(OperatorClientError::Refused(error_messages(&handed, |_| true))),
+            (false, false) => Err(OperatorClientError::Unanswered(error_messages(&handed, |_| true))),
         }
     }
 }

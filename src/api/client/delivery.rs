@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{
-    ANSWER_BYTES, ANSWER_TIMEOUT, Committed, Handed, OperatorClient, OperatorClientError, PAUSE,
-    WAIT_SECONDS, agreed, get, hand, words,
+    CommittedRequest, MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError, POLL_INTERVAL,
+    RESPONSE_TIMEOUT, SubmitResponse, WAIT_SECONDS, error_messages, find_agreed, get, submit,
 };
-use crate::{Outcome, RequestOutcome};
+use crate::{RequestEffect, RequestOutcome};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{
-    edges::SharedEdge,
-    http::client::{Bounds, HttpClient},
+    dependencies::SharedCircuitBreaker,
+    http::client::{HttpClient, ResponseLimits},
 };
 use quorate_types::{Digest, Envelope};
 
@@ -29,110 +29,114 @@ impl OperatorClient {
         envelope: &Envelope,
         digest: Digest,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &Handed),
-    ) -> Result<Committed, OperatorClientError> {
-        let enough = self.enough(root);
-        let (tell, mut heard) = mpsc::channel(self.given().max(1));
+        mut progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<CommittedRequest, OperatorClientError> {
+        let enough = self.agreement_threshold(root);
+        let (tell, mut received) = mpsc::channel(self.replica_count().max(1));
         let mut tasks = JoinSet::new();
         for (place, url) in self.replicas.iter().enumerate() {
-            let edge = self.edges[place].clone();
-            let delivery = Delivery { client: self.client.clone(), edge, url: url.clone(), digest };
+            let edge = self.breakers[place].clone();
+            let delivery = RequestDelivery { client: self.client.clone(), edge, url: url.clone(), digest };
             tasks.spawn(delivery.run(place, envelope.to_json(), tell.clone()));
         }
         drop(tell);
-        let mut handed: BTreeMap<usize, Handed> = BTreeMap::new();
+        let mut handed: BTreeMap<usize, SubmitResponse> = BTreeMap::new();
         let mut outcomes: BTreeMap<usize, RequestOutcome> = BTreeMap::new();
-        while let Ok(Some((place, said))) = tokio::time::timeout_at(self.deadline, heard.recv()).await {
-            match said {
-                Said::Handed(said) if handed.get(&place) == Some(&said) => {}
-                Said::Handed(said) => {
-                    progress(&self.replicas[place], &said);
-                    handed.insert(place, said);
+        while let Ok(Some((place, output))) = tokio::time::timeout_at(self.deadline, received.recv()).await {
+            match output {
+                DeliveryUpdate::Submitted(output) if handed.get(&place) == Some(&output) => {}
+                DeliveryUpdate::Submitted(output) => {
+                    progress(&self.replicas[place], &output);
+                    handed.insert(place, output);
                 }
-                Said::Outcome(outcome) => drop(outcomes.insert(place, outcome)),
+                DeliveryUpdate::Outcome(outcome) => drop(outcomes.insert(place, outcome)),
             }
-            let told: Vec<RequestOutcome> = outcomes.values().cloned().collect();
-            if let Some((outcome, said_by)) = agreed(&told, enough) {
-                return believed(outcome, said_by);
+            let reported: Vec<RequestOutcome> = outcomes.values().cloned().collect();
+            if let Some((outcome, output_by)) = find_agreed(&reported, enough) {
+                return outcome_to_result(outcome, output_by);
             }
-            if told.len() == self.given()
-                && let Some(known) = of_one_effect(&told, enough)
+            if reported.len() == self.replica_count()
+                && let Some(known) = agree_on_effect(&reported, enough)
             {
                 return known;
             }
-            let refusals = words(&handed, |said| matches!(said, Handed::Refused(_)));
-            let refused = handed.values().filter(|said| matches!(said, Handed::Refused(_))).count();
-            if self.given() - refused < enough {
+            let refusals = error_messages(&handed, |output| matches!(output, SubmitResponse::Refused(_)));
+            let refused =
+                handed.values().filter(|output| matches!(output, SubmitResponse::Refused(_))).count();
+            if self.replica_count() - refused < enough {
                 return Err(OperatorClientError::Refused(refusals));
             }
         }
-        let told: Vec<RequestOutcome> = outcomes.into_values().collect();
-        if let Some(known) = of_one_effect(&told, enough) {
+        let reported: Vec<RequestOutcome> = outcomes.into_values().collect();
+        if let Some(known) = agree_on_effect(&reported, enough) {
             return known;
         }
-        let taken = handed.values().filter(|said| **said == Handed::Taken).count();
-        let said = words(&handed, |_| true);
+        let taken = handed.values().filter(|output| **output == SubmitResponse::Taken).count();
+        let output = error_messages(&handed, |_| true);
         if taken == 0 {
-            return Err(OperatorClientError::Unanswered(said));
+            return Err(OperatorClientError::Unanswered(output));
         }
-        Err(OperatorClientError::NotCommitted { taken, given: self.given(), said })
+        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: output })
     }
 }
 
 /// The task that delivers one request to one replica.
-struct Delivery {
+struct RequestDelivery {
     client: HttpClient,
-    edge: SharedEdge,
+    edge: SharedCircuitBreaker,
     url: String,
     digest: Digest,
 }
 
-enum Said {
-    Handed(Handed),
+enum DeliveryUpdate {
+    Submitted(SubmitResponse),
     Outcome(RequestOutcome),
 }
 
-impl Delivery {
+impl RequestDelivery {
     /// Submits the request until the replica accepts or rejects it, then polls for its outcome. The caller
     /// aborts the task once it has enough outcomes.
-    async fn run(self, place: usize, body: Vec<u8>, tell: mpsc::Sender<(usize, Said)>) {
+    async fn run(self, place: usize, body: Vec<u8>, tell: mpsc::Sender<(usize, DeliveryUpdate)>) {
         loop {
-            let handed = hand(&self.client, &self.edge, &self.url, "operator-requests", body.clone()).await;
-            let again = matches!(handed, Handed::Unanswered(_));
-            if tell.send((place, Said::Handed(handed))).await.is_err() {
+            let handed = submit(&self.client, &self.edge, &self.url, "operator-requests", body.clone()).await;
+            let again = matches!(handed, SubmitResponse::Unanswered(_));
+            if tell.send((place, DeliveryUpdate::Submitted(handed))).await.is_err() {
                 return;
             }
             if !again {
                 break;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let timeout = ANSWER_TIMEOUT + Duration::from_secs(WAIT_SECONDS);
-        let bounds = Bounds { timeout, body_bytes: ANSWER_BYTES };
+        let timeout = RESPONSE_TIMEOUT + Duration::from_secs(WAIT_SECONDS);
+        let bounds = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
         let address = format!("{}/v1/operator-requests/{}?wait={WAIT_SECONDS}", self.url, self.digest);
         loop {
             let answer = get(&self.client, &self.edge, &self.url, &address, bounds).await;
             let outcome = answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
             if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == self.digest) {
                 // The receiver is dropped once it has enough responses.
-                let _ = tell.send((place, Said::Outcome(outcome))).await;
+                let _ = tell.send((place, DeliveryUpdate::Outcome(outcome))).await;
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn believed(outcome: &RequestOutcome, said_by: usize) -> Result<Committed, OperatorClientError> {
+fn outcome_to_result(
+    outcome: &RequestOutcome,
+    output_by: usize,
+) -> Result<CommittedRequest, OperatorClientError> {
     match &outcome.outcome {
-        Outcome::Committed { heads, .. } => {
-            Ok(Committed { marks: heads.clone(), outcome: outcome.clone(), said_by })
+        RequestEffect::Committed { heads, .. } => {
+            Ok(CommittedRequest { marks: heads.clone(), outcome: outcome.clone(), said_by: output_by })
         }
-        Outcome::OrderedBefore { took_effect: true } => {
-            Ok(Committed { marks: Vec::new(), outcome: outcome.clone(), said_by })
+        RequestEffect::OrderedBefore { took_effect: true } => {
+            Ok(CommittedRequest { marks: Vec::new(), outcome: outcome.clone(), said_by: output_by })
         }
-        Outcome::Refused { why, .. } => Err(OperatorClientError::Refused(vec![why.clone()])),
-        Outcome::OrderedBefore { took_effect: false } => {
+        RequestEffect::Refused { why, .. } => Err(OperatorClientError::Refused(vec![why.clone()])),
+        RequestEffect::OrderedBefore { took_effect: false } => {
             let why = "it was refused earlier, and these replicas no longer store the reason".to_owned();
             Err(OperatorClientError::Refused(vec![why]))
         }
@@ -141,10 +145,13 @@ fn believed(outcome: &RequestOutcome, said_by: usize) -> Result<Committed, Opera
 
 /// Returns a result if enough replicas agree on whether the request took effect. Their outcomes may otherwise
 /// differ, because some replicas no longer have the request's block.
-fn of_one_effect(told: &[RequestOutcome], enough: usize) -> Option<Result<Committed, OperatorClientError>> {
-    let effects: Vec<bool> = told.iter().map(|told| told.outcome.took_effect()).collect();
-    let (took_effect, said_by) = agreed(&effects, enough)?;
-    let one = told.iter().find(|told| told.outcome.took_effect() == *took_effect)?;
-    let outcome = Outcome::OrderedBefore { took_effect: *took_effect };
-    Some(believed(&RequestOutcome { height: None, outcome, ..one.clone() }, said_by))
+fn agree_on_effect(
+    reported: &[RequestOutcome],
+    enough: usize,
+) -> Option<Result<CommittedRequest, OperatorClientError>> {
+    let effects: Vec<bool> = reported.iter().map(|reported| reported.outcome.took_effect()).collect();
+    let (took_effect, output_by) = find_agreed(&effects, enough)?;
+    let one = reported.iter().find(|reported| reported.outcome.took_effect() == *took_effect)?;
+    let outcome = RequestEffect::OrderedBefore { took_effect: *took_effect };
+    Some(outcome_to_result(&RequestOutcome { height: None, outcome, ..one.clone() }, output_by))
 }

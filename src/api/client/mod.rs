@@ -15,11 +15,11 @@
 
 mod conduct;
 mod delivery;
-mod paged;
+mod pagination;
 mod roots;
 mod single;
 
-pub use roots::Surroundings;
+pub use roots::ClusterTopology;
 pub use single::{PlanHistory, ReplicaClient, ReplicaClientError};
 
 use std::{
@@ -32,7 +32,7 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
-use self::paged::{Reader, StatusPart};
+use self::pagination::{PageReader, StatusPart};
 use crate::{
     HeadMark, Heads, Plans, RequestOutcome, ServedPolicies,
     status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
@@ -43,32 +43,32 @@ use quorate_documents::{
     plan::Plan,
     root::{Roots, VerifiedRoot},
 };
-use quorate_knowledge::operator_request::Selection;
+use quorate_knowledge::operator_request::TargetSelection;
 use quorate_runtime::{
-    edge::EdgeLimits,
-    edges::SharedEdge,
-    http::client::{Bounds, HttpAnswer, HttpClient, end_attempt},
+    circuit_breaker::CircuitBreakerLimits,
+    dependencies::SharedCircuitBreaker,
+    http::client::{HttpClient, HttpResponse, ResponseLimits, end_attempt},
 };
 use quorate_types::{
     CycleNumber, Digest, Envelope, HeadNumber, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json,
 };
 
 /// The timeout for one response from a replica, in addition to any long-poll wait.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a replica holds a long-poll request before it responds without a result, in seconds.
 const WAIT_SECONDS: u64 = 2;
 /// The delay between two polls of one replica. It prevents a busy loop when the replica responds immediately.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The retry limits for a replica that did not respond or could not accept a request. The backoff is short
 /// because an operator is waiting.
-const LIMITS: EdgeLimits = EdgeLimits {
+const RETRY_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 4,
     first: Millis::new(200),
     longest: Millis::from_secs(2),
     longest_asked: Millis::from_secs(2),
 };
 /// The size limit for one response. Pages, heads, roots and outcomes are all smaller.
-const ANSWER_BYTES: usize = 16 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
 /// A client that sends an operator's queries and requests to several replicas and compares their responses.
 #[derive(Clone, Debug)]
@@ -76,13 +76,13 @@ pub struct OperatorClient {
     client: HttpClient,
     replicas: Arc<[String]>,
     /// One circuit breaker per replica.
-    edges: Arc<[SharedEdge]>,
+    breakers: Arc<[SharedCircuitBreaker]>,
     deadline: Instant,
 }
 
 /// A replica's response to a submitted request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Handed {
+pub enum SubmitResponse {
     /// The replica queued the request, or already has it.
     Taken,
     /// The replica rejected the request with this message.
@@ -122,7 +122,7 @@ pub enum OperatorClientError {
     #[error(
         "{taken} of {given} replicas accepted the request, but it was not committed in time; it may \
          still be committed later{}",
-        others(said)
+        format_other_errors(said)
     )]
     NotCommitted {
         /// The number of replicas that accepted the request.
@@ -145,7 +145,7 @@ impl OperatorClientError {
     }
 }
 
-impl Handed {
+impl SubmitResponse {
     /// Returns whether this is a refusal as in [`OperatorClientError::is_old_counter`].
     #[must_use]
     pub fn is_old_counter(&self) -> bool {
@@ -158,8 +158,12 @@ fn is_old_counter(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
 }
 
-fn others(said: &[String]) -> String {
-    if said.is_empty() { String::new() } else { format!("; other replicas responded: {}", said.join("; ")) }
+fn format_other_errors(output: &[String]) -> String {
+    if output.is_empty() {
+        String::new()
+    } else {
+        format!("; other replicas responded: {}", output.join("; "))
+    }
 }
 
 /// A root that was fetched from the replicas instead of being pinned by the operator.
@@ -173,7 +177,7 @@ pub struct ServedRoot {
 
 /// The operator stops that are currently in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InForce {
+pub struct ActiveStops {
     /// The active stops of each requested target.
     pub stops: BTreeMap<TargetId, Vec<StopStatus>>,
     /// The number of replicas that had returned this result when the client accepted it.
@@ -195,7 +199,7 @@ pub struct AwaitingPlan {
 
 /// A request that took effect.
 #[derive(Clone, Debug)]
-pub struct Committed {
+pub struct CommittedRequest {
     /// The outcome that the replicas reported.
     pub outcome: RequestOutcome,
     /// The first heads that reflect the request.
@@ -211,13 +215,19 @@ impl OperatorClient {
         // Deduplicate, so that a replica that is listed twice counts only once.
         let replicas: BTreeSet<String> =
             replicas.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
-        let edges = replicas.iter().map(|url| SharedEdge::new(url.clone(), LIMITS)).collect();
-        Self { client, replicas: replicas.into_iter().collect(), edges, deadline: Instant::now() + patience }
+        let breakers =
+            replicas.iter().map(|url| SharedCircuitBreaker::new(url.clone(), RETRY_LIMITS)).collect();
+        Self {
+            client,
+            replicas: replicas.into_iter().collect(),
+            breakers,
+            deadline: Instant::now() + patience,
+        }
     }
 
     /// Returns the number of replicas that this client queries.
     #[must_use]
-    pub fn given(&self) -> usize {
+    pub fn replica_count(&self) -> usize {
         self.replicas.len()
     }
 
@@ -229,8 +239,8 @@ impl OperatorClient {
 
     /// Returns the number of replicas that must agree: f+1, so that at least one is honest, or all of them if
     /// fewer were given.
-    fn enough(&self, root: &VerifiedRoot) -> usize {
-        root.committee().size().one_honest().min(self.given())
+    fn agreement_threshold(&self, root: &VerifiedRoot) -> usize {
+        root.committee().size().one_honest().min(self.replica_count())
     }
 
     /// Fetches the root of epoch 1, as served by more than half of the given replicas. Calls `progress` for
@@ -240,51 +250,51 @@ impl OperatorClient {
     /// Returns [`OperatorClientError::Root`] as soon as no root can reach a majority.
     pub async fn root(
         &self,
-        mut progress: impl FnMut(&str, &Handed),
+        mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ServedRoot, OperatorClientError> {
-        let majority = self.given() / 2 + 1;
-        let mut answers = self.ask("/v1/roots/1", 0);
+        let majority = self.replica_count() / 2 + 1;
+        let mut answers = self.poll("/v1/roots/1", 0);
         while answers.next(&mut progress).await {
             let roots = answers.read(|answer| VerifiedRoot::first(&answer.body).ok());
-            if let Some((root, served_by)) = agreed(&roots, majority) {
+            if let Some((root, served_by)) = find_agreed(&roots, majority) {
                 return Ok(ServedRoot { root: root.clone(), served_by });
             }
-            let most = roots.iter().map(|one| times(one, &roots)).max().unwrap_or(0);
-            if most + answers.open(roots.len()) < majority {
+            let most = roots.iter().map(|one| count_equal(one, &roots)).max().unwrap_or(0);
+            if most + answers.pending_count(roots.len()) < majority {
                 break;
             }
         }
-        let troubles = answers.troubles().join("; ");
+        let failures = answers.errors().join("; ");
         let why = format!(
             "no root is served by more than half of the {} replicas given: omit the replicas that no \
              longer exist",
-            self.given()
+            self.replica_count()
         );
-        Err(OperatorClientError::Root(if troubles.is_empty() { why } else { format!("{why} ({troubles})") }))
+        Err(OperatorClientError::Root(if failures.is_empty() { why } else { format!("{why} ({failures})") }))
     }
 
     /// Fetches the active stops of these targets. Calls `progress` for replicas that fail to respond.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] or [`OperatorClientError::UnknownTarget`].
-    pub async fn in_force(
+    pub async fn active_stops(
         &self,
-        targets: &Selection,
+        targets: &TargetSelection,
         root: &VerifiedRoot,
-        progress: impl FnMut(&str, &Handed),
-    ) -> Result<InForce, OperatorClientError> {
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ActiveStops, OperatorClientError> {
         let part = match targets {
-            Selection::All(_) => StatusPart::Targets,
-            Selection::These(names) => StatusPart::Named(Arc::new(names.clone())),
+            TargetSelection::All(_) => StatusPart::Targets,
+            TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
         };
         let stops = |status: &StatusSnapshot| stops_in(status, targets);
-        let (stops, said_by) = self.agree(self.ask_status(part), root, progress, stops).await?;
-        if let Selection::These(names) = targets
+        let (stops, output_by) = self.await_agreement(self.poll_status(part), root, progress, stops).await?;
+        if let TargetSelection::These(names) = targets
             && let Some(unknown) = names.iter().find(|name| !stops.contains_key(*name))
         {
             return Err(OperatorClientError::UnknownTarget(unknown.clone()));
         }
-        Ok(InForce { stops, said_by })
+        Ok(ActiveStops { stops, said_by: output_by })
     }
 
     /// Fetches the agent keys that are bound to each target.
@@ -294,22 +304,22 @@ impl OperatorClient {
     pub async fn agents(
         &self,
         root: &VerifiedRoot,
-        progress: impl FnMut(&str, &Handed),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<BTreeMap<TargetId, Vec<KeyId>>, OperatorClientError> {
         let agents = |status: &StatusSnapshot| {
             status.targets.iter().map(|line| (line.target.clone(), line.agents.clone())).collect()
         };
-        Ok(self.agree(self.ask_status(StatusPart::Targets), root, progress, agents).await?.0)
+        Ok(self.await_agreement(self.poll_status(StatusPart::Targets), root, progress, agents).await?.0)
     }
 
     /// Fetches the plans that await approval. Calls `progress` for replicas that fail to respond.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
-    pub async fn awaiting(
+    pub async fn awaiting_plans(
         &self,
         root: &VerifiedRoot,
-        progress: impl FnMut(&str, &Handed),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<Vec<AwaitingPlan>, OperatorClientError> {
         let awaiting = |status: &StatusSnapshot| {
             let awaiting =
@@ -326,7 +336,7 @@ impl OperatorClient {
             awaiting.sort_by(|one, other| one.target.cmp(&other.target));
             awaiting
         };
-        Ok(self.agree(self.ask_status(StatusPart::Targets), root, progress, awaiting).await?.0)
+        Ok(self.await_agreement(self.poll_status(StatusPart::Targets), root, progress, awaiting).await?.0)
     }
 
     /// Fetches a plan that awaits approval. One replica's response is enough, because the plan's certificate
@@ -341,7 +351,7 @@ impl OperatorClient {
     ) -> Result<Certified<Plan>, OperatorClientError> {
         let AwaitingPlan { target, seq, plan, .. } = awaiting;
         let before = seq.number().saturating_sub(1);
-        let mut answers = self.ask(&format!("/v1/plans?target={target}&after={before}"), 0);
+        let mut answers = self.poll(&format!("/v1/plans?target={target}&after={before}"), 0);
         while answers.next(|_, _| {}).await {
             let served = answers.read(|answer| Some(plans_in(answer, roots)));
             if let Some(found) = served.into_iter().flatten().find(|served| served.digest() == *plan) {
@@ -362,48 +372,51 @@ impl OperatorClient {
         &self,
         key: KeyId,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &Handed),
+        mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(u64, UnixMillis), OperatorClientError> {
         let size = root.committee().size();
-        let (needed, enough) = (size.quorum().min(self.given()), self.enough(root));
-        let mut answers = self.ask_status(StatusPart::Summary);
+        let (needed, enough) = (size.quorum().min(self.replica_count()), self.agreement_threshold(root));
+        let mut answers = self.poll_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let said: Vec<&StatusSnapshot> = answers.read(Some);
-            if said.len() >= needed || (said.len() >= enough && answers.open(said.len()) == 0) {
-                let mut counters: Vec<u64> =
-                    said.iter().map(|said| said.counters.get(&key).copied().unwrap_or_default()).collect();
-                let mut times: Vec<UnixMillis> = said.iter().map(|said| said.agreed_time_ms).collect();
+            let output: Vec<&StatusSnapshot> = answers.read(Some);
+            if output.len() >= needed || (output.len() >= enough && answers.pending_count(output.len()) == 0)
+            {
+                let mut counters: Vec<u64> = output
+                    .iter()
+                    .map(|output| output.counters.get(&key).copied().unwrap_or_default())
+                    .collect();
+                let mut times: Vec<UnixMillis> = output.iter().map(|output| output.agreed_time_ms).collect();
                 counters.sort_unstable_by(|one, other| other.cmp(one));
                 times.sort_unstable_by(|one, other| other.cmp(one));
                 return Ok((counters[enough - 1], times[enough - 1]));
             }
-            if said.len() + answers.open(said.len()) < enough {
+            if output.len() + answers.pending_count(output.len()) < enough {
                 break;
             }
         }
-        Err(OperatorClientError::NoAgreement { needed: enough, troubles: answers.troubles() })
+        Err(OperatorClientError::NoAgreement { needed: enough, troubles: answers.errors() })
     }
 
     /// Waits until enough replicas agree on the `part` of their responses. Returns that part and the number
     /// of replicas that agree.
-    async fn agree<A, T: Clone + PartialEq>(
+    async fn await_agreement<A, T: Clone + PartialEq>(
         &self,
-        mut answers: Answers<A>,
+        mut answers: ReplicaResponses<A>,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &Handed),
+        mut progress: impl FnMut(&str, &SubmitResponse),
         part: impl Fn(&A) -> T,
     ) -> Result<(T, usize), OperatorClientError> {
-        let needed = self.enough(root);
+        let needed = self.agreement_threshold(root);
         while answers.next(&mut progress).await {
-            let said = answers.read(|answer| Some(part(answer)));
-            if let Some((part, said_by)) = agreed(&said, needed) {
-                return Ok((part.clone(), said_by));
+            let output = answers.read(|answer| Some(part(answer)));
+            if let Some((part, output_by)) = find_agreed(&output, needed) {
+                return Ok((part.clone(), output_by));
             }
-            if said.len() + answers.open(said.len()) < needed {
+            if output.len() + answers.pending_count(output.len()) < needed {
                 break;
             }
         }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
     /// Waits until enough replicas return the same policies and pending signatures, and `is_awaited` accepts
@@ -415,17 +428,17 @@ impl OperatorClient {
         &self,
         root: &VerifiedRoot,
         is_awaited: impl Fn(&ServedPolicies) -> bool,
-        mut progress: impl FnMut(&str, &Handed),
+        mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ServedPolicies, OperatorClientError> {
-        let needed = self.enough(root);
-        let mut answers = self.ask_with(Reader::policies);
+        let needed = self.agreement_threshold(root);
+        let mut answers = self.poll_with(PageReader::policies);
         while answers.next(&mut progress).await {
-            let said = answers.read(|served| is_awaited(served).then_some(served));
-            if let Some((served, _)) = agreed(&said, needed) {
+            let output = answers.read(|served| is_awaited(served).then_some(served));
+            if let Some((served, _)) = find_agreed(&output, needed) {
                 return Ok(ServedPolicies::clone(served));
             }
         }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
     /// Waits for one certified head per shard that is at least as new as the one in `marks`. If `marks` is
@@ -460,7 +473,7 @@ impl OperatorClient {
         root: &VerifiedRoot,
         may_not_exist: bool,
     ) -> Result<Option<Certified<Head>>, OperatorClientError> {
-        let mut answers = self.ask(&format!("/v1/heads?shard={}", mark.shard), 0);
+        let mut answers = self.poll(&format!("/v1/heads?shard={}", mark.shard), 0);
         let is_awaited = |head: &Certified<Head>| {
             head.document().shard == mark.shard && head.document().number >= mark.number
         };
@@ -468,7 +481,7 @@ impl OperatorClient {
             let served = answers.read(|answer| Some(heads_in(answer, root).into_iter().find(is_awaited)));
             let answered = served.len();
             let head = served.into_iter().flatten().next();
-            if head.is_some() || may_not_exist && answered >= self.enough(root) {
+            if head.is_some() || may_not_exist && answered >= self.agreement_threshold(root) {
                 return Ok(head);
             }
         }
@@ -476,58 +489,60 @@ impl OperatorClient {
     }
 
     /// Polls `path` on every replica, each in an independent task.
-    fn ask(&self, path: &str, wait_seconds: u64) -> Answers {
-        let bounds =
-            Bounds { timeout: ANSWER_TIMEOUT + Duration::from_secs(wait_seconds), body_bytes: ANSWER_BYTES };
+    fn poll(&self, path: &str, wait_seconds: u64) -> ReplicaResponses {
+        let bounds = ResponseLimits {
+            timeout: RESPONSE_TIMEOUT + Duration::from_secs(wait_seconds),
+            body_bytes: MAX_RESPONSE_BYTES,
+        };
         let path: Arc<str> = path.into();
-        self.ask_with(move |reader| {
+        self.poll_with(move |reader| {
             let path = Arc::clone(&path);
             async move { reader.get(&path, bounds).await }
         })
     }
 
-    /// Polls every replica like [`Self::ask`], for a result that may need several requests.
-    fn ask_with<T: Send + 'static, F: Future<Output = Result<T, Handed>> + Send>(
+    /// Polls every replica like [`Self::poll`], for a result that may need several requests.
+    fn poll_with<T: Send + 'static, F: Future<Output = Result<T, SubmitResponse>> + Send>(
         &self,
-        read: impl Fn(Reader) -> F + Clone + Send + 'static,
-    ) -> Answers<T> {
-        let (tell, heard) = mpsc::channel(self.given().max(1));
+        read: impl Fn(PageReader) -> F + Clone + Send + 'static,
+    ) -> ReplicaResponses<T> {
+        let (tell, receiver) = mpsc::channel(self.replica_count().max(1));
         let mut tasks = JoinSet::new();
         for (place, url) in self.replicas.iter().enumerate() {
-            let (client, edge, url) = (self.client.clone(), self.edges[place].clone(), url.clone());
+            let (client, edge, url) = (self.client.clone(), self.breakers[place].clone(), url.clone());
             let (read, tell) = (read.clone(), tell.clone());
             tasks.spawn(async move {
                 loop {
-                    let answer = read(Reader::new(client.clone(), edge.clone(), url.clone()));
+                    let answer = read(PageReader::new(client.clone(), edge.clone(), url.clone()));
                     if tell.send((place, answer.await)).await.is_err() {
                         break;
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             });
         }
         let (replicas, deadline) = (Arc::clone(&self.replicas), self.deadline);
-        Answers { _tasks: tasks, heard, latest: BTreeMap::new(), replicas, deadline }
+        ReplicaResponses { _tasks: tasks, receiver, latest: BTreeMap::new(), replicas, deadline }
     }
 }
 
 /// The latest response of each replica to one query. Dropping it stops the polling.
-struct Answers<A = HttpAnswer> {
+struct ReplicaResponses<A = HttpResponse> {
     _tasks: JoinSet<()>,
-    heard: mpsc::Receiver<(usize, Result<A, Handed>)>,
-    latest: BTreeMap<usize, Result<A, Handed>>,
+    receiver: mpsc::Receiver<(usize, Result<A, SubmitResponse>)>,
+    latest: BTreeMap<usize, Result<A, SubmitResponse>>,
     replicas: Arc<[String]>,
     deadline: Instant,
 }
 
-impl<A> Answers<A> {
+impl<A> ReplicaResponses<A> {
     /// Waits for the next response or error from any replica. Returns `false` at the deadline. Calls
     /// `progress` when a replica starts to fail.
-    async fn next(&mut self, mut progress: impl FnMut(&str, &Handed)) -> bool {
-        let heard = tokio::time::timeout_at(self.deadline, self.heard.recv()).await;
-        let Ok(Some((place, answer))) = heard else { return false };
-        if let (Err(trouble), None | Some(Ok(_))) = (&answer, self.latest.get(&place)) {
-            progress(&self.replicas[place], trouble);
+    async fn next(&mut self, mut progress: impl FnMut(&str, &SubmitResponse)) -> bool {
+        let received = tokio::time::timeout_at(self.deadline, self.receiver.recv()).await;
+        let Ok(Some((place, answer))) = received else { return false };
+        if let (Err(failure), None | Some(Ok(_))) = (&answer, self.latest.get(&place)) {
+            progress(&self.replicas[place], failure);
         }
         self.latest.insert(place, answer);
         true
@@ -535,49 +550,55 @@ impl<A> Answers<A> {
 
     /// Applies `read` to each replica's latest successful response, and returns the results that are `Some`.
     fn read<'a, T>(&'a self, read: impl Fn(&'a A) -> Option<T>) -> Vec<T> {
-        self.latest.values().filter_map(|said| read(said.as_ref().ok()?)).collect()
+        self.latest.values().filter_map(|output| read(output.as_ref().ok()?)).collect()
     }
 
     /// Returns the number of replicas that may still respond. `read` is the number of usable responses so
     /// far.
-    fn open(&self, read: usize) -> usize {
-        let answered =
-            self.latest.values().filter(|said| !matches!(said, Err(Handed::Unanswered(_)))).count();
+    fn pending_count(&self, read: usize) -> usize {
+        let answered = self
+            .latest
+            .values()
+            .filter(|output| !matches!(output, Err(SubmitResponse::Unanswered(_))))
+            .count();
         debug_assert!(read <= answered, "the usable responses are a subset of all responses");
         self.replicas.len() - answered
     }
 
-    fn troubles(&self) -> Vec<String> {
-        let troubles = self.latest.values().filter_map(|said| match said {
-            Err(Handed::Refused(why) | Handed::Unanswered(why)) => Some(why.clone()),
-            Err(Handed::Taken) | Ok(_) => None,
+    fn errors(&self) -> Vec<String> {
+        let failures = self.latest.values().filter_map(|output| match output {
+            Err(SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why)) => Some(why.clone()),
+            Err(SubmitResponse::Taken) | Ok(_) => None,
         });
-        distinct(troubles.collect())
+        distinct(failures.collect())
     }
 }
 
 /// Returns a value that occurs at least `enough` times, and its count.
-fn agreed<T: PartialEq>(said: &[T], enough: usize) -> Option<(&T, usize)> {
-    said.iter().map(|one| (one, times(one, said))).find(|(_, times)| *times >= enough)
+fn find_agreed<T: PartialEq>(output: &[T], enough: usize) -> Option<(&T, usize)> {
+    output.iter().map(|one| (one, count_equal(one, output))).find(|(_, times)| *times >= enough)
 }
 
-fn times<T: PartialEq>(one: &T, said: &[T]) -> usize {
-    said.iter().filter(|other| *other == one).count()
+fn count_equal<T: PartialEq>(one: &T, output: &[T]) -> usize {
+    output.iter().filter(|other| *other == one).count()
 }
 
-fn words(handed: &BTreeMap<usize, Handed>, wanted: impl Fn(&Handed) -> bool) -> Vec<String> {
-    let words = handed.values().filter(|said| wanted(said)).filter_map(|said| match said {
-        Handed::Taken => None,
-        Handed::Refused(why) | Handed::Unanswered(why) => Some(why.clone()),
+fn error_messages(
+    handed: &BTreeMap<usize, SubmitResponse>,
+    wanted: impl Fn(&SubmitResponse) -> bool,
+) -> Vec<String> {
+    let words = handed.values().filter(|output| wanted(output)).filter_map(|output| match output {
+        SubmitResponse::Taken => None,
+        SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why) => Some(why.clone()),
     });
     distinct(words.collect())
 }
 
 /// Returns the stops of the selected targets.
-fn stops_in(status: &StatusSnapshot, targets: &Selection) -> BTreeMap<TargetId, Vec<StopStatus>> {
+fn stops_in(status: &StatusSnapshot, targets: &TargetSelection) -> BTreeMap<TargetId, Vec<StopStatus>> {
     let wanted = |target: &TargetId| match targets {
-        Selection::All(_) => true,
-        Selection::These(names) => names.contains(target),
+        TargetSelection::All(_) => true,
+        TargetSelection::These(names) => names.contains(target),
     };
     let lines = status.targets.iter().filter(|line| wanted(&line.target));
     lines.map(|line| (line.target.clone(), line.stopped_by.clone())).collect()
@@ -585,74 +606,80 @@ fn stops_in(status: &StatusSnapshot, targets: &Selection) -> BTreeMap<TargetId, 
 
 async fn get(
     client: &HttpClient,
-    edge: &SharedEdge,
+    edge: &SharedCircuitBreaker,
     url: &str,
     address: &str,
-    bounds: Bounds,
-) -> Result<HttpAnswer, Handed> {
+    bounds: ResponseLimits,
+) -> Result<HttpResponse, SubmitResponse> {
     let attempt = edge.ready().await;
     let answer = client.get(address, bounds).await;
     end_attempt(attempt, &answer);
     match answer {
         Ok(answer) if answer.status.is_success() => Ok(answer),
-        Ok(answer) => Err(failed(url, &answer)),
-        Err(error) => Err(Handed::Unanswered(error.to_string())),
+        Ok(answer) => Err(classify_error(url, &answer)),
+        Err(error) => Err(SubmitResponse::Unanswered(error.to_string())),
     }
 }
 
 /// Classifies an error response. A 4xx status is permanent, except for 408 and 429. Everything else is
 /// retried.
-fn failed(url: &str, answer: &HttpAnswer) -> Handed {
-    let words = words_of(answer);
+fn classify_error(url: &str, answer: &HttpResponse) -> SubmitResponse {
+    let words = error_message(answer);
     let passes = matches!(answer.status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
     if answer.status.is_client_error() && !passes {
-        Handed::Refused(words)
+        SubmitResponse::Refused(words)
     } else {
-        Handed::Unanswered(format!("{url}: {words}"))
+        SubmitResponse::Unanswered(format!("{url}: {words}"))
     }
 }
 
-async fn hand(client: &HttpClient, edge: &SharedEdge, url: &str, what: &str, body: Vec<u8>) -> Handed {
-    post(client, edge, url, what, body).await.map_or_else(|said| said, |_| Handed::Taken)
+async fn submit(
+    client: &HttpClient,
+    edge: &SharedCircuitBreaker,
+    url: &str,
+    what: &str,
+    body: Vec<u8>,
+) -> SubmitResponse {
+    post(client, edge, url, what, body).await.map_or_else(|output| output, |_| SubmitResponse::Taken)
 }
 
 /// Posts `body` to `/v1/{what}`, and returns the response if the replica accepted it.
 async fn post(
     client: &HttpClient,
-    edge: &SharedEdge,
+    edge: &SharedCircuitBreaker,
     url: &str,
     what: &str,
     body: Vec<u8>,
-) -> Result<HttpAnswer, Handed> {
-    let bounds = Bounds { timeout: ANSWER_TIMEOUT, body_bytes: ANSWER_BYTES };
+) -> Result<HttpResponse, SubmitResponse> {
+    let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
     let address = format!("{url}/v1/{what}");
     let attempt = edge.ready().await;
     let answer = client.post(&address, "application/json", body, bounds).await;
     end_attempt(attempt, &answer);
     match answer {
         Ok(answer) if answer.status.is_success() => Ok(answer),
-        Ok(answer) => Err(failed(url, &answer)),
-        Err(error) => Err(Handed::Unanswered(error.to_string())),
+        Ok(answer) => Err(classify_error(url, &answer)),
+        Err(error) => Err(SubmitResponse::Unanswered(error.to_string())),
     }
 }
 
 /// Returns the error message in a response's body, or else its HTTP status.
-fn words_of(answer: &HttpAnswer) -> String {
+fn error_message(answer: &HttpResponse) -> String {
     #[derive(Deserialize)]
-    struct Told {
+    struct ErrorResponseBody {
         error: String,
     }
-    let told = serde_json::from_slice::<Told>(&answer.body);
-    told.map_or_else(|_| answer.status.to_string(), |told| told.error)
+    let reported = serde_json::from_slice::<ErrorResponseBody>(&answer.body);
+    reported.map_or_else(|_| answer.status.to_string(), |reported| reported.error)
 }
 
-fn heads_in(answer: &HttpAnswer, root: &VerifiedRoot) -> Vec<Certified<Head>> {
+fn heads_in(answer: &HttpResponse, root: &VerifiedRoot) -> Vec<Certified<Head>> {
     let Ok(Heads { heads }) = from_strict_json(&answer.body) else { return Vec::new() };
     let verified = heads.into_iter().map(|head| Certified::verify_envelope(head, root.committee()));
     verified.filter_map(Result::ok).collect()
 }
 
-fn plans_in(answer: &HttpAnswer, roots: &Roots) -> Vec<Certified<Plan>> {
+fn plans_in(answer: &HttpResponse, roots: &Roots) -> Vec<Certified<Plan>> {
     let Ok(Plans { plans }) = from_strict_json(&answer.body) else { return Vec::new() };
     let verified = |plan: Envelope| Certified::verify_of_any(&plan.to_json(), roots.committees());
     plans.into_iter().map(verified).filter_map(Result::ok).collect()
@@ -663,6 +690,32 @@ fn distinct(mut words: Vec<String>) -> Vec<String> {
     words.sort_unstable();
     words.dedup();
     words
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl OperatorClient {
+    #[must_use]
+    pub fn given(&self) -> usize {
+        self.replica_count()
+    }
+
+    pub async fn in_force(
+        &self,
+        targets: &TargetSelection,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ActiveStops, OperatorClientError> {
+        self.active_stops(targets, root, progress).await
+    }
+
+    pub async fn awaiting(
+        &self,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<Vec<AwaitingPlan>, OperatorClientError> {
+        self.awaiting_plans(root, progress).await
+    }
 }
 
 #[cfg(test)]

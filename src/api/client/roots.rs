@@ -5,19 +5,22 @@
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Handed, OperatorClient, OperatorClientError, StatusPart, agreed, post, times, words};
+use super::{
+    OperatorClient, OperatorClientError, StatusPart, SubmitResponse, count_equal, error_messages,
+    find_agreed, post,
+};
 use crate::{
     OutdatedAgents,
     status::{PeerStatus, StatusSnapshot},
 };
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_knowledge::log::refusal::RootRefusal;
-use quorate_runtime::http::client::HttpAnswer;
+use quorate_runtime::http::client::HttpResponse;
 use quorate_types::{Digest, Envelope, TargetId};
 
 /// The peer addresses and agent contacts that the replicas report.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings {
+pub struct ClusterTopology {
     /// The most commonly reported peer address of each replica, by replica index. An entry is empty if no
     /// replica reports an address.
     pub addresses: Vec<String>,
@@ -29,18 +32,20 @@ impl OperatorClient {
     /// Returns the chain of roots from `pinned` to the newest root that more than half of the given replicas
     /// serve.
     pub async fn roots_after(&self, pinned: VerifiedRoot) -> Roots {
-        let (majority, mut roots) = (self.given() / 2 + 1, Roots::new(pinned));
+        let (majority, mut roots) = (self.replica_count() / 2 + 1, Roots::new(pinned));
         loop {
             let newest = roots.newest();
             let next = newest.committee().epoch().next();
-            let mut answers = self.ask(&format!("/v1/roots/{next}"), 0);
+            let mut answers = self.poll(&format!("/v1/roots/{next}"), 0);
             let mut found = None;
             while found.is_none() && answers.next(|_, _| {}).await {
-                let read = |answer: &HttpAnswer| VerifiedRoot::following(newest.before(), &answer.body).ok();
+                let read = |answer: &HttpResponse| {
+                    VerifiedRoot::following(newest.as_predecessor(), &answer.body).ok()
+                };
                 let served = answers.read(read);
-                found = agreed(&served, majority).map(|(root, _)| root.clone());
-                let most = served.iter().map(|one| times(one, &served)).max().unwrap_or(0);
-                if most + answers.open(served.len()) < majority {
+                found = find_agreed(&served, majority).map(|(root, _)| root.clone());
+                let most = served.iter().map(|one| count_equal(one, &served)).max().unwrap_or(0);
+                if most + answers.pending_count(served.len()) < majority {
                     break;
                 }
             }
@@ -65,7 +70,7 @@ impl OperatorClient {
         &self,
         before: &VerifiedRoot,
         root: &VerifiedRoot,
-        progress: impl FnMut(&str, &Handed),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
         self.post_root("roots", before, root, progress).await
     }
@@ -78,7 +83,7 @@ impl OperatorClient {
         &self,
         before: &VerifiedRoot,
         root: &VerifiedRoot,
-        progress: impl FnMut(&str, &Handed),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
         self.post_root("roots?force=true", before, root, progress).await
     }
@@ -88,64 +93,66 @@ impl OperatorClient {
         route: &str,
         before: &VerifiedRoot,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &Handed),
+        mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
-        let (majority, mut handed) = (self.given() / 2 + 1, BTreeMap::new());
+        let (majority, mut handed) = (self.replica_count() / 2 + 1, BTreeMap::new());
         let (mut signed, mut is_queued) = (root.clone(), false);
         // At most two rounds. A replica that cannot submit the root to consensus until others have accepted
         // it adds its signature in the first round.
         for _ in 0..2 {
             for (place, url) in self.replicas.iter().enumerate() {
                 let body = signed.envelope().to_json();
-                let said = match post(&self.client, &self.edges[place], url, route, body).await {
+                let output = match post(&self.client, &self.breakers[place], url, route, body).await {
                     Ok(answer) => {
-                        let (is_ordered, more) = read(&answer, before, &signed);
+                        let (is_ordered, more) = parse_root_response(&answer, before, &signed);
                         is_queued |= is_ordered;
                         signed = more.unwrap_or(signed);
-                        Handed::Taken
+                        SubmitResponse::Taken
                     }
-                    Err(said) => said,
+                    Err(output) => output,
                 };
-                if handed.get(&place) != Some(&said) {
-                    progress(url, &said);
+                if handed.get(&place) != Some(&output) {
+                    progress(url, &output);
                 }
-                handed.insert(place, said);
+                handed.insert(place, output);
             }
-            let have_all_refused = handed.values().all(|said| matches!(said, Handed::Refused(_)));
+            let have_all_refused = handed.values().all(|output| matches!(output, SubmitResponse::Refused(_)));
             if is_queued || have_all_refused {
                 break;
             }
         }
-        let count = |of: fn(&Handed) -> bool| handed.values().filter(|said| of(said)).count();
-        let (taken, refused) =
-            (count(|said| matches!(said, Handed::Taken)), count(|said| matches!(said, Handed::Refused(_))));
+        let count = |of: fn(&SubmitResponse) -> bool| handed.values().filter(|output| of(output)).count();
+        let (taken, refused) = (
+            count(|output| matches!(output, SubmitResponse::Taken)),
+            count(|output| matches!(output, SubmitResponse::Refused(_))),
+        );
         if !is_queued {
-            let mut said = words(&handed, |_| true);
+            let mut output = error_messages(&handed, |_| true);
             let (got, needed) = (signed.accepted_by(before.committee()), before.committee().size().quorum());
-            said.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
+            output.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
             return Err(if refused > 0 {
-                OperatorClientError::Refused(said)
+                OperatorClientError::Refused(output)
             } else {
-                OperatorClientError::Unanswered(said)
+                OperatorClientError::Unanswered(output)
             });
         }
-        let mut answers = self.ask(&format!("/v1/roots/{}", root.committee().epoch()), 0);
+        let mut answers = self.poll(&format!("/v1/roots/{}", root.committee().epoch()), 0);
         while answers.next(|_, _| {}).await {
-            let is_it = |answer: &HttpAnswer| {
+            let is_it = |answer: &HttpResponse| {
                 let served = Envelope::from_json(&answer.body).ok()?;
                 (Digest::of(served.unverified_body()) == root.committee().root()).then_some(())
             };
             let served_by = answers.read(is_it).len();
             // Replicas that have left the committee no longer respond, so the root may never reach a majority
             // of the given replicas.
-            let all_that_answer =
-                answers.latest.len() == self.given() && served_by + answers.open(served_by) == self.given();
-            if served_by >= majority || all_that_answer && served_by >= self.enough(before) {
+            let all_that_answer = answers.latest.len() == self.replica_count()
+                && served_by + answers.pending_count(served_by) == self.replica_count();
+            if served_by >= majority || all_that_answer && served_by >= self.agreement_threshold(before) {
                 return Ok(served_by);
             }
         }
-        let said = words(&handed, |_| true);
-        Err(OperatorClientError::NotCommitted { taken, given: self.given(), said })
+        let output = error_messages(&handed, |_| true);
+        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: output })
     }
 
     /// Returns the active agents that do not support this rules version, merged from all replicas that
@@ -154,8 +161,8 @@ impl OperatorClient {
     /// The result is `complete` if the responses of a quorum are complete, because every quorum includes a
     /// replica that a working agent polls.
     pub async fn outdated_agents(&self, root: &VerifiedRoot, rules: u32) -> OutdatedAgents {
-        let mut answers = self.ask(&format!("/v1/outdated-agents?rules={rules}"), 0);
-        while answers.latest.len() < self.given() && answers.next(|_, _| {}).await {}
+        let mut answers = self.poll(&format!("/v1/outdated-agents?rules={rules}"), 0);
+        while answers.latest.len() < self.replica_count() && answers.next(|_, _| {}).await {}
         let all: Vec<OutdatedAgents> = answers.read(|answer| serde_json::from_slice(&answer.body).ok());
         let targets: BTreeSet<&TargetId> = all.iter().flat_map(|one| &one.targets).collect();
         OutdatedAgents {
@@ -167,50 +174,70 @@ impl OperatorClient {
     }
 
     /// Fetches the replicas' peer addresses, and the targets whose agent has not contacted any replica.
-    pub async fn surroundings(
+    pub async fn topology(
         &self,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &Handed),
-    ) -> Surroundings {
+        mut progress: impl FnMut(&str, &SubmitResponse),
+    ) -> ClusterTopology {
         let size = root.committee().size().replicas();
-        let mut answers = self.ask_status(StatusPart::Targets);
+        let mut answers = self.poll_status(StatusPart::Targets);
         let mut addresses = vec![String::new(); size];
         let mut has_agent = BTreeMap::new();
         while answers.next(&mut progress).await {
-            let said: Vec<&StatusSnapshot> = answers.read(Some);
-            for line in said.iter().flat_map(|said| &said.targets) {
+            let output: Vec<&StatusSnapshot> = answers.read(Some);
+            for line in output.iter().flat_map(|output| &output.targets) {
                 *has_agent.entry(line.target.clone()).or_insert(false) |= line.agent_asked_ms.is_some();
             }
-            let peers: Vec<_> = said.iter().flat_map(|said| &said.peers).collect();
+            let peers: Vec<_> = output.iter().flat_map(|output| &output.peers).collect();
             for (place, address) in root.committee().replicas().zip(&mut addresses) {
                 let of_place =
                     |peer: &&&PeerStatus| peer.replica == place.to_string() && !peer.address.is_empty();
                 let named: Vec<String> =
                     peers.iter().filter(of_place).map(|peer| peer.address.clone()).collect();
-                if let Some(most) = named.iter().max_by_key(|one| times(*one, &named)) {
+                if let Some(most) = named.iter().max_by_key(|one| count_equal(*one, &named)) {
                     address.clone_from(most);
                 }
             }
-            if answers.open(said.len()) == 0 || said.len() > 1 && addresses.iter().all(|it| !it.is_empty()) {
+            if answers.pending_count(output.len()) == 0
+                || output.len() > 1 && addresses.iter().all(|it| !it.is_empty())
+            {
                 break;
             }
         }
         let unheard = has_agent.into_iter().filter(|(_, has_agent)| !has_agent).map(|(target, _)| target);
-        Surroundings { addresses, unheard: unheard.collect() }
+        ClusterTopology { addresses, unheard: unheard.collect() }
     }
 }
 
 /// Parses a replica's response to a submitted root. Returns whether the replica queued the root for
 /// consensus, and the returned root if it has more replica signatures than `next`.
-fn read(answer: &HttpAnswer, before: &VerifiedRoot, next: &VerifiedRoot) -> (bool, Option<VerifiedRoot>) {
+fn parse_root_response(
+    answer: &HttpResponse,
+    before: &VerifiedRoot,
+    next: &VerifiedRoot,
+) -> (bool, Option<VerifiedRoot>) {
     #[derive(Deserialize)]
-    struct Answer {
+    struct SubmitRootResponse {
         status: String,
         envelope: Option<Envelope>,
     }
-    let Ok(Answer { status, envelope }) = serde_json::from_slice(&answer.body) else { return (false, None) };
-    let signed = envelope.and_then(|it| VerifiedRoot::following(before.before(), &it.to_json()).ok());
+    let Ok(SubmitRootResponse { status, envelope }) = serde_json::from_slice(&answer.body) else {
+        return (false, None);
+    };
+    let signed = envelope.and_then(|it| VerifiedRoot::following(before.as_predecessor(), &it.to_json()).ok());
     let more = |root: &VerifiedRoot| root.accepted_by(before.committee());
     let is_it = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
     (status != "accepted", signed.filter(|signed| is_it(signed) && more(signed) > more(next)))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl OperatorClient {
+    pub async fn surroundings(
+        &self,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> ClusterTopology {
+        self.topology(root, progress).await
+    }
 }

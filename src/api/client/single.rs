@@ -7,7 +7,7 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::paged::WHOLE_FLEET;
+use super::pagination::WHOLE_FLEET;
 use crate::{Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
@@ -16,7 +16,7 @@ use quorate_documents::{
 use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
 use quorate_knowledge::evidence::MAX_EVIDENCE_DOCUMENT_BYTES;
 use quorate_plan::MAX_BUNDLE_BYTES;
-use quorate_runtime::http::client::{Bounds, HttpClient, HttpError};
+use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
 use quorate_types::{CycleNumber, Digest, Envelope, Epoch, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
 
 /// The request timeout. An operator is waiting for the response, so a slower replica counts as down.
@@ -92,17 +92,20 @@ impl ReplicaClient {
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
         // The status of a large fleet takes seconds. A small request first detects a replica that is down within the usual timeout.
         // Any response will do, because earlier releases lack this route.
-        let probe = Bounds { timeout: TIMEOUT, body_bytes: super::ANSWER_BYTES };
+        let probe = ResponseLimits { timeout: TIMEOUT, body_bytes: super::MAX_RESPONSE_BYTES };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
         self.status_within(WHOLE_FLEET).await
     }
 
     /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
     pub async fn status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
-        self.status_within(Bounds { timeout: TIMEOUT, body_bytes: STATUS_BYTES }).await
+        self.status_within(ResponseLimits { timeout: TIMEOUT, body_bytes: STATUS_BYTES }).await
     }
 
-    async fn status_within<T: DeserializeOwned>(&self, bounds: Bounds) -> Result<T, ReplicaClientError> {
+    async fn status_within<T: DeserializeOwned>(
+        &self,
+        bounds: ResponseLimits,
+    ) -> Result<T, ReplicaClientError> {
         let path = "/v1/status";
         let body = self.fetch(path, bounds, 200).await?;
         serde_json::from_slice(&body)
@@ -111,7 +114,7 @@ impl ReplicaClient {
 
     /// Fetches the newest head of every shard.
     pub async fn heads(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
-        let Heads { heads } = self.json("/v1/heads", super::ANSWER_BYTES, UNEXPECTED).await?;
+        let Heads { heads } = self.json("/v1/heads", super::MAX_RESPONSE_BYTES, UNEXPECTED).await?;
         Ok(heads)
     }
 
@@ -184,10 +187,10 @@ impl ReplicaClient {
     pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         #[derive(Deserialize)]
         struct AdviceList {
-            advice: Vec<OfPolicy>,
+            advice: Vec<PolicyAdviceEntry>,
         }
         #[derive(Deserialize)]
-        struct OfPolicy {
+        struct PolicyAdviceEntry {
             envelope: Envelope,
         }
         let limit = (MAX_POLICIES + MAX_INSTANCES) * ADVICE_BYTES;
@@ -235,14 +238,14 @@ impl ReplicaClient {
 
     /// Fetches the raw body at `path`, which may have at most `body_bytes` bytes.
     pub async fn get(&self, path: &str, body_bytes: usize) -> Result<Vec<u8>, ReplicaClientError> {
-        self.fetch(path, Bounds { timeout: TIMEOUT, body_bytes }, 300).await
+        self.fetch(path, ResponseLimits { timeout: TIMEOUT, body_bytes }, 300).await
     }
 
     /// Sends the request. An error quotes the first `quoted_chars` characters of the response.
     async fn fetch(
         &self,
         path: &str,
-        bounds: Bounds,
+        bounds: ResponseLimits,
         quoted_chars: usize,
     ) -> Result<Vec<u8>, ReplicaClientError> {
         let address = format!("{}{path}", self.url);

@@ -16,7 +16,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use super::{Handed, OperatorClient, OperatorClientError};
+use super::{OperatorClient, OperatorClientError, SubmitResponse};
 use crate::{
     HeadMark, ServedPolicies,
     pages::PoliciesPage,
@@ -25,18 +25,18 @@ use crate::{
 };
 use quorate_documents::{
     fixtures::{
-        certified_head, committee, head, next_root, operator_keys, owner_keys, root, seal, target,
+        certified_head, committee, head, next_root, operator_keys, owner_keys, root, signed_envelope, target,
         verified_root,
     },
     head::{Head, Mode},
     root::{ROOT_TYPE, Root, VerifiedRoot},
 };
-use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::{Digest, Envelope, Epoch, HeadNumber, Shard, UnixMillis};
 
 /// Long enough for a heavily loaded machine. Tests that wait for the deadline use a shorter timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn serve(routes: Router) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -64,24 +64,24 @@ fn serving_root(envelope: &[u8]) -> Router {
 }
 
 /// Returns a root that the test cluster does not use, as a malicious replica might serve it.
-fn false_root() -> Vec<u8> {
+fn forged_root() -> Vec<u8> {
     let own = Root { operators: Vec::new(), ..root() };
-    seal(ROOT_TYPE, own.to_bytes(), &owner_keys())
+    signed_envelope(ROOT_TYPE, own.to_bytes(), &owner_keys())
 }
 
 #[tokio::test]
-async fn without_a_pinned_root_one_replica_can_neither_fake_nor_hold_up_it() {
+async fn one_replica_cannot_forge_or_delay_an_unpinned_root() {
     let honest = || serving_root(&verified_root().envelope().to_json());
-    let liar = || serving_root(&false_root());
+    let liar = || serving_root(&forged_root());
     for other in [liar(), silent(), Router::new()] {
-        let client = client(vec![honest(), other, honest(), honest()], PATIENCE).await;
+        let client = client(vec![honest(), other, honest(), honest()], TIMEOUT).await;
         let served = client.root(|_, _| {}).await.expect("three of four serve it");
         assert_eq!(served.root, verified_root());
         assert_eq!(served.served_by, 3, "the root is accepted as soon as more than half serve it");
     }
     // With as many malicious replicas as honest ones, no root has a majority, and the client fails without
     // waiting.
-    let client = client(vec![honest(), liar(), honest(), liar()], PATIENCE).await;
+    let client = client(vec![honest(), liar(), honest(), liar()], TIMEOUT).await;
     let refused = client.root(|_, _| {}).await.expect_err("two against two");
     assert!(refused.to_string().contains("--root"), "{refused}");
 }
@@ -93,7 +93,10 @@ fn stop() -> OperatorRequest {
         epoch: Epoch::new(1),
         counter: 7,
         expires_at: UnixMillis::new(4_000_000_000_000),
-        request: OperatorAction::Stop { targets: Selection::These([target()].into()), mode: StopMode::Hold },
+        request: OperatorAction::Stop {
+            targets: TargetSelection::These([target()].into()),
+            mode: StopMode::Hold,
+        },
     }
 }
 
@@ -123,16 +126,16 @@ fn replica(taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static, numbe
     Router::new().route("/v1/operator-requests", take).route("/v1/operator-requests/{digest}", end)
 }
 
-async fn deliver(client: &OperatorClient) -> (Result<u64, OperatorClientError>, Vec<Handed>) {
+async fn deliver(client: &OperatorClient) -> (Result<u64, OperatorClientError>, Vec<SubmitResponse>) {
     let (envelope, digest) = envelope();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let delivered =
-        client.deliver(&envelope, digest, &verified_root(), |_, said| heard.push(said.clone())).await;
-    (delivered.map(|committed| committed.marks[0].number.number()), heard)
+        client.deliver(&envelope, digest, &verified_root(), |_, output| received.push(output.clone())).await;
+    (delivered.map(|committed| committed.marks[0].number.number()), received)
 }
 
 #[tokio::test]
-async fn a_request_is_handed_again_to_those_that_were_busy() {
+async fn a_request_is_retried_on_busy_replicas() {
     let asked = Arc::new(AtomicUsize::new(0));
     let busy = || {
         let asked = Arc::clone(&asked);
@@ -144,15 +147,18 @@ async fn a_request_is_handed_again_to_those_that_were_busy() {
             Some(12),
         )
     };
-    let client = client(vec![busy(), busy(), silent(), silent()], PATIENCE).await;
-    let (delivered, heard) = deliver(&client).await;
+    let client = client(vec![busy(), busy(), silent(), silent()], TIMEOUT).await;
+    let (delivered, received) = deliver(&client).await;
     assert_eq!(delivered.expect("two of four replicas are enough"), 12);
     assert!(asked.load(Ordering::Relaxed) >= 8, "each replica was retried until it accepted");
-    assert!(heard.contains(&Handed::Taken) && heard.iter().any(|said| matches!(said, Handed::Unanswered(_))));
+    assert!(
+        received.contains(&SubmitResponse::Taken)
+            && received.iter().any(|output| matches!(output, SubmitResponse::Unanswered(_)))
+    );
 }
 
 #[tokio::test]
-async fn one_liar_can_neither_fake_nor_refuse_an_end_and_nobody_waits_for_it() {
+async fn one_malicious_replica_cannot_forge_reject_or_delay_an_outcome() {
     let honest = || replica(|| StatusCode::ACCEPTED, Some(12));
     let liars = [
         replica(|| StatusCode::ACCEPTED, Some(13)),
@@ -161,39 +167,39 @@ async fn one_liar_can_neither_fake_nor_refuse_an_end_and_nobody_waits_for_it() {
         silent(),
     ];
     for liar in liars {
-        let client = client(vec![liar, honest(), honest(), honest()], PATIENCE).await;
+        let client = client(vec![liar, honest(), honest(), honest()], TIMEOUT).await;
         assert_eq!(deliver(&client).await.0.expect("three replicas agree"), 12);
     }
     // A request that three replicas reject is rejected, even if a malicious replica accepts it.
     let refuses = || replica(|| StatusCode::CONFLICT, None);
     let takes = replica(|| StatusCode::ACCEPTED, Some(13));
-    let client = client(vec![takes, refuses(), refuses(), refuses()], PATIENCE).await;
+    let client = client(vec![takes, refuses(), refuses(), refuses()], TIMEOUT).await;
     let refused = deliver(&client).await.0.expect_err("three refuse it");
     assert!(matches!(&refused, OperatorClientError::Refused(words) if words == &["it says no"]), "{refused}");
 }
 
 /// Returns a replica that restarted after the request was ordered, and stores only whether it took effect.
-fn forgetful(took_effect: bool) -> Router {
-    let told = move |digest: Digest| {
+fn restarted_replica(took_effect: bool) -> Router {
+    let reported = move |digest: Digest| {
         Json(json!({
             "digest": digest, "operator": "ana", "status": "ordered_before", "took_effect": took_effect,
         }))
     };
-    let take = post(async move || told(envelope().1));
-    let end = get(async move |Path(digest): Path<Digest>| told(digest));
+    let take = post(async move || reported(envelope().1));
+    let end = get(async move |Path(digest): Path<Digest>| reported(digest));
     Router::new().route("/v1/operator-requests", take).route("/v1/operator-requests/{digest}", end)
 }
 
 #[tokio::test]
-async fn a_request_that_was_ordered_before_the_replicas_began_stands_or_not_as_they_say() {
+async fn restarted_replicas_still_confirm_whether_a_request_took_effect() {
     let knows = || replica(|| StatusCode::ACCEPTED, Some(12));
     let (envelope, digest) = envelope();
     let root = verified_root();
     // Two replicas report that it took effect. In the first case a third disagrees. In the second case one of
     // the two still has the block.
     for (replicas, patience) in [
-        (vec![forgetful(true), forgetful(true), silent(), forgetful(false)], PATIENCE),
-        (vec![forgetful(true), knows(), silent(), silent()], Duration::from_secs(3)),
+        (vec![restarted_replica(true), restarted_replica(true), silent(), restarted_replica(false)], TIMEOUT),
+        (vec![restarted_replica(true), knows(), silent(), silent()], Duration::from_secs(3)),
     ] {
         let client = client(replicas, patience).await;
         let delivered = client.deliver(&envelope, digest, &root, |_, _| {}).await;
@@ -204,7 +210,8 @@ async fn a_request_that_was_ordered_before_the_replicas_began_stands_or_not_as_t
             Err(error) => panic!("{error}"),
         }
     }
-    let client = client(vec![forgetful(false), forgetful(false), silent(), knows()], PATIENCE).await;
+    let client =
+        client(vec![restarted_replica(false), restarted_replica(false), silent(), knows()], TIMEOUT).await;
     let refused = client
         .deliver(&envelope, digest, &root, |_, _| {})
         .await
@@ -213,7 +220,7 @@ async fn a_request_that_was_ordered_before_the_replicas_began_stands_or_not_as_t
 }
 
 #[tokio::test]
-async fn a_replica_where_the_key_has_no_more_room_is_asked_again() {
+async fn a_request_is_retried_after_too_many_requests() {
     let asked = Arc::new(AtomicUsize::new(0));
     let full = || {
         let asked = Arc::clone(&asked);
@@ -225,12 +232,12 @@ async fn a_replica_where_the_key_has_no_more_room_is_asked_again() {
             Some(12),
         )
     };
-    let client = client(vec![full(), full(), full(), full()], PATIENCE).await;
+    let client = client(vec![full(), full(), full(), full()], TIMEOUT).await;
     assert_eq!(deliver(&client).await.0.expect("the replicas eventually accept it"), 12);
 }
 
 #[tokio::test]
-async fn what_no_replica_takes_or_commits_is_told_at_the_deadline() {
+async fn an_unaccepted_or_uncommitted_request_fails_at_the_deadline() {
     let busy = || replica(|| StatusCode::SERVICE_UNAVAILABLE, None);
     let short = Duration::from_millis(500);
     let nobody = client(vec![busy(), busy()], short).await;
@@ -239,13 +246,13 @@ async fn what_no_replica_takes_or_commits_is_told_at_the_deadline() {
     let taken = client(vec![replica(|| StatusCode::ACCEPTED, None), busy()], Duration::from_secs(3)).await;
     let error = deliver(&taken).await.0.expect_err("it is never committed");
     assert!(
-        matches!(&error, OperatorClientError::NotCommitted { taken: 1, given: 2, said } if said.len() == 1),
+        matches!(&error, OperatorClientError::NotCommitted { taken: 1, given: 2, said: output } if output.len() == 1),
         "{error}"
     );
 }
 
 #[tokio::test]
-async fn what_is_in_force_is_what_f_plus_one_replicas_say() {
+async fn active_stops_need_f_plus_one_matching_replicas() {
     let stopped = |counters: &[u64]| {
         let mut status = snapshot();
         status.targets[0].stopped_by = counters
@@ -266,17 +273,17 @@ async fn what_is_in_force_is_what_f_plus_one_replicas_say() {
     // stop.
     let replicas =
         vec![serving(stopped(&[u64::MAX])), serving(stopped(&[5])), silent(), serving(stopped(&[5]))];
-    let client = client(replicas, PATIENCE).await;
-    let these = |name| Selection::These([name].into());
-    let in_force = client.in_force(&these(pool.clone()), &verified_root(), |_, _| {}).await;
+    let client = client(replicas, TIMEOUT).await;
+    let these = |name| TargetSelection::These([name].into());
+    let in_force = client.active_stops(&these(pool.clone()), &verified_root(), |_, _| {}).await;
     let in_force = in_force.expect("two of four replicas agree");
     assert_eq!((in_force.said_by, in_force.stops[&pool][0].counter), (2, 5));
-    let unknown = client.in_force(&these(target()), &verified_root(), |_, _| {}).await;
+    let unknown = client.active_stops(&these(target()), &verified_root(), |_, _| {}).await;
     assert!(matches!(unknown, Err(OperatorClientError::UnknownTarget(_))), "{unknown:?}");
 }
 
 #[tokio::test]
-async fn policies_are_believed_of_enough_replicas_once_they_say_what_is_waited_for() {
+async fn policies_are_returned_once_enough_replicas_serve_the_awaited_version() {
     let served = |in_force: &[u8]| {
         let status = PoliciesStatus { in_force: Digest::of(in_force), ..PoliciesStatus::default() };
         ServedPolicies { status, text: String::new() }
@@ -287,10 +294,10 @@ async fn policies_are_believed_of_enough_replicas_once_they_say_what_is_waited_f
     let (new, old) = (served(b"new"), served(b"old"));
     let replicas =
         vec![serving(served(b"a lie")), serving(new.clone()), serving(old.clone()), serving(new.clone())];
-    let client = client(replicas, PATIENCE).await;
-    let changed = |said: &ServedPolicies| said.status.in_force != old.status.in_force;
-    let said = client.policies(&verified_root(), changed, |_, _| {}).await;
-    assert_eq!(said.expect("two of four replicas agree"), new);
+    let client = client(replicas, TIMEOUT).await;
+    let changed = |output: &ServedPolicies| output.status.in_force != old.status.in_force;
+    let output = client.policies(&verified_root(), changed, |_, _| {}).await;
+    assert_eq!(output.expect("two of four replicas agree"), new);
 }
 
 #[tokio::test]
@@ -298,10 +305,11 @@ async fn each_refusal_of_a_root_is_reported_once() {
     let answering =
         |status: StatusCode, body: Value| Router::new().route("/v1/roots", post((status, Json(body))));
     let refusing = || answering(StatusCode::CONFLICT, json!({"error": "an agent is too old"}));
-    let (before, envelope) = (verified_root(), seal(ROOT_TYPE, next_root().to_bytes(), &owner_keys()));
-    let next = VerifiedRoot::following(before.before(), &envelope).expect("it follows");
+    let (before, envelope) =
+        (verified_root(), signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys()));
+    let next = VerifiedRoot::following(before.as_predecessor(), &envelope).expect("it follows");
     for other in [refusing(), answering(StatusCode::OK, json!({"status": "accepted"}))] {
-        let (client, mut reports) = (client(vec![refusing(), other], PATIENCE).await, 0);
+        let (client, mut reports) = (client(vec![refusing(), other], TIMEOUT).await, 0);
         client.submit_root(&before, &next, |_, _| reports += 1).await.expect_err("no replica queues it");
         assert_eq!(reports, 2);
     }
@@ -309,9 +317,10 @@ async fn each_refusal_of_a_root_is_reported_once() {
 
 #[tokio::test]
 async fn the_status_of_an_earlier_release_is_read_even_if_it_exceeds_a_page() {
-    let body = serde_json::to_string(&snapshot()).expect("it is JSON") + &" ".repeat(super::ANSWER_BYTES);
+    let body =
+        serde_json::to_string(&snapshot()).expect("it is JSON") + &" ".repeat(super::MAX_RESPONSE_BYTES);
     let earlier = Router::new().route("/v1/status", get(body));
-    let client = client(vec![earlier], PATIENCE).await;
+    let client = client(vec![earlier], TIMEOUT).await;
     let (_, time) =
         client.counter_and_time(Digest::ZERO, &verified_root(), |_, _| {}).await.expect("it answers");
     assert_eq!(time, snapshot().agreed_time_ms);
@@ -331,7 +340,7 @@ async fn policies_in_pages_agree_with_those_of_an_earlier_release() {
         })
     };
     let earlier = Router::new().route("/v1/policies", get(Json(served.clone())));
-    let client = client(vec![Router::new().route("/v1/policies/text", get(page)), earlier], PATIENCE).await;
+    let client = client(vec![Router::new().route("/v1/policies/text", get(page)), earlier], TIMEOUT).await;
     assert_eq!(client.policies(&verified_root(), |_| true, |_, _| {}).await.expect("both agree"), served);
 }
 
@@ -345,7 +354,7 @@ async fn heads_are_read_one_shard_at_a_time() {
         Json(json!({"heads": Vec::from_iter(head.map(|head| head.envelope().clone()))}))
     };
     let replica = || Router::new().route("/v1/heads", get(heads));
-    let client = client(vec![replica(), silent(), replica()], PATIENCE).await;
+    let client = client(vec![replica(), silent(), replica()], TIMEOUT).await;
     let mark = |shard| HeadMark { shard: Shard::new(shard), number: HeadNumber::new(8) };
     for (marks, expected) in [(vec![mark(0), mark(2)], vec![0, 2]), (vec![], vec![0, 1, 2])] {
         let heads = client.await_heads(&marks, &verified_root()).await.expect("they are served");

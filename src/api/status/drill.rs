@@ -17,15 +17,16 @@ pub struct DrillReport {
     pub ended_for: Option<String>,
     /// The measurements for the five minutes before the drill, or for the part of them in which this replica
     /// was running.
-    pub before: Pace,
+    pub before: DrillMeasurements,
     /// The measurements during the drill.
-    pub during: Pace,
+    pub during: DrillMeasurements,
 }
 
 /// A replica's throughput and latency over one period. A latency is absent if no such event occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Pace {
+#[cfg_attr(feature = "schema", schemars(rename = "Pace"))]
+pub struct DrillMeasurements {
     /// The length of the period.
     pub seconds: u64,
     /// The number of committed commands.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use quorate_documents::root::Operators;
-use quorate_knowledge::conduct::{Overview, ReplicaSummary, listed};
+use quorate_knowledge::conduct::{ConductOverview, ReplicaSummary, comma_separated};
 use quorate_types::{CommitteeSize, Millis, ReplicaIndex, SourceId};
 
 /// The number of additional faults that the committee can tolerate.
@@ -48,7 +48,7 @@ impl Margin {
     pub fn of(
         size: CommitteeSize,
         mut missing: BTreeSet<ReplicaIndex>,
-        conduct: Option<&Overview>,
+        conduct: Option<&ConductOverview>,
         operators: &Operators,
     ) -> Self {
         let replicas = conduct.map_or(&[][..], |conduct| &conduct.replicas);
@@ -59,7 +59,7 @@ impl Margin {
             it.quarantine_left_ms > Millis::ZERO
                 || it.patterns.iter().any(|noted| !noted.pattern.is_passive())
         };
-        let working: BTreeSet<_> = size.places().filter(|replica| !missing.contains(replica)).collect();
+        let working: BTreeSet<_> = size.indices().filter(|replica| !missing.contains(replica)).collect();
         let spare = working.len().checked_sub(size.quorum());
         let mut by_owner: BTreeMap<&str, usize> = BTreeMap::new();
         for owner in working.iter().filter_map(|replica| operators.owner_of(*replica)) {
@@ -89,7 +89,7 @@ impl Margin {
             let lacks =
                 |replica: &ReplicaIndex| lacking.get(replica).is_some_and(|sources| sources.contains(source));
             let seeing: Vec<_> =
-                size.places().filter(|replica| !self.missing.contains(replica) && !lacks(replica)).collect();
+                size.indices().filter(|replica| !self.missing.contains(replica) && !lacks(replica)).collect();
             let spare = seeing.len().checked_sub(size.honest_majority());
             // A negative number means that the quorum is lost.
             self.failures = self.failures.min(spare.and_then(|spare| i64::try_from(spare).ok()).unwrap_or(0));
@@ -115,17 +115,21 @@ impl fmt::Display for Margin {
                 write!(
                     f,
                     "too few replicas receive {} for policies to read it",
-                    listed(&self.unseen_sources)
+                    comma_separated(&self.unseen_sources)
                 )?;
             }
             0 if !self.without_telemetry.is_empty() => {
                 write!(
                     f,
                     "the failure of any one of {} stops the cluster or leaves it without telemetry",
-                    listed(critical_replicas)
+                    comma_separated(critical_replicas)
                 )?;
             }
-            0 => write!(f, "the failure of any one of {} stops the cluster", listed(critical_replicas))?,
+            0 => write!(
+                f,
+                "the failure of any one of {} stops the cluster",
+                comma_separated(critical_replicas)
+            )?,
             1.. => write!(f, "{failures} more may fail")?,
         }
         match liars {
@@ -133,13 +137,13 @@ impl fmt::Display for Margin {
             0.. => write!(f, "; {liars} more may lie")?,
         }
         if !missing.is_empty() {
-            write!(f, "; no votes from {}", listed(missing))?;
+            write!(f, "; no votes from {}", comma_separated(missing))?;
         }
         for (replica, sources) in &self.without_telemetry {
             write!(
                 f,
                 "; {replica} receives no telemetry from {}: add it to the relay's --to",
-                listed(sources)
+                comma_separated(sources)
             )?;
         }
         for (replica, sources) in &self.with_extra_telemetry {
@@ -147,11 +151,11 @@ impl fmt::Display for Margin {
                 f,
                 "; {replica} reports series of {} that the others lack: a client posts only to it, or \
                  the replica is lying",
-                listed(sources)
+                comma_separated(sources)
             )?;
         }
         if *failures > 0 && !critical_owners.is_empty() {
-            write!(f, "; it stops if one of these owners fails: {}", listed(critical_owners))?;
+            write!(f, "; it stops if one of these owners fails: {}", comma_separated(critical_owners))?;
         }
         Ok(())
     }
@@ -166,7 +170,7 @@ mod telemetry_tests {
     #[test]
     fn a_replica_without_telemetry_counts_against_the_margin() {
         let size = CommitteeSize::new(4).expect("a possible size");
-        let replicas: Vec<_> = size.places().collect();
+        let replicas: Vec<_> = size.indices().collect();
         let lacking = [(replicas[3], [SourceId::new("airflow").expect("a valid name")].into())].into();
         let margin =
             Margin { failures: 1, ..Margin::default() }.with_telemetry(size, &lacking, &BTreeMap::new());

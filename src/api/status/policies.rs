@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use quorate_cycle::hindered::{self, BlockedPolicy};
+use quorate_cycle::blocked_policies::{self, BlockedPolicy};
 use quorate_documents::{
     genesis::{Genesis, policies_digest},
     root::Operators,
 };
 use quorate_knowledge::{
-    fold::{Operations, State, owners_needed},
+    fold::{OperatorState, ReplicatedState, owners_needed},
     windows::snapshot::TrackRecord,
 };
 use quorate_plan::PlanningReport;
@@ -53,7 +53,8 @@ pub struct PolicySignatureStatus {
 /// failing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HinderedPolicyStatus {
+#[cfg_attr(feature = "schema", schemars(rename = "HinderedPolicyStatus"))]
+pub struct BlockedPolicyStatus {
     /// The policy's name.
     pub policy: String,
     /// The machine-readable cause.
@@ -62,36 +63,36 @@ pub struct HinderedPolicyStatus {
     pub detail: String,
 }
 
-impl HinderedPolicyStatus {
+impl BlockedPolicyStatus {
     /// The value of `by` for a policy whose metric arrives in a form that the policy cannot use.
-    pub const UNUSABLE: &str = hindered::UNUSABLE;
+    pub const UNUSABLE: &str = blocked_policies::UNUSABLE;
     /// The value of `by` for a policy whose value is unknown, or only known to be in a range that is too
     /// wide.
-    pub const UNDECIDED: &str = hindered::UNDECIDED;
+    pub const UNDECIDED: &str = blocked_policies::UNDECIDED;
     /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
-    pub const INSIDE_BUCKET: &str = hindered::INSIDE_BUCKET;
+    pub const INSIDE_BUCKET: &str = blocked_policies::INSIDE_BUCKET;
 
     /// Returns whether the policy would be unable to detect its symptom now.
     #[must_use]
     pub fn is_blind(&self) -> bool {
-        hindered::is_blind(&self.by)
+        blocked_policies::is_blind(&self.by)
     }
 
     /// Returns the policies that had no usable data in a control cycle.
     ///
     /// A template is listed instead of its instances, and only if none of them has data. Most DAGs have never
     /// failed, and that is no reason for an alert.
-    pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {
-        hindered::unseeing(report).map(Self::from)
+    pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = Self> {
+        blocked_policies::without_data(report).map(Self::from)
     }
 
     /// Returns the policies whose plans failed so often that they are no longer retried.
-    pub fn failing(state: &State) -> impl Iterator<Item = Self> {
-        hindered::failing(state).map(Self::from)
+    pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = Self> {
+        blocked_policies::failing(state).map(Self::from)
     }
 }
 
-impl From<BlockedPolicy> for HinderedPolicyStatus {
+impl From<BlockedPolicy> for BlockedPolicyStatus {
     fn from(BlockedPolicy { policy, by, detail }: BlockedPolicy) -> Self {
         Self { policy, by: by.to_owned(), detail }
     }
@@ -131,13 +132,13 @@ impl Default for PoliciesStatus {
 impl PoliciesStatus {
     /// Returns the policy status of a replicated state.
     #[must_use]
-    pub fn of(state: &State) -> Self {
+    pub fn of(state: &ReplicatedState) -> Self {
         Self::new(state.genesis(), state.operations(), state.operators())
     }
 
     /// Builds the policy status from the parts of a replicated state.
     #[must_use]
-    pub fn new(genesis: &Genesis, operations: &Operations, operators: &Operators) -> Self {
+    pub fn new(genesis: &Genesis, operations: &OperatorState, operators: &Operators) -> Self {
         let signatures = operations.policies();
         let adopted = signatures.adopted();
         let signers = adopted.into_iter().flat_map(|adopted| adopted.requests.keys());
@@ -161,19 +162,27 @@ impl PoliciesStatus {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl BlockedPolicyStatus {
+    pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {
+        Self::without_data(report)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::HinderedPolicyStatus;
-    use quorate_plan::{Decision, PlanningReport, PolicyReport, Quiet};
+    use super::BlockedPolicyStatus;
+    use quorate_plan::{PlanningReport, PolicyDecision, PolicyReport, QuietReason};
 
     #[test]
-    fn a_template_is_idle_only_when_none_of_its_instances_sees_anything() {
+    fn a_template_is_blocked_only_when_none_of_its_instances_has_data() {
         let policies = ["plain", "blind@a", "blind@b", "sees@a", "sees@b"].map(|name| {
-            let why = if name == "sees@b" { Quiet::NoSymptom } else { Quiet::NeverSeen };
-            PolicyReport { policy: name.to_owned(), decision: Decision::Quiet { why } }
+            let why = if name == "sees@b" { QuietReason::NoSymptom } else { QuietReason::NeverSeen };
+            PolicyReport { policy: name.to_owned(), decision: PolicyDecision::Quiet { why } }
         });
         let report = PlanningReport { policies: policies.to_vec() };
-        let idle: Vec<String> = HinderedPolicyStatus::unseeing(&report).map(|idle| idle.policy).collect();
+        let idle: Vec<String> = BlockedPolicyStatus::without_data(&report).map(|idle| idle.policy).collect();
         assert_eq!(idle, ["plain", "blind"]);
     }
 }

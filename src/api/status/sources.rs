@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-use quorate_monitor::{Incomplete, OverQuota, Reason, SourceCounts, Tally};
+use quorate_monitor::{IncompleteData, IngestTally, OverQuota, RefusalReason, SourceCounts};
 use quorate_types::{SourceId, UnixMillis, Utc};
 
 const RELAY_IS_DOWN: &str = "a relay that forwards it is down, or does not send to this replica";
@@ -46,13 +46,13 @@ pub struct SourceStatus {
     /// The reason why samples may be missing. If present, it is unknown whether the source is silent, and its
     /// values are only bounds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unknown: Option<UnknownStatus>,
+    pub unknown: Option<DataGapStatus>,
 }
 
 /// The reason why it is unknown whether a source is silent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct UnknownStatus {
+pub struct DataGapStatus {
     /// The machine-readable cause, such as `late` or `relay_unconfirmed`.
     pub cause: String,
     /// A human-readable description of the cause and of what to do.
@@ -64,8 +64,8 @@ pub struct UnknownStatus {
     pub relay: Option<String>,
 }
 
-impl UnknownStatus {
-    fn of(Incomplete { cause, since, relay }: &Incomplete) -> Self {
+impl DataGapStatus {
+    fn of(IncompleteData { cause, since, relay }: &IncompleteData) -> Self {
         Self {
             cause: cause.as_str().to_owned(),
             detail: if relay.is_some() { RELAY_IS_DOWN } else { cause.advice() }.to_owned(),
@@ -78,7 +78,7 @@ impl UnknownStatus {
 impl SourceStatus {
     /// Returns the status of every source that has sent data.
     #[must_use]
-    pub fn all(tally: &Tally) -> Vec<Self> {
+    pub fn all(tally: &IngestTally) -> Vec<Self> {
         let named = tally.by_source.iter().map(|(source, counts)| Self::of(Some(source), counts));
         let others = Some(&tally.others).filter(|others| **others != SourceCounts::default());
         named.chain(others.map(|others| Self::of(None, others))).collect()
@@ -97,15 +97,15 @@ impl SourceStatus {
             left_out: counts.left_out,
             forgotten: counts.forgotten,
             unheard: counts.unheard,
-            unknown: counts.incomplete.as_ref().map(UnknownStatus::of),
+            unknown: counts.incomplete.as_ref().map(DataGapStatus::of),
         }
     }
 
     /// Returns a message that explains why policies cannot treat the source as silent, or `None` if they can.
     #[must_use]
-    pub fn stopped(&self) -> Option<String> {
+    pub fn unknown_silence_message(&self) -> Option<String> {
         let source = self.source.as_ref()?;
-        let Some(UnknownStatus { detail, since_ms, relay, .. }) = &self.unknown else {
+        let Some(DataGapStatus { detail, since_ms, relay, .. }) = &self.unknown else {
             // A replica of an earlier release reports no cause.
             return self.unheard.then(|| {
                 format!("source {source}: silence is unknown: a relay that forwards it is down or lagging")
@@ -130,8 +130,9 @@ impl SourceStatus {
             .as_ref()
             .map_or_else(|| "sources without series".to_owned(), |source| format!("source {source}"));
         (refused > 0 && refused >= all / 10).then(|| {
-            let is_time =
-                |reason: &String| [Reason::Late, Reason::Future].iter().any(|time| time.as_str() == reason);
+            let is_time = |reason: &String| {
+                [RefusalReason::Late, RefusalReason::Future].iter().any(|time| time.as_str() == reason)
+            };
             let advice = if self.refused.keys().all(is_time) {
                 "; check its clock, unless a relay was catching up"
             } else {
@@ -147,21 +148,21 @@ impl SourceStatus {
     /// Returns what the source lost by exceeding its quota, if anything. Its other data and the other sources
     /// are not affected.
     #[must_use]
-    pub fn above_its_share(&self) -> Option<AboveShare<'_>> {
-        let is_above = self.forgotten > 0 || self.without_room() > 0;
-        is_above.then_some(AboveShare(self))
+    pub fn quota_loss(&self) -> Option<QuotaLoss<'_>> {
+        let is_above = self.forgotten > 0 || self.points_over_quota() > 0;
+        is_above.then_some(QuotaLoss(self))
     }
 
-    fn without_room(&self) -> u64 {
-        self.refused.get(Reason::TooManySamples.as_str()).copied().unwrap_or_default()
+    fn points_over_quota(&self) -> u64 {
+        self.refused.get(RefusalReason::TooManySamples.as_str()).copied().unwrap_or_default()
     }
 }
 
 /// Displays what a source lost by exceeding its quota.
 #[derive(Clone, Copy, Debug)]
-pub struct AboveShare<'a>(&'a SourceStatus);
+pub struct QuotaLoss<'a>(&'a SourceStatus);
 
-impl fmt::Display for AboveShare<'_> {
+impl fmt::Display for QuotaLoss<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(status) = self;
         match &status.source {
@@ -169,11 +170,25 @@ impl fmt::Display for AboveShare<'_> {
             None => f.write_str("sources without series send")?,
         }
         f.write_str(" more than the per-source quota; lost since the replica started:")?;
-        match (status.without_room(), status.forgotten) {
+        match (status.points_over_quota(), status.forgotten) {
             (points, 0) => write!(f, " {points} points"),
             (0, streams) => write!(f, " the last values of {streams} streams"),
             (points, streams) => write!(f, " {points} points and the last values of {streams} streams"),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SourceStatus {
+    #[must_use]
+    pub fn stopped(&self) -> Option<String> {
+        self.unknown_silence_message()
+    }
+
+    #[must_use]
+    pub fn above_its_share(&self) -> Option<QuotaLoss<'_>> {
+        self.quota_loss()
     }
 }
 
@@ -182,16 +197,16 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::SourceStatus;
-    use quorate_monitor::{Reason, SourceCounts, Tally};
+    use quorate_monitor::{IngestTally, RefusalReason, SourceCounts};
     use quorate_types::SourceId;
 
     #[test]
-    fn a_source_whose_points_do_not_count_is_told_with_the_reason() {
-        let told = |accepted, late| {
+    fn rejected_points_are_reported_with_the_reason() {
+        let reported = |accepted, late| {
             let counts = SourceCounts {
                 accepted,
-                refused: BTreeMap::from([(Reason::Late, late)]),
-                examples: BTreeMap::from([(Reason::Late, "its clock".to_owned())]),
+                refused: BTreeMap::from([(RefusalReason::Late, late)]),
+                examples: BTreeMap::from([(RefusalReason::Late, "its clock".to_owned())]),
                 ..SourceCounts::default()
             };
             let source = SourceId::new("etl").expect("a valid name");
@@ -199,24 +214,28 @@ mod tests {
         };
         let all = "source etl: 6 of 6 points were rejected since the replica started: 6 late (its clock); check \
              its clock, unless a relay was catching up";
-        assert_eq!(told(0, 6).as_deref(), Some(all));
-        assert!(told(9, 1).is_some());
-        assert_eq!((told(100, 1), told(0, 0)), (None, None));
+        assert_eq!(reported(0, 6).as_deref(), Some(all));
+        assert!(reported(9, 1).is_some());
+        assert_eq!((reported(100, 1), reported(0, 0)), (None, None));
     }
 
     #[test]
-    fn a_source_whose_relay_is_away_is_told() {
+    fn a_source_whose_relay_is_down_is_reported() {
         let source = SourceId::new("etl").expect("a valid name");
-        let told = |unheard| {
-            SourceStatus::of(Some(&source), &SourceCounts { unheard, ..SourceCounts::default() }).stopped()
+        let reported = |unheard| {
+            SourceStatus::of(Some(&source), &SourceCounts { unheard, ..SourceCounts::default() })
+                .unknown_silence_message()
         };
-        assert!(told(true).is_some_and(|told| told.starts_with("source etl: silence is unknown: a relay")));
-        assert_eq!(told(false), None);
+        assert!(
+            reported(true)
+                .is_some_and(|reported| reported.starts_with("source etl: silence is unknown: a relay"))
+        );
+        assert_eq!(reported(false), None);
     }
 
     #[test]
-    fn only_a_source_above_its_share_is_told_of() {
-        let counts = |refused: &[(Reason, u64)], forgotten| SourceCounts {
+    fn only_sources_over_their_quota_are_reported() {
+        let counts = |refused: &[(RefusalReason, u64)], forgotten| SourceCounts {
             series: 3,
             accepted: 5,
             refused: refused.iter().copied().collect(),
@@ -226,25 +245,25 @@ mod tests {
             ..SourceCounts::default()
         };
         let rows = [
-            ("calm", counts(&[(Reason::Late, 2)], 0), None),
-            ("loud", counts(&[(Reason::TooManySamples, 7)], 0), Some("started: 7 points")),
+            ("calm", counts(&[(RefusalReason::Late, 2)], 0), None),
+            ("loud", counts(&[(RefusalReason::TooManySamples, 7)], 0), Some("started: 7 points")),
             ("many", counts(&[], 9), Some("started: the last values of 9 streams")),
             (
                 "both",
-                counts(&[(Reason::TooManySamples, 1)], 2),
+                counts(&[(RefusalReason::TooManySamples, 1)], 2),
                 Some("1 points and the last values of 2 streams"),
             ),
         ];
-        let mut tally = Tally::default();
+        let mut tally = IngestTally::default();
         for (name, counts, _) in &rows {
             tally.by_source.insert(SourceId::new(*name).expect("a valid name"), counts.clone());
         }
-        let told = SourceStatus::all(&tally);
-        assert_eq!(told.len(), rows.len(), "there is no entry for other sources");
+        let reported = SourceStatus::all(&tally);
+        assert_eq!(reported.len(), rows.len(), "there is no entry for other sources");
         for (name, _, words) in rows {
             let status =
-                told.iter().find(|one| one.source.as_ref().is_some_and(|source| source.as_str() == name));
-            let text = status.and_then(SourceStatus::above_its_share).map(|above| above.to_string());
+                reported.iter().find(|one| one.source.as_ref().is_some_and(|source| source.as_str() == name));
+            let text = status.and_then(SourceStatus::quota_loss).map(|above| above.to_string());
             assert_eq!(text.is_some(), words.is_some(), "{name}: {text:?}");
             assert!(text.zip(words).is_none_or(|(text, words)| text.contains(words)), "{name}");
         }

@@ -106,7 +106,7 @@ pub struct AdviceStatus {
     /// The name of the policy in shadow mode.
     pub policy: String,
     /// The newest advice, if it has not been scored yet.
-    pub standing: Option<StandingStatus>,
+    pub standing: Option<PendingAdviceStatus>,
     /// The number of times that the symptom ended without any action.
     pub needless: u32,
     /// The number of times that the symptom was unchanged or worse afterwards.
@@ -118,7 +118,8 @@ pub struct AdviceStatus {
 /// Advice that has not been scored yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct StandingStatus {
+#[cfg_attr(feature = "schema", schemars(rename = "StandingStatus"))]
+pub struct PendingAdviceStatus {
     /// The control cycle that produced the advice.
     pub seq: CycleNumber,
     /// SHA-256 of the advice's body.
@@ -136,7 +137,7 @@ impl AdviceStatus {
     #[must_use]
     pub fn of(policy: &str, record: &AdviceRecord) -> Self {
         let AdviceRecord { standing, needless, regretted, unknown } = record;
-        let standing = standing.as_ref().map(|standing| StandingStatus {
+        let standing = standing.as_ref().map(|standing| PendingAdviceStatus {
             seq: standing.seq,
             digest: standing.digest,
             from: standing.from,

@@ -20,7 +20,7 @@ const VERSION: u32 = 1;
 
 /// A failure to read or change the token file.
 #[derive(Debug, thiserror::Error)]
-pub enum ListFileError {
+pub enum TokenFileError {
     /// The file does not exist.
     #[error("there is no file of tokens {}; create it with `quorate token create`", .0.display())]
     Missing(PathBuf),
@@ -75,7 +75,7 @@ pub enum ListFileError {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Text {
+struct TokenFileContents {
     version: u32,
     tokens: Vec<ListedToken>,
 }
@@ -83,22 +83,23 @@ struct Text {
 /// Reads the token file.
 ///
 /// # Errors
-/// Returns [`ListFileError`] if the file is missing, malformed or readable by other users.
-pub fn read_tokens(path: &Path) -> Result<Tokens, ListFileError> {
+/// Returns [`TokenFileError`] if the file is missing, malformed or readable by other users.
+pub fn read_tokens(path: &Path) -> Result<Tokens, TokenFileError> {
     let bytes = reload::read_secret(path).map_err(|error| match error {
         SecretFileError::Unreadable { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-            ListFileError::Missing(path.to_owned())
+            TokenFileError::Missing(path.to_owned())
         }
         error @ (SecretFileError::Unreadable { .. } | SecretFileError::Exposed(_)) => {
-            ListFileError::Secret(error)
+            TokenFileError::Secret(error)
         }
     })?;
     parse(path, &quorate_runtime::text_file::to_utf8(bytes))
 }
 
-fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, ListFileError> {
-    let malformed = |line, column, why| ListFileError::Malformed { path: path.to_owned(), line, column, why };
-    let text: Text = serde_json::from_slice(bytes)
+fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, TokenFileError> {
+    let malformed =
+        |line, column, why| TokenFileError::Malformed { path: path.to_owned(), line, column, why };
+    let text: TokenFileContents = serde_json::from_slice(bytes)
         .map_err(|error| malformed(error.line(), error.column(), error.to_string()))?;
     if text.version != VERSION {
         let why =
@@ -106,11 +107,11 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, ListFileError> {
         return Err(malformed(1, 1, why));
     }
     if text.tokens.len() > MAX_TOKENS {
-        return Err(ListFileError::TooMany(path.to_owned()));
+        return Err(TokenFileError::TooMany(path.to_owned()));
     }
     for (place, token) in text.tokens.iter().enumerate() {
         if is_listed(&text.tokens[..place], token) {
-            return Err(ListFileError::Twice { path: path.to_owned(), name: token.name.clone() });
+            return Err(TokenFileError::Twice { path: path.to_owned(), name: token.name.clone() });
         }
     }
     Ok(Tokens(text.tokens))
@@ -123,14 +124,14 @@ fn is_listed(tokens: &[ListedToken], token: &ListedToken) -> bool {
 /// Adds a token to the file, and creates the file if it does not exist.
 ///
 /// # Errors
-/// Returns [`ListFileError`] and leaves the file unchanged.
-pub fn add_token(path: &Path, token: ListedToken) -> Result<(), ListFileError> {
-    change(path, |tokens| {
+/// Returns [`TokenFileError`] and leaves the file unchanged.
+pub fn add_token(path: &Path, token: ListedToken) -> Result<(), TokenFileError> {
+    update_file(path, |tokens| {
         if is_listed(tokens, &token) {
-            return Err(ListFileError::Twice { path: path.to_owned(), name: token.name });
+            return Err(TokenFileError::Twice { path: path.to_owned(), name: token.name });
         }
         if tokens.len() >= MAX_TOKENS {
-            return Err(ListFileError::TooMany(path.to_owned()));
+            return Err(TokenFileError::TooMany(path.to_owned()));
         }
         tokens.push(token);
         Ok(())
@@ -140,38 +141,39 @@ pub fn add_token(path: &Path, token: ListedToken) -> Result<(), ListFileError> {
 /// Removes a token from the file.
 ///
 /// # Errors
-/// Returns [`ListFileError`] and leaves the file unchanged.
-pub fn revoke_token(path: &Path, name: &TokenName) -> Result<(), ListFileError> {
-    change(path, |tokens| {
+/// Returns [`TokenFileError`] and leaves the file unchanged.
+pub fn revoke_token(path: &Path, name: &TokenName) -> Result<(), TokenFileError> {
+    update_file(path, |tokens| {
         let before = tokens.len();
         tokens.retain(|token| token.name != *name);
         if tokens.len() == before {
-            return Err(ListFileError::Unknown { path: path.to_owned(), name: name.clone() });
+            return Err(TokenFileError::Unknown { path: path.to_owned(), name: name.clone() });
         }
         Ok(())
     })
 }
 
-fn change(
+fn update_file(
     path: &Path,
-    change: impl FnOnce(&mut Vec<ListedToken>) -> Result<(), ListFileError>,
-) -> Result<(), ListFileError> {
-    let failed = |error| ListFileError::Io { path: path.to_owned(), error };
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    change: impl FnOnce(&mut Vec<ListedToken>) -> Result<(), TokenFileError>,
+) -> Result<(), TokenFileError> {
+    let failed = |error| TokenFileError::Io { path: path.to_owned(), error };
+    let directory =
+        path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Lock the directory instead of the file, because the file is replaced. Dropping `lock` releases the
     // lock.
-    let lock = File::open(folder).map_err(failed)?;
+    let lock = File::open(directory).map_err(failed)?;
     lock.lock().map_err(failed)?;
     let mut tokens = match read_tokens(path) {
         Ok(Tokens(tokens)) => tokens,
-        Err(ListFileError::Missing(_)) => Vec::new(),
+        Err(TokenFileError::Missing(_)) => Vec::new(),
         Err(error) => return Err(error),
     };
     if fs::metadata(path).is_ok_and(|file| file.uid() != rustix::process::geteuid().as_raw()) {
-        return Err(ListFileError::OtherOwner(path.to_owned()));
+        return Err(TokenFileError::OtherOwner(path.to_owned()));
     }
     change(&mut tokens)?;
-    let text = serde_json::to_vec_pretty(&Text { version: VERSION, tokens });
+    let text = serde_json::to_vec_pretty(&TokenFileContents { version: VERSION, tokens });
     let text = text.map_err(|error| failed(io::Error::other(error)))?;
     replace_private_file(path, &text).map_err(failed)
 }
@@ -180,14 +182,14 @@ fn change(
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-    use super::{ListFileError, add_token, read_tokens, revoke_token};
-    use crate::tokens::{ListedToken, Scope, Token};
+    use super::{TokenFileError, add_token, read_tokens, revoke_token};
+    use crate::tokens::{ListedToken, Token, TokenScope};
     use quorate_types::UnixMillis;
 
     fn listed(name: &str, token: &Token) -> ListedToken {
         ListedToken {
             name: name.parse().expect("a valid name"),
-            scopes: [Scope::Ingest].into(),
+            scopes: [TokenScope::Ingest].into(),
             sha256: token.digest(),
             created_ms: UnixMillis::new(7),
             expires_ms: None,
@@ -197,22 +199,22 @@ mod tests {
 
     fn put(path: &Path, text: &str, mode: u32) {
         fs::write(path, text).expect("the directory is writable");
-        let folder = path.parent().expect("the file has a parent directory");
-        for (path, mode) in [(folder, 0o755), (path, mode)] {
+        let directory = path.parent().expect("the file has a parent directory");
+        for (path, mode) in [(directory, 0o755), (path, mode)] {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the path");
         }
     }
 
     #[test]
-    fn the_file_holds_hashes_and_is_for_its_owner_alone() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("tokens.json");
-        assert!(matches!(read_tokens(&path), Err(ListFileError::Missing(_))));
+    fn the_file_contains_hashes_and_only_its_owner_can_read_it() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("tokens.json");
+        assert!(matches!(read_tokens(&path), Err(TokenFileError::Missing(_))));
         let (one, two) = (Token::generate().expect("random"), Token::generate().expect("random"));
         add_token(&path, listed("one", &one)).expect("it is new");
         add_token(&path, listed("two", &two)).expect("it is new");
         for again in [listed("one", &Token::generate().expect("random")), listed("three", &one)] {
-            assert!(matches!(add_token(&path, again), Err(ListFileError::Twice { .. })));
+            assert!(matches!(add_token(&path, again), Err(TokenFileError::Twice { .. })));
         }
         let text = fs::read_to_string(&path).expect("it is there");
         assert!(!text.contains(one.reveal()) && text.contains(&one.digest().to_string()), "{text}");
@@ -220,18 +222,18 @@ mod tests {
         revoke_token(&path, &"one".parse().expect("a name")).expect("it is listed");
         assert_eq!(read_tokens(&path).expect("the file is valid").listed(), [listed("two", &two)]);
         let again = revoke_token(&path, &"one".parse().expect("a name"));
-        assert!(matches!(again, Err(ListFileError::Unknown { .. })));
+        assert!(matches!(again, Err(TokenFileError::Unknown { .. })));
         assert_eq!(
-            fs::read_dir(folder.path()).expect("the directory is readable").count(),
+            fs::read_dir(directory.path()).expect("the directory is readable").count(),
             1,
             "no temporary file is left"
         );
     }
 
     #[test]
-    fn what_is_no_list_of_tokens_is_refused_with_its_place_and_never_replaced() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("tokens.json");
+    fn an_invalid_file_is_rejected_with_its_position_and_never_replaced() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("tokens.json");
         let token = |name: &str, sha256: &str| {
             format!("{{\"name\":\"{name}\",\"scopes\":[\"read\"],\"sha256\":\"{sha256}\",\"created_ms\":1}}")
         };

@@ -20,13 +20,13 @@ use strum::IntoStaticStr;
 use tokio::sync::watch;
 
 use super::{
-    Scope, TokenName, Tokens,
-    file::{ListFileError, read_tokens},
+    TokenName, TokenScope, Tokens,
+    file::{TokenFileError, read_tokens},
 };
 use crate::routes;
 use quorate_ingest::{
-    door::{self, SpeaksFor, answer},
-    form::Protocol,
+    endpoint::{self, AllowedSources, response},
+    form::IngestProtocol,
     otlp::DROPPED_PATHS,
     relays::{FORGET_PATH, HEARTBEATS_PATH},
 };
@@ -38,34 +38,36 @@ use quorate_types::UnixMillis;
 
 /// The authorization that a path requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
+enum PathAccess {
     /// No token is needed. Process supervisors have none, and the responses contain nothing sensitive.
     Open,
     /// An `ingest` token is needed. Rejections use the error format of the telemetry protocol.
-    Telemetry(Protocol),
+    Telemetry(IngestProtocol),
     /// A token with one of these scopes is needed.
-    Needs(&'static [Scope]),
+    Needs(&'static [TokenScope]),
 }
 
-impl Access {
-    fn to(path: &str) -> Self {
-        if let Some(protocol) = Protocol::ALL.into_iter().find(|protocol| protocol.paths().contains(&path)) {
+impl PathAccess {
+    fn for_path(path: &str) -> Self {
+        if let Some(protocol) =
+            IngestProtocol::ALL.into_iter().find(|protocol| protocol.paths().contains(&path))
+        {
             return Self::Telemetry(protocol);
         }
         match path {
-            HEARTBEATS_PATH | FORGET_PATH => Self::Needs(&[Scope::Ingest]),
-            path if DROPPED_PATHS.contains(&path) => Self::Telemetry(Protocol::Otlp),
+            HEARTBEATS_PATH | FORGET_PATH => Self::Needs(&[TokenScope::Ingest]),
+            path if DROPPED_PATHS.contains(&path) => Self::Telemetry(IngestProtocol::Otlp),
             path => match routes::scopes(path) {
                 Some([]) => Self::Open,
-                scopes => Self::Needs(scopes.unwrap_or(&[Scope::Operator])),
+                scopes => Self::Needs(scopes.unwrap_or(&[TokenScope::Operator])),
             },
         }
     }
 
-    const fn scopes(self) -> &'static [Scope] {
+    const fn scopes(self) -> &'static [TokenScope] {
         match self {
             Self::Open => &[],
-            Self::Telemetry(_) => &[Scope::Ingest],
+            Self::Telemetry(_) => &[TokenScope::Ingest],
             Self::Needs(scopes) => scopes,
         }
     }
@@ -74,8 +76,8 @@ impl Access {
 /// Returns the scopes that grant access to `path`. Any one of them is enough. The slice is empty if no token
 /// is needed.
 #[must_use]
-pub fn scopes_for(path: &str) -> &'static [Scope] {
-    Access::to(path).scopes()
+pub fn scopes_for(path: &str) -> &'static [TokenScope] {
+    PathAccess::for_path(path).scopes()
 }
 
 /// The reason why a request was denied.
@@ -126,9 +128,9 @@ impl Guard {
     /// Reads the token file and watches it for changes.
     ///
     /// # Errors
-    /// Returns [`ListFileError`] if the file cannot be loaded.
-    pub fn start(file: std::path::PathBuf, counters: Arc<GuardCounters>) -> Result<Self, ListFileError> {
-        let tokens = reload::follow("list of tokens", vec![file.clone()], move || read_tokens(&file))?;
+    /// Returns [`TokenFileError`] if the file cannot be loaded.
+    pub fn start(file: std::path::PathBuf, counters: Arc<GuardCounters>) -> Result<Self, TokenFileError> {
+        let tokens = reload::watch_files("list of tokens", vec![file.clone()], move || read_tokens(&file))?;
         Ok(Self { tokens, counters })
     }
 
@@ -146,11 +148,11 @@ impl Guard {
 }
 
 async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
-    let access = Access::to(request.uri().path());
+    let access = PathAccess::for_path(request.uri().path());
     let admitted = match (access, bearer(request.headers())) {
-        (Access::Open, _) => Ok(None),
-        (Access::Telemetry(_) | Access::Needs(_), None) => Err(Denial::Missing),
-        (Access::Telemetry(_) | Access::Needs(_), Some(token)) => {
+        (PathAccess::Open, _) => Ok(None),
+        (PathAccess::Telemetry(_) | PathAccess::Needs(_), None) => Err(Denial::Missing),
+        (PathAccess::Telemetry(_) | PathAccess::Needs(_), Some(token)) => {
             let tokens = guard.tokens.borrow();
             let admitted = tokens.admit(token, access.scopes(), wall_clock());
             admitted.cloned().map(Some)
@@ -160,7 +162,7 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
         Ok(token) => {
             if let Some(token) = token {
                 if !token.sources.is_empty() {
-                    request.extensions_mut().insert(SpeaksFor(Arc::new(token.sources)));
+                    request.extensions_mut().insert(AllowedSources(Arc::new(token.sources)));
                 }
                 request.extensions_mut().insert(ClientName(format!("token {}", token.name.as_str()).into()));
                 request.extensions_mut().insert(token.name);
@@ -180,7 +182,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-fn refuse(access: Access, denial: Denial, headers: &HeaderMap) -> Response {
+fn refuse(access: PathAccess, denial: Denial, headers: &HeaderMap) -> Response {
     let scopes: Vec<&str> = access.scopes().iter().map(|scope| scope.as_str()).collect();
     let needed = scopes.join(" or ");
     let (status, challenge, why) = match denial {
@@ -206,10 +208,12 @@ fn refuse(access: Access, denial: Denial, headers: &HeaderMap) -> Response {
         ),
     };
     let mut response = match access {
-        Access::Telemetry(protocol) => {
-            answer::refusal(protocol.form(door::content_type(headers)).ok(), status, &why)
+        PathAccess::Telemetry(protocol) => {
+            response::refusal(protocol.form(endpoint::content_type(headers)).ok(), status, &why)
         }
-        Access::Open | Access::Needs(_) => (status, Json(serde_json::json!({"error": why}))).into_response(),
+        PathAccess::Open | PathAccess::Needs(_) => {
+            (status, Json(serde_json::json!({"error": why}))).into_response()
+        }
     };
     let challenge = HeaderValue::try_from(format!("Bearer realm=\"quorate\"{challenge}"));
     response
@@ -233,11 +237,16 @@ mod tests {
     use tower::ServiceExt as _;
 
     use super::{Denial, Guard, GuardCounters};
-    use crate::tokens::{ListedToken, Scope, Token, TokenName, Tokens};
+    use crate::tokens::{ListedToken, Token, TokenName, TokenScope, Tokens};
     use quorate_runtime::clock::wall_clock;
     use quorate_types::{Millis, UnixMillis};
 
-    fn listed(name: &str, token: &Token, scopes: &[Scope], expires_ms: Option<UnixMillis>) -> ListedToken {
+    fn listed(
+        name: &str,
+        token: &Token,
+        scopes: &[TokenScope],
+        expires_ms: Option<UnixMillis>,
+    ) -> ListedToken {
         ListedToken {
             name: name.parse().expect("a valid name"),
             scopes: scopes.iter().copied().collect(),
@@ -248,13 +257,13 @@ mod tests {
         }
     }
 
-    struct Guarded {
+    struct GuardedRouter {
         router: Router,
         tokens: watch::Sender<Tokens>,
         counters: Arc<GuardCounters>,
     }
 
-    impl Guarded {
+    impl GuardedRouter {
         fn new() -> Self {
             let (tokens, seen) = watch::channel(Tokens::default());
             let counters = Arc::new(GuardCounters::default());
@@ -264,7 +273,7 @@ mod tests {
             Self { router: guard.protect(routes), tokens, counters }
         }
 
-        async fn ask(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, String, String) {
+        async fn send(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, String, String) {
             let mut request = Request::post(path);
             for (name, value) in headers {
                 request = request.header(*name, *value);
@@ -281,55 +290,55 @@ mod tests {
 
     #[tokio::test]
     async fn each_path_is_open_to_its_scopes_and_to_no_other() {
-        let guarded = Guarded::new();
-        let scopes = [Scope::Ingest, Scope::Agent, Scope::Operator, Scope::Read];
+        let guarded = GuardedRouter::new();
+        let scopes = [TokenScope::Ingest, TokenScope::Agent, TokenScope::Operator, TokenScope::Read];
         let secrets = scopes.map(|scope| (scope, Token::generate().expect("random")));
         let all = secrets.iter().map(|(scope, token)| listed(scope.as_str(), token, &[*scope], None));
         guarded.tokens.send_replace(Tokens(all.collect()));
-        let readers = [Scope::Agent, Scope::Operator, Scope::Read];
-        let rows: Vec<(&str, &[Scope])> = vec![
+        let readers = [TokenScope::Agent, TokenScope::Operator, TokenScope::Read];
+        let rows: Vec<(&str, &[TokenScope])> = vec![
             ("/livez", &scopes),
             ("/readyz", &scopes),
             ("/v1/openapi.json", &scopes),
-            ("/", &[Scope::Ingest]),
-            ("/v1/metrics", &[Scope::Ingest]),
-            ("/v1/traces", &[Scope::Ingest]),
-            ("/api/v1/write", &[Scope::Ingest]),
-            ("/v1/samples", &[Scope::Ingest]),
-            ("/v1/logs", &[Scope::Ingest]),
-            ("/v1/heartbeats", &[Scope::Ingest]),
+            ("/", &[TokenScope::Ingest]),
+            ("/v1/metrics", &[TokenScope::Ingest]),
+            ("/v1/traces", &[TokenScope::Ingest]),
+            ("/api/v1/write", &[TokenScope::Ingest]),
+            ("/v1/samples", &[TokenScope::Ingest]),
+            ("/v1/logs", &[TokenScope::Ingest]),
+            ("/v1/heartbeats", &[TokenScope::Ingest]),
             ("/v1/heads", &readers),
             ("/v1/heads?after=1&wait=30", &readers),
             ("/v1/plans", &readers),
             ("/v1/roots/1", &readers),
-            ("/v1/receipts", &[Scope::Agent]),
-            ("/v1/state-reports", &[Scope::Agent]),
+            ("/v1/receipts", &[TokenScope::Agent]),
+            ("/v1/state-reports", &[TokenScope::Agent]),
             ("/v1/rosters/0", &readers),
-            ("/v1/status", &[Scope::Operator, Scope::Read]),
-            ("/v1/status/summary", &[Scope::Operator, Scope::Read]),
-            ("/v1/status/targets", &[Scope::Operator, Scope::Read]),
-            ("/v1/policies/text", &[Scope::Operator, Scope::Read]),
-            ("/metrics", &[Scope::Operator, Scope::Read]),
-            ("/v1/evidence", &[Scope::Operator, Scope::Read]),
-            ("/v1/policies", &[Scope::Operator, Scope::Read]),
-            ("/v1/outdated-agents", &[Scope::Operator, Scope::Read]),
-            ("/v1/removed-targets", &[Scope::Operator, Scope::Read]),
-            ("/v1/series", &[Scope::Operator, Scope::Read]),
-            ("/v1/advice", &[Scope::Operator, Scope::Read]),
-            ("/v1/evidence/00", &[Scope::Operator, Scope::Read]),
-            ("/v1/bundles/00", &[Scope::Operator, Scope::Read]),
-            ("/v1/operator-requests", &[Scope::Operator]),
-            ("/v1/anything", &[Scope::Operator]),
-            ("/v1/metrics/", &[Scope::Ingest]),
-            ("//v1/traces", &[Scope::Ingest]),
-            ("/v1/status/", &[Scope::Operator]),
-            ("/v1/%6detrics", &[Scope::Operator]),
+            ("/v1/status", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/status/summary", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/status/targets", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/policies/text", &[TokenScope::Operator, TokenScope::Read]),
+            ("/metrics", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/evidence", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/policies", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/outdated-agents", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/removed-targets", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/series", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/advice", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/evidence/00", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/bundles/00", &[TokenScope::Operator, TokenScope::Read]),
+            ("/v1/operator-requests", &[TokenScope::Operator]),
+            ("/v1/anything", &[TokenScope::Operator]),
+            ("/v1/metrics/", &[TokenScope::Ingest]),
+            ("//v1/traces", &[TokenScope::Ingest]),
+            ("/v1/status/", &[TokenScope::Operator]),
+            ("/v1/%6detrics", &[TokenScope::Operator]),
         ];
         for (path, allowed) in rows {
             let open = allowed.len() == scopes.len();
             for (scope, token) in &secrets {
                 let header = format!("Bearer {}", token.reveal());
-                let (status, challenge, body) = guarded.ask(path, &[("authorization", &header)]).await;
+                let (status, challenge, body) = guarded.send(path, &[("authorization", &header)]).await;
                 if allowed.contains(scope) {
                     let who = if open { "nobody" } else { scope.as_str() };
                     assert_eq!((status, body.as_str()), (StatusCode::OK, who), "{path} by {scope}");
@@ -340,20 +349,20 @@ mod tests {
                     assert!(challenge.contains("error=\"insufficient_scope\""), "{challenge}");
                 }
             }
-            let (status, challenge, _) = guarded.ask(path, &[]).await;
+            let (status, challenge, _) = guarded.send(path, &[]).await;
             assert_eq!(status, if open { StatusCode::OK } else { StatusCode::UNAUTHORIZED }, "{path}");
             assert_eq!(challenge, if open { "" } else { "Bearer realm=\"quorate\"" }, "{path}");
         }
     }
 
     #[tokio::test]
-    async fn what_is_no_valid_token_is_told_and_counted_by_its_reason() {
-        let guarded = Guarded::new();
+    async fn invalid_tokens_are_rejected_and_counted_by_reason() {
+        let guarded = GuardedRouter::new();
         let (good, old) = (Token::generate().expect("random"), Token::generate().expect("random"));
         let now = wall_clock();
         guarded.tokens.send_replace(Tokens(vec![
-            listed("good", &good, &[Scope::Read], Some(now.plus(Millis::from_secs(3_600)))),
-            listed("old", &old, &[Scope::Read], Some(now)),
+            listed("good", &good, &[TokenScope::Read], Some(now.plus(Millis::from_secs(3_600)))),
+            listed("old", &old, &[TokenScope::Read], Some(now)),
         ]));
         let good = good.reveal().to_owned();
         let (old, cut) = (format!("Bearer {}", old.reveal()), format!("Bearer {}", &good[..good.len() - 1]));
@@ -369,25 +378,25 @@ mod tests {
         ];
         for (header, denial, words) in rows {
             let before = denial.map(|denial| guarded.counters.of(denial));
-            let (status, _, body) = guarded.ask("/v1/status", &[("authorization", &header)]).await;
+            let (status, _, body) = guarded.send("/v1/status", &[("authorization", &header)]).await;
             let expected = if denial.is_some() { StatusCode::UNAUTHORIZED } else { StatusCode::OK };
             assert_eq!(status, expected, "{header:?}: {body}");
             assert!(body.contains(words), "{header:?}: {body}");
             assert_eq!(before.map(|count| count + 1), denial.map(|denial| guarded.counters.of(denial)));
         }
         guarded.tokens.send_replace(Tokens::default());
-        let (status, ..) = guarded.ask("/v1/status", &[("authorization", &format!("Bearer {good}"))]).await;
+        let (status, ..) = guarded.send("/v1/status", &[("authorization", &format!("Bearer {good}"))]).await;
         assert_eq!(status, StatusCode::UNAUTHORIZED, "a revoked token is rejected");
     }
 
     #[tokio::test]
-    async fn an_exporter_is_told_in_its_own_form() {
-        let guarded = Guarded::new();
-        let (_, _, body) = guarded.ask("/v1/metrics", &[("content-type", "application/json")]).await;
+    async fn an_exporter_gets_the_rejection_in_its_own_format() {
+        let guarded = GuardedRouter::new();
+        let (_, _, body) = guarded.send("/v1/metrics", &[("content-type", "application/json")]).await;
         let body: serde_json::Value = serde_json::from_str(&body).expect("it is JSON");
         assert_eq!(body["code"], 16, "{body}");
         assert!(body["message"].as_str().is_some_and(|text| text.contains("the scope ingest")), "{body}");
-        let (_, _, body) = guarded.ask("/v1/metrics", &[("content-type", "application/x-protobuf")]).await;
+        let (_, _, body) = guarded.send("/v1/metrics", &[("content-type", "application/x-protobuf")]).await;
         assert!(body.starts_with("\u{8}\u{10}\u{12}"), "{body:?}");
     }
 }

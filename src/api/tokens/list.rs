@@ -21,7 +21,7 @@ pub(super) const MAX_TOKENS: usize = 1_000;
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
-pub enum Scope {
+pub enum TokenScope {
     /// Post telemetry (for engines, collectors and the relay).
     Ingest,
     /// Fetch heads, plans and roots, and post receipts (for agents).
@@ -32,7 +32,7 @@ pub enum Scope {
     Read,
 }
 
-impl Scope {
+impl TokenScope {
     /// Returns the name used in files, flags and responses.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -40,7 +40,7 @@ impl Scope {
     }
 }
 
-impl fmt::Display for Scope {
+impl fmt::Display for TokenScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -104,7 +104,7 @@ pub struct ListedToken {
     /// The name of the token's holder.
     pub name: TokenName,
     /// The scopes that the token grants.
-    pub scopes: BTreeSet<Scope>,
+    pub scopes: BTreeSet<TokenScope>,
     /// SHA-256 of the token's text.
     pub sha256: Digest,
     /// The creation time, in milliseconds since 1970.
@@ -140,7 +140,7 @@ impl Tokens {
     ///
     /// # Errors
     /// Returns the [`Denial`] reason otherwise.
-    pub fn admit(&self, text: &str, scopes: &[Scope], now: UnixMillis) -> Result<&ListedToken, Denial> {
+    pub fn admit(&self, text: &str, scopes: &[TokenScope], now: UnixMillis) -> Result<&ListedToken, Denial> {
         let digest = digest_of(text);
         let (mut found, mut place) = (Choice::from(0), 0);
         for (at, token) in self.0.iter().enumerate() {
@@ -163,11 +163,11 @@ impl Tokens {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::{ListedToken, Scope, TokenName, Tokens, digest_of};
+    use super::{ListedToken, TokenName, TokenScope, Tokens, digest_of};
     use crate::tokens::Denial;
     use quorate_types::UnixMillis;
 
-    fn token(text: &str, scopes: &[Scope], expires: Option<u64>) -> ListedToken {
+    fn token(text: &str, scopes: &[TokenScope], expires: Option<u64>) -> ListedToken {
         ListedToken {
             name: text.parse().expect("a valid name"),
             scopes: scopes.iter().copied().collect(),
@@ -178,30 +178,30 @@ mod tests {
         }
     }
 
-    type Row = (&'static str, &'static [Scope], u64, Result<(), Denial>);
+    type Row = (&'static str, &'static [TokenScope], u64, Result<(), Denial>);
 
     #[test]
-    fn a_token_lets_in_where_it_has_the_scope_and_while_it_is_valid() {
+    fn a_token_is_admitted_only_with_the_scope_and_before_it_expires() {
         let tokens = Tokens(vec![
-            token("engine", &[Scope::Ingest], None),
-            token("both", &[Scope::Agent, Scope::Read], Some(100)),
+            token("engine", &[TokenScope::Ingest], None),
+            token("both", &[TokenScope::Agent, TokenScope::Read], Some(100)),
         ]);
         let rows: [Row; 9] = [
-            ("engine", &[Scope::Ingest], 0, Ok(())),
-            ("engine", &[Scope::Agent, Scope::Operator], 0, Err(Denial::WrongScope)),
+            ("engine", &[TokenScope::Ingest], 0, Ok(())),
+            ("engine", &[TokenScope::Agent, TokenScope::Operator], 0, Err(Denial::WrongScope)),
             ("engine", &[], 0, Err(Denial::WrongScope)),
-            ("both", &[Scope::Operator, Scope::Read], 99, Ok(())),
-            ("both", &[Scope::Agent], 99, Ok(())),
-            ("both", &[Scope::Agent], 100, Err(Denial::Expired)),
-            ("both", &[Scope::Ingest], 100, Err(Denial::Expired)),
-            ("Engine", &[Scope::Ingest], 0, Err(Denial::Unknown)),
-            ("", &[Scope::Ingest], 0, Err(Denial::Unknown)),
+            ("both", &[TokenScope::Operator, TokenScope::Read], 99, Ok(())),
+            ("both", &[TokenScope::Agent], 99, Ok(())),
+            ("both", &[TokenScope::Agent], 100, Err(Denial::Expired)),
+            ("both", &[TokenScope::Ingest], 100, Err(Denial::Expired)),
+            ("Engine", &[TokenScope::Ingest], 0, Err(Denial::Unknown)),
+            ("", &[TokenScope::Ingest], 0, Err(Denial::Unknown)),
         ];
         for (text, scopes, now, expected) in rows {
             let admitted = tokens.admit(text, scopes, UnixMillis::new(now)).map(drop);
             assert_eq!(admitted, expected, "{text} {scopes:?} {now}");
         }
-        assert_eq!(Tokens::default().admit("x", &[Scope::Read], UnixMillis::ZERO), Err(Denial::Unknown));
+        assert_eq!(Tokens::default().admit("x", &[TokenScope::Read], UnixMillis::ZERO), Err(Denial::Unknown));
     }
 
     #[test]

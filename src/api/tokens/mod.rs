@@ -10,7 +10,7 @@ mod guard;
 mod list;
 mod secret;
 
-pub use file::{ListFileError, add_token, read_tokens, revoke_token};
+pub use file::{TokenFileError, add_token, read_tokens, revoke_token};
 pub use guard::{Denial, Guard, GuardCounters, scopes_for};
-pub use list::{ListedToken, Scope, TokenName, TokenNameError, Tokens};
+pub use list::{ListedToken, TokenName, TokenNameError, TokenScope, Tokens};
 pub use secret::{NoRandomness, Token};

@@ -64,7 +64,7 @@ mod tests {
     use super::Token;
 
     #[test]
-    fn tokens_differ_do_not_print_themselves_and_fit_into_a_header() {
+    fn tokens_are_unique_redacted_in_debug_and_valid_in_a_header() {
         let (one, other) = (Token::generate().expect("random"), Token::generate().expect("random"));
         assert_ne!(one, other);
         assert_ne!(one.digest(), other.digest());

@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::{Queue, QueueSettings};
-use crate::arrivals::Job;
+use super::{QueuePlant, QueueSettings};
+use crate::arrivals::WorkloadJob;
 use quorate_types::{Millis, TargetId};
 
-fn queue(jobs: &[(u64, u64)], workers: u32) -> Queue {
+fn queue(jobs: &[(u64, u64)], workers: u32) -> QueuePlant {
     let settings = QueueSettings { start_up: Millis::from_secs(60), wait_bound: Millis::from_secs(30) };
     let target = TargetId::new("workers").expect("a valid name");
-    let jobs: Arc<[Job]> =
-        jobs.iter().map(|(at_ms, work_ms)| Job { at_ms: *at_ms, work_ms: *work_ms }).collect();
-    Queue::new(settings, target, jobs, workers)
+    let jobs: Arc<[WorkloadJob]> =
+        jobs.iter().map(|(at_ms, work_ms)| WorkloadJob { at_ms: *at_ms, work_ms: *work_ms }).collect();
+    QueuePlant::new(settings, target, jobs, workers)
 }
 
 #[test]
-fn jobs_are_taken_up_in_order_and_waits_past_the_bound_are_violations() {
+fn jobs_start_in_order_and_waits_past_the_bound_are_violations() {
     // With one worker, the second job waits 40 s. The last 10 s exceed the bound and all fall in the second
     // minute.
     let mut queue = queue(&[(0, 70_000), (30_000, 1_000)], 1);
@@ -32,7 +32,7 @@ fn jobs_are_taken_up_in_order_and_waits_past_the_bound_are_violations() {
 }
 
 #[test]
-fn workers_cost_from_the_moment_they_are_asked_for_and_work_after_the_start_up() {
+fn workers_are_charged_from_their_request_and_are_ready_after_start_up() {
     let mut queue = queue(&[(0, 1_000)], 0);
     queue.advance(5_000);
     queue.order(2);
@@ -44,7 +44,7 @@ fn workers_cost_from_the_moment_they_are_asked_for_and_work_after_the_start_up()
 }
 
 #[test]
-fn starting_workers_go_first_then_idle_ones_and_busy_ones_after_their_jobs() {
+fn scaling_down_removes_starting_then_idle_then_busy_workers() {
     let mut queue = queue(&[(0, 10_000)], 2);
     queue.advance(1_000);
     queue.order(3);
@@ -63,7 +63,7 @@ proptest! {
     /// For any sequence of orders, no job is lost or run twice, all work is completed, and only existing
     /// workers are ready or busy.
     #[test]
-    fn every_job_is_waiting_worked_on_or_done(
+    fn every_job_is_waiting_running_or_done(
         arrivals in proptest::collection::vec((0_u64..5_000, 1_u64..40_000), 1..60),
         orders in proptest::collection::vec((1_u64..30_000, 0_u32..8), 1..40),
     ) {

@@ -7,28 +7,28 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::protocol::Load;
-use crate::{Quantiles, quantiles::Durations, random::Random};
+use crate::{Quantiles, quantiles::Durations, random::BenchRng};
 use quorate_consensus::{Command, Payload, limits::BATCH_BYTES};
 use quorate_consensus_io::task::ConsensusRequest;
 
 /// The size of a command's header, which holds its sequence number.
 const HEAD_BYTES: usize = 8;
 
-pub(super) struct Client {
+pub(super) struct BenchClient {
     load: Load,
     requests: mpsc::Sender<ConsensusRequest>,
-    random: Random,
+    random: BenchRng,
     next: u64,
     /// The submission time of each uncommitted command, sorted by sequence number.
-    under_way: VecDeque<(u64, Instant)>,
+    in_flight: VecDeque<(u64, Instant)>,
     measured: Durations,
-    began: Instant,
+    started_at: Instant,
     measuring: bool,
 }
 
 /// The phase that the client has just entered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ClientPhase {
     Measuring,
     Measured(Quantiles),
 }
@@ -37,16 +37,16 @@ pub(super) enum Phase {
 #[derive(Debug)]
 pub(super) struct TaskEnded;
 
-impl Client {
+impl BenchClient {
     pub(super) fn new(load: Load, requests: mpsc::Sender<ConsensusRequest>) -> Self {
         Self {
             load,
             requests,
-            random: Random::new(0),
+            random: BenchRng::new(0),
             next: 0,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             measured: Durations::default(),
-            began: Instant::now(),
+            started_at: Instant::now(),
             measuring: false,
         }
     }
@@ -54,11 +54,11 @@ impl Client {
     /// Submits commands until the configured number are in flight.
     pub(super) async fn refill(&mut self) -> Result<(), TaskEnded> {
         let most = (BATCH_BYTES / self.load.command_bytes).max(1);
-        while self.under_way.len() < self.load.outstanding {
-            let commands = self.commands(most.min(self.load.outstanding - self.under_way.len()));
+        while self.in_flight.len() < self.load.outstanding {
+            let commands = self.commands(most.min(self.load.outstanding - self.in_flight.len()));
             let (numbers, now) = (self.next..self.next + commands.len() as u64, Instant::now());
             self.next = numbers.end;
-            self.under_way.extend(numbers.map(|number| (number, now)));
+            self.in_flight.extend(numbers.map(|number| (number, now)));
             self.requests.send(ConsensusRequest::SubmitAll(commands)).await.map_err(|_| TaskEnded)?;
         }
         Ok(())
@@ -75,11 +75,11 @@ impl Client {
     }
 
     /// Records the latency of the commands in a committed block.
-    pub(super) fn committed(&mut self, payload: &Payload) {
+    pub(super) fn on_commit(&mut self, payload: &Payload) {
         let now = Instant::now();
         for command in payload.commands() {
             let number = command.head().try_into().map(u64::from_le_bytes);
-            let handed_over = number.ok().and_then(|number| self.take(number));
+            let handed_over = number.ok().and_then(|number| self.remove_in_flight(number));
             if let Some(handed_over) = handed_over
                 && self.measuring
             {
@@ -90,28 +90,28 @@ impl Client {
 
     /// Removes a command from the in-flight queue and returns its submission time. It is usually the oldest
     /// entry.
-    fn take(&mut self, number: u64) -> Option<Instant> {
-        let oldest = self.under_way.pop_front_if(|(oldest, _)| *oldest == number);
+    fn remove_in_flight(&mut self, number: u64) -> Option<Instant> {
+        let oldest = self.in_flight.pop_front_if(|(oldest, _)| *oldest == number);
         let taken = oldest.or_else(|| {
-            let place = self.under_way.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-            self.under_way.remove(place)
+            let place = self.in_flight.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+            self.in_flight.remove(place)
         });
         taken.map(|(_, handed_over)| handed_over)
     }
 
-    /// Returns the time at which [`Self::turn`] must be called.
-    pub(super) fn due(&self) -> Instant {
+    /// Returns the time at which [`Self::advance_phase`] must be called.
+    pub(super) fn phase_deadline(&self) -> Instant {
         let warm_up = Duration::from_millis(self.load.warm_up_ms);
         let measure = Duration::from_millis(if self.measuring { self.load.measure_ms } else { 0 });
-        self.began + warm_up + measure
+        self.started_at + warm_up + measure
     }
 
     /// Starts the measurement, or finishes it if it is running.
-    pub(super) fn turn(&mut self) -> Phase {
+    pub(super) fn advance_phase(&mut self) -> ClientPhase {
         if self.measuring {
-            return Phase::Measured(std::mem::take(&mut self.measured).quantiles());
+            return ClientPhase::Measured(std::mem::take(&mut self.measured).quantiles());
         }
         self.measuring = true;
-        Phase::Measuring
+        ClientPhase::Measuring
     }
 }

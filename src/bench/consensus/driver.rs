@@ -16,8 +16,8 @@ use tokio::{
     time::Instant,
 };
 
-use super::protocol::{Counts, Load, Order, Said};
-use crate::{FolderError, Quantiles, TemporaryFolder, Usage, UsageError};
+use super::protocol::{BenchDriverCommand, BenchReplicaCounters, BenchReplicaMessage, Load};
+use crate::{BenchTempDir, BenchTempDirError, ProcessUsage, Quantiles, UsageError};
 use quorate_types::Protocol;
 
 const LOG_TARGET: &str = "quorate::bench::consensus::driver";
@@ -26,11 +26,11 @@ const LOG_TARGET: &str = "quorate::bench::consensus::driver";
 const WARM_UP: Duration = Duration::from_secs(2);
 
 /// The timeout for a replica's response, in addition to the duration of the load.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parameters of a consensus benchmark run.
 #[derive(Clone, Debug)]
-pub struct Setting {
+pub struct ConsensusBenchConfig {
     /// The number of replicas.
     pub replicas: u16,
     /// The consensus protocol.
@@ -49,7 +49,7 @@ pub struct Setting {
 
 /// The results of a consensus benchmark run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Figures {
+pub struct ConsensusBenchResults {
     /// The number of replicas.
     pub replicas: u16,
     /// The consensus protocol.
@@ -88,7 +88,7 @@ pub struct Figures {
 pub enum BenchError {
     /// The directory for the journals cannot be created.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Folder(#[from] BenchTempDirError),
     /// A replica process failed.
     #[error("replica {place} {what}")]
     Replica {
@@ -106,28 +106,30 @@ pub enum BenchError {
 ///
 /// # Errors
 /// Returns [`BenchError`] if a process cannot be started or exits early.
-pub async fn measure(setting: &Setting) -> Result<Figures, BenchError> {
-    let folder = TemporaryFolder::new(&setting.folder)?;
+pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchResults, BenchError> {
+    let directory = BenchTempDir::new(&setting.folder)?;
     let mut replicas = Vec::new();
     for place in 0..setting.replicas {
-        replicas.push(Replica::start(place, setting, folder.path())?);
+        replicas.push(BenchReplicaProcess::start(place, setting, directory.path())?);
     }
     let mut addresses = Vec::new();
     for replica in &mut replicas {
-        let said = replica.hear(Duration::ZERO).await?;
-        let Said::Listening { address } = said else { return Err(replica.unexpected(&said)) };
+        let output = replica.receive(Duration::ZERO).await?;
+        let BenchReplicaMessage::Listening { address } = output else {
+            return Err(replica.unexpected(&output));
+        };
         addresses.push(address);
     }
     for replica in &mut replicas {
-        replica.order(&Order::Meet { addresses: addresses.clone() }).await?;
+        replica.send(&BenchDriverCommand::Meet { addresses: addresses.clone() }).await?;
     }
     for replica in &mut replicas {
-        replica.expect(&Said::Linked, Duration::ZERO).await?;
+        replica.expect(&BenchReplicaMessage::Linked, Duration::ZERO).await?;
     }
     if setting.one_down
         && let Some(last) = replicas.pop()
     {
-        last.end().await;
+        last.stop().await;
     }
     // The other replicas need a few timeouts to detect that it is down.
     let warm_up = if setting.one_down { 2 * WARM_UP } else { WARM_UP };
@@ -137,16 +139,16 @@ pub async fn measure(setting: &Setting) -> Result<Figures, BenchError> {
         warm_up_ms: millis(warm_up),
         measure_ms: millis(setting.measure),
     };
-    replicas[0].order(&Order::Load(load)).await?;
-    replicas[0].expect(&Said::Measuring, warm_up).await?;
-    let before = Reading::take(&mut replicas).await?;
-    let said = replicas[0].hear(setting.measure).await?;
-    let Said::Measured(latency) = said else { return Err(replicas[0].unexpected(&said)) };
-    let after = Reading::take(&mut replicas).await?;
+    replicas[0].send(&BenchDriverCommand::Load(load)).await?;
+    replicas[0].expect(&BenchReplicaMessage::Measuring, warm_up).await?;
+    let before = CounterSnapshot::take(&mut replicas).await?;
+    let output = replicas[0].receive(setting.measure).await?;
+    let BenchReplicaMessage::Measured(latency) = output else { return Err(replicas[0].unexpected(&output)) };
+    let after = CounterSnapshot::take(&mut replicas).await?;
     for replica in replicas {
-        replica.end().await;
+        replica.stop().await;
     }
-    Ok(figures(setting, &before, &after, latency))
+    Ok(compute_results(setting, &before, &after, latency))
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -154,36 +156,38 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// A snapshot of all counters.
-struct Reading {
+struct CounterSnapshot {
     at: Instant,
     /// The counters of the replica that runs the client.
-    counts: Counts,
+    counts: BenchReplicaCounters,
     /// The journal flushes of all replicas together.
     syncs: u64,
     sent_bytes: u64,
-    processor: Duration,
+    cpu_time: Duration,
     peak_bytes: u64,
 }
 
-impl Reading {
-    async fn take(replicas: &mut [Replica]) -> Result<Self, BenchError> {
+impl CounterSnapshot {
+    async fn take(replicas: &mut [BenchReplicaProcess]) -> Result<Self, BenchError> {
         let mut reading = Self {
             at: Instant::now(),
-            counts: Counts::default(),
+            counts: BenchReplicaCounters::default(),
             syncs: 0,
             sent_bytes: 0,
-            processor: Duration::ZERO,
+            cpu_time: Duration::ZERO,
             peak_bytes: 0,
         };
         for replica in &mut *replicas {
-            let usage = Usage::of(replica.id)?;
-            reading.processor += usage.processor;
+            let usage = ProcessUsage::of(replica.id)?;
+            reading.cpu_time += usage.processor;
             reading.peak_bytes = reading.peak_bytes.max(usage.peak_bytes);
         }
         for (place, replica) in replicas.iter_mut().enumerate() {
-            replica.order(&Order::Count).await?;
-            let said = replica.hear(Duration::ZERO).await?;
-            let Said::Counted(counts) = said else { return Err(replica.unexpected(&said)) };
+            replica.send(&BenchDriverCommand::Count).await?;
+            let output = replica.receive(Duration::ZERO).await?;
+            let BenchReplicaMessage::Counted(counts) = output else {
+                return Err(replica.unexpected(&output));
+            };
             reading.syncs += counts.syncs;
             reading.sent_bytes += counts.sent_bytes;
             if place == 0 {
@@ -195,9 +199,14 @@ impl Reading {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counters of some seconds are far below 2^52")]
-fn figures(setting: &Setting, before: &Reading, after: &Reading, latency: Quantiles) -> Figures {
+fn compute_results(
+    setting: &ConsensusBenchConfig,
+    before: &CounterSnapshot,
+    after: &CounterSnapshot,
+    latency: Quantiles,
+) -> ConsensusBenchResults {
     let seconds = (after.at - before.at).as_secs_f64();
-    let more = |of: fn(&Counts) -> u64| (of(&after.counts) - of(&before.counts)) as f64;
+    let more = |of: fn(&BenchReplicaCounters) -> u64| (of(&after.counts) - of(&before.counts)) as f64;
     let (blocks, full, commands) =
         (more(|counts| counts.blocks), more(|counts| counts.full_blocks), more(|counts| counts.commands));
     let running = f64::from(setting.replicas - u16::from(setting.one_down));
@@ -205,7 +214,7 @@ fn figures(setting: &Setting, before: &Reading, after: &Reading, latency: Quanti
     let one_copy = commands * setting.command_bytes as f64 * (running - 1.0);
     let sent = (after.sent_bytes - before.sent_bytes) as f64;
     let per_block = |count: f64| if full > 0.0 { count / full } else { 0.0 };
-    Figures {
+    ConsensusBenchResults {
         replicas: setting.replicas,
         protocol: setting.protocol,
         outstanding: setting.outstanding,
@@ -216,7 +225,7 @@ fn figures(setting: &Setting, before: &Reading, after: &Reading, latency: Quanti
         commands_per_block: per_block(commands),
         empty_blocks_per_block: per_block(blocks - full),
         latency,
-        cores: (after.processor - before.processor).as_secs_f64() / seconds,
+        cores: (after.cpu_time - before.cpu_time).as_secs_f64() / seconds,
         flushes_per_block: per_block(syncs),
         peak_bytes: after.peak_bytes,
         wire_overhead: if one_copy > 0.0 { sent / one_copy - 1.0 } else { 0.0 },
@@ -225,77 +234,78 @@ fn figures(setting: &Setting, before: &Reading, after: &Reading, latency: Quanti
 }
 
 /// A replica process. It exits when its standard input closes, and is killed when this value is dropped.
-struct Replica {
-    place: u16,
+struct BenchReplicaProcess {
+    index: u16,
     id: u32,
     process: Child,
-    orders: ChildStdin,
-    said: Lines<BufReader<ChildStdout>>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
-impl Replica {
-    fn start(place: u16, setting: &Setting, folder: &Path) -> Result<Self, BenchError> {
-        let failed = |error: io::Error| BenchError::Replica { place, what: format!("cannot start: {error}") };
+impl BenchReplicaProcess {
+    fn start(index: u16, setting: &ConsensusBenchConfig, directory: &Path) -> Result<Self, BenchError> {
+        let failed =
+            |error: io::Error| BenchError::Replica { place: index, what: format!("cannot start: {error}") };
         let mut process = Command::new(std::env::current_exe().map_err(failed)?)
             .args([
                 "bench",
                 "replica",
                 "--place",
-                &place.to_string(),
+                &index.to_string(),
                 "--replicas",
                 &setting.replicas.to_string(),
             ])
             .args(["--protocol", setting.protocol.name()])
             .arg("--journal")
-            .arg(folder.join(format!("r{place}")))
+            .arg(directory.join(format!("r{index}")))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
             .map_err(failed)?;
-        let (Some(orders), Some(said), Some(id)) =
+        let (Some(stdin), Some(output), Some(id)) =
             (process.stdin.take(), process.stdout.take(), process.id())
         else {
             return Err(failed(io::ErrorKind::BrokenPipe.into()));
         };
-        Ok(Self { place, id, process, orders, said: BufReader::new(said).lines() })
+        Ok(Self { index, id, process, stdin, stdout: BufReader::new(output).lines() })
     }
 
-    async fn order(&mut self, order: &Order) -> Result<(), BenchError> {
+    async fn send(&mut self, order: &BenchDriverCommand) -> Result<(), BenchError> {
         let mut line = serde_json::to_vec(order).expect("a driver command serializes to JSON");
         line.push(b'\n');
-        let written = self.orders.write_all(&line).await;
-        written.map_err(|error| self.failed(format!("cannot receive commands: {error}")))
+        let written = self.stdin.write_all(&line).await;
+        written.map_err(|error| self.error(format!("cannot receive commands: {error}")))
     }
 
-    async fn hear(&mut self, busy: Duration) -> Result<Said, BenchError> {
-        let line = match tokio::time::timeout(busy + ANSWER_TIMEOUT, self.said.next_line()).await {
+    async fn receive(&mut self, busy: Duration) -> Result<BenchReplicaMessage, BenchError> {
+        let line = match tokio::time::timeout(busy + RESPONSE_TIMEOUT, self.stdout.next_line()).await {
             Ok(Ok(Some(line))) => line,
-            Ok(Ok(None)) => return Err(self.failed("exited unexpectedly")),
-            Ok(Err(error)) => return Err(self.failed(format!("has unreadable output: {error}"))),
-            Err(_) => return Err(self.failed("did not respond in time")),
+            Ok(Ok(None)) => return Err(self.error("exited unexpectedly")),
+            Ok(Err(error)) => return Err(self.error(format!("has unreadable output: {error}"))),
+            Err(_) => return Err(self.error("did not respond in time")),
         };
-        serde_json::from_str(&line).map_err(|error| self.failed(format!("sent an invalid message: {error}")))
+        serde_json::from_str(&line).map_err(|error| self.error(format!("sent an invalid message: {error}")))
     }
 
-    async fn expect(&mut self, expected: &Said, busy: Duration) -> Result<(), BenchError> {
-        let said = self.hear(busy).await?;
-        if said == *expected { Ok(()) } else { Err(self.unexpected(&said)) }
+    async fn expect(&mut self, expected: &BenchReplicaMessage, busy: Duration) -> Result<(), BenchError> {
+        let output = self.receive(busy).await?;
+        if output == *expected { Ok(()) } else { Err(self.unexpected(&output)) }
     }
 
-    fn unexpected(&self, said: &Said) -> BenchError {
-        self.failed(format!("sent the unexpected message {said:?}"))
+    fn unexpected(&self, output: &BenchReplicaMessage) -> BenchError {
+        self.error(format!("sent the unexpected message {output:?}"))
     }
 
-    fn failed(&self, what: impl Into<String>) -> BenchError {
-        BenchError::Replica { place: self.place, what: what.into() }
+    fn error(&self, what: impl Into<String>) -> BenchError {
+        BenchError::Replica { place: self.index, what: what.into() }
     }
 
-    async fn end(self) {
-        let Self { mut process, orders, .. } = self;
-        drop(orders);
-        if tokio::time::timeout(ANSWER_TIMEOUT, process.wait()).await.is_err() {
-            tracing::warn!(target: LOG_TARGET, place = self.place, "killing a replica that did not exit in time");
+    async fn stop(self) {
+        let Self { mut process, stdin, .. } = self;
+        drop(stdin);
+        if tokio::time::timeout(RESPONSE_TIMEOUT, process.wait()).await.is_err() {
+            tracing::warn!(target: LOG_TARGET, place = self.index, "killing a replica that did not exit in time");
         }
     }
 }

@@ -10,6 +10,6 @@ mod driver;
 mod protocol;
 mod replica;
 
-pub use driver::{BenchError, Figures, Setting, measure};
-pub use protocol::Said;
-pub use replica::{ReplicaError, Seat, run};
+pub use driver::{BenchError, ConsensusBenchConfig, ConsensusBenchResults, measure};
+pub use protocol::BenchReplicaMessage;
+pub use replica::{BenchReplicaConfig, BenchReplicaError, run};

@@ -9,7 +9,7 @@ use crate::Quantiles;
 /// A command from the driver to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Order {
+pub(super) enum BenchDriverCommand {
     /// Connect to the replicas at these addresses.
     Meet {
         /// The addresses of all replicas by index, including the receiver's own.
@@ -37,7 +37,7 @@ pub(super) struct Load {
 /// A message from a replica to the driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Said {
+pub enum BenchReplicaMessage {
     /// The replica is listening for peers.
     Listening {
         /// The address that it listens on.
@@ -50,12 +50,12 @@ pub enum Said {
     /// The measurement has finished, with these latencies from submission to commit.
     Measured(Quantiles),
     /// The replica's counters.
-    Counted(Counts),
+    Counted(BenchReplicaCounters),
 }
 
 /// A replica's counters since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub struct BenchReplicaCounters {
     /// Committed blocks.
     pub blocks: u64,
     /// Committed blocks that contain commands.

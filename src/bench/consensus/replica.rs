@@ -10,13 +10,13 @@ use tokio::{
 };
 
 use super::{
-    client::{Client, Phase, TaskEnded},
-    protocol::{Counts, Order, Said},
+    client::{BenchClient, ClientPhase, TaskEnded},
+    protocol::{BenchDriverCommand, BenchReplicaCounters, BenchReplicaMessage},
 };
 use quorate_consensus::{Config, journal::JournalError};
 use quorate_consensus_io::{
-    task::{self, Event, Handles, StartError},
-    transport::{LinkSender, Links, LinksConfig, LinksError, Past},
+    task::{self, ConsensusEvent, ConsensusHandles, StartError},
+    transport::{LinkSender, LinksConfig, LinksError, PastEpochs, PeerLinks},
 };
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_runtime::clock;
@@ -27,7 +27,7 @@ const LINK_POLL: Duration = Duration::from_millis(10);
 
 /// The configuration of one benchmark replica.
 #[derive(Clone, Debug)]
-pub struct Seat {
+pub struct BenchReplicaConfig {
     /// The replica's index in the committee.
     pub place: u16,
     /// The number of replicas.
@@ -40,7 +40,7 @@ pub struct Seat {
 
 /// A failure of a benchmark replica.
 #[derive(Debug, thiserror::Error)]
-pub enum ReplicaError<E> {
+pub enum BenchReplicaError<E> {
     /// A message to the driver cannot be written.
     #[error("cannot write to the benchmark driver")]
     Say(#[source] E),
@@ -64,7 +64,7 @@ pub enum ReplicaError<E> {
     TaskEnded,
 }
 
-impl<E> From<TaskEnded> for ReplicaError<E> {
+impl<E> From<TaskEnded> for BenchReplicaError<E> {
     fn from(TaskEnded: TaskEnded) -> Self {
         Self::TaskEnded
     }
@@ -79,16 +79,21 @@ fn key(place: u16) -> SecretKey {
 /// Runs the replica until the driver closes standard input.
 ///
 /// # Errors
-/// Returns [`ReplicaError`] if the replica cannot start, or if it fails while running.
-pub async fn run<E>(seat: Seat, mut say: impl FnMut(&Said) -> Result<(), E>) -> Result<(), ReplicaError<E>> {
+/// Returns [`BenchReplicaError`] if the replica cannot start, or if it fails while running.
+pub async fn run<E>(
+    seat: BenchReplicaConfig,
+    mut say: impl FnMut(&BenchReplicaMessage) -> Result<(), E>,
+) -> Result<(), BenchReplicaError<E>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
-    say(&Said::Listening { address }).map_err(ReplicaError::Say)?;
+    say(&BenchReplicaMessage::Listening { address }).map_err(BenchReplicaError::Say)?;
     let mut orders = BufReader::new(tokio::io::stdin()).lines();
-    let addresses = match next_order(&mut orders).await? {
-        Some(Order::Meet { addresses }) => addresses,
-        Some(Order::Load(_) | Order::Count) => {
-            return Err(ReplicaError::Order("the first command must provide the peer addresses".to_owned()));
+    let addresses = match next_command(&mut orders).await? {
+        Some(BenchDriverCommand::Meet { addresses }) => addresses,
+        Some(BenchDriverCommand::Load(_) | BenchDriverCommand::Count) => {
+            return Err(BenchReplicaError::Order(
+                "the first command must provide the peer addresses".to_owned(),
+            ));
         }
         None => return Ok(()),
     };
@@ -97,31 +102,31 @@ pub async fn run<E>(seat: Seat, mut say: impl FnMut(&Said) -> Result<(), E>) -> 
     while !all_linked(&sender) {
         tokio::time::sleep(LINK_POLL).await;
     }
-    say(&Said::Linked).map_err(ReplicaError::Say)?;
-    let obeyed = obey(handles, &sender, &mut orders, &mut say).await;
+    say(&BenchReplicaMessage::Linked).map_err(BenchReplicaError::Say)?;
+    let obeyed = handle_commands(handles, &sender, &mut orders, &mut say).await;
     let ended = consensus.await;
     links.shutdown().await;
     match ended {
         Ok(Ok(())) => obeyed,
-        Ok(Err(_)) | Err(_) => Err(ReplicaError::TaskEnded),
+        Ok(Err(_)) | Err(_) => Err(BenchReplicaError::TaskEnded),
     }
 }
 
 type Consensus = JoinHandle<Result<(), JournalError>>;
 
 fn start<E>(
-    seat: &Seat,
+    seat: &BenchReplicaConfig,
     listener: TcpListener,
     peers: Vec<String>,
-) -> Result<(Handles, Consensus, Links), ReplicaError<E>> {
+) -> Result<(ConsensusHandles, Consensus, PeerLinks), BenchReplicaError<E>> {
     let members = (0..seat.replicas).map(|place| key(place).public()).collect();
     let committee = Committee::new(Digest::of(b"quorate bench"), Epoch::new(1), members)?;
-    let committee = committee.agreeing_by(seat.protocol);
+    let committee = committee.with_protocol(seat.protocol);
     let (me, secret) = (ReplicaIndex::new(seat.place), key(seat.place));
     let config = Config::new(committee.clone(), me, secret.clone());
     let (opened, _) = task::open(config, &seat.journal, Salt::new([0; SALT_BYTES]))?;
-    let (links, inbox) = Links::start(LinksConfig {
-        past: Past::default(),
+    let (links, inbox) = PeerLinks::start(LinksConfig {
+        past: PastEpochs::default(),
         committee,
         me,
         secret,
@@ -141,22 +146,24 @@ fn all_linked(links: &LinkSender) -> bool {
     links.status().peers.iter().all(|link| link.sending_since.is_some() && link.receiving_since.is_some())
 }
 
-async fn next_order<E>(orders: &mut Lines<BufReader<Stdin>>) -> Result<Option<Order>, ReplicaError<E>> {
+async fn next_command<E>(
+    orders: &mut Lines<BufReader<Stdin>>,
+) -> Result<Option<BenchDriverCommand>, BenchReplicaError<E>> {
     let Some(line) = orders.next_line().await? else { return Ok(None) };
-    serde_json::from_str(&line).map(Some).map_err(|error| ReplicaError::Order(error.to_string()))
+    serde_json::from_str(&line).map(Some).map_err(|error| BenchReplicaError::Order(error.to_string()))
 }
 
-async fn obey<E>(
-    handles: Handles,
+async fn handle_commands<E>(
+    handles: ConsensusHandles,
     links: &LinkSender,
     orders: &mut Lines<BufReader<Stdin>>,
-    say: &mut impl FnMut(&Said) -> Result<(), E>,
-) -> Result<(), ReplicaError<E>> {
-    let Handles { requests, mut events, status } = handles;
-    let mut client: Option<Client> = None;
-    let mut counts = Counts::default();
+    say: &mut impl FnMut(&BenchReplicaMessage) -> Result<(), E>,
+) -> Result<(), BenchReplicaError<E>> {
+    let ConsensusHandles { requests, mut events, status } = handles;
+    let mut client: Option<BenchClient> = None;
+    let mut counts = BenchReplicaCounters::default();
     loop {
-        let due = client.as_ref().map(Client::due);
+        let due = client.as_ref().map(BenchClient::phase_deadline);
         let turn = async {
             match due {
                 Some(due) => tokio::time::sleep_until(due).await,
@@ -164,55 +171,55 @@ async fn obey<E>(
             }
         };
         tokio::select! {
-                   order = next_order(orders) => match order? {
-                       Some(Order::Load(load)) => {
-                           let mut new = Client::new(load, requests.clone());
+                   order = next_command(orders) => match order? {
+                       Some(BenchDriverCommand::Load(load)) => {
+                           let mut new = BenchClient::new(load, requests.clone());
                            new.refill().await?;
                            client = Some(new);
                        }
-                       Some(Order::Count) => {
+                       Some(BenchDriverCommand::Count) => {
                            counts.syncs = status.borrow().syncs;
         counts.sent_bytes = links.status().peers.iter().map(|link| link.sent_bytes).sum();
-                           say(&Said::Counted(counts)).map_err(ReplicaError::Say)?;
+                           say(&BenchReplicaMessage::Counted(counts)).map_err(BenchReplicaError::Say)?;
                        }
-                       Some(Order::Meet { .. }) => {
-                           return Err(ReplicaError::Order("the peers are already connected".to_owned()));
+                       Some(BenchDriverCommand::Meet { .. }) => {
+                           return Err(BenchReplicaError::Order("the peers are already connected".to_owned()));
                        }
                        None => return Ok(()),
                    },
                    event = events.recv() => match event {
-                       Some(Event::Committed(committed)) => {
+                       Some(ConsensusEvent::Committed(committed)) => {
                            let payload = committed.block.payload();
                            let commands = payload.commands().len() as u64;
                            counts.blocks += 1;
                            counts.full_blocks += u64::from(commands > 0);
                            counts.commands += commands;
                            if let Some(client) = &mut client {
-                               client.committed(payload);
+                               client.on_commit(payload);
                                client.refill().await?;
                            }
                        }
                        Some(
-                           Event::Endorsement { .. }
-                           | Event::PeerConnected(_)
-                           | Event::Stable(_)
-                           | Event::Diverged { .. }
-                           | Event::Installed { .. }
-                           | Event::Evidence(_),
+                           ConsensusEvent::Endorsement { .. }
+                           | ConsensusEvent::PeerConnected(_)
+                           | ConsensusEvent::Stable(_)
+                           | ConsensusEvent::Diverged { .. }
+                           | ConsensusEvent::Installed { .. }
+                           | ConsensusEvent::Evidence(_),
                        ) => {}
-                       None => return Err(ReplicaError::TaskEnded),
+                       None => return Err(BenchReplicaError::TaskEnded),
                    },
                    () = turn => {
-                       let phase = client.as_mut().map(Client::turn);
-                       let said = match phase {
-                           Some(Phase::Measuring) => Said::Measuring,
-                           Some(Phase::Measured(quantiles)) => {
+                       let phase = client.as_mut().map(BenchClient::advance_phase);
+                       let output = match phase {
+                           Some(ClientPhase::Measuring) => BenchReplicaMessage::Measuring,
+                           Some(ClientPhase::Measured(quantiles)) => {
                                client = None;
-                               Said::Measured(quantiles)
+                               BenchReplicaMessage::Measured(quantiles)
                            }
                            None => continue,
                        };
-                       say(&said).map_err(ReplicaError::Say)?;
+                       say(&output).map_err(BenchReplicaError::Say)?;
                    }
                }
     }

@@ -19,19 +19,19 @@ use tokio::{
 };
 
 use super::{
-    FleetError, FleetSetting,
-    cluster::{Fleet, reported_at},
-    load::{HIGH, Shape, backlogs},
+    FleetBenchConfig, FleetError,
+    cluster::{FleetCluster, reports_due_at},
+    load::{FleetShape, HIGH_BACKLOG, backlogs},
 };
-use crate::Usage;
+use crate::ProcessUsage;
 use quorate_dev::ReadyInfo;
 use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
 use quorate_types::{Millis, UnixMillis};
 
-const ENGINE_TAKES: Duration = Duration::from_millis(100);
+const ENGINE_LATENCY: Duration = Duration::from_millis(100);
 
 /// The timeout for plans and receipts.
-const PATIENCE: Millis = Millis::from_secs(120);
+const TIMEOUT: Millis = Millis::from_secs(120);
 
 /// The results of the agent scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -52,19 +52,19 @@ pub struct AgentCost {
 
 /// The state of a mock engine whose pools have one slot, or two once they have been changed.
 #[derive(Default)]
-struct Engine {
+struct BenchEngine {
     changed: BTreeMap<String, UnixMillis>,
     requests: usize,
     most_requests: usize,
 }
 
-fn routes(engine: watch::Sender<Engine>) -> Router {
+fn routes(engine: watch::Sender<BenchEngine>) -> Router {
     Router::new().fallback(async move |method: Method, uri: Uri, body: String| {
         engine.send_modify(|engine| {
             engine.requests += 1;
             engine.most_requests = engine.most_requests.max(engine.requests);
         });
-        tokio::time::sleep(ENGINE_TAKES).await;
+        tokio::time::sleep(ENGINE_LATENCY).await;
         engine.send_modify(|engine| {
             engine.requests -= 1;
             if method == Method::PUT && body == "2" {
@@ -75,27 +75,32 @@ fn routes(engine: watch::Sender<Engine>) -> Router {
     })
 }
 
-pub(super) async fn agent(setting: &FleetSetting, targets: usize) -> Result<AgentCost, FleetError> {
+pub(super) async fn measure_agent(
+    setting: &FleetBenchConfig,
+    targets: usize,
+) -> Result<AgentCost, FleetError> {
     let listener = TcpListener::bind("127.0.0.1:0").await.map_err(FleetError::Agent)?;
     let url = format!("http://{}/{{target.pool}}", listener.local_addr().map_err(FleetError::Agent)?);
-    let (engine, mut server) = (watch::Sender::<Engine>::default(), JoinSet::new());
+    let (engine, mut server) = (watch::Sender::<BenchEngine>::default(), JoinSet::new());
     server.spawn(axum::serve(listener, routes(engine.clone())).into_future());
-    Fleet::measure(setting, ("agent", 0), Shape::of(targets), async |fleet| {
+    FleetCluster::measure(setting, ("agent", 0), FleetShape::of(targets), async |fleet| {
         let mut agent = start(&setting.folder.join("agent"), &fleet.info, &url).map_err(FleetError::Agent)?;
-        let window = Fleet::next_window();
-        fleet.post(&mut backlogs(0..targets, 1, HIGH), window).await?;
+        let window = FleetCluster::next_window();
+        fleet.post(&mut backlogs(0..targets, 1, HIGH_BACKLOG), window).await?;
         let replicas = fleet.info.replicas.len();
-        while fleet.heard.receipts < targets * replicas && wall_clock() < reported_at(window).plus(PATIENCE) {
+        while fleet.events.receipts < targets * replicas
+            && wall_clock() < reports_due_at(window).plus(TIMEOUT)
+        {
             fleet.wait(wall_clock().plus(Millis::new(100))).await;
         }
-        let peak_bytes = Usage::of(agent.id().unwrap_or_default())?.peak_bytes;
+        let peak_bytes = ProcessUsage::of(agent.id().unwrap_or_default())?.peak_bytes;
         agent.kill().await.map_err(FleetError::Agent)?;
-        let (engine, first_logged) = (engine.borrow(), fleet.heard.first_logged.ok_or(FleetError::NoPlans)?);
+        let (engine, first_logged) = (engine.borrow(), fleet.events.first_logged.ok_or(FleetError::NoPlans)?);
         Ok(AgentCost {
             targets,
             applied: engine.changed.len(),
             applied_ms: engine.changed.values().max().map_or(0, |last| last.since(first_logged).as_millis()),
-            receipts: fleet.heard.receipts / replicas,
+            receipts: fleet.events.receipts / replicas,
             requests_at_once: engine.most_requests,
             peak_bytes,
         })
@@ -103,7 +108,7 @@ pub(super) async fn agent(setting: &FleetSetting, targets: usize) -> Result<Agen
     .await
 }
 
-fn start(folder: &Path, cluster: &ReadyInfo, url: &str) -> io::Result<Child> {
+fn start(directory: &Path, cluster: &ReadyInfo, url: &str) -> io::Result<Child> {
     let requests = format!(
         r#"
 read = {{ method = "GET", url = "{url}" }}
@@ -116,17 +121,17 @@ key_file = "agent.key"
 state_dir = "state"
 engine = [{ name = "bench", target = [{ id = "bench/pool/{pool}", http_file = "engine.toml" }] }]
 "#;
-    std::fs::write(folder.join("engine.toml"), requests)?;
-    std::fs::write(folder.join("agent.toml"), file)?;
+    std::fs::write(directory.join("engine.toml"), requests)?;
+    std::fs::write(directory.join("agent.toml"), file)?;
     Command::new(std::env::current_exe()?)
         .args(["agent", "run", "--replica", &cluster.replicas.join(","), "--root"])
         .arg(&cluster.root)
         .arg("--config")
-        .arg(folder.join("agent.toml"))
+        .arg(directory.join("agent.toml"))
         .env_clear()
         .env(END_WITH_PARENT, "1")
         .stdin(Stdio::piped())
-        .stdout(std::fs::File::create(folder.join("agent.log"))?)
+        .stdout(std::fs::File::create(directory.join("agent.log"))?)
         .kill_on_drop(true)
         .spawn()
 }

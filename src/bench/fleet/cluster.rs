@@ -8,13 +8,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{FleetError, FleetSetting, load::Shape};
+use super::{FleetBenchConfig, FleetError, load::FleetShape};
 use crate::{
-    Usage,
-    ingest::{self, Bodies},
+    ProcessUsage,
+    ingest::{self, RequestBodies},
 };
 use quorate_config::key_file::generate_secret_key;
-use quorate_dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, ReadyInfo, Shown};
+use quorate_dev::{DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions, ReadyInfo};
 use quorate_documents::{genesis::Parameters, rules::Rules};
 use quorate_replica::ReplicaEvent;
 use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
@@ -24,27 +24,27 @@ use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 pub(super) const WINDOW: Millis = Millis::from_secs(10);
 
 /// The part of a window over which its requests are spread.
-const POSTING: Millis = Millis::from_secs(5);
+const POSTING_PERIOD: Millis = Millis::from_secs(5);
 
 pub(super) fn parameters() -> Parameters {
     Parameters::default_times(Rules::NEWEST, WINDOW)
 }
 
 /// Returns the time at which the reports for a window are due. The window cannot be final before then.
-pub(super) fn reported_at(window: WindowIndex) -> UnixMillis {
+pub(super) fn reports_due_at(window: WindowIndex) -> UnixMillis {
     window.close(WINDOW).plus(parameters().grace)
 }
 
-pub(super) struct Fleet {
+pub(super) struct FleetCluster {
     cluster: DevCluster,
     pub(super) info: ReadyInfo,
-    pub(super) heard: Heard,
+    pub(super) events: FleetEvents,
     client: HttpClient,
 }
 
 /// The events received from the replicas, with their arrival times.
 #[derive(Debug, Default)]
-pub(super) struct Heard {
+pub(super) struct FleetEvents {
     /// The number of series in each confirmed window.
     pub(super) series: BTreeMap<WindowIndex, usize>,
     /// When each plan was first certified.
@@ -57,46 +57,46 @@ pub(super) struct Heard {
     pub(super) receipts: usize,
 }
 
-impl Fleet {
+impl FleetCluster {
     /// Runs a measurement on a new cluster in the directory `name`, whose `agent.key` is the agent key of all
     /// targets.
     ///
     /// `seat` selects the port range, so clusters that run at the same time need different values.
     pub(super) async fn measure<T>(
-        setting: &FleetSetting,
+        setting: &FleetBenchConfig,
         (name, seat): (&str, u16),
-        shape: Shape,
+        shape: FleetShape,
         measure: impl AsyncFnOnce(&mut Self) -> Result<T, FleetError>,
     ) -> Result<T, FleetError> {
-        let folder = setting.folder.join(name);
-        let policy = folder.join("policy.toml");
+        let directory = setting.folder.join(name);
+        let policy = directory.join("policy.toml");
         let unwritten = |error| DevError::Write { path: policy.clone(), error };
-        std::fs::create_dir_all(&folder).map_err(unwritten)?;
-        let agent = generate_secret_key(&folder.join("agent.key"))?;
+        std::fs::create_dir_all(&directory).map_err(unwritten)?;
+        let agent = generate_secret_key(&directory.join("agent.key"))?;
         std::fs::write(&policy, shape.policy_file(&agent.public())).map_err(unwritten)?;
-        let asked = Asked {
+        let asked = DevOptions {
             replicas: Some(setting.replicas),
             base_port: Some(setting.base_port.saturating_add(seat * 2 * setting.replicas)),
             otlp_port: Some(setting.otlp_port.saturating_add(seat)),
             policy: Some(policy),
-            ..Asked::default()
+            ..DevOptions::default()
         };
-        let folder = DevFolder::take(&folder.join("cluster")).map_err(DevError::from)?;
+        let directory = DevDirectory::acquire(&directory.join("cluster")).map_err(DevError::from)?;
         let (config, mut ready) = (DevConfig { asked, ..DevConfig::default() }, None);
         let mut show = |shown| {
-            if let Shown::Ready(info) = shown {
+            if let DevClusterUpdate::Ready(info) = shown {
                 ready = Some(*info);
             }
         };
         let mut interrupted = setting.interrupted.clone();
-        let cluster = Box::pin(DevCluster::start(folder, config, interrupted.clone(), &mut show)).await?;
+        let cluster = Box::pin(DevCluster::start(directory, config, interrupted.clone(), &mut show)).await?;
         let info = ready.expect("a started cluster has reported its addresses");
-        let mut fleet = Self { cluster, info, heard: Heard::default(), client: HttpClient::new() };
+        let mut fleet = Self { cluster, info, events: FleetEvents::default(), client: HttpClient::new() };
         let measured = tokio::select! {
             measured = Box::pin(measure(&mut fleet)) => measured,
             Ok(_) = interrupted.wait_for(|interrupted| *interrupted) => Err(DevError::Interrupted.into()),
         };
-        fleet.cluster.end(&mut |_| {}).await;
+        fleet.cluster.stop(&mut |_| {}).await;
         measured
     }
 
@@ -109,37 +109,41 @@ impl Fleet {
     pub(super) async fn wait(&mut self, until: UnixMillis) {
         let until = Instant::now() + Duration::from_millis(until.since(wall_clock()).as_millis());
         while let Ok(shown) = timeout_at(until, self.cluster.next()).await {
-            if let Shown::Event { json, .. } = shown
+            if let DevClusterUpdate::Event { json, .. } = shown
                 && let Ok(event) = serde_json::from_str(&json)
             {
-                self.heard.hear(&event, wall_clock());
+                self.events.record(&event, wall_clock());
             }
         }
     }
 
     /// Posts all bodies to the relay in the first half of a window.
-    pub(super) async fn post(&mut self, bodies: &mut Bodies, window: WindowIndex) -> Result<(), FleetError> {
+    pub(super) async fn post(
+        &mut self,
+        bodies: &mut RequestBodies,
+        window: WindowIndex,
+    ) -> Result<(), FleetError> {
         let (url, requests) = (format!("{}/v1/metrics", self.info.otlp), bodies.requests());
         for request in 0..requests {
             let time = window
                 .start(WINDOW)
-                .plus(Millis::new(POSTING.as_millis() * request as u64 / requests as u64));
+                .plus(Millis::new(POSTING_PERIOD.as_millis() * request as u64 / requests as u64));
             self.wait(time).await;
-            ingest::post(&self.client, &url, bodies.at(request, time)).await?;
+            ingest::post(&self.client, &url, bodies.body_at(request, time)).await?;
         }
         Ok(())
     }
 
     /// Returns each replica's resource usage so far.
-    pub(super) fn usage(&self) -> Result<Vec<Usage>, FleetError> {
+    pub(super) fn usage(&self) -> Result<Vec<ProcessUsage>, FleetError> {
         let replicas =
             (0..self.info.replicas.len()).filter_map(|place| self.info.processes.get(&format!("r{place}")));
-        Ok(replicas.map(|process| Usage::of(*process)).collect::<Result<_, _>>()?)
+        Ok(replicas.map(|process| ProcessUsage::of(*process)).collect::<Result<_, _>>()?)
     }
 }
 
-impl Heard {
-    fn hear(&mut self, event: &ReplicaEvent, now: UnixMillis) {
+impl FleetEvents {
+    fn record(&mut self, event: &ReplicaEvent, now: UnixMillis) {
         if let ReplicaEvent::WindowFinal { window, confirmed: true, series, .. } = event {
             self.series.insert(*window, *series);
         } else if let ReplicaEvent::PlanCertified { digest, .. } = event {

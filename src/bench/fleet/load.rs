@@ -7,18 +7,18 @@ use opentelemetry_proto::tonic::metrics::v1::{
     Gauge, Metric, NumberDataPoint, metric::Data, number_data_point::Value,
 };
 
-use crate::ingest::{Bodies, POINTS_PER_REQUEST, TIME_MARK, attribute, from_airflow};
+use crate::ingest::{POINTS_PER_REQUEST, RequestBodies, TIME_PLACEHOLDER, attribute, from_airflow};
 use quorate_types::{Digest, PublicKey};
 
 /// A backlog that triggers no policy.
-pub(super) const CALM: i64 = 1;
+pub(super) const LOW_BACKLOG: i64 = 1;
 
 /// A backlog that makes the policy add a slot to the pool.
-pub(crate) const HIGH: i64 = 100;
+pub(crate) const HIGH_BACKLOG: i64 = 100;
 
 /// The numbers of targets and policies in a fleet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct FleetShape {
     /// The number of targets that have an instance of each policy. They are named `bench/pool/p00000` and so
     /// on.
     pub(super) pools: usize,
@@ -27,7 +27,7 @@ pub(crate) struct Shape {
     pub(super) policies: usize,
 }
 
-impl Shape {
+impl FleetShape {
     pub(crate) const fn of(pools: usize) -> Self {
         Self { pools, spare: 0, policies: 1 }
     }
@@ -78,7 +78,7 @@ pub(super) fn name(pool: usize) -> String {
 }
 
 /// Returns requests with `queues` series for each of these pools, all with the value `backlog`.
-pub(crate) fn backlogs(pools: impl Iterator<Item = usize>, queues: usize, backlog: i64) -> Bodies {
+pub(crate) fn backlogs(pools: impl Iterator<Item = usize>, queues: usize, backlog: i64) -> RequestBodies {
     gauges(pools, queues, || Value::AsInt(backlog))
 }
 
@@ -87,16 +87,16 @@ pub(super) fn gauges(
     pools: impl Iterator<Item = usize>,
     queues: usize,
     mut value: impl FnMut() -> Value,
-) -> Bodies {
+) -> RequestBodies {
     let point = |(pool, queue): (usize, usize)| NumberDataPoint {
         attributes: vec![attribute("pool", name(pool)), attribute("queue", format!("queue_{queue}"))],
-        time_unix_nano: TIME_MARK,
+        time_unix_nano: TIME_PLACEHOLDER,
         value: Some(value()),
         ..Default::default()
     };
     let points: Vec<_> =
         pools.flat_map(|pool| (0..queues).map(move |queue| (pool, queue))).map(point).collect();
-    Bodies::of(points.chunks(POINTS_PER_REQUEST).map(|points| {
+    RequestBodies::of(points.chunks(POINTS_PER_REQUEST).map(|points| {
         let data = Some(Data::Gauge(Gauge { data_points: points.to_vec() }));
         from_airflow(vec![Metric { name: "airflow.pool.backlog_0".to_owned(), data, ..Default::default() }])
     }))
@@ -104,30 +104,36 @@ pub(super) fn gauges(
 
 #[cfg(test)]
 mod tests {
-    use super::{Bodies, CALM, POINTS_PER_REQUEST, Shape, backlogs};
+    use super::{FleetShape, LOW_BACKLOG, POINTS_PER_REQUEST, RequestBodies, backlogs};
     use crate::ingest::PROTOBUF;
-    use quorate_config::{Completion, PolicyFile};
+    use quorate_config::{GenesisDefaults, PolicyFile};
     use quorate_documents::{fixtures::agent_key, rules::Rules};
     use quorate_ingest::otlp;
     use quorate_knowledge::windows::selection::SeriesSelection;
     use quorate_types::UnixMillis;
 
     #[test]
-    fn the_policies_name_the_backlogs_and_nothing_else_of_the_load() {
-        let text = Shape { pools: 3, spare: 2, policies: 2 }.policy_file(&agent_key().public());
-        let completion =
-            Completion { rules: Rules::NEWEST, owner: Some("owner".to_owned()), ..Completion::default() };
+    fn the_policies_select_only_the_backlog_series() {
+        let text = FleetShape { pools: 3, spare: 2, policies: 2 }.policy_file(&agent_key().public());
+        let completion = GenesisDefaults {
+            rules: Rules::NEWEST,
+            owner: Some("owner".to_owned()),
+            ..GenesisDefaults::default()
+        };
         let genesis = PolicyFile::parse("fleet.toml", &text)
             .expect("it is valid")
             .genesis(&completion)
             .expect("it is complete");
         assert_eq!((genesis.targets.len(), genesis.policies.len()), (5, 6));
         let (selection, mut bodies) =
-            (SeriesSelection::of(&genesis), backlogs(0..3, 2, CALM).and(Bodies::many(1)));
+            (SeriesSelection::of(&genesis), backlogs(0..3, 2, LOW_BACKLOG).concat(RequestBodies::many(1)));
         let counts = [0, 1].map(|request| {
-            let batch =
-                otlp::decode(bodies.at(request, UnixMillis::new(1_800_000_000_000)), Some(PROTOBUF), None)
-                    .expect("it is OTLP");
+            let batch = otlp::decode(
+                bodies.body_at(request, UnixMillis::new(1_800_000_000_000)),
+                Some(PROTOBUF),
+                None,
+            )
+            .expect("it is OTLP");
             (batch.len(), batch.points().filter(|point| selection.has(&point.series_key())).count())
         });
         assert_eq!(counts, [(6, 6), (POINTS_PER_REQUEST, 0)]);

@@ -16,13 +16,13 @@ use tokio::sync::watch;
 
 pub use self::{
     agent::AgentCost,
-    postgres::Growth,
-    replicas::{Burst, Cost},
+    postgres::DatabaseGrowth,
+    replicas::{PlanBurstResults, ReplicaCost},
 };
 use self::{
-    cluster::Fleet,
-    load::Shape,
-    replicas::{burst, series, steady},
+    cluster::FleetCluster,
+    load::FleetShape,
+    replicas::{measure_burst, measure_steady_state, series_counts},
 };
 use crate::{UsageError, ingest::IngestBenchError};
 use quorate_config::key_file::KeyFileError;
@@ -33,7 +33,7 @@ const TARGETS_PER_PLAN: usize = 5;
 
 /// A scenario, which produces one row of the results table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Row {
+pub enum FleetScenario {
     /// A replica without telemetry
     Rest,
     /// Twenty series per target, of which policies select two
@@ -50,7 +50,7 @@ pub enum Row {
 
 /// The parameters of a fleet benchmark run.
 #[derive(Clone, Debug)]
-pub struct FleetSetting {
+pub struct FleetBenchConfig {
     /// The directory for the clusters, which must be new.
     pub folder: PathBuf,
     /// The number of replicas in each cluster.
@@ -64,7 +64,7 @@ pub struct FleetSetting {
     /// The number of windows over which a steady-state cost is measured.
     pub windows: u16,
     /// The scenarios to run.
-    pub rows: Vec<Row>,
+    pub rows: Vec<FleetScenario>,
     /// The clusters are stopped when this becomes true.
     pub interrupted: watch::Receiver<bool>,
 }
@@ -72,14 +72,14 @@ pub struct FleetSetting {
 /// The results of one scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(tag = "row", rename_all = "snake_case")]
-pub enum Figures {
+pub enum FleetBenchResults {
     /// An idle cluster without telemetry.
     Rest {
         /// The number of targets, which equals the number of policy instances.
         targets: usize,
         /// The resource usage per replica.
         #[serde(flatten)]
-        cost: Cost,
+        cost: ReplicaCost,
     },
     /// A cluster that receives many series.
     Series {
@@ -89,10 +89,10 @@ pub enum Figures {
         named: usize,
         /// The resource usage per replica.
         #[serde(flatten)]
-        cost: Cost,
+        cost: ReplicaCost,
     },
     /// A cluster that issues many plans at once.
-    Plans(Burst),
+    Plans(PlanBurstResults),
     /// The factors by which CPU time grows when one dimension of the load doubles.
     Twice {
         /// The factor from half of the `series` scenario's load to its full load.
@@ -107,7 +107,7 @@ pub enum Figures {
     /// One agent with many targets.
     Agent(AgentCost),
     /// The growth of a replica's database.
-    Postgres(Growth),
+    Postgres(DatabaseGrowth),
 }
 
 /// A failed fleet scenario.
@@ -148,44 +148,47 @@ pub enum FleetError {
 ///
 /// # Errors
 /// Returns [`FleetError`] if a scenario fails.
-pub async fn measure(setting: &FleetSetting, mut show: impl FnMut(&Figures)) -> Result<(), FleetError> {
-    let (targets, shape) = (setting.targets, Shape::of(setting.targets));
-    let twice = setting.rows.contains(&Row::Twice);
+pub async fn measure(
+    setting: &FleetBenchConfig,
+    mut show: impl FnMut(&FleetBenchResults),
+) -> Result<(), FleetError> {
+    let (targets, shape) = (setting.targets, FleetShape::of(setting.targets));
+    let twice = setting.rows.contains(&FleetScenario::Twice);
     let asked = |row| twice || setting.rows.contains(&row);
     let steady = async |is_asked: bool, place, shape, queues| match is_asked {
-        true => Box::pin(steady(setting, place, shape, queues)).await.map(Some),
+        true => Box::pin(measure_steady_state(setting, place, shape, queues)).await.map(Some),
         false => Ok(None),
     };
 
     let (rest, more_targets, more_instances) = tokio::join!(
-        steady(asked(Row::Rest), ("rest", 0), shape, 0),
-        steady(twice, ("targets", 1), Shape { spare: targets, ..shape }, 0),
-        steady(twice, ("instances", 2), Shape { policies: 2, ..shape }, 0),
+        steady(asked(FleetScenario::Rest), ("rest", 0), shape, 0),
+        steady(twice, ("targets", 1), FleetShape { spare: targets, ..shape }, 0),
+        steady(twice, ("instances", 2), FleetShape { policies: 2, ..shape }, 0),
     );
     let (rest, more_targets, more_instances) = (rest?, more_targets?, more_instances?);
     if let Some(cost) = rest {
-        show(&Figures::Rest { targets, cost });
+        show(&FleetBenchResults::Rest { targets, cost });
     }
 
     let (all, half) = tokio::join!(
-        steady(asked(Row::Series), ("series", 0), shape, 2),
+        steady(asked(FleetScenario::Series), ("series", 0), shape, 2),
         steady(twice, ("half", 1), shape, 1)
     );
-    let (all, half, (named, posted)) = (all?, half?, series(targets, 2));
+    let (all, half, (named, posted)) = (all?, half?, series_counts(targets, 2));
     if let Some(cost) = all {
-        show(&Figures::Series { posted, named, cost });
+        show(&FleetBenchResults::Series { posted, named, cost });
     }
 
     let (mut plans, mut more_plans) = (None, None);
-    if asked(Row::Plans) {
+    if asked(FleetScenario::Plans) {
         let pools = |first| (first..targets).step_by(TARGETS_PER_PLAN);
-        Box::pin(Fleet::measure(setting, ("plans", 0), shape, async |fleet| {
-            let first = burst(fleet, pools(0)).await?;
-            show(&Figures::Plans(first));
+        Box::pin(FleetCluster::measure(setting, ("plans", 0), shape, async |fleet| {
+            let first = measure_burst(fleet, pools(0)).await?;
+            show(&FleetBenchResults::Plans(first));
             plans = Some(first.cost);
             if twice {
-                let second = burst(fleet, pools(1).chain(pools(2))).await?;
-                show(&Figures::Plans(second));
+                let second = measure_burst(fleet, pools(1).chain(pools(2))).await?;
+                show(&FleetBenchResults::Plans(second));
                 more_plans = Some(second.cost);
             }
             Ok(())
@@ -196,18 +199,20 @@ pub async fn measure(setting: &FleetSetting, mut show: impl FnMut(&Figures)) -> 
     let ratios = [(all, half), (more_targets, rest), (more_plans, plans), (more_instances, rest)]
         .map(|(more, less)| Some(more?.processor_seconds / less?.processor_seconds));
     if let [Some(series), Some(targets), Some(plans), Some(instances)] = ratios {
-        show(&Figures::Twice { series, targets, plans, instances });
+        show(&FleetBenchResults::Twice { series, targets, plans, instances });
     }
-    if setting.rows.contains(&Row::Agent) {
-        show(&Figures::Agent(Box::pin(agent::agent(setting, targets.div_ceil(TARGETS_PER_PLAN))).await?));
+    if setting.rows.contains(&FleetScenario::Agent) {
+        show(&FleetBenchResults::Agent(
+            Box::pin(agent::measure_agent(setting, targets.div_ceil(TARGETS_PER_PLAN))).await?,
+        ));
     }
-    if setting.rows.contains(&Row::Postgres) {
-        show(&Figures::Postgres(Box::pin(postgres::growth(setting)).await?));
+    if setting.rows.contains(&FleetScenario::Postgres) {
+        show(&FleetBenchResults::Postgres(Box::pin(postgres::measure_growth(setting)).await?));
     }
     Ok(())
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for FleetBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, measured) = match self {
             Self::Rest { targets, cost } => {
@@ -216,7 +221,7 @@ impl fmt::Display for Figures {
             Self::Series { posted, named, cost } => {
                 (format!("{posted} series per window, {named} selected"), cost.to_string())
             }
-            Self::Plans(Burst { plans, certified_ms, logged_ms, lapsed, cost: _ }) => (
+            Self::Plans(PlanBurstResults { plans, certified_ms, logged_ms, lapsed, cost: _ }) => (
                 format!("{plans} plans in one window"),
                 format!(
                     "certified after {certified_ms} ms, logged after {logged_ms} ms, {lapsed} not logged"
@@ -237,7 +242,7 @@ impl fmt::Display for Figures {
     }
 }
 
-impl fmt::Display for Cost {
+impl fmt::Display for ReplicaCost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

@@ -10,30 +10,30 @@ use serde::Serialize;
 use sqlx::{Connection as _, PgConnection};
 
 use super::{
-    FleetError, FleetSetting,
-    cluster::{Fleet, WINDOW},
-    load::{Shape, gauges},
+    FleetBenchConfig, FleetError,
+    cluster::{FleetCluster, WINDOW},
+    load::{FleetShape, gauges},
 };
-use crate::random::Random;
+use crate::random::BenchRng;
 use quorate_documents::rules::Rules;
 use quorate_runtime::clock::wall_clock;
-use quorate_store::Budget;
+use quorate_store::StorageBudget;
 use quorate_types::{Millis, WindowIndex};
 
 const QUEUES: usize = 2;
 
 /// The time after the end of a window within which it must be stored.
-const PATIENCE: Millis = Millis::from_secs(60);
+const STORE_TIMEOUT: Millis = Millis::from_secs(60);
 
 /// The query for the database size. It excludes `heads`, which has a separate budget and does not grow over
 /// time, and `series`, which is complete after the first window.
-const SIZES: &str = "
+const SIZE_QUERY: &str = "
     SELECT coalesce((SELECT max(window_index) FROM merged_windows), 0), sum(pg_total_relation_size(relid))::bigint
     FROM pg_stat_user_tables WHERE relname NOT IN ('heads', 'series')";
 
 /// The growth rate of a replica's database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Growth {
+pub struct DatabaseGrowth {
     /// The number of series in each window.
     pub series: usize,
     /// The bytes that one day of such windows needs, excluding heads.
@@ -42,46 +42,46 @@ pub struct Growth {
     pub most_bytes: i64,
 }
 
-pub(super) async fn growth(setting: &FleetSetting) -> Result<Growth, FleetError> {
-    let (series, mut random) = (setting.targets * QUEUES, Random::new(1));
+pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<DatabaseGrowth, FleetError> {
+    let (series, mut random) = (setting.targets * QUEUES, BenchRng::new(1));
     // The values stay below the policy's threshold.
     let mut value =
         || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
-    Fleet::measure(setting, ("postgres", 0), Shape::of(setting.targets), async |fleet| {
+    FleetCluster::measure(setting, ("postgres", 0), FleetShape::of(setting.targets), async |fleet| {
         let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
-        let first = Fleet::next_window().index();
+        let first = FleetCluster::next_window().index();
         let last = first + u64::from(setting.windows);
         // Record the size after each window is stored. The first window also creates the day's tables.
         let (mut sizes, mut next) = (Vec::new(), first);
         while sizes.last().is_none_or(|(window, _)| *window < last) {
             if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW) {
                 let mut sample = || gauges(0..setting.targets, QUEUES, &mut value);
-                fleet.post(&mut sample().and(sample()), WindowIndex::new(next)).await?;
+                fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
                 next += 1;
             }
-            let (window, bytes): (i64, i64) = sqlx::query_as(SIZES).fetch_one(&mut database).await?;
+            let (window, bytes): (i64, i64) = sqlx::query_as(SIZE_QUERY).fetch_one(&mut database).await?;
             sizes.extend(Some((window.unsigned_abs(), bytes)).filter(|(window, _)| *window >= first));
             fleet.wait(wall_clock().plus(Millis::new(200))).await;
-            if wall_clock() > WindowIndex::new(last).close(WINDOW).plus(PATIENCE) {
+            if wall_clock() > WindowIndex::new(last).close(WINDOW).plus(STORE_TIMEOUT) {
                 return Err(FleetError::Behind { series });
             }
         }
         let ((from, before), (to, after)) = (sizes[0], sizes[sizes.len() - 1]);
         if from == to
-            || (from..=to).any(|window| fleet.heard.series.get(&WindowIndex::new(window)) < Some(&series))
+            || (from..=to).any(|window| fleet.events.series.get(&WindowIndex::new(window)) < Some(&series))
         {
             return Err(FleetError::Behind { series });
         }
-        Ok(Growth {
+        Ok(DatabaseGrowth {
             series,
             bytes_per_day: (after - before) * 86_400_000 / WINDOW.times(to - from).as_millis().cast_signed(),
-            most_bytes: Budget::new(Rules::NEWEST, None).most_bytes.unwrap_or(i64::MAX),
+            most_bytes: StorageBudget::new(Rules::NEWEST, None).most_bytes.unwrap_or(i64::MAX),
         })
     })
     .await
 }
 
-impl fmt::Display for Growth {
+impl fmt::Display for DatabaseGrowth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (per_day, most) = (self.bytes_per_day / 1_000_000, self.most_bytes / 1_000_000_000);
         write!(f, "{per_day} MB per day; the oldest day is dropped before the database reaches {most} GB")

@@ -6,23 +6,23 @@
 use serde::Serialize;
 
 use super::{
-    FleetError, FleetSetting,
-    cluster::{Fleet, Heard, WINDOW, parameters, reported_at},
-    load::{CALM, HIGH, Shape, backlogs},
+    FleetBenchConfig, FleetError,
+    cluster::{FleetCluster, FleetEvents, WINDOW, parameters, reports_due_at},
+    load::{FleetShape, HIGH_BACKLOG, LOW_BACKLOG, backlogs},
 };
 use crate::{
-    Usage,
-    ingest::{Bodies, POINTS_PER_REQUEST},
+    ProcessUsage,
+    ingest::{POINTS_PER_REQUEST, RequestBodies},
 };
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// The number of unselected series that are posted for each series that a policy selects.
-const UNNAMED_PER_NAMED: usize = 9;
+const UNSELECTED_PER_SELECTED: usize = 9;
 
 /// A replica's resource usage over a number of whole windows.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Cost {
+pub struct ReplicaCost {
     /// The CPU usage in percent of one core, averaged over the replicas.
     pub core_percent: f64,
     /// The CPU time in seconds, averaged over the replicas.
@@ -32,20 +32,20 @@ pub struct Cost {
 }
 
 /// The replicas' resource usage at the start of a measurement.
-struct Meter(UnixMillis, Vec<Usage>);
+struct UsageMeter(UnixMillis, Vec<ProcessUsage>);
 
-impl Meter {
-    fn start(fleet: &Fleet) -> Result<Self, FleetError> {
+impl UsageMeter {
+    fn start(fleet: &FleetCluster) -> Result<Self, FleetError> {
         Ok(Self(wall_clock(), fleet.usage()?))
     }
 
-    fn read(&self, fleet: &Fleet) -> Result<Cost, FleetError> {
+    fn read(&self, fleet: &FleetCluster) -> Result<ReplicaCost, FleetError> {
         let (Self(began, before), Self(now, after)) = (self, Self::start(fleet)?);
-        let busy = |all: &[Usage]| all.iter().map(|usage| usage.processor.as_secs_f64()).sum::<f64>();
+        let busy = |all: &[ProcessUsage]| all.iter().map(|usage| usage.processor.as_secs_f64()).sum::<f64>();
         let replicas = f64::from(u16::try_from(after.len()).unwrap_or(u16::MAX));
         let processor_seconds = (busy(&after) - busy(before)) / replicas;
         let time = std::time::Duration::from_millis(now.since(*began).as_millis());
-        Ok(Cost {
+        Ok(ReplicaCost {
             core_percent: 100.0 * processor_seconds / time.as_secs_f64(),
             processor_seconds,
             peak_bytes: after.iter().map(|usage| usage.peak_bytes).max().unwrap_or(0),
@@ -54,28 +54,31 @@ impl Meter {
 }
 
 /// Returns the number of selected series and the total number of posted series, for `queues` queues per pool.
-pub(super) const fn series(pools: usize, queues: usize) -> (usize, usize) {
+pub(super) const fn series_counts(pools: usize, queues: usize) -> (usize, usize) {
     let named = pools * queues;
-    (named, named + (named * UNNAMED_PER_NAMED).next_multiple_of(POINTS_PER_REQUEST))
+    (named, named + (named * UNSELECTED_PER_SELECTED).next_multiple_of(POINTS_PER_REQUEST))
 }
 
 /// Measures a fleet that needs no plans. If `queues` is 0, no telemetry is posted.
-pub(super) async fn steady(
-    setting: &FleetSetting,
+pub(super) async fn measure_steady_state(
+    setting: &FleetBenchConfig,
     place: (&str, u16),
-    shape: Shape,
+    shape: FleetShape,
     queues: usize,
-) -> Result<Cost, FleetError> {
-    let (named, posted) = series(shape.pools, queues);
-    let mut bodies =
-        Bodies::many((posted - named) / POINTS_PER_REQUEST).and(backlogs(0..shape.pools, queues, CALM));
-    Fleet::measure(setting, place, shape, async |fleet| {
+) -> Result<ReplicaCost, FleetError> {
+    let (named, posted) = series_counts(shape.pools, queues);
+    let mut bodies = RequestBodies::many((posted - named) / POINTS_PER_REQUEST).concat(backlogs(
+        0..shape.pools,
+        queues,
+        LOW_BACKLOG,
+    ));
+    FleetCluster::measure(setting, place, shape, async |fleet| {
         // A window is analyzed during the next one, and the first window with series costs more than later
         // ones.
-        let first = Fleet::next_window().index();
+        let first = FleetCluster::next_window().index();
         let begin = first + if named == 0 { 1 } else { 2 };
         let end = begin + u64::from(setting.windows);
-        let mut post = async |fleet: &mut Fleet, windows: std::ops::Range<u64>| {
+        let mut post = async |fleet: &mut FleetCluster, windows: std::ops::Range<u64>| {
             for window in windows.map(WindowIndex::new) {
                 fleet.post(&mut bodies, window).await?;
                 fleet.wait(window.close(WINDOW)).await;
@@ -83,10 +86,10 @@ pub(super) async fn steady(
             Ok::<_, FleetError>(())
         };
         post(fleet, first..begin).await?;
-        let meter = Meter::start(fleet)?;
+        let meter = UsageMeter::start(fleet)?;
         post(fleet, begin..end).await?;
         for window in (begin - 1..end - 1).map(WindowIndex::new) {
-            if fleet.heard.series.get(&window) < Some(&named) {
+            if fleet.events.series.get(&window) < Some(&named) {
                 return Err(FleetError::Behind { series: named });
             }
         }
@@ -98,7 +101,7 @@ pub(super) async fn steady(
 /// The results for the plans of one window. Times start when the window's reports were due, which is before
 /// the window is final.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Burst {
+pub struct PlanBurstResults {
     /// The number of targets that needed a plan.
     pub plans: usize,
     /// The time until the last plan had a certificate.
@@ -110,33 +113,34 @@ pub struct Burst {
     /// The resource usage per replica, from when the reports were due, for one window or until the plans were
     /// logged.
     #[serde(flatten)]
-    pub cost: Cost,
+    pub cost: ReplicaCost,
 }
 
 /// Posts a high backlog for these pools in the next window, and waits for their plans.
-pub(super) async fn burst(
-    fleet: &mut Fleet,
+pub(super) async fn measure_burst(
+    fleet: &mut FleetCluster,
     pools: impl Iterator<Item = usize> + Clone,
-) -> Result<Burst, FleetError> {
-    let (window, plans, replicas) = (Fleet::next_window(), pools.clone().count(), fleet.info.replicas.len());
-    fleet.post(&mut backlogs(pools, 1, HIGH), window).await?;
-    let due = reported_at(window);
+) -> Result<PlanBurstResults, FleetError> {
+    let (window, plans, replicas) =
+        (FleetCluster::next_window(), pools.clone().count(), fleet.info.replicas.len());
+    fleet.post(&mut backlogs(pools, 1, HIGH_BACKLOG), window).await?;
+    let due = reports_due_at(window);
     fleet.wait(due).await;
-    fleet.heard = Heard::default();
-    let meter = Meter::start(fleet)?;
+    fleet.events = FleetEvents::default();
+    let meter = UsageMeter::start(fleet)?;
     fleet.wait(due.plus(WINDOW)).await;
-    let logged = |heard: &Heard| heard.logged.values().filter(|(by, _)| *by == replicas).count();
-    while logged(&fleet.heard) < plans && wall_clock() < due.plus(parameters().activation_limit).plus(WINDOW)
+    let logged = |received: &FleetEvents| received.logged.values().filter(|(by, _)| *by == replicas).count();
+    while logged(&fleet.events) < plans && wall_clock() < due.plus(parameters().activation_limit).plus(WINDOW)
     {
         fleet.wait(wall_clock().plus(Millis::new(100))).await;
     }
     let after =
         |last: Option<&UnixMillis>| last.map(|at| at.since(due).as_millis()).ok_or(FleetError::NoPlans);
-    Ok(Burst {
+    Ok(PlanBurstResults {
         plans,
-        certified_ms: after(fleet.heard.certified.values().max())?,
-        logged_ms: after(fleet.heard.logged.values().map(|(_, at)| at).max())?,
-        lapsed: plans.saturating_sub(logged(&fleet.heard)),
+        certified_ms: after(fleet.events.certified.values().max())?,
+        logged_ms: after(fleet.events.logged.values().map(|(_, at)| at).max())?,
+        lapsed: plans.saturating_sub(logged(&fleet.events)),
         cost: meter.read(fleet)?,
     })
 }

@@ -8,7 +8,7 @@ use std::{fmt, path::Path};
 use serde::Serialize;
 
 use super::draft::{failure, new_draft};
-use crate::{ExitCode, Failure, output::Output, services::run};
+use crate::{ExitCode, Failure, output::CliOutput, services::run};
 use quorate_config::{ReplicaFlags, draft::Draft};
 use quorate_replica::Membership;
 use quorate_types::{Epoch, Height};
@@ -33,31 +33,31 @@ pub(crate) fn close(
     file: &Path,
     epoch: Epoch,
     replica: ReplicaFlags,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let config = run::resolved(replica)?;
-    let mut member = Membership::read(&config).map_err(run::failure)?;
+    let config = run::resolve_config(replica)?;
+    let mut member = Membership::read(&config).map_err(run::replica_failure)?;
     let draft = Draft::read(file).map_err(Failure::configuration)?;
-    let closing = member.close(epoch).map_err(run::failure)?;
+    let closing = member.close(epoch).map_err(run::replica_failure)?;
     let rules = member.root.root().rules.unwrap_or(member.genesis.rules.number());
     let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config), Some(rules)));
     draft.close(&closing, &member.root);
     draft.write(file).map_err(failure)?;
     let (replica, height) = (closing.vote.voter.to_string(), closing.vote.checkpoint.height);
-    output.event(&Closed { epoch, replica, height, file: file.display().to_string() })?;
+    output.event(&EpochClosedEvent { epoch, replica, height, file: file.display().to_string() })?;
     Ok(ExitCode::Done)
 }
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "epoch_closed")]
-struct Closed {
+struct EpochClosedEvent {
     epoch: Epoch,
     replica: String,
     height: Height,
     file: String,
 }
 
-impl fmt::Display for Closed {
+impl fmt::Display for EpochClosedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { epoch, replica, height, file } = self;
         write!(

@@ -11,11 +11,11 @@ use std::{
 
 use serde::Serialize;
 
-use crate::{ExitCode, Failure, common::roots::expired, output::Output};
+use crate::{ExitCode, Failure, common::roots::expiry_warning, output::CliOutput};
 use quorate_config::{
-    Completion, IncompleteTarget, PolicyFile,
-    draft::{Draft, DraftError, Role},
-    founding::check_parameters,
+    GenesisDefaults, IncompleteTarget, PolicyFile,
+    bootstrap::check_parameters,
+    draft::{Draft, DraftError, KeyRole},
     key_file::{read_public_key, read_secret_key},
 };
 use quorate_documents::{policy::matches, root::VerifiedRoot, rules::Rules};
@@ -44,7 +44,7 @@ pub(crate) const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600)
 /// Add keys, addresses and policies to the draft that the parties share
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct DraftArgs {
     /// The draft file; it is created if it does not exist
     file: PathBuf,
     /// The party that owns the keys; targets refer to this name in `owner`
@@ -54,21 +54,21 @@ pub struct Arguments {
     #[arg(long, value_name = "KEY", requires = "party")]
     owner: Option<PathBuf>,
     /// A replica's peer address and secret key file; repeat for each replica
-    #[arg(long, value_name = "HOST:PORT=KEY", requires = "party", value_parser = named)]
+    #[arg(long, value_name = "HOST:PORT=KEY", requires = "party", value_parser = parse_name_and_file)]
     replica: Vec<(String, PathBuf)>,
     /// An operator's name and secret key file; repeat for each operator
-    #[arg(long, value_name = "NAME=KEY", requires = "party", value_parser = named)]
+    #[arg(long, value_name = "NAME=KEY", requires = "party", value_parser = parse_name_and_file)]
     operator: Vec<(String, PathBuf)>,
     /// The policy file with the timing parameters, targets and initial policies; see `quorate config example`
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
     /// The public key of the agent for a target that has none in the policy file; repeat for each target, or
     /// match several with `*`
-    #[arg(long, value_name = "TARGET=KEY.pub", requires = "policy", value_parser = named)]
+    #[arg(long, value_name = "TARGET=KEY.pub", requires = "policy", value_parser = parse_name_and_file)]
     agent: Vec<(String, PathBuf)>,
 }
 
-fn named(text: &str) -> Result<(String, PathBuf), String> {
+fn parse_name_and_file(text: &str) -> Result<(String, PathBuf), String> {
     let (name, file) = text.split_once('=').ok_or("expected NAME=FILE")?;
     Ok((name.to_owned(), PathBuf::from(file)))
 }
@@ -77,13 +77,13 @@ fn named(text: &str) -> Result<(String, PathBuf), String> {
 ///
 /// # Errors
 /// Returns [`Failure`] if a key cannot be used or a file is invalid.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let new = || Draft::new(wall_clock().plus(ROOT_LIFETIME));
     let mut draft = Draft::read(&arguments.file).map_err(Failure::configuration)?.unwrap_or_else(new);
     let party = arguments.party.as_deref().unwrap_or_default();
-    let owner = arguments.owner.iter().map(|key| (Role::Owner, "", key));
-    let replicas = arguments.replica.iter().map(|(address, key)| (Role::Replica, address.as_str(), key));
-    let operators = arguments.operator.iter().map(|(name, key)| (Role::Operator, name.as_str(), key));
+    let owner = arguments.owner.iter().map(|key| (KeyRole::Owner, "", key));
+    let replicas = arguments.replica.iter().map(|(address, key)| (KeyRole::Replica, address.as_str(), key));
+    let operators = arguments.operator.iter().map(|(name, key)| (KeyRole::Operator, name.as_str(), key));
     for (role, name, key) in owner.chain(replicas).chain(operators) {
         let key = read_secret_key(key).map_err(Failure::refused)?;
         draft.add(party, role, name, &key).map_err(failure)?;
@@ -91,16 +91,16 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     if let Some(file) = &arguments.policy {
         let policies = PolicyFile::read(file).map_err(Failure::configuration)?;
         check_parameters(policies.parameters()).map_err(Failure::configuration)?;
-        let agents = agents(&arguments.agent, &policies)?;
-        let completion = Completion { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
+        let agents = read_agent_keys(&arguments.agent, &policies)?;
+        let completion = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
         draft.set_policies(&policies, &completion).map_err(failure)?;
     }
     draft.write(&arguments.file).map_err(failure)?;
-    output.event(&Drafted::of(&arguments.file, &draft))?;
+    output.event(&DraftWrittenEvent::of(&arguments.file, &draft))?;
     Ok(ExitCode::Done)
 }
 
-fn agents(
+fn read_agent_keys(
     given: &[(String, PathBuf)],
     policies: &PolicyFile,
 ) -> Result<BTreeMap<TargetId, PublicKey>, Failure> {
@@ -161,7 +161,7 @@ pub(crate) fn failure(error: DraftError) -> Failure {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "drafted")]
-struct Drafted {
+struct DraftWrittenEvent {
     file: String,
     replicas: usize,
     /// Whether this is a draft of the next root for a cluster that is already running.
@@ -172,18 +172,18 @@ struct Drafted {
     missing: Option<String>,
 }
 
-impl Drafted {
+impl DraftWrittenEvent {
     fn of(file: &Path, draft: &Draft) -> Self {
         let is_next = draft.is_next();
         let missing = draft
             .root()
-            .map_or_else(|error| Some(error.to_string()), |root| expired(&root))
+            .map_or_else(|error| Some(error.to_string()), |root| expiry_warning(&root))
             .filter(|_| !is_next);
         Self { file: file.display().to_string(), replicas: draft.addresses().count(), is_next, missing }
     }
 }
 
-impl fmt::Display for Drafted {
+impl fmt::Display for DraftWrittenEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, replicas, is_next, missing } = self;
         write!(f, "{file}: replicas: {replicas}; ")?;

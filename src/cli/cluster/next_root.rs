@@ -7,16 +7,16 @@
 mod committee;
 mod current;
 mod proposal;
-mod signed;
+mod signing_progress;
 mod submit;
 
 use std::path::{Path, PathBuf};
 
 use self::{
-    committee::{Committee, Shown},
-    current::{CurrentEpoch, before, in_force},
+    committee::{CommitteeSummary, MembershipReport},
+    current::{CurrentEpoch, fetch_root_and_peers, load_current_epoch},
     proposal::{check_rules, propose},
-    signed::Signed,
+    signing_progress::RootSigningProgress,
     submit::submit,
 };
 use super::{
@@ -27,13 +27,13 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::read_root,
-        operator::ReplicaArguments,
+        operator::ReplicaQueryArgs,
         protocol,
-        roots::obstacle,
-        runtime::wait_for,
-        signing::{digits, read_draft, refused, sign_into},
+        roots::predicted_refusal,
+        runtime::run_async,
+        signing::{parse_fingerprint, read_draft, refused, sign_into},
     },
-    output::Output,
+    output::CliOutput,
 };
 use quorate_config::{ReplicaFlags, draft::Draft, key_file::read_secret_key};
 use quorate_documents::root::VerifiedRoot;
@@ -64,11 +64,11 @@ Exit codes: 0 done, 1 the replicas do not agree, 2 usage, 4 refused, 78 the draf
 
 /// The subcommands that show or change the committee of a running cluster.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum NextCommand {
+pub(crate) enum MembershipCommand {
     /// Show the current replicas, owners and operators
     Show {
         #[command(flatten)]
-        replicas: ReplicaArguments,
+        replicas: ReplicaQueryArgs,
     },
     /// Write the current membership to a draft, or list the changes in a draft
     #[command(after_help = PROPOSE)]
@@ -76,7 +76,7 @@ pub(crate) enum NextCommand {
         /// The draft file; it is created if it does not exist
         file: PathBuf,
         /// The consensus protocol for the next epoch
-        #[arg(long, value_name = "NAME", value_parser = protocol::by_name())]
+        #[arg(long, value_name = "NAME", value_parser = protocol::name_parser())]
         protocol: Option<Protocol>,
         /// Keep the root on standby until the threat level recommends that protocol
         #[arg(long, requires = "protocol")]
@@ -88,7 +88,7 @@ pub(crate) enum NextCommand {
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
         #[command(flatten)]
-        replicas: ReplicaArguments,
+        replicas: ReplicaQueryArgs,
     },
     /// Remove a replica from the draft
     Remove {
@@ -101,7 +101,7 @@ pub(crate) enum NextCommand {
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
         #[command(flatten)]
-        replicas: ReplicaArguments,
+        replicas: ReplicaQueryArgs,
     },
     /// Replace a replica with one that has a new key
     Replace {
@@ -111,13 +111,13 @@ pub(crate) enum NextCommand {
         #[arg(value_name = "REPLICA")]
         old: String,
         /// The new replica's peer address and secret key file
-        #[arg(long, value_name = "HOST:PORT=KEY", value_parser = named)]
+        #[arg(long, value_name = "HOST:PORT=KEY", value_parser = parse_address_and_key)]
         with: (String, PathBuf),
         /// Read the current root from this file and work offline [default: fetch it from the replicas]
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
         #[command(flatten)]
-        replicas: ReplicaArguments,
+        replicas: ReplicaQueryArgs,
     },
     /// Sign a draft's root offline, as an owner in the current or the next epoch
     #[command(hide = true)]
@@ -134,7 +134,7 @@ pub(crate) enum NextCommand {
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
         /// The fingerprint that `propose` prints; compare it with the other owners first
-        #[arg(long, value_name = "DIGITS", value_parser = digits)]
+        #[arg(long, value_name = "DIGITS", value_parser = parse_fingerprint)]
         fingerprint: String,
     },
     /// Close an epoch that has lost its quorum, on a surviving replica
@@ -156,12 +156,12 @@ pub(crate) enum NextCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        replicas: ReplicaArguments,
+        replicas: ReplicaQueryArgs,
     },
 }
 
 /// Reads the draft from `file`. If the file does not exist, creates a draft without changes.
-fn draft_after(file: &Path, current: &CurrentEpoch) -> Result<Draft, Failure> {
+fn read_or_create_draft(file: &Path, current: &CurrentEpoch) -> Result<Draft, Failure> {
     let draft = Draft::read(file).map_err(Failure::configuration)?;
     Ok(draft.unwrap_or_else(|| new_draft(&current.root, &current.around.addresses, current.rules)))
 }
@@ -172,7 +172,7 @@ fn drafted_rules(file: &Path) -> Option<u32> {
     Draft::read(file).ok()??.rules()
 }
 
-fn key_of(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
+fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     let (place, replicas) =
         (replica.strip_prefix('r').and_then(|it| it.parse::<usize>().ok()), &root.root().replicas);
     let unknown = || {
@@ -184,7 +184,7 @@ fn key_of(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     Ok(place.and_then(|place| replicas.get(place)).ok_or_else(unknown)?.ed25519)
 }
 
-fn named(text: &str) -> Result<(String, PathBuf), String> {
+fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), String> {
     let (address, file) = text.split_once('=').ok_or("expected HOST:PORT=KEY")?;
     Ok((address.to_owned(), PathBuf::from(file)))
 }
@@ -193,22 +193,27 @@ fn named(text: &str) -> Result<(String, PathBuf), String> {
 ///
 /// # Errors
 /// Returns [`Failure`] if a file cannot be used, a root is refused, or the replicas do not agree.
-pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Failure> {
+pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitCode, Failure> {
     match command {
-        NextCommand::Show { replicas } => {
-            let (root, around) = wait_for(in_force(replicas, output))?;
-            output.event(&Shown {
-                committee: Committee::of(root.root(), &around.addresses),
+        MembershipCommand::Show { replicas } => {
+            let (root, around) = run_async(fetch_root_and_peers(replicas, output))?;
+            output.event(&MembershipReport {
+                committee: CommitteeSummary::of(root.root(), &around.addresses),
                 unheard: around.unheard,
             })?;
             Ok(ExitCode::Done)
         }
-        NextCommand::Propose { file, protocol, standby, rules, after, replicas } => {
-            let current = before(rules.or_else(|| drafted_rules(&file)), after.as_deref(), replicas, output)?;
+        MembershipCommand::Propose { file, protocol, standby, rules, after, replicas } => {
+            let current = load_current_epoch(
+                rules.or_else(|| drafted_rules(&file)),
+                after.as_deref(),
+                replicas,
+                output,
+            )?;
             if protocol.is_some() || rules.is_some() {
-                let mut draft = draft_after(&file, &current)?;
+                let mut draft = read_or_create_draft(&file, &current)?;
                 if let Some(protocol) = protocol {
-                    draft.agree_by(protocol, standby);
+                    draft.set_protocol(protocol, standby);
                 }
                 if let Some(rules) = rules {
                     check_rules(rules, current.rules).map_err(Failure::usage)?;
@@ -218,29 +223,31 @@ pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
             }
             propose(&file, current, output)
         }
-        NextCommand::Remove { file, old, after, replicas } => {
-            let current = before(drafted_rules(&file), after.as_deref(), replicas, output)?;
-            let mut draft = draft_after(&file, &current)?;
-            draft.remove(key_of(&old, &current.root)?).map_err(failure)?;
+        MembershipCommand::Remove { file, old, after, replicas } => {
+            let current = load_current_epoch(drafted_rules(&file), after.as_deref(), replicas, output)?;
+            let mut draft = read_or_create_draft(&file, &current)?;
+            draft.remove(replica_key(&old, &current.root)?).map_err(failure)?;
             draft.write(&file).map_err(failure)?;
             propose(&file, current, output)
         }
-        NextCommand::Replace { file, old, with: (address, key), after, replicas } => {
-            let current = before(drafted_rules(&file), after.as_deref(), replicas, output)?;
-            let lost = key_of(&old, &current.root)?;
-            let mut draft = draft_after(&file, &current)?;
+        MembershipCommand::Replace { file, old, with: (address, key), after, replicas } => {
+            let current = load_current_epoch(drafted_rules(&file), after.as_deref(), replicas, output)?;
+            let lost = replica_key(&old, &current.root)?;
+            let mut draft = read_or_create_draft(&file, &current)?;
             let key = read_secret_key(&key).map_err(Failure::refused)?;
             draft.replace(lost, &address, &key).map_err(failure)?;
             draft.write(&file).map_err(failure)?;
             propose(&file, current, output)
         }
-        NextCommand::Sign { draft, after, owner_key, root, fingerprint } => {
+        MembershipCommand::Sign { draft, after, owner_key, root, fingerprint } => {
             sign(&draft, &after, &owner_key, &root, &fingerprint, output)
         }
-        NextCommand::Close { file, epoch, replica } => {
+        MembershipCommand::Close { file, epoch, replica } => {
             close::close(&file, Epoch::new(epoch), *replica, output)
         }
-        NextCommand::Submit { file, force, replicas } => wait_for(submit(&file, force, replicas, output)),
+        MembershipCommand::Submit { file, force, replicas } => {
+            run_async(submit(&file, force, replicas, output))
+        }
     }
 }
 
@@ -251,17 +258,17 @@ pub(crate) fn sign(
     owner_key: &Path,
     root: &Path,
     fingerprint: &str,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let before = read_root(after)?;
     let next = read_draft(draft)?.next(&before).map_err(failure)?;
-    if let Some(why) = obstacle(&before, &next) {
+    if let Some(why) = predicted_refusal(&before, &next) {
         return Err(refused(draft, why).next("change the draft, and run `quorate cluster propose` again"));
     }
     let envelope = sign_into(root, &next, fingerprint, |earlier| {
         let key = read_secret_key(owner_key).map_err(Failure::refused)?;
-        next.sign_after(before.before(), earlier, &key).map_err(|error| refused(root, error))
+        next.sign_after(before.as_predecessor(), earlier, &key).map_err(|error| refused(root, error))
     })?;
-    output.event(&Signed::of(root, &before, &next, &envelope))?;
+    output.event(&RootSigningProgress::of(root, &before, &next, &envelope))?;
     Ok(ExitCode::Done)
 }

@@ -18,7 +18,7 @@ pub(crate) const DEV_REPLICAS: [&str; 4] =
 
 /// Returns the first address in a comma-separated list such as `QUORATE_REPLICAS`, for flags that take one
 /// replica.
-pub(crate) fn one_replica(listed: &str) -> Result<String, std::convert::Infallible> {
+pub(crate) fn first_replica(listed: &str) -> Result<String, std::convert::Infallible> {
     Ok(listed.split(',').next().unwrap_or_default().trim().to_owned())
 }
 

@@ -1,12 +1,12 @@
 //! Flags, formatting and helpers that several commands share.
 
+pub(super) mod client_flags;
 pub(super) mod cluster;
 pub(super) mod motion;
 pub(super) mod operator;
 pub(super) mod protocol;
-pub(super) mod reach;
 pub(super) mod roots;
 pub(super) mod runtime;
 pub(crate) mod signing;
 pub(super) mod table_file;
-pub(super) mod words;
+pub(super) mod text;

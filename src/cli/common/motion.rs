@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::fmt;
 
 use crate::Failure;
-use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary, listed};
+use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary, comma_separated};
 use quorate_types::Digest;
 
 /// Returns the motion that was just signed if it still needs signatures, or `None` if it has passed.
@@ -14,7 +14,7 @@ use quorate_types::Digest;
 /// # Errors
 /// Returns [`Failure`] with code 4 if a motion to lift a quarantine is no longer pending but the replica's
 /// record was not cleared (rule COND-M2).
-pub(crate) fn still_open(
+pub(crate) fn find_pending_motion(
     motion: &Motion,
     open: Vec<OpenMotion>,
     replicas: &[ReplicaSummary],
@@ -33,7 +33,7 @@ pub(crate) fn still_open(
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "motion")]
-pub(crate) struct Seconded {
+pub(crate) struct MotionSignedEvent {
     motion: Motion,
     request: Digest,
     /// The owners whose operators have signed, while the motion is pending.
@@ -42,7 +42,7 @@ pub(crate) struct Seconded {
     missing: usize,
 }
 
-impl Seconded {
+impl MotionSignedEvent {
     pub(crate) fn of(motion: Motion, request: Digest, open: Option<OpenMotion>) -> Self {
         let (signed_for, missing) =
             open.map(|open| (Vec::from_iter(open.signed_for), open.missing)).unwrap_or_default();
@@ -50,7 +50,7 @@ impl Seconded {
     }
 }
 
-impl fmt::Display for Seconded {
+impl fmt::Display for MotionSignedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { motion, signed_for, missing, .. } = self;
         match missing {
@@ -58,13 +58,13 @@ impl fmt::Display for Seconded {
             1 => write!(
                 f,
                 "signed for {}: {motion}\n  next: an operator of 1 more owner must run the same command",
-                listed(signed_for)
+                comma_separated(signed_for)
             ),
             _ => write!(
                 f,
                 "signed for {}: {motion}\n  next: operators of {missing} more owners must run the same \
                  command",
-                listed(signed_for)
+                comma_separated(signed_for)
             ),
         }
     }
@@ -72,13 +72,13 @@ impl fmt::Display for Seconded {
 
 #[cfg(test)]
 mod tests {
-    use super::still_open;
+    use super::find_pending_motion;
     use crate::ExitCode;
     use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary};
     use quorate_types::{Millis, ReplicaIndex};
 
     #[test]
-    fn a_lift_that_evidence_has_voided_is_not_called_carried() {
+    fn a_quarantine_lift_cancelled_by_evidence_is_not_reported_as_passed() {
         let replica = ReplicaIndex::new(0);
         let lift = Motion::Lift { replica };
         let waiting = OpenMotion { motion: lift.clone(), signed_for: ["acme".into()].into(), missing: 2 };
@@ -93,7 +93,7 @@ mod tests {
                 quarantines,
                 quarantine_left_ms: Millis::ZERO,
             };
-            still_open(&lift, open, &[summary]).map_err(|failure| failure.code())
+            find_pending_motion(&lift, open, &[summary]).map_err(|failure| failure.code())
         };
         assert_eq!(after(vec![waiting.clone()], 1), Ok(Some(waiting)));
         assert_eq!(after(vec![], 0), Ok(None));

@@ -11,13 +11,13 @@ use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
 use super::{
     cluster::{DEV_REPLICAS, read_root, target},
-    motion::still_open,
-    words::word,
+    motion::find_pending_motion,
+    text::mode_name,
 };
-use crate::{ClientFlags, ExitCode, Failure, output::Output};
+use crate::{ClientFlags, ExitCode, Failure, output::CliOutput};
 use quorate_api::{
-    Outcome, ServedPolicies,
-    client::{AwaitingPlan, Handed, InForce, OperatorClient, OperatorClientError, ServedRoot},
+    RequestEffect, ServedPolicies,
+    client::{ActiveStops, AwaitingPlan, OperatorClient, OperatorClientError, ServedRoot, SubmitResponse},
     status::{StatusSnapshot, StopStatus},
 };
 use quorate_config::key_file::read_secret_key;
@@ -28,14 +28,14 @@ use quorate_documents::{
     root::{Operator, Roots, VerifiedRoot},
 };
 use quorate_knowledge::{
-    conduct::{Motion, OpenMotion, Overview},
-    operator_request::{OperatorAction, Selection},
+    conduct::{ConductOverview, Motion, OpenMotion},
+    operator_request::{OperatorAction, TargetSelection},
 };
 use quorate_types::{Digest, HeadNumber, Height, KeyId, SecretKey, Shard, TargetId, UnixMillis, Utc};
 
 /// The flags that select the replicas to query, the pinned root and the timeout.
 #[derive(Debug, clap::Args)]
-pub(crate) struct ReplicaArguments {
+pub(crate) struct ReplicaQueryArgs {
     /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
     /// `quorate dev`]
     #[arg(
@@ -69,7 +69,7 @@ pub(crate) struct OperatorArguments {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     counter: Option<u64>,
     #[command(flatten)]
-    replicas: ReplicaArguments,
+    replicas: ReplicaQueryArgs,
 }
 
 /// The targets of a stop or a resume.
@@ -86,17 +86,17 @@ pub(crate) struct TargetArguments {
 
 impl TargetArguments {
     /// Returns the targets that the flags select.
-    pub(crate) fn selection(self) -> Selection {
+    pub(crate) fn selection(self) -> TargetSelection {
         if self.all {
-            Selection::All(quorate_knowledge::operator_request::All::All)
+            TargetSelection::All(quorate_knowledge::operator_request::AllTargets::All)
         } else {
-            Selection::These(self.targets.into_iter().collect())
+            TargetSelection::These(self.targets.into_iter().collect())
         }
     }
 }
 
 /// A client for the replicas, with the roots that their responses are verified against.
-pub(crate) struct Replicas {
+pub(crate) struct ClusterConnection {
     pub(crate) client: OperatorClient,
     /// The current root.
     pub(crate) root: VerifiedRoot,
@@ -104,16 +104,16 @@ pub(crate) struct Replicas {
     pub(crate) roots: Roots,
     /// The number of replicas that serve the root. `None` if the root was pinned with `--root`.
     served_by: Option<usize>,
-    output: Output,
+    output: CliOutput,
 }
 
-impl Replicas {
+impl ClusterConnection {
     /// Creates the client and reads the pinned root, or fetches the root from the replicas if none is pinned.
     ///
     /// # Errors
     /// Returns [`Failure`] with code 1 if no root is available.
-    pub(crate) async fn open(arguments: ReplicaArguments, output: Output) -> Result<Self, Failure> {
-        let ReplicaArguments { replicas, root, timeout, reach } = arguments;
+    pub(crate) async fn open(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<Self, Failure> {
+        let ReplicaQueryArgs { replicas, root, timeout, reach } = arguments;
         let client = OperatorClient::new(reach.client(&replicas)?, &replicas, Duration::from_secs(timeout));
         let (root, served_by) = match root {
             Some(path) => (read_root(&path)?, None),
@@ -134,9 +134,9 @@ impl Replicas {
     /// Returns [`Failure`] with code 1 if the replicas do not agree in time, and 4 if the cluster runs rules 1.
     pub(crate) async fn conduct(
         &self,
-        is_awaited: impl Fn(&Overview) -> bool,
-    ) -> Result<(Overview, Vec<StatusSnapshot>), Failure> {
-        let (overview, said) = self
+        is_awaited: impl Fn(&ConductOverview) -> bool,
+    ) -> Result<(ConductOverview, Vec<StatusSnapshot>), Failure> {
+        let (overview, output) = self
             .client
             .conduct_summary(&self.root, is_awaited, progress(self.output))
             .await
@@ -145,7 +145,7 @@ impl Replicas {
             Failure::refused(anyhow::anyhow!("this cluster runs rules 1, which do not track replica conduct"))
                 .next("start an epoch with rules 2: `quorate cluster propose --help`")
         };
-        Ok((overview.ok_or_else(too_old)?, said))
+        Ok((overview.ok_or_else(too_old)?, output))
     }
 
     /// Waits until enough replicas serve policies that satisfy `is_awaited`. Returns the active policies and
@@ -162,23 +162,23 @@ impl Replicas {
 }
 
 /// An operator's connection to the replicas, with a signing key that is listed in the root.
-pub(crate) struct Session {
-    pub(crate) replicas: Replicas,
+pub(crate) struct OperatorSession {
+    pub(crate) replicas: ClusterConnection,
     key: SecretKey,
     counter: Option<u64>,
-    output: Output,
+    output: CliOutput,
 }
 
-impl Session {
+impl OperatorSession {
     /// Reads the operator's key, and reads or fetches the root.
     ///
     /// # Errors
     /// Returns [`Failure`] with code 4 if the key does not belong to an operator, and 1 if no root is
     /// available.
-    pub(crate) async fn open(arguments: OperatorArguments, output: Output) -> Result<Self, Failure> {
+    pub(crate) async fn open(arguments: OperatorArguments, output: CliOutput) -> Result<Self, Failure> {
         let OperatorArguments { operator_key, counter, replicas } = arguments;
         let key = read_secret_key(&operator_key).map_err(Failure::refused)?;
-        let replicas = Replicas::open(replicas, output).await?;
+        let replicas = ClusterConnection::open(replicas, output).await?;
         if replicas.root.operators().by_key(key.public().id()).is_none() {
             let error =
                 anyhow::anyhow!("{}: the root names no operator with this key", operator_key.display());
@@ -206,12 +206,12 @@ impl Session {
     ///
     /// # Errors
     /// Returns [`Failure`] with code 4 if a target is unknown, and 1 if the replicas do not agree in time.
-    pub(crate) async fn in_force(&self, targets: &Selection) -> Result<InForce, Failure> {
-        let Replicas { client, root, .. } = &self.replicas;
-        let in_force = client.in_force(targets, root, progress(self.output)).await.map_err(failure)?;
-        let (asked, said_by) = (client.given(), in_force.said_by);
+    pub(crate) async fn show_active_stops(&self, targets: &TargetSelection) -> Result<ActiveStops, Failure> {
+        let ClusterConnection { client, root, .. } = &self.replicas;
+        let in_force = client.active_stops(targets, root, progress(self.output)).await.map_err(failure)?;
+        let (asked, output_by) = (client.replica_count(), in_force.said_by);
         if !in_force.stops.values().all(Vec::is_empty) {
-            self.output.event(&Shown { asked, said_by, stops: &in_force.stops })?;
+            self.output.event(&ActiveStopsEvent { asked, said_by: output_by, stops: &in_force.stops })?;
         }
         Ok(in_force)
     }
@@ -227,22 +227,22 @@ impl Session {
     /// # Errors
     /// Fails like [`Self::commit`], and with code 4 if new evidence has cancelled a motion to lift a
     /// quarantine.
-    pub(crate) async fn second(&self, motion: Motion) -> Result<(Digest, Option<OpenMotion>), Failure> {
+    pub(crate) async fn sign_motion(&self, motion: Motion) -> Result<(Digest, Option<OpenMotion>), Failure> {
         let (signed, committed) = self.commit(OperatorAction::Conduct { motion: motion.clone() }).await?;
-        let Replicas { client, root, .. } = &self.replicas;
+        let ClusterConnection { client, root, .. } = &self.replicas;
         let overview = client
             .conduct_after(root, (self.key.public().id(), signed.counter), progress(self.output))
             .await
             .map_err(failure)?;
-        Ok((committed.outcome.digest, still_open(&motion, overview.motions, &overview.replicas)?))
+        Ok((committed.outcome.digest, find_pending_motion(&motion, overview.motions, &overview.replicas)?))
     }
 
     /// Returns the plans that are waiting for approval, as confirmed by f+1 replicas.
     ///
     /// # Errors
     /// Returns [`Failure`] with code 1 if the replicas do not agree in time.
-    pub(crate) async fn awaiting(&self) -> Result<Vec<AwaitingPlan>, Failure> {
-        self.replicas.client.awaiting(&self.replicas.root, progress(self.output)).await.map_err(failure)
+    pub(crate) async fn plans_awaiting_approval(&self) -> Result<Vec<AwaitingPlan>, Failure> {
+        self.replicas.client.awaiting_plans(&self.replicas.root, progress(self.output)).await.map_err(failure)
     }
 
     /// Fetches and verifies a plan that is waiting for approval.
@@ -258,19 +258,19 @@ impl Session {
     /// # Errors
     /// Returns [`Failure`] with code 4 if the request is refused, and 1 if no replica accepted it or the
     /// result did not arrive in time.
-    pub(crate) async fn order(&self, request: OperatorAction) -> Result<ExitCode, Failure> {
+    pub(crate) async fn submit_and_report(&self, request: OperatorAction) -> Result<ExitCode, Failure> {
         let (signed, committed) = self.commit(request).await?;
-        let Self { replicas: Replicas { client, root, served_by, .. }, output, .. } = self;
+        let Self { replicas: ClusterConnection { client, root, served_by, .. }, output, .. } = self;
         let targets = match &signed.request {
             // The request was committed earlier, and the head that followed it is unknown, so show no head.
-            _ if matches!(committed.outcome.outcome, Outcome::OrderedBefore { .. }) => Vec::new(),
+            _ if matches!(committed.outcome.outcome, RequestEffect::OrderedBefore { .. }) => Vec::new(),
             OperatorAction::Stop { targets, .. } | OperatorAction::Resume { targets, .. } => {
                 let heads = client.await_heads(&committed.marks, root).await.map_err(failure)?;
-                lines(&heads, targets)
+                target_lines(&heads, targets)
             }
             OperatorAction::Approve { target, .. } | OperatorAction::Reject { target, .. } => {
                 let heads = client.await_heads(&committed.marks, root).await.map_err(failure)?;
-                lines(&heads, &Selection::These([target.clone()].into()))
+                target_lines(&heads, &TargetSelection::These([target.clone()].into()))
             }
             OperatorAction::BindAgent { .. }
             | OperatorAction::UnbindAgent { .. }
@@ -281,13 +281,13 @@ impl Session {
         };
         let is_stop = matches!(signed.request, OperatorAction::Stop { .. });
         let undone = is_stop && targets.iter().any(|line| line.mode == Mode::Act);
-        output.event(&Ordered {
+        output.event(&RequestCommittedEvent {
             request: signed.request,
             digest: committed.outcome.digest,
             operator: committed.outcome.operator,
             height: committed.outcome.height,
             said_by: committed.said_by,
-            asked: client.given(),
+            asked: client.replica_count(),
             root_pinned: served_by.is_none(),
             root_served_by: *served_by,
             targets,
@@ -297,20 +297,20 @@ impl Session {
 }
 
 /// Returns a callback that prints each replica's response as progress. The responses are informational only.
-pub(crate) fn progress(output: Output) -> impl FnMut(&str, &Handed) {
-    let mut told = None;
-    move |replica, said| {
+pub(crate) fn progress(output: CliOutput) -> impl FnMut(&str, &SubmitResponse) {
+    let mut reported = None;
+    move |replica, text| {
         // Ignore write errors here. Printing the final result reports a closed output.
-        let _ = match said {
-            Handed::Taken => output.say(format_args!("{replica} accepted the request")),
-            Handed::Refused(why) if told.as_ref() == Some(why) => {
-                output.say(format_args!("{replica} refused the request for the same reason"))
+        let _ = match text {
+            SubmitResponse::Taken => output.human_line(format_args!("{replica} accepted the request")),
+            SubmitResponse::Refused(why) if reported.as_ref() == Some(why) => {
+                output.human_line(format_args!("{replica} refused the request for the same reason"))
             }
-            Handed::Refused(why) => {
-                told = Some(why.clone());
-                output.say(format_args!("{replica} refused the request: {why}"))
+            SubmitResponse::Refused(why) => {
+                reported = Some(why.clone());
+                output.human_line(format_args!("{replica} refused the request: {why}"))
             }
-            Handed::Unanswered(why) => output.say(format_args!("{why}; retrying")),
+            SubmitResponse::Unanswered(why) => output.human_line(format_args!("{why}; retrying")),
         };
     }
 }
@@ -332,15 +332,15 @@ pub(crate) fn failure(error: OperatorClientError) -> Failure {
     }
 }
 
-fn lines(heads: &[Certified<Head>], targets: &Selection) -> Vec<TargetLine> {
+fn target_lines(heads: &[Certified<Head>], targets: &TargetSelection) -> Vec<TargetModeLine> {
     let mut lines = Vec::new();
     for head in heads {
         let Head { shard, number, time, targets: entries, .. } = head.document();
         let wanted = entries.iter().filter(|entry| match targets {
-            Selection::All(_) => true,
-            Selection::These(names) => names.contains(&entry.target),
+            TargetSelection::All(_) => true,
+            TargetSelection::These(names) => names.contains(&entry.target),
         });
-        lines.extend(wanted.map(|entry| TargetLine {
+        lines.extend(wanted.map(|entry| TargetModeLine {
             target: entry.target.clone(),
             mode: entry.mode,
             shard: *shard,
@@ -355,23 +355,23 @@ fn lines(heads: &[Certified<Head>], targets: &Selection) -> Vec<TargetLine> {
 /// The active stops, printed before a resume is signed.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "in_force")]
-struct Shown<'a> {
+struct ActiveStopsEvent<'a> {
     asked: usize,
     said_by: usize,
     stops: &'a BTreeMap<TargetId, Vec<StopStatus>>,
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for ActiveStopsEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { asked, said_by, stops } = self;
-        write!(f, "active stops, confirmed by {said_by} of {asked} replicas:")?;
+        let Self { asked, said_by: output_by, stops } = self;
+        write!(f, "active stops, confirmed by {output_by} of {asked} replicas:")?;
         for (target, stops) in *stops {
             if stops.is_empty() {
                 write!(f, "\n  {target}: not stopped")?;
             }
             for stop in stops {
                 let since = stop.since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
-                write!(f, "\n  {target}: {} by {}{since}", word(stop.mode), stop.operator)?;
+                write!(f, "\n  {target}: {} by {}{since}", mode_name(stop.mode), stop.operator)?;
             }
         }
         Ok(())
@@ -380,7 +380,7 @@ impl fmt::Display for Shown<'_> {
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "ordered")]
-struct Ordered {
+struct RequestCommittedEvent {
     request: OperatorAction,
     digest: Digest,
     operator: String,
@@ -391,11 +391,11 @@ struct Ordered {
     root_pinned: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     root_served_by: Option<usize>,
-    targets: Vec<TargetLine>,
+    targets: Vec<TargetModeLine>,
 }
 
 #[derive(Debug, Serialize)]
-struct TargetLine {
+struct TargetModeLine {
     target: TargetId,
     mode: Mode,
     shard: Shard,
@@ -404,17 +404,17 @@ struct TargetLine {
     signers: usize,
 }
 
-impl fmt::Display for Ordered {
+impl fmt::Display for RequestCommittedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { request, operator, height, said_by, asked, root_served_by, targets, .. } = self;
+        let Self { request, operator, height, said_by: output_by, asked, root_served_by, targets, .. } = self;
         let when = match height {
             Some(height) => format!("committed at height {height}"),
             None => "already in effect (`quorate status` shows the current state)".to_owned(),
         };
-        write!(f, "operator {operator}: {request}: {when}, confirmed by {said_by} of {asked} replicas")?;
-        for TargetLine { target, mode, head, time_ms, signers, .. } in targets {
+        write!(f, "operator {operator}: {request}: {when}, confirmed by {output_by} of {asked} replicas")?;
+        for TargetModeLine { target, mode, head, time_ms, signers, .. } in targets {
             let mode = match (mode, request) {
-                (Mode::Act, _) => word(*mode),
+                (Mode::Act, _) => mode_name(*mode),
                 (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting for the remaining approvals",
                 (Mode::Waiting, OperatorAction::Reject { .. }) => "waiting for its next plan",
                 (Mode::Hold, OperatorAction::Resume { .. }) => {
@@ -423,7 +423,7 @@ impl fmt::Display for Ordered {
                 (Mode::Revoked, OperatorAction::Resume { .. }) => {
                     "resumed; revoked until the next plan, which applies unless another stop remains"
                 }
-                (Mode::Waiting | Mode::Hold | Mode::Revoked, _) => word(*mode),
+                (Mode::Waiting | Mode::Hold | Mode::Revoked, _) => mode_name(*mode),
             };
             write!(
                 f,

@@ -56,7 +56,7 @@ impl RootFiles {
 }
 
 /// Verifies the document in `path` against each epoch's committee until one accepts it.
-pub(crate) fn verify_in_any<T, E: fmt::Display>(
+pub(crate) fn verify_in_any_epoch<T, E: fmt::Display>(
     roots: &Roots,
     path: &Path,
     verify: impl Fn(&Committee) -> Result<T, E>,
@@ -64,11 +64,11 @@ pub(crate) fn verify_in_any<T, E: fmt::Display>(
     let earlier = |error| roots.former().iter().find_map(|root| verify(root.committee()).ok()).ok_or(error);
     verify(roots.newest().committee())
         .or_else(earlier)
-        .map_err(|error| refused(path, error).next(other_epochs(roots)))
+        .map_err(|error| refused(path, error).next(missing_roots_hint(roots)))
 }
 
 /// Returns the hint to print if a document does not verify against any of these roots.
-pub(crate) fn other_epochs(roots: &Roots) -> String {
+pub(crate) fn missing_roots_hint(roots: &Roots) -> String {
     let (oldest, newest) = (roots.oldest().committee().epoch(), roots.newest().committee().epoch());
     let given =
         if oldest == newest { format!("epoch {newest}") } else { format!("epochs {oldest} to {newest}") };
@@ -97,15 +97,15 @@ pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -
 }
 
 /// Returns a warning if the root has expired.
-pub(crate) fn expired(root: &Root) -> Option<String> {
+pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
     (root.not_after <= wall_clock())
         .then(|| format!("the root expired at {}, and agents refuse it", Utc(root.not_after)))
 }
 
 /// Returns the reason why the replicas would refuse `next` as the successor of `before`. Only offline checks
 /// are run.
-pub(crate) fn obstacle(before: &VerifiedRoot, next: &Root) -> Option<String> {
-    let (committee, _) = next.check_after(before.before()).ok()?;
+pub(crate) fn predicted_refusal(before: &VerifiedRoot, next: &Root) -> Option<String> {
+    let (committee, _) = next.check_after(before.as_predecessor()).ok()?;
     let refusal = check_succession(before.committee(), &committee, next, Some(wall_clock())).err()?;
     Some(format!("the replicas would refuse this root: {refusal}"))
 }

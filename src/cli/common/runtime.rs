@@ -5,7 +5,7 @@ use std::{pin::Pin, time::Duration};
 use crate::Failure;
 
 /// Runs an async subcommand to completion on a new Tokio runtime.
-pub(crate) fn wait_for<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(crate) fn run_async<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     // Box the future, so that `block_on` is not monomorphized for each subcommand.
     let work: Pin<Box<dyn Future<Output = _>>> = Box::pin(work);
     let runtime =

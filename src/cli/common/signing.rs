@@ -3,14 +3,14 @@
 
 use std::{fmt, fs, io, path::Path};
 
-use super::roots::expired;
+use super::roots::expiry_warning;
 use crate::Failure;
 use quorate_config::draft::Draft;
 use quorate_documents::root::Root;
 use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::{Digest, Envelope};
 
-pub(crate) fn digits(text: &str) -> Result<String, String> {
+pub(crate) fn parse_fingerprint(text: &str) -> Result<String, String> {
     let digits: String = text.to_lowercase().chars().filter(|digit| !digit.is_whitespace()).collect();
     let is_one = digits.len() == FINGERPRINT_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     if is_one {
@@ -34,12 +34,14 @@ pub(crate) fn sign_into(
 ) -> Result<Envelope, Failure> {
     let own = Digest::of(&root.to_bytes()).to_string();
     if !own.starts_with(fingerprint) {
-        let error =
-            anyhow::anyhow!("the draft produces a root with a different fingerprint: {}", spaced(&own));
+        let error = anyhow::anyhow!(
+            "the draft produces a root with a different fingerprint: {}",
+            format_fingerprint(&own)
+        );
         return Err(Failure::refused(error)
             .next("review the changes to the draft, then compare the fingerprint again"));
     }
-    if let Some(why) = expired(root) {
+    if let Some(why) = expiry_warning(root) {
         return Err(
             refused(file, why).next("set a later `expires` in the draft, and compare the fingerprint again")
         );
@@ -69,7 +71,7 @@ pub(crate) fn refused(file: &Path, error: impl fmt::Display) -> Failure {
 }
 
 /// Formats a digest as a fingerprint in groups of four digits, which are easy to read aloud.
-pub(crate) fn spaced(digest: &str) -> String {
+pub(crate) fn format_fingerprint(digest: &str) -> String {
     let digits: Vec<char> = digest.chars().take(FINGERPRINT_DIGITS).collect();
     digits.chunks(4).map(|group| group.iter().collect::<String>()).collect::<Vec<_>>().join(" ")
 }

@@ -12,7 +12,7 @@ use std::{
 use anyhow::Context as _;
 use flate2::bufread::MultiGzDecoder;
 
-use crate::output::STREAM;
+use crate::output::STDIO_PATH;
 
 /// The maximum size after decompression, which is about ten million samples.
 const MAX_BYTES: u64 = 512 * 1024 * 1024;
@@ -23,13 +23,13 @@ const GZIP: &[u8] = &[0x1f, 0x8b];
 /// Returns the file's contents, decompressed if needed.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let name =
-        if path == Path::new(STREAM) { "standard input".to_owned() } else { path.display().to_string() };
-    let file: io::Result<Box<dyn Read>> = if path == Path::new(STREAM) {
+        if path == Path::new(STDIO_PATH) { "standard input".to_owned() } else { path.display().to_string() };
+    let file: io::Result<Box<dyn Read>> = if path == Path::new(STDIO_PATH) {
         Ok(Box::new(io::stdin().lock()))
     } else {
         File::open(path).map(|file| Box::new(file) as Box<dyn Read>)
     };
-    let bytes = file.and_then(unpacked).with_context(|| format!("cannot read {name}"))?;
+    let bytes = file.and_then(read_decompressed).with_context(|| format!("cannot read {name}"))?;
     if bytes.len() as u64 > MAX_BYTES {
         anyhow::bail!("{name} exceeds the limit of {MAX_BYTES} bytes; split it into smaller files");
     }
@@ -38,7 +38,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 /// Reads and decompresses up to one byte more than the limit, so that the caller can detect an oversized
 /// file.
-fn unpacked(file: impl Read) -> io::Result<Vec<u8>> {
+fn read_decompressed(file: impl Read) -> io::Result<Vec<u8>> {
     let mut file = BufReader::new(file);
     let mut bytes = Vec::new();
     if file.fill_buf()?.starts_with(GZIP) {

@@ -2,18 +2,18 @@
 //!
 //! Invariant: replicas of the same version serve the same document.
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_replica::api::OPENAPI;
 
 /// Print the HTTP API of a replica as an OpenAPI document
 #[derive(Debug, clap::Args)]
-pub struct Arguments {}
+pub struct ApiArgs {}
 
 /// Runs `quorate api`.
 ///
 /// # Errors
 /// Returns [`Failure`] if standard output cannot be written.
-pub fn run(_: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(_: &ApiArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     output.document(OPENAPI)?;
     Ok(ExitCode::Done)
 }

@@ -13,8 +13,8 @@ use serde::Serialize;
 
 use crate::{
     ClientFlags, ExitCode, Failure,
-    common::{cluster::DEV_REPLICAS, runtime::wait_for},
-    output::Output,
+    common::{cluster::DEV_REPLICAS, runtime::run_async},
+    output::CliOutput,
 };
 use quorate_api::client::ReplicaClient;
 
@@ -26,7 +26,7 @@ Examples:
 The bundle contains the names of series, policies and targets. Review it before you share it.";
 
 /// The paths to fetch from each replica, each with the name of the file that stores the response.
-const QUESTIONS: [(&str, &str); 5] = [
+const BUNDLE_ENDPOINTS: [(&str, &str); 5] = [
     ("/v1/status", "status.json"),
     ("/readyz", "ready.json"),
     ("/metrics", "metrics.txt"),
@@ -38,17 +38,17 @@ const QUESTIONS: [(&str, &str); 5] = [
 const LOG_BYTES: u64 = 10 * 1024 * 1024;
 
 /// The maximum size of a response. A list of 10,000 series takes a few MiB.
-const ANSWER_BYTES: usize = 64 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 /// Collect diagnostics for troubleshooting
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct DebugArgs {
     #[command(subcommand)]
-    what: What,
+    what: DebugCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum DebugCommand {
     Bundle(BundleArguments),
 }
 
@@ -85,51 +85,51 @@ struct BundleArguments {
 ///
 /// # Errors
 /// Returns [`Failure`] if the output directory cannot be created, or a file cannot be read or written.
-pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let What::Bundle(arguments) = arguments.what;
-    wait_for(bundle(arguments, output))
+pub fn run(arguments: DebugArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let DebugCommand::Bundle(arguments) = arguments.what;
+    run_async(bundle(arguments, output))
 }
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "bundle_written")]
-struct Written {
+struct BundleWrittenEvent {
     folder: PathBuf,
     files: usize,
     /// The URLs that could not be fetched, each with its error.
     missing: Vec<String>,
 }
 
-impl std::fmt::Display for Written {
+impl std::fmt::Display for BundleWrittenEvent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "wrote {} files to {}", self.files, self.folder.display())?;
         self.missing.iter().try_for_each(|missing| write!(f, "\n  missing: {missing}"))
     }
 }
 
-async fn bundle(arguments: BundleArguments, output: Output) -> Result<ExitCode, Failure> {
-    let BundleArguments { out: folder, config, logs, replicas, reach } = arguments;
+async fn bundle(arguments: BundleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+    let BundleArguments { out: directory, config, logs, replicas, reach } = arguments;
     let client = reach.client(&replicas)?;
     let unusable = |path: &Path, error: std::io::Error| {
         Failure::failed(anyhow::Error::new(error).context(format!("cannot use {}", path.display())))
     };
-    fs::create_dir(&folder).map_err(|error| unusable(&folder, error))?;
-    let mut written = Written { folder: folder.clone(), files: 0, missing: Vec::new() };
+    fs::create_dir(&directory).map_err(|error| unusable(&directory, error))?;
+    let mut written = BundleWrittenEvent { folder: directory.clone(), files: 0, missing: Vec::new() };
     let mut put = |name: String, bytes: &[u8]| {
-        let path = folder.join(name);
+        let path = directory.join(name);
         written.files += 1;
         fs::write(&path, bytes).map_err(|error| unusable(&path, error))
     };
     put("version.txt".to_owned(), format!("quorate {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
     for path in config.iter().chain(&logs) {
-        let text = end_of(path).map_err(|error| unusable(path, error))?;
+        let text = read_tail(path).map_err(|error| unusable(path, error))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        put(name, without_passwords(&text).as_bytes())?;
+        put(name, redact_urls(&text).as_bytes())?;
     }
     let mut missing = Vec::new();
     for (place, replica) in replicas.iter().enumerate() {
         let replica = ReplicaClient::new(client.clone(), replica);
-        for (path, file) in QUESTIONS {
-            match replica.get(path, ANSWER_BYTES).await {
+        for (path, file) in BUNDLE_ENDPOINTS {
+            match replica.get(path, MAX_RESPONSE_BYTES).await {
                 Ok(answer) => put(format!("replica-{place}-{file}"), &answer)?,
                 Err(error) => missing.push(format!("{}{path}: {error}", replica.url())),
             }
@@ -140,7 +140,7 @@ async fn bundle(arguments: BundleArguments, output: Output) -> Result<ExitCode, 
     Ok(if written.missing.is_empty() { ExitCode::Done } else { ExitCode::Degraded })
 }
 
-fn end_of(path: &Path) -> std::io::Result<String> {
+fn read_tail(path: &Path) -> std::io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES)))?;
@@ -150,7 +150,7 @@ fn end_of(path: &Path) -> std::io::Result<String> {
 }
 
 /// Redacts everything after the scheme in each URL that contains user information or a query string.
-fn without_passwords(text: &str) -> String {
+fn redact_urls(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;
     while let Some(found) = rest.find("://") {
@@ -166,7 +166,7 @@ fn without_passwords(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::without_passwords;
+    use super::redact_urls;
 
     #[test]
     fn addresses_with_a_user_or_parameters_are_hidden() {
@@ -183,7 +183,7 @@ mod tests {
             ("http://", "http://"),
         ];
         for (text, expected) in rows {
-            assert_eq!(without_passwords(text), expected);
+            assert_eq!(redact_urls(text), expected);
         }
     }
 }

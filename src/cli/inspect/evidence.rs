@@ -10,11 +10,11 @@ use serde::Serialize;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, one_replica, read_document},
-        roots::{RootFiles, verify_in_any},
-        runtime::wait_for,
+        cluster::{DEV_REPLICAS, first_replica, read_document},
+        roots::{RootFiles, verify_in_any_epoch},
+        runtime::run_async,
     },
-    output::Output,
+    output::CliOutput,
 };
 use quorate_api::{client::ReplicaClient, status::EvidenceStatus};
 use quorate_knowledge::evidence::{EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES, VerifiedEvidence};
@@ -34,7 +34,7 @@ Exit codes: 0 done, 1 the replica does not respond or a file cannot be read, 4 t
 /// Show and verify proofs of replica misbehaviour
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct EvidenceArgs {
     #[command(subcommand)]
     command: EvidenceCommand,
 }
@@ -44,7 +44,7 @@ enum EvidenceCommand {
     /// Verify a piece of evidence against a root, offline
     Verify(VerifyArguments),
     /// List the evidence that a replica holds
-    List(AskArguments),
+    List(EvidenceQueryArgs),
     /// Print one evidence document, as input for `verify`
     Show(ShowArguments),
 }
@@ -59,9 +59,9 @@ struct VerifyArguments {
 }
 
 #[derive(Debug, clap::Args)]
-struct AskArguments {
+struct EvidenceQueryArgs {
     /// The replica's address
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = one_replica, default_value = DEV_REPLICAS[0])]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = first_replica, default_value = DEV_REPLICAS[0])]
     replica: String,
     #[command(flatten)]
     reach: ClientFlags,
@@ -73,7 +73,7 @@ struct ShowArguments {
     #[arg(value_name = "DIGEST")]
     digest: Digest,
     #[command(flatten)]
-    ask: AskArguments,
+    ask: EvidenceQueryArgs,
 }
 
 /// Runs `quorate evidence`.
@@ -81,43 +81,43 @@ struct ShowArguments {
 /// # Errors
 /// Returns [`Failure`] with code 4 if the evidence is invalid, and 1 if a file cannot be read or the replica
 /// does not respond.
-pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: EvidenceArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         EvidenceCommand::Verify(arguments) => verify(&arguments, output),
-        EvidenceCommand::List(arguments) => wait_for(list(arguments, output)),
-        EvidenceCommand::Show(arguments) => wait_for(show(arguments, output)),
+        EvidenceCommand::List(arguments) => run_async(list(arguments, output)),
+        EvidenceCommand::Show(arguments) => run_async(show(arguments, output)),
     }
 }
 
-fn verify(arguments: &VerifyArguments, output: Output) -> Result<ExitCode, Failure> {
+fn verify(arguments: &VerifyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let roots = arguments.roots.read()?;
     let document = read_document(&arguments.file, MAX_EVIDENCE_DOCUMENT_BYTES)?;
-    let verified = verify_in_any(&roots, &arguments.file, |committee| {
+    let verified = verify_in_any_epoch(&roots, &arguments.file, |committee| {
         VerifiedEvidence::from_json(&document, committee)
     })?;
-    output.event(&Account::of(&verified))?;
+    output.event(&VerifiedOffenceReport::of(&verified))?;
     Ok(ExitCode::Done)
 }
 
-async fn list(arguments: AskArguments, output: Output) -> Result<ExitCode, Failure> {
-    let said = arguments.client()?.offences().await?;
-    for status in &said.evidence {
-        output.event(&Line(status))?;
+async fn list(arguments: EvidenceQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let text = arguments.client()?.offences().await?;
+    for status in &text.evidence {
+        output.event(&EvidenceLine(status))?;
     }
-    if said.evidence.is_empty() {
-        output.say("no evidence against any replica")?;
+    if text.evidence.is_empty() {
+        output.human_line("no evidence against any replica")?;
     }
     Ok(ExitCode::Done)
 }
 
 /// Prints the exact bytes that the replica serves. Changing any byte makes verification fail.
-async fn show(arguments: ShowArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn show(arguments: ShowArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let document = arguments.ask.client()?.evidence(arguments.digest).await?;
     output.document(&document)?;
     Ok(ExitCode::Done)
 }
 
-impl AskArguments {
+impl EvidenceQueryArgs {
     fn client(&self) -> Result<ReplicaClient, Failure> {
         self.reach.replica(&self.replica)
     }
@@ -125,7 +125,7 @@ impl AskArguments {
 
 /// The output of `quorate evidence verify`: the offence that a document proves.
 #[derive(Debug, Serialize)]
-struct Account {
+struct VerifiedOffenceReport {
     replica: String,
     keyid: KeyId,
     epoch: Epoch,
@@ -134,7 +134,7 @@ struct Account {
     digest: Digest,
 }
 
-impl Account {
+impl VerifiedOffenceReport {
     fn of(verified: &VerifiedEvidence) -> Self {
         Self {
             replica: verified.offender().to_string(),
@@ -147,7 +147,7 @@ impl Account {
     }
 }
 
-impl fmt::Display for Account {
+impl fmt::Display for VerifiedOffenceReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "verified: {} by {} in epoch {}", self.kind.as_str(), self.replica, self.epoch)?;
         writeln!(f, "  about      {}", self.about)?;
@@ -158,9 +158,9 @@ impl fmt::Display for Account {
 
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct Line<'a>(&'a EvidenceStatus);
+struct EvidenceLine<'a>(&'a EvidenceStatus);
 
-impl fmt::Display for Line<'_> {
+impl fmt::Display for EvidenceLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let EvidenceStatus { replica, kind, about, digest, at_ms } = self.0;
         write!(f, "{digest} {replica} {}: {about}", kind.as_str())?;
@@ -171,15 +171,15 @@ impl fmt::Display for Line<'_> {
 #[cfg(test)]
 mod tests {
     use super::{VerifyArguments, verify};
-    use crate::{ExitCode, output::Output};
+    use crate::{ExitCode, output::CliOutput};
     use quorate_documents::fixtures::{committee, double_report, verified_root};
     use quorate_knowledge::evidence::VerifiedEvidence;
     use std::fs;
 
     #[test]
-    fn a_file_verifies_as_written_and_with_no_byte_changed() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = |name: &str| folder.path().join(name);
+    fn evidence_fails_verification_if_any_byte_changes() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = |name: &str| directory.path().join(name);
         let document = VerifiedEvidence::verify(double_report(1), &committee())
             .expect("the evidence is valid")
             .to_json();
@@ -188,7 +188,7 @@ mod tests {
             fs::write(path("file"), bytes).expect("the directory is writable");
             let arguments =
                 VerifyArguments { file: path("file"), roots: super::RootFiles::pinned(path("root")) };
-            verify(&arguments, Output::default()).map_err(|failure| failure.code())
+            verify(&arguments, CliOutput::default()).map_err(|failure| failure.code())
         };
         assert_eq!(code(&document), Ok(ExitCode::Done));
         for at in 0..document.len() {
@@ -198,7 +198,7 @@ mod tests {
         }
         let missing =
             VerifyArguments { file: path("missing"), roots: super::RootFiles::pinned(path("root")) };
-        let failed = verify(&missing, Output::default()).map_err(|failure| failure.code());
+        let failed = verify(&missing, CliOutput::default()).map_err(|failure| failure.code());
         assert_eq!(failed, Err(ExitCode::Failed));
     }
 }

@@ -14,11 +14,11 @@ use std::path::PathBuf;
 
 use crate::{
     ExitCode, Failure,
-    common::{operator::OperatorArguments, runtime::wait_for},
-    output::Output,
+    common::{operator::OperatorArguments, runtime::run_async},
+    output::CliOutput,
 };
-use approve::Word;
-use source::{PlanName, Source, fetch};
+use approve::ApprovalDecision;
+use source::{BundleSource, PlanName, fetch};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -43,35 +43,35 @@ bundle, or the approval or rejection is refused.";
 /// List, explain, replay, approve or reject plans
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct PlanArgs {
     #[command(subcommand)]
     command: PlanCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum PlanCommand {
-    List(super::plans::Arguments),
+    List(super::plans::PlanListArgs),
     /// Show a cycle's inputs, which policies fired or did not and why, and the checker's result
     Explain {
         #[command(flatten)]
-        plan: PlanArguments,
+        plan: PlanInputArgs,
         /// For policies with `for_each`, show the instances for these targets, such as 'airflow/dag/etl_*'
         /// [default: the plan's target, or for a cycle, all instances with a finding]
         #[arg(long, value_name = "PATTERN")]
         target: Option<String>,
     },
     /// Recompute a cycle's plans and compare them with the certified plan
-    Replay(PlanArguments),
+    Replay(PlanInputArgs),
     /// Save a plan's evidence bundle to a file
-    Evidence(EvidenceArguments),
+    Evidence(SaveBundleArgs),
     /// Show a plan that is waiting for approval, then approve it
-    Approve(Box<WordArguments>),
+    Approve(Box<ApprovalArgs>),
     /// Show a plan that is waiting for approval, then reject it
-    Reject(Box<WordArguments>),
+    Reject(Box<ApprovalArgs>),
 }
 
 #[derive(Debug, clap::Args)]
-struct WordArguments {
+struct ApprovalArgs {
     /// The plan, identified by a prefix of its digest or by its control cycle number
     #[arg(value_name = "PLAN")]
     name: PlanName,
@@ -80,18 +80,18 @@ struct WordArguments {
 }
 
 #[derive(Debug, clap::Args)]
-struct PlanArguments {
+struct PlanInputArgs {
     #[command(flatten)]
-    source: Source,
+    source: BundleSource,
     /// The certified plan's envelope file, to compare the result with
     #[arg(long, value_name = "FILE", requires = "bundle")]
     plan: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
-struct EvidenceArguments {
+struct SaveBundleArgs {
     #[command(flatten)]
-    source: Source,
+    source: BundleSource,
     /// Where to write the bundle
     #[arg(long, value_name = "FILE")]
     write: PathBuf,
@@ -102,19 +102,23 @@ struct EvidenceArguments {
 /// # Errors
 /// Returns [`Failure`] with code 4 if a plan does not follow from its bundle, and 1 if an input cannot be
 /// read or fetched.
-pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: PlanArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
-        PlanCommand::List(arguments) => wait_for(super::plans::run(arguments, output)),
-        PlanCommand::Explain { plan: PlanArguments { source, plan }, target } => {
+        PlanCommand::List(arguments) => run_async(super::plans::run(arguments, output)),
+        PlanCommand::Explain { plan: PlanInputArgs { source, plan }, target } => {
             explain::run(&source.get(plan.as_deref())?, target.as_deref(), output)
         }
-        PlanCommand::Replay(PlanArguments { source, plan }) => {
+        PlanCommand::Replay(PlanInputArgs { source, plan }) => {
             replay::run(&source.get(plan.as_deref())?, output)
         }
-        PlanCommand::Evidence(EvidenceArguments { source, write }) => {
-            wait_for(async { fetch(&source).await?.write(&write, output) })
+        PlanCommand::Evidence(SaveBundleArgs { source, write }) => {
+            run_async(async { fetch(&source).await?.write(&write, output) })
         }
-        PlanCommand::Approve(word) => wait_for(approve::run(word.name, Word::Approve, word.operator, output)),
-        PlanCommand::Reject(word) => wait_for(approve::run(word.name, Word::Reject, word.operator, output)),
+        PlanCommand::Approve(word) => {
+            run_async(approve::run(word.name, ApprovalDecision::Approve, word.operator, output))
+        }
+        PlanCommand::Reject(word) => {
+            run_async(approve::run(word.name, ApprovalDecision::Reject, word.operator, output))
+        }
     }
 }

@@ -10,11 +10,11 @@ use serde::Serialize;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, one_replica, read_root, target},
+        cluster::{DEV_REPLICAS, first_replica, read_root, target},
         roots::fetch_chain,
-        words::{Awaited, because, word},
+        text::{ApprovalProgress, describe_reason, mode_name},
     },
-    output::Output,
+    output::CliOutput,
 };
 use quorate_api::{
     client::{PlanHistory, ReplicaClient},
@@ -50,9 +50,9 @@ Exit codes: 0 done, 1 the replica does not respond, 4 with --root: a plan or a h
 /// List the logged plans that a replica serves
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct PlanListArgs {
     /// The replica's address
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = one_replica, default_value = DEV_REPLICAS[0])]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = first_replica, default_value = DEV_REPLICAS[0])]
     replica: String,
     /// List only this target's plans [default: all targets]
     #[arg(long, value_name = "NAME", value_parser = target)]
@@ -71,7 +71,7 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns [`Failure`] with code 1 if the replica does not respond, and 4 if a plan fails verification.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let root = arguments.root.as_deref().map(read_root).transpose()?;
     let replica = arguments.reach.replica(&arguments.replica)?;
     let url = replica.url();
@@ -91,7 +91,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     let mut shown = 0;
     for status in &targets {
         let target = &status.target;
-        output.event(&TargetLine::of(status, &heads, roots.is_some()))?;
+        output.event(&TargetSummaryLine::of(status, &heads, roots.is_some()))?;
         // Skip targets without a plan. They are the majority in a large fleet, and each request costs a round
         // trip.
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
@@ -102,7 +102,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             output.event(&UnavailableLine { target, reason })?;
         }
         for envelope in plans {
-            let line = Line::of(envelope, roots.as_ref())?;
+            let line = LoggedPlanLine::of(envelope, roots.as_ref())?;
             if line.plan.target != *target {
                 return Err(Failure::refused(anyhow::anyhow!(
                     "{url} returned a plan for {} when asked for the plans of {target}",
@@ -114,7 +114,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         }
     }
     if shown == 0 {
-        output.say("no plans yet")?;
+        output.human_line("no plans yet")?;
     }
     Ok(ExitCode::Done)
 }
@@ -132,7 +132,7 @@ fn read_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result<
 }
 
 /// Fetches the newest [`PLANS_KEPT_PER_TARGET`] plans of every target.
-pub(crate) async fn served(replica: &ReplicaClient) -> Result<Vec<Envelope>, Failure> {
+pub(crate) async fn fetch_recent_plans(replica: &ReplicaClient) -> Result<Vec<Envelope>, Failure> {
     let mut all = Vec::new();
     for status in replica.status().await?.targets.iter().filter(|status| status.seq > CycleNumber::ZERO) {
         all.extend(replica.plans(&status.target, PLANS_KEPT_PER_TARGET).await?.plans);
@@ -143,7 +143,7 @@ pub(crate) async fn served(replica: &ReplicaClient) -> Result<Vec<Envelope>, Fai
 /// A target's mode and the operators who stopped it.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "target")]
-struct TargetLine<'a> {
+struct TargetSummaryLine<'a> {
     target: &'a TargetId,
     /// The target's mode. Absent until a head includes the target.
     mode: Option<Mode>,
@@ -154,7 +154,7 @@ struct TargetLine<'a> {
     awaits: Option<&'a AwaitedApprovals>,
 }
 
-impl<'a> TargetLine<'a> {
+impl<'a> TargetSummaryLine<'a> {
     fn of(status: &'a TargetStatus, heads: &[Head], verified: bool) -> Self {
         let named = heads.iter().find_map(|head| {
             let entry = head.targets.iter().find(|entry| entry.target == status.target)?;
@@ -172,20 +172,21 @@ impl<'a> TargetLine<'a> {
     }
 }
 
-impl fmt::Display for TargetLine<'_> {
+impl fmt::Display for TargetSummaryLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { target, mode, head, time_ms, verified, stopped_by, awaits } = self;
         let (Some(mode), Some(head), Some(time)) = (mode, head, time_ms) else {
             return write!(f, "{target}: no head yet, so agents apply nothing");
         };
         let verified = if *verified { "verified" } else { "not verified" };
-        write!(f, "{target}: {} (head {head} of {}, {verified})", word(*mode), Utc(*time))?;
+        write!(f, "{target}: {} (head {head} of {}, {verified})", mode_name(*mode), Utc(*time))?;
         let stops: Vec<&str> = stopped_by.iter().map(|stop| stop.operator.as_str()).collect();
         if !stops.is_empty() {
             write!(f, ", stopped by {}", stops.join(" and by "))?;
         }
-        awaits
-            .map_or(Ok(()), |awaits| write!(f, ", its newest plan waits for approvals: {}", Awaited(awaits)))
+        awaits.map_or(Ok(()), |awaits| {
+            write!(f, ", its newest plan waits for approvals: {}", ApprovalProgress(awaits))
+        })
     }
 }
 
@@ -206,7 +207,7 @@ impl fmt::Display for UnavailableLine<'_> {
 /// A plan with its signers.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "plan")]
-struct Line {
+struct LoggedPlanLine {
     #[serde(flatten)]
     plan: Plan,
     digest: Digest,
@@ -220,7 +221,7 @@ struct Line {
     is_of_earlier_epoch: bool,
 }
 
-impl Line {
+impl LoggedPlanLine {
     fn of(envelope: Envelope, roots: Option<&Roots>) -> Result<Self, Failure> {
         if let Some(roots) = roots {
             let certified = Certified::<Plan>::verify_of_any(&envelope.to_json(), roots.committees());
@@ -228,7 +229,7 @@ impl Line {
             let committee =
                 roots.of(certified.document().epoch).unwrap_or_else(|| roots.newest()).committee();
             let mut places: Vec<_> =
-                certified.signers().iter().filter_map(|key| committee.place_of_id(*key)).collect();
+                certified.signers().iter().filter_map(|key| committee.index_of_key_id(*key)).collect();
             places.sort_unstable();
             return Ok(Self {
                 plan: certified.document().clone(),
@@ -253,11 +254,11 @@ impl Line {
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for LoggedPlanLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plan = &self.plan;
         let from: DesiredState = plan.preconditions.state;
-        let why = because(plan.reason);
+        let why = describe_reason(plan.reason);
         let issued: UnixMillis = plan.issued_at;
         write!(
             f,
@@ -280,15 +281,17 @@ impl fmt::Display for Line {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arguments, Line, TargetLine, run};
-    use crate::{ClientFlags, ExitCode, output::Output};
+    use super::{LoggedPlanLine, PlanListArgs, TargetSummaryLine, run};
+    use crate::{ClientFlags, ExitCode, output::CliOutput};
     use axum::{Json, Router, extract::RawQuery, http::StatusCode, routing::get};
     use quorate_api::{
         status::{StatusSnapshot, StopStatus, TargetStatus},
         testing::snapshot,
     };
     use quorate_documents::{
-        fixtures::{certified_head, certified_plan, head, plan, replica_keys, seal, target, verified_root},
+        fixtures::{
+            certified_head, certified_plan, head, plan, replica_keys, signed_envelope, target, verified_root,
+        },
         head::{HEAD_TYPE, Mode},
         plan::{PLAN_TYPE, Plan},
     };
@@ -297,21 +300,21 @@ mod tests {
     #[test]
     fn with_a_root_the_signing_replicas_are_named() {
         let envelope = certified_plan(&plan()).envelope().clone();
-        let verified =
-            Line::of(envelope.clone(), Some(&super::Roots::new(verified_root()))).expect("it is certified");
+        let verified = LoggedPlanLine::of(envelope.clone(), Some(&super::Roots::new(verified_root())))
+            .expect("it is certified");
         let line = verified.to_string();
         for part in ["extract_pool 37: 3 slots -> 6 slots", "signed by r0, r1, r2"] {
             assert!(line.contains(part), "{part} is missing in {line}");
         }
-        let unverified = Line::of(envelope, None).expect("it is a plan").to_string();
+        let unverified = LoggedPlanLine::of(envelope, None).expect("it is a plan").to_string();
         assert!(unverified.ends_with("3 signatures, not verified"), "{unverified}");
     }
 
     #[test]
     fn with_a_root_a_plan_without_a_quorum_is_refused() {
-        let few = seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
+        let few = signed_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
         let few = Envelope::from_json(&few).expect("it is an envelope");
-        let refused = Line::of(few, Some(&super::Roots::new(verified_root())))
+        let refused = LoggedPlanLine::of(few, Some(&super::Roots::new(verified_root())))
             .err()
             .expect("two of four signatures are not a quorum");
         assert_eq!(refused.code(), ExitCode::Refused);
@@ -324,10 +327,10 @@ mod tests {
     }
 
     #[test]
-    fn a_targets_mode_is_the_newest_heads_with_who_stopped_it() {
+    fn a_target_line_shows_the_mode_from_the_newest_head_and_who_stopped_it() {
         let mut status = pool();
         for (mode, word) in [(Mode::Act, "act"), (Mode::Hold, "hold"), (Mode::Revoked, "revoked")] {
-            let line = TargetLine::of(&status, &[head(7, mode)], true).to_string();
+            let line = TargetSummaryLine::of(&status, &[head(7, mode)], true).to_string();
             assert_eq!(
                 line,
                 format!("extract_pool: {word} (head 7 of 1970-01-01 00:16:41.000 UTC, verified)")
@@ -340,15 +343,15 @@ mod tests {
             counter: 1,
             since_ms: None,
         }];
-        let line = TargetLine::of(&status, &[head(7, Mode::Hold)], false).to_string();
+        let line = TargetSummaryLine::of(&status, &[head(7, Mode::Hold)], false).to_string();
         assert!(line.ends_with("not verified), stopped by bea"), "{line}");
-        let line = TargetLine::of(&status, &[], true);
+        let line = TargetSummaryLine::of(&status, &[], true);
         assert_eq!((line.mode, line.verified), (None, false));
         assert!(line.to_string().contains("no head yet"), "{line}");
     }
 
     /// Returns the routes of a mock replica that serves a status and these heads, but no plans.
-    fn serving(heads: Vec<serde_json::Value>) -> Router {
+    fn mock_routes(heads: Vec<serde_json::Value>) -> Router {
         let status = StatusSnapshot { targets: vec![pool()], ..snapshot() };
         Router::new()
             .route("/v1/status", get(async move || Json(status)))
@@ -357,14 +360,14 @@ mod tests {
 
     #[tokio::test]
     async fn with_a_root_a_head_without_a_quorum_is_refused() {
-        let few = seal(HEAD_TYPE, head(7, Mode::Act).to_bytes(), &replica_keys()[..2]);
+        let few = signed_envelope(HEAD_TYPE, head(7, Mode::Act).to_bytes(), &replica_keys()[..2]);
         let root = tempfile::NamedTempFile::new().expect("a file for the test");
         std::fs::write(root.path(), verified_root().envelope().to_json()).expect("it is writable");
-        let replica = serve(serving(vec![serde_json::from_slice(&few).expect("it is JSON")])).await;
+        let replica = serve(mock_routes(vec![serde_json::from_slice(&few).expect("it is JSON")])).await;
         let root = Some(root.path().to_owned());
-        let arguments = Arguments { replica, target: None, limit: 2, root, reach: ClientFlags::default() };
+        let arguments = PlanListArgs { replica, target: None, limit: 2, root, reach: ClientFlags::default() };
         let refused =
-            run(arguments, Output::default()).await.expect_err("two of four signatures are not a quorum");
+            run(arguments, CliOutput::default()).await.expect_err("two of four signatures are not a quorum");
         assert_eq!(refused.code(), ExitCode::Refused);
     }
 
@@ -377,7 +380,7 @@ mod tests {
 
     /// The mock replica uses an earlier release's API, and returns one more plan for every `after` value.
     #[tokio::test]
-    async fn a_replica_that_never_ends_is_left() {
+    async fn listing_terminates_if_a_replica_serves_endless_pages() {
         let serve_plans = |RawQuery(query): RawQuery| async move {
             let after =
                 query.unwrap_or_default().rsplit_once("after=").and_then(|(_, n)| n.parse::<u64>().ok());
@@ -386,11 +389,16 @@ mod tests {
         };
         let newest =
             serde_json::to_value(certified_head(&head(7, Mode::Act)).envelope()).expect("it is JSON");
-        let replica = serve(serving(vec![newest]).route("/v1/plans", get(serve_plans))).await;
+        let replica = serve(mock_routes(vec![newest]).route("/v1/plans", get(serve_plans))).await;
         let target = plan().target;
-        let arguments =
-            Arguments { replica, target: Some(target), limit: 2, root: None, reach: ClientFlags::default() };
-        let code = run(arguments, Output::default()).await.expect("the plans are listed");
+        let arguments = PlanListArgs {
+            replica,
+            target: Some(target),
+            limit: 2,
+            root: None,
+            reach: ClientFlags::default(),
+        };
+        let code = run(arguments, CliOutput::default()).await.expect("the plans are listed");
         assert_eq!(code, ExitCode::Done);
     }
 }

@@ -3,8 +3,8 @@
 //! Status responses are unsigned, so they are only displayed and never acted on. Invariant: every replica
 //! that does not respond gets its own line.
 
-mod answers;
-mod edges;
+mod dependencies;
+mod responses;
 mod table;
 
 use std::time::Duration;
@@ -12,11 +12,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::{
-    answers::{Line, Neighbour, ask_all, ask_neighbour, verdict},
-    edges::Edges,
-    table::Table,
+    dependencies::DependencyList,
+    responses::{
+        ReplicaStatusResult, ServiceDependencies, exit_code, fetch_all_statuses, fetch_service_dependencies,
+    },
+    table::StatusTable,
 };
-use crate::{ClientFlags, ExitCode, Failure, common::cluster::DEV_REPLICAS, output::Output};
+use crate::{ClientFlags, ExitCode, Failure, common::cluster::DEV_REPLICAS, output::CliOutput};
 use quorate_api::status::StatusSnapshot;
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::Millis;
@@ -35,12 +37,12 @@ Exit codes: 0 fully healthy, with no alarms and no evidence against any replica,
 there is a problem, 1 no replica responds.";
 
 /// The polling interval for `--wait-ready`.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show the status of each replica
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct StatusArgs {
     /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
     /// `quorate dev`]
     #[arg(
@@ -71,39 +73,43 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns [`Failure`] if the output cannot be written.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let asked: Vec<String> = arguments.replicas.iter().chain(&arguments.beside).cloned().collect();
     let client = arguments.reach.client(&asked)?;
-    let mut lines = ask_all(&client, &arguments.replicas).await?;
+    let mut lines = fetch_all_statuses(&client, &arguments.replicas).await?;
     if let Some(seconds) = arguments.wait_whole {
         let watch = Stopwatch::start();
-        while !lines.iter().all(Line::is_whole) && watch.elapsed() < Millis::from_secs(seconds) {
-            tokio::time::sleep(LOOK_AGAIN).await;
-            lines = ask_all(&client, &arguments.replicas).await?;
+        while !lines.iter().all(ReplicaStatusResult::is_fully_ready)
+            && watch.elapsed() < Millis::from_secs(seconds)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            lines = fetch_all_statuses(&client, &arguments.replicas).await?;
         }
     }
     for line in &lines {
-        output.record(&Record::of(line))?;
+        output.record(&ReplicaStatusRecord::of(line))?;
     }
     if arguments.edges {
         let mut neighbours = Vec::new();
         for url in arguments.beside {
-            let said = ask_neighbour(&client, &url).await;
-            output.record(&NeighbourRecord {
+            let text = fetch_service_dependencies(&client, &url).await;
+            output.record(&ServiceStatusRecord {
                 url: &url,
-                error: said.as_ref().err(),
-                status: said.as_ref().ok(),
+                error: text.as_ref().err(),
+                status: text.as_ref().ok(),
             })?;
-            neighbours.push((url, said));
+            neighbours.push((url, text));
         }
-        output.say(Edges(&lines, &neighbours))?;
+        output.human_line(DependencyList(&lines, &neighbours))?;
     } else {
-        output.say(Table(&lines))?;
+        output.human_line(StatusTable(&lines))?;
     }
-    let verdict = verdict(&lines);
-    let is_late = |line: &&Line| arguments.wait_whole.is_some() && !line.is_whole();
-    if let Some(Line { url, .. }) = lines.iter().find(is_late).filter(|_| verdict == ExitCode::Done) {
-        output.say(format_args!(
+    let verdict = exit_code(&lines);
+    let is_late = |line: &&ReplicaStatusResult| arguments.wait_whole.is_some() && !line.is_fully_ready();
+    if let Some(ReplicaStatusResult { url, .. }) =
+        lines.iter().find(is_late).filter(|_| verdict == ExitCode::Done)
+    {
+        output.human_line(format_args!(
             "{url} has not reported a complete window yet: wait before you restart another replica"
         ))?;
         return Ok(ExitCode::Degraded);
@@ -113,17 +119,17 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
 
 /// The JSON record for a relay or an agent.
 #[derive(Serialize)]
-struct NeighbourRecord<'a> {
+struct ServiceStatusRecord<'a> {
     url: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a String>,
     #[serde(flatten)]
-    status: Option<&'a Neighbour>,
+    status: Option<&'a ServiceDependencies>,
 }
 
 /// The JSON record for one replica.
 #[derive(Serialize)]
-struct Record<'a> {
+struct ReplicaStatusRecord<'a> {
     url: &'a str,
     ready: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,9 +138,9 @@ struct Record<'a> {
     status: Option<&'a StatusSnapshot>,
 }
 
-impl<'a> Record<'a> {
-    fn of(line: &'a Line) -> Self {
-        let (status, error) = match &line.said {
+impl<'a> ReplicaStatusRecord<'a> {
+    fn of(line: &'a ReplicaStatusResult) -> Self {
+        let (status, error) = match &line.response {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error.as_str())),
         };
@@ -144,49 +150,52 @@ impl<'a> Record<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Edges, Line, Record, Table, answers::works, verdict};
+    use super::{
+        DependencyList, ReplicaStatusRecord, ReplicaStatusResult, StatusTable, exit_code,
+        responses::overall_health,
+    };
     use crate::ExitCode;
     use quorate_api::{
-        entrance::Expiry,
+        listener::Expiry,
         status::{
-            AdviceStatus, AlarmKind, CheckpointStatus, GapStatus, HinderedPolicyStatus, NotReady,
-            NotReadyReason, RecordStatus, StandingStatus, StatusSnapshot, Working,
+            AdviceStatus, AlarmKind, BlockedPolicyStatus, CheckpointStatus, GapStatus, NotReady,
+            NotReadyReason, PendingAdviceStatus, RecordStatus, ServiceLevel, StatusSnapshot,
         },
         testing::snapshot,
     };
     use quorate_documents::plan::DesiredState;
-    use quorate_plan::{Decision, PlanningReport, PolicyReport, Quiet};
-    use quorate_runtime::{edge::EdgeState, edges::EdgeStatus};
+    use quorate_plan::{PlanningReport, PolicyDecision, PolicyReport, QuietReason};
+    use quorate_runtime::{circuit_breaker::EdgeState, dependencies::EdgeStatus};
     use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
-    fn line(said: Result<StatusSnapshot, String>) -> Line {
-        Line { url: "http://127.0.0.1:1".to_owned(), said }
+    fn line(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
+        ReplicaStatusResult { url: "http://127.0.0.1:1".to_owned(), response }
     }
 
     fn unready() -> StatusSnapshot {
-        let mut said = snapshot();
-        said.not_ready.push(NotReady {
+        let mut output = snapshot();
+        output.not_ready.push(NotReady {
             reason: NotReadyReason::NoQuorum,
             detail: "2 of at least 3 replicas are linked".to_owned(),
         });
-        said
+        output
     }
 
     fn alarmed() -> StatusSnapshot {
-        let mut said = snapshot();
-        said.raise(AlarmKind::OtherPlan, "r3", "it signed another plan".to_owned(), UnixMillis::new(1_000));
-        said
+        let mut output = snapshot();
+        output.raise(AlarmKind::OtherPlan, "r3", "it signed another plan".to_owned(), UnixMillis::new(1_000));
+        output
     }
 
     #[test]
-    fn the_exit_code_tells_well_from_degraded_from_gone() {
+    fn the_exit_code_distinguishes_healthy_degraded_and_unreachable() {
         let gone = || line(Err("it does not answer".to_owned()));
         let cases = [
             (vec![line(Ok(snapshot())), line(Ok(snapshot()))], ExitCode::Done),
             (vec![line(Ok(snapshot())), line(Ok(unready()))], ExitCode::Degraded),
             (
                 vec![line(Ok(StatusSnapshot {
-                    works: Working::Blind,
+                    works: ServiceLevel::Blind,
                     without: vec!["series".to_owned()],
                     ..snapshot()
                 }))],
@@ -197,20 +206,20 @@ mod tests {
             (vec![gone(), gone()], ExitCode::Failed),
         ];
         for (lines, expected) in cases {
-            assert_eq!(verdict(&lines), expected);
+            assert_eq!(exit_code(&lines), expected);
         }
     }
 
     #[test]
-    fn nobody_waits_for_the_whole_window_of_a_replica_that_never_tells_one() {
+    fn wait_ready_does_not_wait_for_a_replica_whose_status_lacks_the_whole_field() {
         for (windows, is_whole) in [(r#"{"lag_ms":1}"#, true), (r#"{"lag_ms":1,"whole":null}"#, false)] {
-            let said = StatusSnapshot { windows: serde_json::from_str(windows).unwrap(), ..snapshot() };
-            assert_eq!(line(Ok(said)).is_whole(), is_whole, "{windows}");
+            let output = StatusSnapshot { windows: serde_json::from_str(windows).unwrap(), ..snapshot() };
+            assert_eq!(line(Ok(output)).is_fully_ready(), is_whole, "{windows}");
         }
     }
 
     #[test]
-    fn people_see_reasons_alarms_and_the_replicas_that_do_not_answer() {
+    fn the_table_shows_reasons_alarms_and_unreachable_replicas() {
         let mut behind = unready();
         behind.checkpoint = Some(CheckpointStatus { height: Height::new(512), state: Digest::ZERO });
         behind.cycle = CycleNumber::new(6);
@@ -220,7 +229,7 @@ mod tests {
             expiry("root", 1_000_500 + 22 * 86_400_000),
             expiry("token relay", 1_000_500),
         ];
-        let standing = StandingStatus {
+        let standing = PendingAdviceStatus {
             seq: CycleNumber::new(6),
             digest: Digest::ZERO,
             from: DesiredState::Slots { slots: 3 },
@@ -241,18 +250,18 @@ mod tests {
             policies: vec![
                 PolicyReport {
                     policy: "mistyped".to_owned(),
-                    decision: Decision::Quiet { why: Quiet::NeverSeen },
+                    decision: PolicyDecision::Quiet { why: QuietReason::NeverSeen },
                 },
                 PolicyReport {
                     policy: "healthy".to_owned(),
-                    decision: Decision::Quiet { why: Quiet::NoSymptom },
+                    decision: PolicyDecision::Quiet { why: QuietReason::NoSymptom },
                 },
             ],
         };
-        behind.hindered = HinderedPolicyStatus::unseeing(&report).collect();
+        behind.hindered = BlockedPolicyStatus::without_data(&report).collect();
         behind.store.gap = Some(GapStatus { first: Height::new(1), last: Height::new(512) });
         let lines = [line(Ok(behind)), line(Ok(alarmed())), line(Err("it does not answer".to_owned()))];
-        let table = Table(&lines).to_string();
+        let table = StatusTable(&lines).to_string();
         for part in [
             "degraded, without the replica at http://127.0.0.1:1\nREPLICA",
             "r0       no     9",
@@ -281,34 +290,42 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_says_together_how_much_works() {
+    fn the_first_line_summarizes_the_health_of_all_replicas() {
         let says = |works, without: &str| {
             let without = if without.is_empty() { Vec::new() } else { vec![without.to_owned()] };
             line(Ok(StatusSnapshot { works, without, ..snapshot() }))
         };
-        let (full, degraded) = (|| says(Working::Full, ""), |what| says(Working::Degraded, what));
-        let holding = || says(Working::Holding, "a quorum");
+        let (full, degraded) = (|| says(ServiceLevel::Full, ""), |what| says(ServiceLevel::Degraded, what));
+        let holding = || says(ServiceLevel::Holding, "a quorum");
         let rows = [
-            (vec![full(), full(), full(), full()], Working::Full, ""),
-            (vec![full(), full(), full(), degraded("its database")], Working::Degraded, "its database at r0"),
+            (vec![full(), full(), full(), full()], ServiceLevel::Full, ""),
+            (
+                vec![full(), full(), full(), degraded("its database")],
+                ServiceLevel::Degraded,
+                "its database at r0",
+            ),
             (
                 vec![degraded("the agent of pool"), degraded("the agent of pool")],
-                Working::Degraded,
+                ServiceLevel::Degraded,
                 "the agent of pool",
             ),
-            (vec![full(), full(), full(), holding()], Working::Degraded, "a quorum at r0"),
-            (vec![full(), full(), holding(), holding()], Working::Holding, "a quorum"),
-            (vec![says(Working::Blind, "series"), says(Working::Blind, "series")], Working::Blind, "series"),
-            (vec![holding()], Working::Holding, "a quorum"),
+            (vec![full(), full(), full(), holding()], ServiceLevel::Degraded, "a quorum at r0"),
+            (vec![full(), full(), holding(), holding()], ServiceLevel::Holding, "a quorum"),
+            (
+                vec![says(ServiceLevel::Blind, "series"), says(ServiceLevel::Blind, "series")],
+                ServiceLevel::Blind,
+                "series",
+            ),
+            (vec![holding()], ServiceLevel::Holding, "a quorum"),
         ];
         for (lines, word, missing) in rows {
-            let (works, without) = works(&lines);
+            let (works, without) = overall_health(&lines);
             assert_eq!((works, without.into_iter().collect::<Vec<_>>().join(" ").as_str()), (word, missing));
         }
     }
 
     #[test]
-    fn edges_are_told_with_what_is_wrong_and_when_they_are_tried_next() {
+    fn dependencies_are_listed_with_their_last_error_and_next_retry() {
         let edge = EdgeStatus {
             name: "database".to_owned(),
             state: EdgeState::Away,
@@ -323,11 +340,11 @@ mod tests {
         let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: down\nr0 -> database: away since 1970-01-01 \
              00:00:01.000 UTC; 3 of 9 attempts failed, last error: the database does not answer; next \
              retry at 1970-01-01 00:00:06.000 UTC\nhttp://127.0.0.1:1: gone";
-        assert_eq!(Edges(&lines, &[]).to_string(), expected);
-        let neighbour = |said: &str| {
+        assert_eq!(DependencyList(&lines, &[]).to_string(), expected);
+        let neighbour = |output: &str| {
             (
                 "http://127.0.0.1:2".to_owned(),
-                Ok(serde_json::from_str(said).expect("the status is valid JSON")),
+                Ok(serde_json::from_str(output).expect("the status is valid JSON")),
             )
         };
         let engine = r#"{"name":"engine","state":"up","since_ms":null,"trouble":null,"next_try_ms":null,"attempts":2,"failures":0}"#;
@@ -338,15 +355,15 @@ mod tests {
         ];
         let expected = "\nagent of pool -> engine: up; 0 of 2 attempts failed\nrelay -> engine: up; 0 of 2 attempts failed\n\
             http://127.0.0.1:3: gone";
-        assert_eq!(Edges(&[], &asked).to_string(), expected);
+        assert_eq!(DependencyList(&[], &asked).to_string(), expected);
     }
 
     #[test]
-    fn programs_get_one_object_a_replica() {
-        let record = |line| serde_json::to_value(Record::of(&line)).expect("it has a JSON form");
-        let said = record(line(Ok(unready())));
+    fn json_output_has_one_object_per_replica() {
+        let record = |line| serde_json::to_value(ReplicaStatusRecord::of(&line)).expect("it has a JSON form");
+        let output = record(line(Ok(unready())));
         assert_eq!(
-            (&said["ready"], &said["replica"], &said["height"]),
+            (&output["ready"], &output["replica"], &output["height"]),
             (&false.into(), &"r0".into(), &7.into())
         );
         let gone = record(line(Err("it does not answer".to_owned())));
@@ -362,7 +379,7 @@ mod tests {
             ..snapshot().targets.remove(0)
         };
         status.targets = (0..1_000).map(stopped).collect();
-        let text = Table(&[line(Ok(status))]).to_string();
+        let text = StatusTable(&[line(Ok(status))]).to_string();
         assert!(text.contains("960 more targets in mode hold") && text.lines().count() < 60, "{text}");
     }
 }

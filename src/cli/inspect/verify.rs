@@ -10,9 +10,9 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::read_envelope,
-        roots::{RootFiles, other_epochs},
+        roots::{RootFiles, missing_roots_hint},
     },
-    output::Output,
+    output::CliOutput,
 };
 use quorate_documents::{head::Mode, plan::DesiredState};
 use quorate_execute::offline::{DocumentsRefusal, VerifiedDocuments, verify_by};
@@ -30,7 +30,7 @@ period is printed but not checked. examples/verify.py performs the same checks."
 /// Verify a plan against a root, offline
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct VerifyPlanArgs {
     #[command(flatten)]
     roots: RootFiles,
     /// The file with the plan's signed envelope
@@ -45,7 +45,7 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns [`Failure`] with code 4 if a document fails verification, and 1 if a file cannot be read.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &VerifyPlanArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let roots = arguments.roots.read()?;
     let plan = read_envelope(&arguments.plan)?;
     let head = arguments.head.as_deref().map(read_envelope).transpose()?;
@@ -58,9 +58,9 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
             )),
             None => Failure::refused(error),
         };
-        if is_uncertified { failure.next(other_epochs(&roots)) } else { failure }
+        if is_uncertified { failure.next(missing_roots_hint(&roots)) } else { failure }
     })?;
-    output.event(&Report::of(&verified))?;
+    output.event(&VerifiedPlanReport::of(&verified))?;
     Ok(ExitCode::Done)
 }
 
@@ -73,7 +73,7 @@ fn claimed_epoch(envelope: &[u8]) -> Option<quorate_types::Epoch> {
 
 /// The output of `quorate verify`: the contents of the verified documents.
 #[derive(Debug, Serialize)]
-struct Report {
+struct VerifiedPlanReport {
     target: TargetId,
     seq: CycleNumber,
     plan: Digest,
@@ -83,7 +83,7 @@ struct Report {
     issued_at: UnixMillis,
     not_before: UnixMillis,
     expires_at: UnixMillis,
-    signers: Vec<Signer>,
+    signers: Vec<PlanSigner>,
     replicas: usize,
     quorum: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,7 +91,7 @@ struct Report {
 }
 
 #[derive(Debug, Serialize)]
-struct Signer {
+struct PlanSigner {
     keyid: KeyId,
     owner: String,
 }
@@ -103,7 +103,7 @@ struct HeadReport {
     mode: Mode,
 }
 
-impl Report {
+impl VerifiedPlanReport {
     fn of(verified: &VerifiedDocuments) -> Self {
         let (root, plan) = (verified.root.root(), verified.plan.document());
         let owner_of = |key: &KeyId| {
@@ -130,7 +130,7 @@ impl Report {
                 .plan
                 .signers()
                 .iter()
-                .map(|keyid| Signer { keyid: *keyid, owner: owner_of(keyid) })
+                .map(|keyid| PlanSigner { keyid: *keyid, owner: owner_of(keyid) })
                 .collect(),
             replicas: size.replicas(),
             quorum: size.quorum(),
@@ -139,12 +139,12 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for VerifiedPlanReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "verified: plan {} for {}", self.seq, self.target)?;
         let signers = self.signers.len();
         writeln!(f, "  signed by  {signers} of {} replicas; {} are needed", self.replicas, self.quorum)?;
-        for Signer { keyid, owner } in &self.signers {
+        for PlanSigner { keyid, owner } in &self.signers {
             writeln!(f, "             {keyid:?} of {owner}")?;
         }
         writeln!(f, "  changes    {} to {}", self.before, self.desired)?;
@@ -168,10 +168,12 @@ impl fmt::Display for Report {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arguments, Report, run};
-    use crate::{ExitCode, output::Output};
+    use super::{VerifiedPlanReport, VerifyPlanArgs, run};
+    use crate::{ExitCode, output::CliOutput};
     use quorate_documents::{
-        fixtures::{certified_head, certified_plan, head, plan, replica_keys, seal, verified_root},
+        fixtures::{
+            certified_head, certified_plan, head, plan, replica_keys, signed_envelope, verified_root,
+        },
         head::Mode,
         plan::PLAN_TYPE,
     };
@@ -179,11 +181,11 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn the_account_names_signers_change_times_and_mode() {
+    fn the_report_shows_signers_change_times_and_mode() {
         let (root, plan) = (verified_root().envelope().to_json(), certified_plan(&plan()));
         let head = certified_head(&head(7, Mode::Hold)).envelope().to_json();
         let verified = verify_documents(&root, &plan.envelope().to_json(), Some(&head));
-        let account = Report::of(&verified.expect("the documents belong together")).to_string();
+        let account = VerifiedPlanReport::of(&verified.expect("the documents belong together")).to_string();
         for part in [
             "plan 37 for extract_pool",
             "3 of 4 replicas; 3 are needed",
@@ -197,17 +199,20 @@ mod tests {
     }
 
     #[test]
-    fn exit_codes_tell_refused_from_unreadable() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = |name: &str| folder.path().join(name);
+    fn exit_codes_distinguish_invalid_from_unreadable_files() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = |name: &str| directory.path().join(name);
         fs::write(path("root"), verified_root().envelope().to_json()).expect("the directory is writable");
         fs::write(path("plan"), certified_plan(&plan()).envelope().to_json()).expect("it is writable");
-        fs::write(path("few"), seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]))
+        fs::write(path("few"), signed_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]))
             .expect("it is writable");
         let code = |plan: &str| {
-            let arguments =
-                Arguments { roots: super::RootFiles::pinned(path("root")), plan: path(plan), head: None };
-            match run(&arguments, Output::default()) {
+            let arguments = VerifyPlanArgs {
+                roots: super::RootFiles::pinned(path("root")),
+                plan: path(plan),
+                head: None,
+            };
+            match run(&arguments, CliOutput::default()) {
                 Ok(code) => code,
                 Err(failure) => failure.code(),
             }
@@ -215,12 +220,15 @@ mod tests {
         for malformed in ["{", r#"{"payload":"*","payloadType":"x","signatures":[]}"#] {
             fs::write(path("broken"), malformed).expect("it is writable");
             let [of_root, of_plan] = [("broken", "plan"), ("root", "broken")].map(|(root, plan)| {
-                let arguments =
-                    Arguments { roots: super::RootFiles::pinned(path(root)), plan: path(plan), head: None };
-                run(&arguments, Output::default()).expect_err("it is not an envelope").to_string()
+                let arguments = VerifyPlanArgs {
+                    roots: super::RootFiles::pinned(path(root)),
+                    plan: path(plan),
+                    head: None,
+                };
+                run(&arguments, CliOutput::default()).expect_err("it is not an envelope").to_string()
             });
-            for told in [of_root, of_plan] {
-                assert_eq!(told.matches("malformed").count(), 1, "the cause is printed once: {told}");
+            for reported in [of_root, of_plan] {
+                assert_eq!(reported.matches("malformed").count(), 1, "the cause is printed once: {reported}");
             }
         }
         assert_eq!(code("plan"), ExitCode::Done);

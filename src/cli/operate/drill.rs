@@ -9,16 +9,16 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use crate::{
     ExitCode, Failure,
     common::{
-        motion::Seconded,
-        operator::{OperatorArguments, Session},
-        words::write_table,
+        motion::MotionSignedEvent,
+        operator::{OperatorArguments, OperatorSession},
+        text::write_table,
     },
-    output::Output,
+    output::CliOutput,
 };
-use quorate_api::status::{DrillReport, Pace};
-use quorate_knowledge::conduct::{Drill, DrillEnd, Motion, Overview, Trouble};
-use quorate_runtime::{config_file::parse_span, lifecycle::asked_to_end};
-use quorate_types::{Digest, Millis, ReplicaIndex, span_text};
+use quorate_api::status::{DrillMeasurements, DrillReport};
+use quorate_knowledge::conduct::{ConductOverview, Drill, DrillEnd, DrillFault, Motion};
+use quorate_runtime::{config_file::parse_span, lifecycle::wait_for_shutdown_request};
+use quorate_types::{Digest, Millis, ReplicaIndex, format_duration};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -35,7 +35,7 @@ Exit codes: 0 completed or waiting for other owners, 1 the replicas do not respo
 /// Inject a temporary fault and measure its impact
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(crate) struct Arguments {
+pub(crate) struct DrillArgs {
     #[command(subcommand)]
     command: DrillCommand,
 }
@@ -43,49 +43,49 @@ pub(crate) struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum DrillCommand {
     /// Make the replica propose nothing while it is the leader
-    StopLeader(Drilled),
+    StopLeader(DrillScopeArgs),
     /// Delay every message that the replica sends
-    DelayLinks(Slowed),
+    DelayLinks(DrillDelayArgs),
     /// Drop the replica's messages to peers, and from them as long as another peer stays connected
     CutLinks {
         /// A peer to disconnect, such as r0; repeat for each peer [default: all]
         #[arg(long, value_name = "REPLICA")]
         to: Vec<ReplicaIndex>,
         #[command(flatten)]
-        drilled: Drilled,
+        drilled: DrillScopeArgs,
     },
     /// Slow down every flush of the replica's journal
-    SlowDisk(Slowed),
+    SlowDisk(DrillDelayArgs),
     /// Disconnect the replica from Postgres
-    StopPostgres(Drilled),
+    StopPostgres(DrillScopeArgs),
     /// Make the replica reject telemetry, which its relays queue until the drill ends
-    StopRelay(Drilled),
+    StopRelay(DrillScopeArgs),
     /// Stop the running drill
     End(OperatorArguments),
 }
 
 #[derive(Debug, clap::Args)]
-struct Drilled {
+struct DrillScopeArgs {
     /// The replicas to inject the fault into, such as r2; at most f, the number of faults tolerated
     #[arg(value_name = "REPLICA", required = true)]
     names: Vec<ReplicaIndex>,
     /// How long the drill lasts; at most 10m
-    #[arg(long = "for", value_name = "SPAN", default_value = "1m", value_parser = span)]
+    #[arg(long = "for", value_name = "SPAN", default_value = "1m", value_parser = parse_duration)]
     lasts: Millis,
     #[command(flatten)]
     operator: OperatorArguments,
 }
 
 #[derive(Debug, clap::Args)]
-struct Slowed {
+struct DrillDelayArgs {
     /// The delay to add; at most 2s
-    #[arg(long, value_name = "SPAN", default_value = "200ms", value_parser = span)]
+    #[arg(long, value_name = "SPAN", default_value = "200ms", value_parser = parse_duration)]
     by: Millis,
     #[command(flatten)]
-    drilled: Drilled,
+    drilled: DrillScopeArgs,
 }
 
-fn span(text: &str) -> Result<Millis, &'static str> {
+fn parse_duration(text: &str) -> Result<Millis, &'static str> {
     parse_span(text).ok_or("expected a duration such as 200ms, 30s or 2m")
 }
 
@@ -93,47 +93,53 @@ fn span(text: &str) -> Result<Millis, &'static str> {
 ///
 /// # Errors
 /// Returns [`Failure`] with code 4 if the drill is refused, and 1 if the replicas do not respond.
-pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let (trouble, Drilled { names, lasts, operator }) = match arguments.command {
-        DrillCommand::StopLeader(drilled) => (Trouble::StopLeader {}, drilled),
-        DrillCommand::DelayLinks(Slowed { by, drilled }) => (Trouble::DelayLinks { by_ms: by }, drilled),
-        DrillCommand::CutLinks { to, drilled } => {
-            (Trouble::CutLinks { peers: to.into_iter().collect() }, drilled)
+pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let (problem, DrillScopeArgs { names, lasts, operator }) = match arguments.command {
+        DrillCommand::StopLeader(drilled) => (DrillFault::StopLeader {}, drilled),
+        DrillCommand::DelayLinks(DrillDelayArgs { by, drilled }) => {
+            (DrillFault::DelayLinks { by_ms: by }, drilled)
         }
-        DrillCommand::SlowDisk(Slowed { by, drilled }) => (Trouble::SlowDisk { by_ms: by }, drilled),
-        DrillCommand::StopPostgres(drilled) => (Trouble::StopPostgres {}, drilled),
-        DrillCommand::StopRelay(drilled) => (Trouble::StopRelay {}, drilled),
+        DrillCommand::CutLinks { to, drilled } => {
+            (DrillFault::CutLinks { peers: to.into_iter().collect() }, drilled)
+        }
+        DrillCommand::SlowDisk(DrillDelayArgs { by, drilled }) => {
+            (DrillFault::SlowDisk { by_ms: by }, drilled)
+        }
+        DrillCommand::StopPostgres(drilled) => (DrillFault::StopPostgres {}, drilled),
+        DrillCommand::StopRelay(drilled) => (DrillFault::StopRelay {}, drilled),
         DrillCommand::End(operator) => {
-            let (request, open) = Session::open(operator, output).await?.second(Motion::EndDrill {}).await?;
-            output.event(&Seconded::of(Motion::EndDrill {}, request, open))?;
+            let (request, open) =
+                OperatorSession::open(operator, output).await?.sign_motion(Motion::EndDrill {}).await?;
+            output.event(&MotionSignedEvent::of(Motion::EndDrill {}, request, open))?;
             return Ok(ExitCode::Done);
         }
     };
-    let mut session = Session::open(operator, output).await?;
+    let mut session = OperatorSession::open(operator, output).await?;
     session.replicas.conduct(|_| true).await?;
-    let motion =
-        Motion::Drill { drill: Drill { replicas: names.into_iter().collect(), trouble, lasts_ms: lasts } };
+    let motion = Motion::Drill {
+        drill: Drill { replicas: names.into_iter().collect(), trouble: problem, lasts_ms: lasts },
+    };
     // Install the signal handler before sending the request, so that Ctrl-C cannot kill this process and
     // leave the drill running.
-    let interrupted = tokio::spawn(asked_to_end());
-    let (request, open) = session.second(motion.clone()).await?;
+    let interrupted = tokio::spawn(wait_for_shutdown_request());
+    let (request, open) = session.sign_motion(motion.clone()).await?;
     let has_begun = open.is_none();
-    output.event(&Seconded::of(motion, request, open))?;
+    output.event(&MotionSignedEvent::of(motion, request, open))?;
     if !has_begun {
         return Ok(ExitCode::Done);
     }
-    output.say(format_args!(
+    output.human_line(format_args!(
         "the drill runs for {}, and the report follows one or two windows later; Ctrl-C ends the drill \
          now",
-        span_text(lasts)
+        format_duration(lasts)
     ))?;
     session.replicas.client =
-        session.replicas.client.extended(Duration::from_millis(lasts.as_millis()) + PATIENCE);
+        session.replicas.client.extended(Duration::from_millis(lasts.as_millis()) + DRILL_END_GRACE);
     let report = tokio::select! {
         report = await_report(&session, request) => report?,
         _ = interrupted => {
             session.advance_counter();
-            match session.second(Motion::EndDrill {}).await {
+            match session.sign_motion(Motion::EndDrill {}).await {
                 Err(failure) if failure.code() != ExitCode::Refused => return Err(failure),
                 // The request is refused if the drill has just ended anyway.
                 Ok(_) | Err(_) => {}
@@ -142,7 +148,7 @@ pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         }
     };
     output.event(&report)?;
-    Ok(if report.end == Some(DrillEnd::Completed) && report.ended_for().is_none() {
+    Ok(if report.end == Some(DrillEnd::Completed) && report.early_stop_reason().is_none() {
         ExitCode::Done
     } else {
         ExitCode::Degraded
@@ -151,38 +157,42 @@ pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
 
 /// Extra time to wait for the drill to end, on top of its duration and `--timeout`. Agreed time advances only
 /// once per window.
-const PATIENCE: Duration = Duration::from_secs(120);
+const DRILL_END_GRACE: Duration = Duration::from_secs(120);
 
-async fn await_report(session: &Session, request: Digest) -> Result<Report, Failure> {
-    let is_over = |overview: &Overview| {
+async fn await_report(session: &OperatorSession, request: Digest) -> Result<DrillSummary, Failure> {
+    let is_over = |overview: &ConductOverview| {
         overview.drill.as_ref().is_some_and(|it| it.request == request && it.end.is_some())
     };
-    let (overview, said) = session.replicas.conduct(is_over).await?;
-    let measured = said
+    let (overview, output) = session.replicas.conduct(is_over).await?;
+    let measured = output
         .into_iter()
-        .filter_map(|said| Some((said.replica, said.drill.filter(|it| it.request == request)?)));
-    Ok(Report { request, end: overview.drill.and_then(|record| record.end), measured: measured.collect() })
+        .filter_map(|output| Some((output.replica, output.drill.filter(|it| it.request == request)?)));
+    Ok(DrillSummary {
+        request,
+        end: overview.drill.and_then(|record| record.end),
+        measured: measured.collect(),
+    })
 }
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "drill_report")]
-struct Report {
+struct DrillSummary {
     request: Digest,
     end: Option<DrillEnd>,
     /// The measurements that each replica reports, by replica name.
     measured: BTreeMap<String, DrillReport>,
 }
 
-impl Report {
-    fn ended_for(&self) -> Option<(&String, &String)> {
+impl DrillSummary {
+    fn early_stop_reason(&self) -> Option<(&String, &String)> {
         self.measured.iter().find_map(|(replica, report)| Some((replica, report.ended_for.as_ref()?)))
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for DrillSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let row = |(replica, DrillReport { before, during, .. }): (&String, &DrillReport)| {
-            let both = |figure: fn(&Pace) -> Option<u64>| {
+            let both = |figure: fn(&DrillMeasurements) -> Option<u64>| {
                 let [before, during] =
                     [before, during].map(|pace| figure(pace).map_or("-".to_owned(), |it| it.to_string()));
                 format!("{before} -> {during}")
@@ -210,7 +220,7 @@ impl fmt::Display for Report {
             "LOST",
         ];
         write_table(f, &heading, self.measured.iter().map(row))?;
-        if let Some((replica, why)) = self.ended_for() {
+        if let Some((replica, why)) = self.early_stop_reason() {
             writeln!(f, "{replica} stopped injecting the fault early, because {why}")?;
         }
         self.end.as_ref().map_or(Ok(()), |end| write!(f, "drill ended: {end}"))

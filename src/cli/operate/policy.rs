@@ -10,11 +10,11 @@ use std::{collections::BTreeSet, fmt, path::PathBuf};
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, ReplicaArguments, Replicas, Session},
-    output::Output,
+    common::operator::{ClusterConnection, OperatorArguments, OperatorSession, ReplicaQueryArgs},
+    output::CliOutput,
 };
 use quorate_api::ServedPolicies;
-use quorate_config::{PolicyDiff, PolicyFile, coverage::Coverage};
+use quorate_config::{PolicyDiff, PolicyFile, coverage::CoverageReport};
 use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
 use quorate_knowledge::{
     fold::wanted_digest,
@@ -22,8 +22,8 @@ use quorate_knowledge::{
         OperatorAction,
         policy_list::PolicyList,
         source_owners::SourceChange,
-        target_list::{OwnersAsked, TargetChange},
-        times_change::TimesChange,
+        target_list::{RequiredOwners, TargetChange},
+        times_change::TimingChange,
     },
 };
 use quorate_runtime::clock::wall_clock;
@@ -48,7 +48,7 @@ Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused, 78
 /// Show the active policies, or change them together with other owners
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct PolicyArgs {
     #[command(subcommand)]
     command: PolicyCommand,
 }
@@ -56,9 +56,9 @@ pub struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum PolicyCommand {
     /// Validate a policy file; with --replica, also check that its series exist
-    Check(series::Arguments),
+    Check(series::PolicyCheckArgs),
     /// Print the active policies as a policy file
-    Show(ReplicaArguments),
+    Show(ReplicaQueryArgs),
     /// Show the changes that a policy file would make, and who has signed them
     Diff(DiffArguments),
     /// Sign a change to the policies in a file
@@ -72,7 +72,7 @@ struct DiffArguments {
     /// The policy file
     file: PathBuf,
     #[command(flatten)]
-    replicas: ReplicaArguments,
+    replicas: ReplicaQueryArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -87,41 +87,44 @@ struct ApplyArguments {
 ///
 /// # Errors
 /// Returns [`Failure`] if the file is invalid, the replicas do not agree, or the request is refused.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         PolicyCommand::Check(arguments) => series::run(arguments, output).await,
         PolicyCommand::Show(replicas) => {
-            let served = Replicas::open(replicas, output).await?.policies(|_| true).await?;
+            let served = ClusterConnection::open(replicas, output).await?.policies(|_| true).await?;
             output.document(&served.text)?;
             Ok(ExitCode::Done)
         }
         PolicyCommand::Diff(DiffArguments { file, replicas }) => {
             let file = PolicyFile::read(&file).map_err(Failure::configuration)?;
-            let replicas = Replicas::open(replicas, output).await?;
+            let replicas = ClusterConnection::open(replicas, output).await?;
             let served = replicas.policies(|_| true).await?;
-            let wanted = Wanted::fetch(&file, &served, &replicas).await?;
+            let wanted = RequestedPolicyChange::fetch(&file, &served, &replicas).await?;
             output.event(&PolicyProgress::new(&wanted, &served, &replicas.root))?;
             Ok(ExitCode::Done)
         }
         PolicyCommand::Apply(arguments) => apply(arguments, output).await,
         PolicyCommand::Withdraw(operator) => {
-            Session::open(operator, output).await?.order(OperatorAction::WithdrawPolicies {}).await
+            OperatorSession::open(operator, output)
+                .await?
+                .submit_and_report(OperatorAction::WithdrawPolicies {})
+                .await
         }
     }
 }
 
-async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
-    let session = Session::open(arguments.operator, output).await?;
+    let session = OperatorSession::open(arguments.operator, output).await?;
     let served = session.replicas.policies(|_| true).await?;
-    let wanted = Wanted::fetch(&file, &served, &session.replicas).await?;
+    let wanted = RequestedPolicyChange::fetch(&file, &served, &session.replicas).await?;
     if wanted.diff.is_empty() {
         output.event(&PolicyProgress::new(&wanted, &served, &session.replicas.root))?;
         return Ok(ExitCode::Done);
     }
-    output.say(&wanted.diff)?;
+    output.human_line(&wanted.diff)?;
     if let Some(coverage) = wanted.coverage() {
-        output.say(coverage)?;
+        output.human_line(coverage)?;
     }
     session.commit(wanted.request()).await.map_err(|failure| {
         if wanted.lacks_removed && failure.code() == ExitCode::Refused {
@@ -133,13 +136,13 @@ async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Fa
     let me = session.operator().map(|operator| operator.name.clone()).unwrap_or_default();
     // Replicas that have not applied the request yet still serve the previous state.
     let before = served.text;
-    let is_told = |served: &ServedPolicies| {
+    let is_reported = |served: &ServedPolicies| {
         let mut signatures = served.status.waiting.iter();
         served.text != before || signatures.any(|one| one.operator == me && one.policies == wanted.digest)
     };
-    let served = session.replicas.policies(is_told).await?;
+    let served = session.replicas.policies(is_reported).await?;
     let is_changed = served.text != before;
-    let wanted = if is_changed { Wanted::new(&file, &served)? } else { wanted };
+    let wanted = if is_changed { RequestedPolicyChange::new(&file, &served)? } else { wanted };
     let progress = PolicyProgress::new(&wanted, &served, &session.replicas.root);
     if is_changed && !progress.in_force {
         let error = anyhow::anyhow!("a different policy change took effect in the meantime");
@@ -150,7 +153,7 @@ async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Fa
 }
 
 /// The change that a policy file requests, relative to the active policies.
-struct Wanted {
+struct RequestedPolicyChange {
     in_force: Genesis,
     genesis: Genesis,
     /// The changes to targets, if any.
@@ -158,7 +161,7 @@ struct Wanted {
     /// The changes to source owners, if any.
     sources: Option<SourceChange>,
     /// The changes to timing parameters, if any.
-    times: Option<TimesChange>,
+    times: Option<TimingChange>,
     /// The digest that identifies this change. Signatures for the same change have the same digest.
     digest: Digest,
     diff: PolicyDiff,
@@ -166,12 +169,16 @@ struct Wanted {
     lacks_removed: bool,
 }
 
-impl Wanted {
+impl RequestedPolicyChange {
     /// Compares the file with the active policies, including the entries of removed targets that the file
     /// adds again.
     ///
     /// The policy text omits these entries, but the digests of the change cover them (FOLD-O17).
-    async fn fetch(file: &PolicyFile, served: &ServedPolicies, replicas: &Replicas) -> Result<Self, Failure> {
+    async fn fetch(
+        file: &PolicyFile,
+        served: &ServedPolicies,
+        replicas: &ClusterConnection,
+    ) -> Result<Self, Failure> {
         let wanted = Self::new(file, served)?;
         let Self { in_force, genesis, sources, times, .. } = &wanted;
         let added: BTreeSet<_> = file.targets().filter(|id| in_force.target(id).is_none()).collect();
@@ -208,7 +215,7 @@ impl Wanted {
         if let Some(unknown) = unknown {
             return Err(Failure::refused(anyhow::anyhow!("there is no target {unknown}")).next(fixed));
         }
-        let genesis = file.genesis_beside(&in_force).map_err(|error| {
+        let genesis = file.genesis_with_defaults_from(&in_force).map_err(|error| {
             let next = "a new target needs `owner` and `agent`; set `agent` to the public key that `quorate key \
                  new` creates on the agent's machine";
             Failure::configuration(error).next(next)
@@ -229,14 +236,14 @@ impl Wanted {
             return Err(Failure::refused(anyhow::anyhow!(why)));
         }
         let sources = SourceChange::between(&in_force.sources, &genesis.sources);
-        let times = TimesChange::between(&in_force.parameters, &genesis.parameters);
+        let times = TimingChange::between(&in_force.parameters, &genesis.parameters);
         let digest = wanted_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
         Ok(Self { targets, sources, times, digest, in_force, genesis, diff, lacks_removed: false })
     }
 
     /// Returns the targets that the file's templates would cover, or `None` if there is nothing to report.
-    fn coverage(&self) -> Option<Coverage> {
-        Some(Coverage::of(&self.genesis, Some(&self.in_force))).filter(|coverage| !coverage.is_empty())
+    fn coverage(&self) -> Option<CoverageReport> {
+        Some(CoverageReport::of(&self.genesis, Some(&self.in_force))).filter(|coverage| !coverage.is_empty())
     }
 
     /// Builds the request that the operator signs for this change.
@@ -251,10 +258,10 @@ impl Wanted {
     }
 
     /// Returns the owners whose operators must sign, and the minimum total number of owners that must sign.
-    fn owners_asked(&self, owners_needed: usize) -> (BTreeSet<String>, usize) {
+    fn required_owners(&self, owners_needed: usize) -> (BTreeSet<String>, usize) {
         let asked = self.targets.as_ref().map(|change| change.targets.owners(&self.in_force.targets));
-        let OwnersAsked { mut of_wider, of_narrower } = asked.unwrap_or_default();
-        let sources = self.sources.as_ref().map(|change| change.owners_asked(&self.in_force.sources));
+        let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
+        let sources = self.sources.as_ref().map(|change| change.required_owners(&self.in_force.sources));
         of_wider.extend(sources.into_iter().flatten());
         let only_less = of_wider.is_empty() && !of_narrower.is_empty();
         if only_less && self.diff.policies.is_empty() && self.diff.order.is_none() && self.times.is_none() {
@@ -274,7 +281,7 @@ struct PolicyProgress {
     #[serde(skip_serializing_if = "Option::is_none")]
     changes: Option<PolicyDiff>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    coverage: Option<Coverage>,
+    coverage: Option<CoverageReport>,
     /// The operators who have signed the change.
     signed_by: Vec<String>,
     /// The number of additional owners whose operators must sign.
@@ -290,7 +297,7 @@ struct PolicyProgress {
 }
 
 impl PolicyProgress {
-    fn new(wanted: &Wanted, served: &ServedPolicies, root: &VerifiedRoot) -> Self {
+    fn new(wanted: &RequestedPolicyChange, served: &ServedPolicies, root: &VerifiedRoot) -> Self {
         let status = &served.status;
         let policies = wanted.digest;
         let settled = Self {
@@ -310,7 +317,7 @@ impl PolicyProgress {
         let now = wall_clock();
         let signatures = status.waiting.iter().filter(|one| one.policies == policies && one.until_ms >= now);
         let owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
-        let (mut must_sign, needed) = wanted.owners_asked(status.owners_needed);
+        let (mut must_sign, needed) = wanted.required_owners(status.owners_needed);
         must_sign.retain(|owner| !owners.contains(owner.as_str()));
         let others = root.operators().iter().map(|(_, operator)| operator);
         // If only specific owners must sign, signatures from other owners do not count.

@@ -3,22 +3,24 @@
 //!
 //! Invariant: data is shown as agreed only if f + 1 replicas returned the same data. `verify` works offline.
 
-mod shown;
+mod display;
 
 use std::path::{Path, PathBuf};
 
-use self::shown::{Ranking, ShownCase};
+use self::display::{CaseReport, Ranking};
 use crate::{
     ExitCode, Failure,
     common::{
         cluster::read_document,
-        motion::Seconded,
-        operator::{OperatorArguments, ReplicaArguments, Replicas, Session, failure, progress},
-        roots::{RootFiles, verify_in_any},
-        runtime::wait_for,
-        words::long_span,
+        motion::MotionSignedEvent,
+        operator::{
+            ClusterConnection, OperatorArguments, OperatorSession, ReplicaQueryArgs, failure, progress,
+        },
+        roots::{RootFiles, verify_in_any_epoch},
+        runtime::run_async,
+        text::parse_long_duration,
     },
-    output::Output,
+    output::CliOutput,
 };
 use quorate_knowledge::conduct::{ConductSettings, MAX_CASE_BYTES, Motion, VerifiedCase};
 use quorate_runtime::durable::replace_file;
@@ -43,7 +45,7 @@ broken link, 4 refused.";
 /// Inspect the behaviour of replicas and vote on responses to misbehaviour
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(crate) struct Arguments {
+pub(crate) struct ReplicaCommandArgs {
     #[command(subcommand)]
     command: ReplicaCommand,
 }
@@ -51,7 +53,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum ReplicaCommand {
     /// List the replicas by standing (a conduct score from 0 to 100), lowest first
-    List(ReplicaArguments),
+    List(ReplicaQueryArgs),
     /// Show the observations and evidence about one replica (its case)
     Show {
         /// The replica's name, such as r2
@@ -61,7 +63,7 @@ enum ReplicaCommand {
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
         #[command(flatten)]
-        replicas: ReplicaArguments,
+        replicas: ReplicaQueryArgs,
     },
     /// Verify a signed case against a root, offline
     Verify {
@@ -78,13 +80,13 @@ enum ReplicaCommand {
         operator: OperatorArguments,
     },
     /// Vote to lift all responses against a replica and restore its standing
-    Lift(Subject),
+    Lift(ReplicaVoteArgs),
     /// Vote for a quarantine that was proposed because of a persistent fault pattern
-    Quarantine(Subject),
+    Quarantine(ReplicaVoteArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Subject {
+struct ReplicaVoteArgs {
     /// The replica's name, such as r2
     #[arg(value_name = "REPLICA")]
     name: ReplicaIndex,
@@ -93,7 +95,7 @@ struct Subject {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Switch {
+enum OnOffFlag {
     On,
     Off,
 }
@@ -103,40 +105,40 @@ enum Switch {
 struct SettingFlags {
     /// Whether responses to misbehaviour are enforced (on) or only reported (off) [initially: off]
     #[arg(long)]
-    respond: Option<Switch>,
+    respond: Option<OnOffFlag>,
     /// Number of replicas that must observe a fault pattern before it counts; 0 means f+1 [initially: 0]
     #[arg(long, value_name = "COUNT")]
     witnesses: Option<u16>,
     /// Sensitivity of fault pattern detection: low, normal or high [initially: normal]
-    #[arg(long, value_name = "LEVEL", value_parser = sensitivity)]
+    #[arg(long, value_name = "LEVEL", value_parser = parse_sensitivity)]
     sensitivity: Option<Sensitivity>,
     /// Duration of a replica's first quarantine [initially: 1h]
-    #[arg(long, value_name = "SPAN", value_parser = long_span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
     quarantine: Option<Millis>,
     /// How long evidence stays in a replica's case [initially: 90d]
-    #[arg(long, value_name = "SPAN", value_parser = long_span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
     retention: Option<Millis>,
     /// Whether pre-signed standby roots may switch the consensus protocol [initially: on]
     #[arg(long)]
-    switch: Option<Switch>,
+    switch: Option<OnOffFlag>,
     /// Minimum time between two protocol switches [initially: 1h]
-    #[arg(long, value_name = "SPAN", value_parser = long_span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
     switch_pause: Option<Millis>,
 }
 
-fn sensitivity(name: &str) -> Result<Sensitivity, &'static str> {
+fn parse_sensitivity(name: &str) -> Result<Sensitivity, &'static str> {
     serde_json::from_value(name.into()).map_err(|_| "expected low, normal or high")
 }
 
 impl SettingFlags {
-    fn over(&self, settings: ConductSettings) -> ConductSettings {
+    fn apply_to(&self, settings: ConductSettings) -> ConductSettings {
         ConductSettings {
-            respond: self.respond.map_or(settings.respond, |it| it == Switch::On),
+            respond: self.respond.map_or(settings.respond, |it| it == OnOffFlag::On),
             witnesses: self.witnesses.unwrap_or(settings.witnesses),
             sensitivity: self.sensitivity.unwrap_or(settings.sensitivity),
             quarantine_ms: self.quarantine.unwrap_or(settings.quarantine_ms),
             retention_ms: self.retention.unwrap_or(settings.retention_ms),
-            switch: self.switch.map_or(settings.switch, |it| it == Switch::On),
+            switch: self.switch.map_or(settings.switch, |it| it == OnOffFlag::On),
             switch_pause_ms: self.switch_pause.unwrap_or(settings.switch_pause_ms),
         }
     }
@@ -146,40 +148,40 @@ impl SettingFlags {
 ///
 /// # Errors
 /// Returns a [`Failure`] with exit code 4 if a document or request is refused, or 1 if the replicas disagree.
-pub(crate) fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub(crate) fn run(arguments: ReplicaCommandArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
-        ReplicaCommand::List(replicas) => wait_for(list(replicas, output)),
-        ReplicaCommand::Show { name, out, replicas } => wait_for(show(name, out, replicas, output)),
+        ReplicaCommand::List(replicas) => run_async(list(replicas, output)),
+        ReplicaCommand::Show { name, out, replicas } => run_async(show(name, out, replicas, output)),
         ReplicaCommand::Verify { file, roots } => verify(&file, &roots, output),
-        ReplicaCommand::Set { changes, operator } => wait_for(second(
+        ReplicaCommand::Set { changes, operator } => run_async(vote(
             operator,
-            |settings| Motion::Settings { settings: changes.over(settings) },
+            |settings| Motion::Settings { settings: changes.apply_to(settings) },
             output,
         )),
-        ReplicaCommand::Lift(Subject { name, operator }) => {
-            wait_for(second(operator, |_| Motion::Lift { replica: name }, output))
+        ReplicaCommand::Lift(ReplicaVoteArgs { name, operator }) => {
+            run_async(vote(operator, |_| Motion::Lift { replica: name }, output))
         }
-        ReplicaCommand::Quarantine(Subject { name, operator }) => {
-            wait_for(second(operator, |_| Motion::Quarantine { replica: name }, output))
+        ReplicaCommand::Quarantine(ReplicaVoteArgs { name, operator }) => {
+            run_async(vote(operator, |_| Motion::Quarantine { replica: name }, output))
         }
     }
 }
 
-async fn list(arguments: ReplicaArguments, output: Output) -> Result<ExitCode, Failure> {
-    let (overview, said) = Replicas::open(arguments, output).await?.conduct(|_| true).await?;
-    let ranking = Ranking::of(overview, &said);
+async fn list(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let (overview, text) = ClusterConnection::open(arguments, output).await?.conduct(|_| true).await?;
+    let ranking = Ranking::of(overview, &text);
     output.event(&ranking)?;
-    Ok(if ranking.is_troubled() { ExitCode::Degraded } else { ExitCode::Done })
+    Ok(if ranking.is_degraded() { ExitCode::Degraded } else { ExitCode::Done })
 }
 
 async fn show(
     replica: ReplicaIndex,
     out: Option<PathBuf>,
-    arguments: ReplicaArguments,
-    output: Output,
+    arguments: ReplicaQueryArgs,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let replicas = Replicas::open(arguments, output).await?;
-    let Replicas { client, root, .. } = &replicas;
+    let replicas = ClusterConnection::open(arguments, output).await?;
+    let ClusterConnection { client, root, .. } = &replicas;
     if root.committee().key(replica).is_none() {
         let last = root.committee().size().replicas() - 1;
         return Err(Failure::usage(anyhow::anyhow!("{replica}: the replicas are r0 to r{last}")));
@@ -195,30 +197,30 @@ async fn show(
         };
         replace_file(out, &case.envelope().to_json()).map_err(cannot)?;
     }
-    output.event(&ShownCase::of(&case))?;
+    output.event(&CaseReport::of(&case))?;
     Ok(ExitCode::Done)
 }
 
-fn verify(file: &Path, roots: &RootFiles, output: Output) -> Result<ExitCode, Failure> {
+fn verify(file: &Path, roots: &RootFiles, output: CliOutput) -> Result<ExitCode, Failure> {
     let (document, roots) = (read_document(file, MAX_CASE_BYTES)?, roots.read()?);
-    let case = verify_in_any(&roots, file, |committee| VerifiedCase::verify(&document, committee))?;
-    output.event(&ShownCase::of(&case))?;
+    let case = verify_in_any_epoch(&roots, file, |committee| VerifiedCase::verify(&document, committee))?;
+    output.event(&CaseReport::of(&case))?;
     Ok(ExitCode::Done)
 }
 
 /// Builds a motion from the current conduct settings and submits the operator's signed vote for it.
-async fn second(
+async fn vote(
     operator: OperatorArguments,
     motion: impl FnOnce(ConductSettings) -> Motion,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let session = Session::open(operator, output).await?;
+    let session = OperatorSession::open(operator, output).await?;
     let (overview, _) = session.replicas.conduct(|_| true).await?;
     let motion = motion(overview.settings);
     if matches!(motion, Motion::Settings { .. }) {
-        output.say(format_args!("current settings: {}", overview.settings))?;
+        output.human_line(format_args!("current settings: {}", overview.settings))?;
     }
-    let (request, open) = session.second(motion.clone()).await?;
-    output.event(&Seconded::of(motion, request, open))?;
+    let (request, open) = session.sign_motion(motion.clone()).await?;
+    output.event(&MotionSignedEvent::of(motion, request, open))?;
     Ok(ExitCode::Done)
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, Session, TargetArguments},
-    output::Output,
+    common::operator::{OperatorArguments, OperatorSession, TargetArguments},
+    output::CliOutput,
 };
 use quorate_knowledge::operator_request::OperatorAction;
 
@@ -32,7 +32,7 @@ the head did not arrive in time, 4 the key or the request was refused.";
 /// Resume stopped targets, so that their next plans are applied
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct ResumeArgs {
     #[command(flatten)]
     targets: TargetArguments,
     #[command(flatten)]
@@ -43,11 +43,11 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the request is refused or its outcome is unknown.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let session = Session::open(arguments.operator, output).await?;
+pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let session = OperatorSession::open(arguments.operator, output).await?;
     let targets = arguments.targets.selection();
     let mut seen = BTreeMap::new();
-    for stop in session.in_force(&targets).await?.stops.into_values().flatten() {
+    for stop in session.show_active_stops(&targets).await?.stops.into_values().flatten() {
         let newest = seen.entry(stop.keyid).or_insert(stop.counter);
         *newest = stop.counter.max(*newest);
     }
@@ -56,5 +56,5 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         // halt, a backoff or a conflict.
         seen.insert(session.key_id(), 0);
     }
-    session.order(OperatorAction::Resume { targets, seen }).await
+    session.submit_and_report(OperatorAction::Resume { targets, seen }).await
 }

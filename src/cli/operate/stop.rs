@@ -4,8 +4,8 @@
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, Session, TargetArguments},
-    output::Output,
+    common::operator::{OperatorArguments, OperatorSession, TargetArguments},
+    output::CliOutput,
 };
 use quorate_knowledge::operator_request::{OperatorAction, StopMode};
 
@@ -29,7 +29,7 @@ Exit codes: 0 a certified head shows the stop, 1 no replica accepted the request
 /// Stop targets, so that their agents apply no new plans
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct StopArgs {
     #[command(flatten)]
     targets: TargetArguments,
     /// Also revoke each target's newest plan
@@ -43,8 +43,8 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the request is refused or its outcome is unknown.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: StopArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
-    let session = Session::open(arguments.operator, output).await?;
-    session.order(OperatorAction::Stop { targets: arguments.targets.selection(), mode }).await
+    let session = OperatorSession::open(arguments.operator, output).await?;
+    session.submit_and_report(OperatorAction::Stop { targets: arguments.targets.selection(), mode }).await
 }

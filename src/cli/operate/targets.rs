@@ -14,13 +14,13 @@ use std::{
     path::PathBuf,
 };
 
-use self::engines::{Api, Engine};
-use crate::{ExitCode, Failure, output::Output};
+use self::engines::{EngineClient, EngineKind};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_agent::actuator::SecretSource;
-use quorate_config::{Found, PolicyFile, Proposal, coverage::Coverage};
+use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
 use quorate_documents::{genesis::some_names, policy::matches};
 use quorate_runtime::{
-    config_file::Source,
+    config_file::ConfigText,
     durable::replace_file,
     http::client::{ClientSettings, HttpClient, is_confidential},
     text_file,
@@ -44,7 +44,7 @@ Exit codes: 0 success, 1 the engine did not return a complete list, 2 usage erro
 /// Find targets in Airflow, Prefect, Dagster or Kubernetes
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct TargetsArgs {
     #[command(subcommand)]
     command: TargetsCommand,
 }
@@ -53,13 +53,13 @@ pub struct Arguments {
 enum TargetsCommand {
     /// Propose which targets to add to a policy file, and which to remove
     #[command(after_help = EXAMPLES)]
-    Discover(Discover),
+    Discover(DiscoverArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Discover {
+struct DiscoverArgs {
     /// The engine to query
-    engine: Engine,
+    engine: EngineKind,
     /// The policy file
     #[arg(default_value = "policy.toml")]
     file: PathBuf,
@@ -89,12 +89,12 @@ struct Discover {
     #[arg(long, value_name = "KEY")]
     agent: Option<Digest>,
     #[command(flatten)]
-    access: Access,
+    access: EngineConnectionArgs,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Engine connection")]
-struct Access {
+struct EngineConnectionArgs {
     /// URL of the engine's API server
     #[arg(long, value_name = "URL")]
     url: String,
@@ -120,15 +120,15 @@ struct Access {
 /// # Errors
 /// Returns a [`Failure`] if the engine does not return a complete list, or the file is or would become
 /// invalid. The file is then unchanged.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let TargetsCommand::Discover(asked) = arguments.command;
-    if asked.namespace.is_some() && asked.engine != Engine::Kubernetes {
+    if asked.namespace.is_some() && asked.engine != EngineKind::Kubernetes {
         return Err(Failure::usage(anyhow!("only Kubernetes has a --namespace; use --only PATTERN")));
     }
     let before = PolicyFile::read(&asked.file).map_err(Failure::configuration)?;
     let api = asked.access.open(asked.engine).await?;
     let listed = api.list(asked.prefix(), asked.namespace.as_deref(), |start| asked.may_match(start)).await;
-    let listings = listed.map_err(unlisted)?;
+    let listings = listed.map_err(listing_failure)?;
     if listings.is_empty() {
         let error = anyhow!(
             "--only must match full target names, which start with {}/ followed by the kind of target",
@@ -141,12 +141,12 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     let (mut after, mut loses_most) = (before.clone(), false);
     for listing in listings {
         let proposal = listing.propose(
-            Source { file: &file, text: &text },
+            ConfigText { file: &file, text: &text },
             |id| asked.in_scope(id),
             &asked.table_keys(),
         );
         let proposal = proposal.map_err(Failure::configuration)?;
-        output.event(&Discovered::of(&listing.prefix, &proposal))?;
+        output.event(&DiscoveryReport::of(&listing.prefix, &proposal))?;
         loses_most |= proposal.removed.len() > proposal.unchanged;
         text = proposal.text;
         after = PolicyFile::parse(&file, &text).map_err(|error| {
@@ -154,14 +154,14 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
                 .next("edit the file, or exclude targets with --except PATTERN")
         })?;
     }
-    let coverage = Coverage::of(after.outline(), Some(before.outline()));
+    let coverage = CoverageReport::of(after.outline(), Some(before.outline()));
     if !coverage.is_empty() {
-        output.say(coverage)?;
+        output.human_line(coverage)?;
     }
     if after.outline() == before.outline() {
-        output.say(format_args!("{file} needs no change"))?;
+        output.human_line(format_args!("{file} needs no change"))?;
     } else if !asked.write {
-        output.say(format_args!("nothing was changed; --write changes {file}"))?;
+        output.human_line(format_args!("nothing was changed; --write changes {file}"))?;
     } else if loses_most && !asked.force {
         return Err(Failure::refused(anyhow!(
             "nothing was written, because most of the file's targets of one kind were not found in the \
@@ -174,19 +174,19 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             replace_file(&path, text.as_bytes()).and_then(|()| fs::set_permissions(&path, permissions))
         });
         written.with_context(|| format!("cannot write {file}")).map_err(Failure::failed)?;
-        output.say(format_args!(
+        output.human_line(format_args!(
             "wrote {file}; next: `quorate policy diff {file}`, then `quorate policy apply`"
         ))?;
     }
     Ok(ExitCode::Done)
 }
 
-fn unlisted(error: anyhow::Error) -> Failure {
+fn listing_failure(error: anyhow::Error) -> Failure {
     Failure::failed(error)
         .next("check --url and the login: --engine-token-file, or --user with --password-file")
 }
 
-impl Discover {
+impl DiscoverArgs {
     fn prefix(&self) -> &str {
         let engine: &'static str = self.engine.into();
         self.prefix.as_ref().map_or(engine, TargetId::as_str)
@@ -214,12 +214,12 @@ impl Discover {
     }
 }
 
-impl Access {
-    async fn open(&self, engine: Engine) -> Result<Api, Failure> {
+impl EngineConnectionArgs {
+    async fn open(&self, engine: EngineKind) -> Result<EngineClient, Failure> {
         let settings = ClientSettings { ca: self.engine_ca.clone(), token_file: None, is_for_engines: true };
         let client = HttpClient::with(&settings).map_err(Failure::configuration)?;
         client.check(&self.url).map_err(Failure::usage)?;
-        let mut api = Api::new(engine, client, &self.url);
+        let mut api = EngineClient::new(engine, client, &self.url);
         let Some(file) = self.engine_token_file.as_ref().or(self.password_file.as_ref()) else {
             return Ok(api);
         };
@@ -228,7 +228,7 @@ impl Access {
                 .next("use https://, or pass --allow-http if you trust the network"));
         }
         let secret = SecretSource::File(file.clone()).read().map_err(Failure::configuration)?;
-        api.log_in(self.user.as_deref(), secret).await.map_err(unlisted)?;
+        api.log_in(self.user.as_deref(), secret).await.map_err(listing_failure)?;
         Ok(api)
     }
 }
@@ -236,7 +236,7 @@ impl Access {
 /// The proposed changes for one kind of target.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "discovered")]
-struct Discovered<'a> {
+struct DiscoveryReport<'a> {
     kind: &'a str,
     /// The targets to add, each with its current state in the engine.
     added: BTreeMap<&'a TargetId, String>,
@@ -246,21 +246,21 @@ struct Discovered<'a> {
     new_table: Option<&'a str>,
 }
 
-impl<'a> Discovered<'a> {
-    fn of(kind: &'a str, proposal: &'a Proposal) -> Self {
-        let Proposal { added, removed, unchanged, passed_over, table, text: _ } = proposal;
-        let state = |found: Found| match found {
-            Found::Running => "running".to_owned(),
-            Found::Paused => "paused".to_owned(),
-            Found::Slots(slots) => format!("size {slots}"),
-            Found::Unfit(why) => why.to_owned(),
+impl<'a> DiscoveryReport<'a> {
+    fn of(kind: &'a str, proposal: &'a DiscoveryProposal) -> Self {
+        let DiscoveryProposal { added, removed, unchanged, passed_over, table, text: _ } = proposal;
+        let state = |found: DiscoveredState| match found {
+            DiscoveredState::Running => "running".to_owned(),
+            DiscoveredState::Paused => "paused".to_owned(),
+            DiscoveredState::Slots(slots) => format!("size {slots}"),
+            DiscoveredState::Unfit(why) => why.to_owned(),
         };
         let added = added.iter().map(|(id, found)| (id, state(*found))).collect();
         Self { kind, added, removed, unchanged: *unchanged, passed_over, new_table: table.as_deref() }
     }
 }
 
-impl fmt::Display for Discovered<'_> {
+impl fmt::Display for DiscoveryReport<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kind, added, removed, unchanged, passed_over, new_table } = self;
         if let Some(table) = new_table {

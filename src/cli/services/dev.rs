@@ -5,14 +5,15 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{ExitCode, Failure, output::Output};
-use quorate_config::Speed;
+use crate::{ExitCode, Failure, output::CliOutput};
+use quorate_config::ReplaySpeed;
 use quorate_dev::{
-    Asked, DatabaseTemplate, DevCluster, DevConfig, DevError, DevFolder, DevPlanError, ReadyInfo, Shown,
+    DatabaseTemplate, DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions,
+    DevSettingsError, ReadyInfo,
 };
 use quorate_runtime::{
     durable::replace_file,
-    lifecycle::{Asked as AskedToEnd, end_requests, until},
+    lifecycle::{ShutdownRequests as AskedToEnd, shutdown_requests, wait_for_request_count},
     telemetry,
 };
 use tokio::sync::watch;
@@ -58,7 +59,7 @@ is from another version or was altered after creation), 78 invalid policies.";
 /// Run a local development cluster with replicas, Postgres, a relay and agents
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct DevArgs {
     /// Directory for all cluster data; an existing cluster in it is resumed
     #[arg(long, value_name = "DIR", default_value = "/var/tmp/quorate-dev")]
     data_dir: PathBuf,
@@ -78,7 +79,7 @@ pub struct Arguments {
     /// Speed of the telemetry relative to real time, 1 to 1000; windows and policy durations are divided by
     /// this factor [default: 1]
     #[arg(long, value_name = "FACTOR")]
-    speed: Option<Speed>,
+    speed: Option<ReplaySpeed>,
     /// URL template for databases on your own Postgres server; {replica} becomes r0, r1 and so on. Missing
     /// databases are created. Prefer PGPASSWORD or a .pgpass file for the password [default: a private
     /// Postgres in DIR]
@@ -100,20 +101,20 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the cluster cannot start or is killed by a second shutdown request.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let telemetry = telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::failed)?;
-    let mut asked = end_requests();
+    let mut asked = shutdown_requests();
     let mut again = asked.clone();
     let (interrupt, interrupted) = watch::channel(false);
     let done = tokio::select! {
         done = run_cluster(arguments, output, interrupted) => done,
         () = async {
-            until(&mut asked, AskedToEnd::Once).await;
+            wait_for_request_count(&mut asked, AskedToEnd::Once).await;
             interrupt.send_replace(true);
             std::future::pending::<()>().await;
         } => Ok(ExitCode::Done),
         // Dropping the cluster here kills all child processes. Postgres exits by itself.
-        () = until(&mut again, AskedToEnd::Twice) => {
+        () = wait_for_request_count(&mut again, AskedToEnd::Twice) => {
             let error = anyhow::anyhow!("forced shutdown: replicas were killed, as in a power failure");
             Err(Failure::failed(error).next("start it again with the same --data-dir; no committed data was lost"))
         }
@@ -123,22 +124,22 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
 }
 
 async fn run_cluster(
-    arguments: Arguments,
-    output: Output,
+    arguments: DevArgs,
+    output: CliOutput,
     mut interrupted: watch::Receiver<bool>,
 ) -> Result<ExitCode, Failure> {
     // Parsed here because clap echoes invalid values, and the URL may contain a password.
     let database = arguments.database_url.as_deref().map(str::parse::<DatabaseTemplate>).transpose();
     let database = database.map_err(|error| Failure::usage(anyhow::anyhow!("--database-url: {error}")))?;
-    let folder = DevFolder::take(&arguments.data_dir).map_err(|error| failure(error.into()))?;
-    let events = folder.open_log("events.jsonl").map_err(|error| failure(error.into()))?;
+    let directory = DevDirectory::acquire(&arguments.data_dir).map_err(|error| dev_failure(error.into()))?;
+    let events = directory.open_log("events.jsonl").map_err(|error| dev_failure(error.into()))?;
     if let Some(path) = &arguments.ready_file {
         // Remove any ready file from an earlier run, so that it is not mistaken for this run's. A missing
         // file is fine.
         let _ = std::fs::remove_file(path);
     }
     let config = DevConfig {
-        asked: Asked {
+        asked: DevOptions {
             replicas: arguments.replicas,
             base_port: arguments.base_port,
             otlp_port: arguments.otlp_port,
@@ -149,23 +150,23 @@ async fn run_cluster(
         otlp_traces: arguments.otlp_traces,
         agents: !arguments.no_agents,
     };
-    let mut screen = show::Screen::new(output, events);
+    let mut screen = show::DevEventPrinter::new(output, events);
     let mut ready = None;
     // If the reader of our output closes the pipe, shut down as for Ctrl-C.
     let mut broken = None;
-    let mut show = |shown: Shown| {
-        if let Shown::Ready(info) = &shown {
+    let mut show = |shown: DevClusterUpdate| {
+        if let DevClusterUpdate::Ready(info) = &shown {
             ready = Some(info.clone());
         }
         if let Err(error) = screen.show(&shown) {
             broken.get_or_insert(error);
         }
     };
-    let started = DevCluster::start(folder, config, interrupted.clone(), &mut show).await;
+    let started = DevCluster::start(directory, config, interrupted.clone(), &mut show).await;
     let mut cluster = match started {
         Ok(cluster) => cluster,
         Err(DevError::Interrupted) => return Ok(ExitCode::Done),
-        Err(error) => return Err(failure(error)),
+        Err(error) => return Err(dev_failure(error)),
     };
     let mut written = Ok(());
     if let (Some(path), Some(info)) = (&arguments.ready_file, &ready) {
@@ -182,7 +183,7 @@ async fn run_cluster(
         }
     }
     // Output errors no longer matter during shutdown.
-    cluster.end(&mut |shown| drop(screen.show(&shown))).await;
+    cluster.stop(&mut |shown| drop(screen.show(&shown))).await;
     written?;
     broken.map_or(Ok(ExitCode::Done), |error| Err(Failure::from(error)))
 }
@@ -194,21 +195,23 @@ fn write_ready_file(path: &Path, info: &ReadyInfo) -> Result<(), Failure> {
         .map_err(|error| Failure::failed(anyhow::anyhow!("--ready-file {}: {error}", path.display())))
 }
 
-fn failure(error: DevError) -> Failure {
+fn dev_failure(error: DevError) -> Failure {
     match &error {
         DevError::Config(_) | DevError::Incomplete(_) => Failure::configuration(error),
         DevError::Plan(
-            DevPlanError::MadeOtherwise { .. } | DevPlanError::Ports { .. } | DevPlanError::Overlap { .. },
+            DevSettingsError::MadeOtherwise { .. }
+            | DevSettingsError::Ports { .. }
+            | DevSettingsError::Overlap { .. },
         )
         | DevError::Speed(_) => Failure::usage(error),
         DevError::Plan(
-            DevPlanError::OtherVersion { .. }
-            | DevPlanError::Damaged { .. }
-            | DevPlanError::NotOurs { .. }
-            | DevPlanError::RootLost { .. },
+            DevSettingsError::OtherVersion { .. }
+            | DevSettingsError::Damaged { .. }
+            | DevSettingsError::NotOurs { .. }
+            | DevSettingsError::RootLost { .. },
         )
         | DevError::NotAsFounded { .. } => Failure::refused(error),
-        DevError::Plan(DevPlanError::Io { .. })
+        DevError::Plan(DevSettingsError::Io { .. })
         | DevError::Folder(_)
         | DevError::Ports(_)
         | DevError::Postgres(_)

@@ -15,15 +15,15 @@ use std::{
 };
 use tokio::sync::watch;
 
-use crate::{ClientFlags, ExitCode, Failure, output::Output, tools::replay_otlp::door_address};
-use quorate_api::entrance::{Entrance, EntranceFlags};
+use crate::{ClientFlags, ExitCode, Failure, output::CliOutput, tools::replay_otlp::parse_ingest_url};
+use quorate_api::listener::{ApiListener, ListenerFlags};
 use quorate_relay::{
-    Relay, RelayConfig, RelayError, Replica, ReplicaStatus,
-    queue::{LEAST_QUEUE_BYTES, OpenError, Recovery},
+    Relay, RelayConfig, RelayDestination, RelayError, ReplicaStatus,
+    queue::{LEAST_QUEUE_BYTES, QueueOpenError, QueueRecovery},
 };
 use quorate_runtime::{
     http::server,
-    lifecycle::{asked_to_end, tell_ready},
+    lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry::{self, TelemetryConfig},
 };
 use quorate_types::Millis;
@@ -52,11 +52,11 @@ If you remove a replica from --to, its queued requests are dropped at the next s
 /// Forward telemetry to every replica, queueing it on disk for those that are down
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct RelayArgs {
     /// A replica's ingest endpoint; repeat for each replica. /v1/metrics is added if the URL has no path.
     /// NAME defaults to the host and port.
-    #[arg(long = "to", value_name = "[NAME=]URL", required = true, value_parser = replica)]
-    replicas: Vec<Replica>,
+    #[arg(long = "to", value_name = "[NAME=]URL", required = true, value_parser = parse_replica)]
+    replicas: Vec<RelayDestination>,
     /// Address to listen on.
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 4318)))]
     listen: SocketAddr,
@@ -67,12 +67,12 @@ pub struct Arguments {
     /// are dropped, because their windows close first. The default holds 10 minutes of 1,000 requests per
     /// second at 1 kB each.
     #[arg(long, value_name = "BYTES", default_value_t = 640 * 1024 * 1024,
-          value_parser = clap::value_parser!(u64).range(LEAST_QUEUE_BYTES..=MOST_QUEUE_BYTES))]
+          value_parser = clap::value_parser!(u64).range(LEAST_QUEUE_BYTES..=MAX_QUEUE_BYTES))]
     queue_bytes: u64,
     /// Seconds after which a queued request is dropped. Replicas reject samples for closed windows, so older
     /// requests would only delay new ones. The default is longer than a replica's restart or upgrade.
     #[arg(long, value_name = "SECONDS", default_value_t = 600,
-          value_parser = clap::value_parser!(u64).range(1..=MOST_SECONDS))]
+          value_parser = clap::value_parser!(u64).range(1..=MAX_AGE_LIMIT_SECONDS))]
     max_age: u64,
     /// Instead of starting a relay, ask the replicas to stop waiting for a relay that is permanently gone.
     /// `quorate status` shows its ID. Its sources then count as silent unless their telemetry arrives by
@@ -83,7 +83,7 @@ pub struct Arguments {
     #[arg(long, env = "QUORATE_LOG_FILTER", value_name = "FILTER", default_value = "info")]
     log_filter: String,
     #[command(flatten)]
-    entrance: EntranceFlags,
+    listener: ListenerFlags,
     #[command(flatten)]
     reach: ClientFlags,
     #[command(flatten)]
@@ -92,12 +92,12 @@ pub struct Arguments {
 
 /// The upper limit for `--queue-bytes`. Startup reads the whole queue, which would take minutes for a larger
 /// one.
-const MOST_QUEUE_BYTES: u64 = 64 * 1024 * 1024 * 1024;
+const MAX_QUEUE_BYTES: u64 = 64 * 1024 * 1024 * 1024;
 
 /// The upper limit for `--max-age`: one week, far older than any sample that a replica accepts.
-const MOST_SECONDS: u64 = 7 * 24 * 3_600;
+const MAX_AGE_LIMIT_SECONDS: u64 = 7 * 24 * 3_600;
 
-fn replica(text: &str) -> Result<Replica, String> {
+fn parse_replica(text: &str) -> Result<RelayDestination, String> {
     let is_name = |name: &str| {
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         !name.is_empty() && name.len() <= 64 && name.chars().all(allowed)
@@ -108,18 +108,18 @@ fn replica(text: &str) -> Result<Replica, String> {
                 "{name:?} is not a name: up to 64 letters, digits, dots, dashes, underscores"
             ));
         }
-        return Ok(Replica { name: name.to_owned(), address: door_address(url)? });
+        return Ok(RelayDestination { name: name.to_owned(), address: parse_ingest_url(url)? });
     }
-    let address = door_address(text)?;
+    let address = parse_ingest_url(text)?;
     let name = address.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(&address);
-    Ok(Replica { name: name.to_owned(), address })
+    Ok(RelayDestination { name: name.to_owned(), address })
 }
 
 /// Runs the relay until shutdown is requested.
 ///
 /// # Errors
 /// Returns a [`Failure`] if the address is in use or the queue is unusable.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut names = BTreeSet::new();
     if let Some(twice) = arguments.replicas.iter().find(|replica| !names.insert(&replica.name)) {
         let error = anyhow::anyhow!("--to names the replica {} twice", twice.name);
@@ -133,7 +133,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     let telemetry =
         TelemetryConfig { log_filter: arguments.log_filter.clone(), ..TelemetryConfig::default() };
     let telemetry = telemetry::init(&telemetry).map_err(Failure::configuration)?;
-    let entrance = Entrance::open(&arguments.entrance.config(), arguments.listen);
+    let entrance = ApiListener::open(&arguments.listener.config(), arguments.listen);
     let entrance = entrance.map_err(Failure::configuration)?;
     let listener = server::listen(arguments.listen).await.map_err(Failure::failed)?;
     let address = listener.local_addr().map_err(Failure::failed)?;
@@ -143,31 +143,31 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         queue_bytes: arguments.queue_bytes,
         max_age: Millis::from_secs(arguments.max_age),
     };
-    let mut relay = Relay::start(config, &client).map_err(failure)?;
+    let mut relay = Relay::start(config, &client).map_err(relay_failure)?;
     arguments.kafka.attach(&mut relay)?;
-    warn_of(relay.recovery());
+    log_recovery(relay.recovery());
     let (stop, stopped) = watch::channel(false);
     let (scheme, routes) = (entrance.scheme(), relay.routes(entrance.metrics()));
     let server = tokio::spawn(entrance.serve(listener, routes, stopped));
-    output.event(&Listening {
+    output.event(&RelayListeningEvent {
         address,
         scheme,
         replicas: relay.status().replicas.len(),
         queue: arguments.queue,
         waiting: relay.recovery().waiting,
     })?;
-    tell_ready();
-    asked_to_end().await;
+    notify_ready();
+    wait_for_shutdown_request().await;
     stop.send_replace(true);
     server.await.map_err(Failure::failed)?;
     for replica in relay.stop().await.replicas {
-        output.event(&Ended { replica })?;
+        output.event(&RelayStoppedEvent { replica })?;
     }
     telemetry.shutdown().await;
     Ok(ExitCode::Done)
 }
 
-fn warn_of(recovery: &Recovery) {
+fn log_recovery(recovery: &QueueRecovery) {
     if recovery.torn_bytes > 0 {
         let bytes = recovery.torn_bytes;
         tracing::info!(
@@ -190,20 +190,20 @@ fn warn_of(recovery: &Recovery) {
     }
 }
 
-fn failure(error: RelayError) -> Failure {
+fn relay_failure(error: RelayError) -> Failure {
     match &error {
         RelayError::InUse { .. }
         | RelayError::Folder { .. }
         | RelayError::Random(_)
         | RelayError::Thread(_)
-        | RelayError::Queue { error: OpenError::Disk(_), .. } => Failure::failed(error),
-        RelayError::Queue { error: OpenError::Version { .. }, .. } => Failure::refused(error),
+        | RelayError::Queue { error: QueueOpenError::Disk(_), .. } => Failure::failed(error),
+        RelayError::Queue { error: QueueOpenError::Version { .. }, .. } => Failure::refused(error),
     }
 }
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "relay_listening")]
-struct Listening {
+struct RelayListeningEvent {
     address: SocketAddr,
     scheme: &'static str,
     replicas: usize,
@@ -212,7 +212,7 @@ struct Listening {
     waiting: u64,
 }
 
-impl fmt::Display for Listening {
+impl fmt::Display for RelayListeningEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { address, scheme, replicas, queue, waiting } = self;
         write!(
@@ -229,12 +229,12 @@ impl fmt::Display for Listening {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "relay_ended")]
-struct Ended {
+struct RelayStoppedEvent {
     #[serde(flatten)]
     replica: ReplicaStatus,
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for RelayStoppedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ReplicaStatus { name, sent, refused, dropped, lag, .. } = &self.replica;
         write!(f, "relay: {name} accepted {sent}, refused {refused}, never received {}", dropped.total())?;
@@ -250,11 +250,11 @@ impl fmt::Display for Ended {
 
 #[cfg(test)]
 mod tests {
-    use super::replica;
+    use super::parse_replica;
 
     #[test]
-    fn a_replica_is_called_by_its_name_or_else_by_its_host_and_port() {
-        let parsed = |text| replica(text).map(|replica| (replica.name, replica.address));
+    fn a_replica_name_defaults_to_its_host_and_port() {
+        let parsed = |text| parse_replica(text).map(|replica| (replica.name, replica.address));
         let is = |name: &str, address: &str| Ok((name.to_owned(), address.to_owned()));
         for (text, name, address) in [
             ("http://127.0.0.1:8101", "127.0.0.1:8101", "http://127.0.0.1:8101/v1/metrics"),
@@ -264,14 +264,14 @@ mod tests {
         ] {
             assert_eq!(parsed(text), is(name, address), "{text}");
         }
-        for (text, told) in [
+        for (text, reported) in [
             ("a b=http://127.0.0.1:8101", "\"a b\" is not a name"),
             ("=http://127.0.0.1:8101", "\"\" is not a name"),
             ("r0=127.0.0.1:8101", "expected an address"),
             ("ftp://127.0.0.1", "expected an address"),
         ] {
-            let refused = replica(text).expect_err("the replica argument is invalid");
-            assert!(refused.contains(told), "{text}: {refused}");
+            let refused = parse_replica(text).expect_err("the replica argument is invalid");
+            assert!(refused.contains(reported), "{text}: {refused}");
         }
     }
 }

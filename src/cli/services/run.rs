@@ -3,13 +3,13 @@
 //! The replica's components are assembled elsewhere. Invariant: it exits with code 0 only if it was asked to
 //! stop.
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
-use quorate_consensus::{HistoryError, journal::OpenError};
+use quorate_consensus::{HistoryOpenError, journal::JournalOpenError};
 use quorate_consensus_io::task::StartError;
 use quorate_replica::{Participation, Replica, ReplicaError, StoreStartError, hand_over};
 use quorate_runtime::{
-    lifecycle::{asked_to_end, asked_to_reload, reload_requests, tell_ready},
+    lifecycle::{notify_ready, reload_requests, wait_for_reload_request, wait_for_shutdown_request},
     telemetry,
 };
 
@@ -26,7 +26,7 @@ explains them. Events go to standard output and logs to standard error.";
 /// Run one replica
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct RunArgs {
     #[command(flatten)]
     replica: ReplicaFlags,
     /// Log filter, such as `info` or `quorate=debug`
@@ -38,12 +38,12 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the replica cannot start or stops unexpectedly.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut hangups = reload_requests();
-    let config = resolved(arguments.replica.clone())?;
+    let config = resolve_config(arguments.replica.clone())?;
     let participation = match Participation::read(&config) {
         Err(left @ ReplicaError::Left { .. }) => Err(left),
-        other => Ok(other.map_err(failure)?),
+        other => Ok(other.map_err(replica_failure)?),
     };
     let telemetry = telemetry::init(&telemetry::TelemetryConfig {
         log_format: config.log,
@@ -55,15 +55,15 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     for warning in config.warnings() {
         tracing::warn!(target: LOG_TARGET, "{warning}");
     }
-    let mut end = std::pin::pin!(asked_to_end());
+    let mut end = std::pin::pin!(wait_for_shutdown_request());
     let membership = match participation {
         Err(left) => return refuse_start(left, &config, end).await,
         Ok(Participation::Member(membership)) => *membership,
         Ok(Participation::Appointed(appointment)) => {
-            output.say("waiting for this replica's first epoch to start")?;
-            tell_ready();
+            output.human_line("waiting for this replica's first epoch to start")?;
+            notify_ready();
             tokio::select! {
-                begun = appointment.begins() => begun.map_err(failure)?,
+                begun = appointment.wait_for_epoch() => begun.map_err(replica_failure)?,
                 () = &mut end => return Ok(ExitCode::Done),
             }
         }
@@ -72,15 +72,15 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         Ok(replica) => replica,
         Err(error) => return refuse_start(error, &config, end).await,
     };
-    tell_ready();
+    notify_ready();
     let reloads = async {
         loop {
-            asked_to_reload(&mut hangups).await;
-            tell_changes(&config, &arguments.replica);
+            wait_for_reload_request(&mut hangups).await;
+            log_config_changes(&config, &arguments.replica);
         }
     };
     let failed = tokio::select! {
-        failed = replica.watch(|event| output.happened(&event), &mut end) => failed?,
+        failed = replica.watch(|event| output.timestamped_event(&event), &mut end) => failed?,
         () = reloads => None,
     };
     replica.stop().await;
@@ -89,14 +89,14 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         None => Ok(ExitCode::Done),
         // The owners removed this replica, so this is a normal exit.
         Some(left @ ReplicaError::Left { .. }) => {
-            output.say(left)?;
+            output.human_line(left)?;
             tokio::select! {
-                done = hand_over(&config) => done.map_err(failure)?,
+                done = hand_over(&config) => done.map_err(replica_failure)?,
                 () = end => {}
             }
             Ok(ExitCode::Done)
         }
-        Some(error) => Err(failure(error)),
+        Some(error) => Err(replica_failure(error)),
     }
 }
 
@@ -108,17 +108,17 @@ async fn refuse_start(
     end: impl Future<Output = ()>,
 ) -> Result<ExitCode, Failure> {
     if matches!(error, ReplicaError::Left { .. }) {
-        tell_ready();
+        notify_ready();
         tokio::select! {
-            done = hand_over(config) => done.map_err(failure)?,
+            done = hand_over(config) => done.map_err(replica_failure)?,
             () = end => return Ok(ExitCode::Done),
         }
     }
-    Err(failure(error))
+    Err(replica_failure(error))
 }
 
 /// Resolves a replica's configuration from flags, environment variables and the configuration file.
-pub(crate) fn resolved(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
+pub(crate) fn resolve_config(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
     let has_file = flags.config.is_some();
     ReplicaConfig::resolve(flags).map_err(|error| {
         let failure = Failure::configuration(error);
@@ -131,7 +131,7 @@ pub(crate) fn resolved(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
 }
 
 /// Rereads the configuration and logs the changed settings that need a restart.
-fn tell_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
+fn log_config_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
     match ReplicaConfig::resolve(flags.clone()) {
         Ok(now) => match running.differences(&now).as_slice() {
             [] => {}
@@ -147,7 +147,7 @@ fn tell_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
     }
 }
 
-pub(crate) fn failure(error: ReplicaError) -> Failure {
+pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
     match &error {
         ReplicaError::Config(_)
         | ReplicaError::Unreadable { .. }
@@ -163,7 +163,8 @@ pub(crate) fn failure(error: ReplicaError) -> Failure {
         | ReplicaError::NotClosed { .. }
         | ReplicaError::Ending { .. } => Failure::refused(error),
         ReplicaError::Start(StartError::Journal {
-            error: HistoryError::Journal(OpenError::Disk(_)), ..
+            error: HistoryOpenError::Journal(JournalOpenError::Disk(_)),
+            ..
         })
         | ReplicaError::Journal(_) => Failure::failed(error).next(
             "free disk space or repair the disk, then restart; no message that this replica sent \

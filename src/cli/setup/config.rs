@@ -10,23 +10,24 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{ExitCode, Failure, common::runtime, output::Output};
+use crate::{ExitCode, Failure, common::runtime, output::CliOutput};
 use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, FileTargets};
-use quorate_api::entrance::Entrance;
+use quorate_api::listener::ApiListener;
 use quorate_config::{
-    Checked, POLICY_EXAMPLE, REPLICA_EXAMPLE, ReplicaConfig, ReplicaFlags, check_file, coverage::Coverage,
+    POLICY_EXAMPLE, REPLICA_EXAMPLE, ReplicaConfig, ReplicaFlags, ValidatedFile, check_file,
+    coverage::CoverageReport,
 };
 use quorate_runtime::{causes::with_causes, telemetry};
 
 /// Check a configuration file, or print an example
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct ConfigArgs {
     #[command(subcommand)]
-    action: Action,
+    action: ConfigSubcommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Action {
+enum ConfigSubcommand {
     /// Check a policy file, a replica file or an agent's file, without starting anything
     Check {
         /// The configuration file to check
@@ -36,12 +37,12 @@ enum Action {
         strict: bool,
     },
     /// Print an example with every key, its default and the reason for it
-    Example(Example),
+    Example(ConfigExampleArgs),
 }
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
-struct Example {
+struct ConfigExampleArgs {
     /// Print a policy file: a cluster's timing settings, targets and policies (the default)
     #[arg(long)]
     policy: bool,
@@ -57,9 +58,9 @@ struct Example {
 ///
 /// # Errors
 /// Returns a [`Failure`] with the configuration exit code if the file is invalid.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.action {
-        Action::Check { file, strict } => {
+        ConfigSubcommand::Check { file, strict } => {
             let report = if AgentFile::is_at(file) { check_agent(file)? } else { check(file)? };
             output.event(&report)?;
             if *strict && !report.warnings.is_empty() {
@@ -67,32 +68,42 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
                 return Err(Failure::configuration(error));
             }
         }
-        Action::Example(Example { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
-        Action::Example(Example { replica: true, .. }) => output.document(REPLICA_EXAMPLE)?,
-        Action::Example(Example { replica: false, .. }) => output.document(POLICY_EXAMPLE)?,
+        ConfigSubcommand::Example(ConfigExampleArgs { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
+        ConfigSubcommand::Example(ConfigExampleArgs { replica: true, .. }) => {
+            output.document(REPLICA_EXAMPLE)?
+        }
+        ConfigSubcommand::Example(ConfigExampleArgs { replica: false, .. }) => {
+            output.document(POLICY_EXAMPLE)?
+        }
     }
     Ok(ExitCode::Done)
 }
 
-fn check(path: &Path) -> Result<Report, Failure> {
+fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let policy = match check_file(path).map_err(Failure::configuration)? {
-        Checked::Policy(policy) => policy,
-        Checked::Replica => return Ok(Report::new(path, "replica", Vec::new(), replica_warnings(path))),
+        ValidatedFile::Policy(policy) => policy,
+        ValidatedFile::Replica => {
+            return Ok(ConfigCheckReport::new(path, "replica", Vec::new(), replica_warnings(path)));
+        }
     };
     let (targets, policies) = (policy.targets().count(), policy.outline().declarations().count());
-    let mut warnings = Coverage::of(policy.outline(), None).warnings;
+    let mut warnings = CoverageReport::of(policy.outline(), None).warnings;
     if targets == 0 && policies == 0 {
         warnings
             .push("the file has no targets and no policies; `quorate config example` prints some".to_owned());
     }
-    Ok(Report { targets, policies, ..Report::new(path, "policy", policy.notes(), warnings) })
+    Ok(ConfigCheckReport {
+        targets,
+        policies,
+        ..ConfigCheckReport::new(path, "policy", policy.notes(), warnings)
+    })
 }
 
-fn check_agent(path: &Path) -> Result<Report, Failure> {
+fn check_agent(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let file = AgentFile::read(path).map_err(Failure::configuration)?;
-    let error = runtime::wait_for(async { Ok(FileTargets::open(&file, Path::new("")).err()) })?;
+    let error = runtime::run_async(async { Ok(FileTargets::open(&file, Path::new("")).err()) })?;
     let warning = error.map(|error| format!("`quorate agent run` would refuse it here: {}", error.message()));
-    Ok(Report::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
+    Ok(ConfigCheckReport::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
 }
 
 /// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a connection.
@@ -110,8 +121,10 @@ fn replica_warnings(path: &Path) -> Vec<String> {
     let collector = config.otlp_traces.as_deref();
     warnings
         .extend(collector.and_then(|url| telemetry::check_collector(url).err()).map(|error| refused(&error)));
-    let opened = runtime::wait_for(async {
-        Entrance::open(&config.entrance, config.http).map(|_| ExitCode::Done).map_err(Failure::configuration)
+    let opened = runtime::run_async(async {
+        ApiListener::open(&config.entrance, config.http)
+            .map(|_| ExitCode::Done)
+            .map_err(Failure::configuration)
     });
     if let Err(Failure::Told { error, .. }) = opened {
         warnings.push(refused(error.as_ref()));
@@ -121,7 +134,7 @@ fn replica_warnings(path: &Path) -> Vec<String> {
 
 /// The result of checking a valid configuration file.
 #[derive(Debug, Serialize)]
-struct Report {
+struct ConfigCheckReport {
     file: String,
     kind: &'static str,
     targets: usize,
@@ -131,14 +144,14 @@ struct Report {
     warnings: Vec<String>,
 }
 
-impl Report {
+impl ConfigCheckReport {
     fn new(path: &Path, kind: &'static str, mut notes: Vec<String>, warnings: Vec<String>) -> Self {
         notes.extend_from_slice(&warnings);
         Self { file: path.display().to_string(), kind, targets: 0, policies: 0, notes, warnings }
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for ConfigCheckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, kind, targets, policies, notes, warnings } = self;
         write!(f, "{file}: valid {kind} file")?;

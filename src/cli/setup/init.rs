@@ -10,11 +10,12 @@ use std::{
     path::PathBuf,
 };
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_config::{
-    PolicyFile, Speed,
-    founding::{
-        AgentKeys, Founding, FoundingError, ReplicaPlace, check_parameters, found_at, shared_address,
+    PolicyFile, ReplaySpeed,
+    bootstrap::{
+        AgentKeys, BootstrapConfig, BootstrapError, ReplicaLocation, check_parameters,
+        create_cluster_with_peers, shared_address,
     },
 };
 use quorate_documents::root::is_address;
@@ -34,7 +35,7 @@ DIR/owners sign the next root, so keep them offline.";
 /// Create a cluster: keys, a signed root, a genesis file and replica directories
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct InitArgs {
     /// The output directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -49,14 +50,14 @@ pub struct Arguments {
     base_port: u16,
     /// A replica's peer address and HTTP API address, each as HOST:PORT; repeat for each replica. With a DNS
     /// name, the replica listens on all interfaces
-    #[arg(long, value_name = "PEER=HTTP", value_parser = parse_place)]
+    #[arg(long, value_name = "PEER=HTTP", value_parser = parse_replica_addresses)]
     replica: Vec<(String, SocketAddr)>,
     /// Generate one agent key for all targets, DIR/agent/agent.key, instead of one per target
     #[arg(long)]
     one_agent: bool,
 }
 
-fn parse_place(text: &str) -> Result<(String, SocketAddr), String> {
+fn parse_replica_addresses(text: &str) -> Result<(String, SocketAddr), String> {
     let (peer, http) =
         text.split_once('=').ok_or("expected PEER=HTTP, such as 10.0.0.1:7100=10.0.0.1:8100")?;
     let is_mistyped_ip = |text: &str| {
@@ -66,13 +67,13 @@ fn parse_place(text: &str) -> Result<(String, SocketAddr), String> {
     };
     match [peer, http].into_iter().find(|text| !is_address(text) || is_mistyped_ip(text)) {
         Some(wrong) => Err(format!("{wrong:?} is not HOST:PORT")),
-        None => Ok((peer.to_owned(), listens_at(http))),
+        None => Ok((peer.to_owned(), bind_address(http))),
     }
 }
 
 /// Returns the bind address for an advertised `HOST:PORT`. A DNS name other than `localhost` does not
 /// identify an interface, so it binds to all of them.
-pub(super) fn listens_at(address: &str) -> SocketAddr {
+pub(super) fn bind_address(address: &str) -> SocketAddr {
     address.parse().unwrap_or_else(|_| {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
         let ip =
@@ -85,11 +86,11 @@ pub(super) fn listens_at(address: &str) -> SocketAddr {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the policy file is invalid or an output file already exists.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let policies = PolicyFile::read(&arguments.policy).map_err(Failure::configuration)?;
-    check_parameters(policies.parameters()).map_err(failure)?;
+    check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
     let places = if arguments.replica.is_empty() {
-        let local = local_places(arguments.replicas, arguments.base_port)
+        let local = local_addresses(arguments.replicas, arguments.base_port)
             .ok_or_else(|| Failure::usage(anyhow::anyhow!("--base-port: not enough ports above it")))?;
         local.into_iter().map(|(peer, http)| (peer.to_string(), http)).collect()
     } else {
@@ -101,22 +102,23 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
             "--replica: two replicas have the same address, {address}"
         )));
     }
-    let founding = Founding {
+    let bootstrap = BootstrapConfig {
         folder: arguments.dir.clone(),
         policies,
-        speed: Speed::REAL_TIME,
+        speed: ReplaySpeed::REAL_TIME,
         replicas: places
             .into_iter()
-            .map(|(peer, http)| ReplicaPlace { peer: listens_at(&peer), http, database_url_file: None })
+            .map(|(peer, http)| ReplicaLocation { peer: bind_address(&peer), http, database_url_file: None })
             .collect(),
         now: clock::wall_clock(),
     };
     let agent_keys = if arguments.one_agent { AgentKeys::Shared } else { AgentKeys::Separate };
-    let (layout, root, _) = found_at(&founding, agent_keys, &peers).map_err(failure)?;
-    output.event(&Founded {
+    let (layout, root, _) =
+        create_cluster_with_peers(&bootstrap, agent_keys, &peers).map_err(bootstrap_failure)?;
+    output.event(&ClusterCreatedEvent {
         root: layout.root(),
         cluster: root.committee().cluster(),
-        replicas: founding.replicas.len(),
+        replicas: bootstrap.replicas.len(),
         quorum: root.committee().size().quorum(),
     })?;
     Ok(ExitCode::Done)
@@ -124,7 +126,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
 
 /// Returns each replica's peer and HTTP addresses on loopback, using consecutive ports from `base_port`, or
 /// `None` if the ports run out.
-pub(crate) fn local_places(replicas: u16, base_port: u16) -> Option<Vec<(SocketAddr, SocketAddr)>> {
+pub(crate) fn local_addresses(replicas: u16, base_port: u16) -> Option<Vec<(SocketAddr, SocketAddr)>> {
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let ports = |place: u16| {
         let peer = base_port.checked_add(place.checked_mul(2)?)?;
@@ -133,32 +135,32 @@ pub(crate) fn local_places(replicas: u16, base_port: u16) -> Option<Vec<(SocketA
     (0..replicas).map(ports).collect()
 }
 
-pub(crate) fn failure(error: FoundingError) -> Failure {
+pub(crate) fn bootstrap_failure(error: BootstrapError) -> Failure {
     match &error {
-        FoundingError::NoSuchOwner(_) => Failure::configuration(error).next(
+        BootstrapError::NoSuchOwner(_) => Failure::configuration(error).next(
             "use only the listed owners; there is one owner per replica, so add replicas if you need \
                  more owners",
         ),
-        FoundingError::Config(_) | FoundingError::Incomplete(_) | FoundingError::Interval(_) => {
+        BootstrapError::Config(_) | BootstrapError::Incomplete(_) | BootstrapError::Interval(_) => {
             Failure::configuration(error)
         }
-        FoundingError::Size(_) => Failure::usage(error),
-        FoundingError::Exists { .. }
-        | FoundingError::Io { .. }
-        | FoundingError::Key(_)
-        | FoundingError::Root(_) => Failure::failed(error),
+        BootstrapError::Size(_) => Failure::usage(error),
+        BootstrapError::Exists { .. }
+        | BootstrapError::Io { .. }
+        | BootstrapError::Key(_)
+        | BootstrapError::Root(_) => Failure::failed(error),
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Founded {
+struct ClusterCreatedEvent {
     root: PathBuf,
     cluster: Digest,
     replicas: usize,
     quorum: usize,
 }
 
-impl fmt::Display for Founded {
+impl fmt::Display for ClusterCreatedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

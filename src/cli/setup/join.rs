@@ -10,14 +10,16 @@ use std::{
 
 use serde::Serialize;
 
-use super::init::listens_at;
+use super::init::bind_address;
 use crate::{
     ExitCode, Failure,
     cluster::draft::failure,
-    common::{cluster::read_root, roots::expired, signing::read_draft},
-    output::Output,
+    common::{cluster::read_root, roots::expiry_warning, signing::read_draft},
+    output::CliOutput,
 };
-use quorate_config::{Completion, PolicyFile, founding::ReplicaFile, key_file::read_secret_key, policy_text};
+use quorate_config::{
+    GenesisDefaults, PolicyFile, bootstrap::ReplicaFile, key_file::read_secret_key, policy_text,
+};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::Digest;
@@ -37,7 +39,7 @@ Exit codes: 0 success, 1 a file cannot be written, 4 the root, the draft or the 
 /// Set up a replica's directory from the signed root, the draft and the replica's key
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct JoinArgs {
     /// The draft that the owners signed for the first root
     #[arg(required_unless_present = "next_root")]
     draft: Option<PathBuf>,
@@ -65,33 +67,33 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the root does not match the draft, or does not list the key as a replica.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let root = read_root(&arguments.root)?;
-    let Founded { next, peers, genesis } = match (&arguments.draft, &arguments.next_root, &arguments.genesis)
-    {
-        (_, Some(next), Some(genesis)) => Founded::before(&root, next, genesis)?,
-        (Some(draft), _, _) => Founded::by(draft, &root)?,
-        (None, _, _) => {
-            return Err(Failure::usage(anyhow::anyhow!("give a draft, or --next-root and --genesis")));
-        }
-    };
+    let JoinInputs { next, peers, genesis } =
+        match (&arguments.draft, &arguments.next_root, &arguments.genesis) {
+            (_, Some(next), Some(genesis)) => JoinInputs::from_next_root(&root, next, genesis)?,
+            (Some(draft), _, _) => JoinInputs::from_draft(draft, &root)?,
+            (None, _, _) => {
+                return Err(Failure::usage(anyhow::anyhow!("give a draft, or --next-root and --genesis")));
+            }
+        };
     let appointed = next.as_ref().unwrap_or(&root);
-    expired(appointed.root()).map_or(Ok(()), |warning| output.warn(warning))?;
+    expiry_warning(appointed.root()).map_or(Ok(()), |warning| output.warn(warning))?;
     let key_file = arguments.dir.join("replica.key");
     let key = read_secret_key(&key_file).map_err(Failure::refused)?;
-    let place = appointed.committee().place_of(&key.public()).ok_or_else(|| {
+    let place = appointed.committee().index_of(&key.public()).ok_or_else(|| {
         let error = anyhow::anyhow!("{}: this key is not one of the root's replicas", key_file.display());
         Failure::refused(error).next("use the key that was added to the draft")
     })?;
     let listen = match arguments.listen {
         Some(address) => address,
-        None => listens_at(&peers[usize::from(place.place())]),
+        None => bind_address(&peers[usize::from(place.as_u16())]),
     };
     if let Some(next) = &next {
-        put(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;
+        write_cluster_file(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;
     }
-    put(&arguments.dir.join("root.json"), &root.envelope().to_json())?;
-    put(&arguments.dir.join("genesis.toml"), genesis.as_bytes())?;
+    write_cluster_file(&arguments.dir.join("root.json"), &root.envelope().to_json())?;
+    write_cluster_file(&arguments.dir.join("genesis.toml"), genesis.as_bytes())?;
     let file = ReplicaFile {
         cluster: "",
         next_root: next.is_some(),
@@ -101,7 +103,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
         database_url_file: None,
     };
     file.write(&arguments.dir).map_err(Failure::failed)?;
-    output.event(&Joined {
+    output.event(&ReplicaJoinedEvent {
         replica: place.to_string(),
         cluster: root.committee().cluster(),
         config: arguments.dir.join("replica.toml"),
@@ -110,7 +112,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
 }
 
 /// The cluster data from which a replica's directory is written.
-struct Founded {
+struct JoinInputs {
     /// The root that adds the replica, unless that is the first root.
     next: Option<VerifiedRoot>,
     peers: Vec<String>,
@@ -118,8 +120,8 @@ struct Founded {
     genesis: String,
 }
 
-impl Founded {
-    fn by(file: &Path, root: &VerifiedRoot) -> Result<Self, Failure> {
+impl JoinInputs {
+    fn from_draft(file: &Path, root: &VerifiedRoot) -> Result<Self, Failure> {
         let draft = read_draft(file)?;
         if draft.root().map_err(failure)? != *root.root() {
             let error = anyhow::anyhow!("{}: this draft does not match the root", file.display());
@@ -130,7 +132,7 @@ impl Founded {
     }
 
     /// Reads and verifies the inputs for joining a running cluster.
-    fn before(first: &VerifiedRoot, next: &Path, genesis: &Path) -> Result<Self, Failure> {
+    fn from_next_root(first: &VerifiedRoot, next: &Path, genesis: &Path) -> Result<Self, Failure> {
         let root = read_root(next)?;
         if root.committee().cluster() != first.committee().cluster() {
             let error =
@@ -138,8 +140,8 @@ impl Founded {
             return Err(Failure::refused(error));
         }
         let policies = PolicyFile::read(genesis).map_err(Failure::configuration)?;
-        let founded = policies.genesis(&Completion::default()).map_err(Failure::configuration)?;
-        first.check_genesis(&founded).map_err(|error| {
+        let created = policies.genesis(&GenesisDefaults::default()).map_err(Failure::configuration)?;
+        first.check_genesis(&created).map_err(|error| {
             Failure::refused(anyhow::anyhow!("{}: {error}", genesis.display()))
                 .next("copy genesis.toml unchanged from another replica")
         })?;
@@ -151,7 +153,7 @@ impl Founded {
 
 /// Writes one of the cluster's files. Fails if the file exists with different content, so that an existing
 /// replica's files are preserved.
-fn put(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+fn write_cluster_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if fs::read(path).is_ok_and(|there| text_file::to_utf8(there).trim_ascii() != bytes.trim_ascii()) {
         let error = anyhow::anyhow!("{} already exists and belongs to another cluster", path.display());
         return Err(Failure::refused(error).next("choose another directory"));
@@ -162,13 +164,13 @@ fn put(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "joined")]
-struct Joined {
+struct ReplicaJoinedEvent {
     replica: String,
     cluster: Digest,
     config: PathBuf,
 }
 
-impl fmt::Display for Joined {
+impl fmt::Display for ReplicaJoinedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, cluster, config } = self;
         let config = config.display();

@@ -10,7 +10,7 @@ use std::{
 
 use serde::Serialize;
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_config::key_file::{generate_secret_key, read_public_key, read_secret_key, write_public_key};
 use quorate_types::Digest;
 
@@ -27,13 +27,13 @@ signs only roots, so keep it offline.";
 /// Generate a key pair, or show a public key
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct KeyArgs {
     #[command(subcommand)]
-    what: What,
+    what: KeySubcommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum KeySubcommand {
     /// Generate a new key pair
     New {
         /// The file to create for the secret key; the public key is written to FILE.pub
@@ -50,17 +50,20 @@ enum What {
 ///
 /// # Errors
 /// Returns a [`Failure`] if an output file already exists, or the input file contains no key.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &KeyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.what {
-        What::New { file } => make(file, output),
-        What::Show { file } => {
+        KeySubcommand::New { file } => generate_key_pair(file, output),
+        KeySubcommand::Show { file } => {
             let is_public = file.extension().is_some_and(|extension| extension == "pub");
             let public = if is_public {
                 read_public_key(file).map_err(Failure::failed)?
             } else {
                 read_secret_key(file).map_err(Failure::failed)?.public()
             };
-            output.event(&Shown { keyid: public.id(), ed25519: Digest::from_bytes(public.to_bytes()) })?;
+            output.event(&PublicKeyReport {
+                keyid: public.id(),
+                ed25519: Digest::from_bytes(public.to_bytes()),
+            })?;
             Ok(ExitCode::Done)
         }
     }
@@ -71,11 +74,11 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
 ///
 /// # Errors
 /// Returns a [`Failure`] if a file already exists or cannot be written.
-pub(crate) fn make(file: &Path, output: Output) -> Result<ExitCode, Failure> {
+pub(crate) fn generate_key_pair(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
     let public = generate_secret_key(file).map_err(Failure::failed)?.public();
     let public_file = PathBuf::from(format!("{}.pub", file.display()));
     write_public_key(&public_file, &public).map_err(Failure::failed)?;
-    output.event(&Made {
+    output.event(&KeyGeneratedEvent {
         keyid: public.id(),
         ed25519: Digest::from_bytes(public.to_bytes()),
         secret_key_file: file.to_owned(),
@@ -85,14 +88,14 @@ pub(crate) fn make(file: &Path, output: Output) -> Result<ExitCode, Failure> {
 }
 
 #[derive(Debug, Serialize)]
-struct Made {
+struct KeyGeneratedEvent {
     keyid: Digest,
     ed25519: Digest,
     secret_key_file: PathBuf,
     public_key_file: PathBuf,
 }
 
-impl fmt::Display for Made {
+impl fmt::Display for KeyGeneratedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { keyid, ed25519, secret_key_file, public_key_file } = self;
         writeln!(f, "{ed25519}")?;
@@ -103,12 +106,12 @@ impl fmt::Display for Made {
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct PublicKeyReport {
     keyid: Digest,
     ed25519: Digest,
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for PublicKeyReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\n  keyid   {}", self.ed25519, self.keyid)
     }

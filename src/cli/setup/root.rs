@@ -14,10 +14,10 @@ use crate::{
     cluster::{draft::failure, next_root},
     common::{
         cluster::read_envelope,
-        roots::expired,
-        signing::{digits, read_draft, refused, sign_into, spaced},
+        roots::expiry_warning,
+        signing::{format_fingerprint, parse_fingerprint, read_draft, refused, sign_into},
     },
-    output::Output,
+    output::CliOutput,
 };
 use quorate_config::key_file::read_secret_key;
 use quorate_documents::{
@@ -41,13 +41,13 @@ Exit codes: 0 success, 2 usage error, 3 `check` found too few signatures, 4 refu
 /// Show, sign and check a root, the document that defines a cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct RootArgs {
     #[command(subcommand)]
-    what: What,
+    what: RootSubcommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum RootSubcommand {
     /// Show a summary of a draft or a root, with its fingerprint
     Show {
         /// The draft or root file
@@ -68,7 +68,7 @@ enum What {
         root: PathBuf,
         /// The fingerprint printed by `root show` or `cluster propose`; compare it with the other owners
         /// first
-        #[arg(long, value_name = "DIGITS", value_parser = digits)]
+        #[arg(long, value_name = "DIGITS", value_parser = parse_fingerprint)]
         fingerprint: String,
     },
     /// Check whether enough owners have signed a root
@@ -82,33 +82,33 @@ enum What {
 ///
 /// # Errors
 /// Returns a [`Failure`] if a file is unusable or the root is refused.
-pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: RootArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
-        What::Show { file } => {
+        RootSubcommand::Show { file } => {
             output.event(&show(&file)?)?;
             Ok(ExitCode::Done)
         }
-        What::Sign { draft, after: Some(after), owner_key, root, fingerprint } => {
+        RootSubcommand::Sign { draft, after: Some(after), owner_key, root, fingerprint } => {
             next_root::sign(&draft, &after, &owner_key, &root, &fingerprint, output)
         }
-        What::Sign { draft, after: None, owner_key, root, fingerprint } => {
+        RootSubcommand::Sign { draft, after: None, owner_key, root, fingerprint } => {
             sign(&draft, &owner_key, &root, &fingerprint, output)
         }
-        What::Check { root } => check(&root, output),
+        RootSubcommand::Check { root } => check(&root, output),
     }
 }
 
-fn show(file: &Path) -> Result<Shown, Failure> {
+fn show(file: &Path) -> Result<RootSummary, Failure> {
     let is_root = file.extension().is_some_and(|extension| extension == "json");
     if is_root {
         let (root, envelope) = read_unverified(file)?;
-        return Ok(Shown::of(&root, None, root.signed_by(&envelope).map(str::to_owned).collect()));
+        return Ok(RootSummary::of(&root, None, root.signed_by(&envelope).map(str::to_owned).collect()));
     }
     let draft = read_draft(file)?;
     let root = draft.root().map_err(failure)?;
     let genesis = draft.genesis().map_err(failure)?;
     let addresses = draft.addresses().map(str::to_owned).collect();
-    Ok(Shown::of(&root, Some((addresses, &genesis)), Vec::new()))
+    Ok(RootSummary::of(&root, Some((addresses, &genesis)), Vec::new()))
 }
 
 fn sign(
@@ -116,21 +116,21 @@ fn sign(
     owner_key: &Path,
     file: &Path,
     fingerprint: &str,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let root = read_draft(draft)?.root().map_err(failure)?;
     let envelope = sign_into(file, &root, fingerprint, |earlier| {
         let key = read_secret_key(owner_key).map_err(Failure::refused)?;
         root.sign(earlier, &key).map_err(|error| refused(file, error))
     })?;
-    output.event(&Signed::of(file, &root, &envelope))?;
+    output.event(&RootSignatureStatus::of(file, &root, &envelope))?;
     Ok(ExitCode::Done)
 }
 
-fn check(file: &Path, output: Output) -> Result<ExitCode, Failure> {
+fn check(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
     let (root, envelope) = read_unverified(file)?;
-    let signed = Signed::of(file, &root, &envelope);
-    expired(&root).map_or(Ok(()), |warning| output.warn(warning))?;
+    let signed = RootSignatureStatus::of(file, &root, &envelope);
+    expiry_warning(&root).map_or(Ok(()), |warning| output.warn(warning))?;
     if !signed.is_enough {
         output.event(&signed)?;
         return Ok(ExitCode::Degraded);
@@ -149,7 +149,7 @@ fn read_unverified(file: &Path) -> Result<(Root, Envelope), Failure> {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "root_signed")]
-struct Signed {
+struct RootSignatureStatus {
     file: String,
     signed_by: Vec<String>,
     needed: u32,
@@ -158,7 +158,7 @@ struct Signed {
     is_first: bool,
 }
 
-impl Signed {
+impl RootSignatureStatus {
     fn of(file: &Path, root: &Root, envelope: &Envelope) -> Self {
         let signed_by: Vec<String> = root.signed_by(envelope).map(str::to_owned).collect();
         let needed = root.owner_threshold;
@@ -167,7 +167,7 @@ impl Signed {
     }
 }
 
-impl fmt::Display for Signed {
+impl fmt::Display for RootSignatureStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, signed_by, needed, is_enough, is_first } = self;
         let (count, by) = (signed_by.len(), signed_by.join(", "));
@@ -189,13 +189,13 @@ impl fmt::Display for Signed {
 /// A summary of a root for display.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "root")]
-struct Shown {
+struct RootSummary {
     fingerprint: String,
-    replicas: Vec<Member>,
+    replicas: Vec<RootSummaryEntry>,
     owners: Vec<String>,
     owners_needed: u32,
-    operators: Vec<Member>,
-    targets: Vec<Member>,
+    operators: Vec<RootSummaryEntry>,
+    targets: Vec<RootSummaryEntry>,
     policies: Vec<String>,
     genesis: Digest,
     until: String,
@@ -205,24 +205,25 @@ struct Shown {
 }
 
 #[derive(Serialize)]
-struct Member {
+struct RootSummaryEntry {
     name: String,
     owner: String,
 }
 
-impl Shown {
+impl RootSummary {
     fn of(root: &Root, draft: Option<(Vec<String>, &Genesis)>, signed_by: Vec<String>) -> Self {
         let (addresses, genesis) = draft.unzip();
         let addresses: Vec<String> =
             addresses.unwrap_or_else(|| root.replicas.iter().filter_map(|it| it.address.clone()).collect());
-        let member = |name: &str, owner: &str| Member { name: name.to_owned(), owner: owner.to_owned() };
+        let member =
+            |name: &str, owner: &str| RootSummaryEntry { name: name.to_owned(), owner: owner.to_owned() };
         let replica = |(place, owner): (usize, &str)| match addresses.get(place) {
             Some(address) => member(&format!("r{place} at {address}"), owner),
             None => member(&format!("r{place}"), owner),
         };
         let target = |target: &Target| member(target.id.as_str(), &target.owner);
         Self {
-            fingerprint: spaced(&Digest::of(&root.to_bytes()).to_string()),
+            fingerprint: format_fingerprint(&Digest::of(&root.to_bytes()).to_string()),
             replicas: root.replicas.iter().map(|it| it.owner.as_str()).enumerate().map(replica).collect(),
             owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
             owners_needed: root.owner_threshold,
@@ -233,26 +234,26 @@ impl Shown {
             }),
             genesis: root.genesis,
             until: Utc(root.not_after).to_string(),
-            warning: expired(root),
+            warning: expiry_warning(root),
             signed_by,
         }
     }
 
     /// Returns the owners that run more replicas than the committee can tolerate losing.
-    fn too_strong(&self) -> impl Iterator<Item = &str> {
+    fn owners_above_fault_limit(&self) -> impl Iterator<Item = &str> {
         let faulty = CommitteeSize::new(self.replicas.len()).map_or(0, CommitteeSize::faults);
         let runs = |owner: &str| self.replicas.iter().filter(|replica| replica.owner == owner).count();
         self.owners.iter().map(String::as_str).filter(move |owner| runs(owner) > faulty)
     }
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for RootSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Ok(size) = CommitteeSize::new(self.replicas.len()) {
             let (quorum, faulty) = (size.quorum(), size.faults());
             writeln!(f, "{} replicas; quorum {quorum}, tolerates {faulty} faulty", self.replicas.len())?;
         }
-        for Member { name, owner } in &self.replicas {
+        for RootSummaryEntry { name, owner } in &self.replicas {
             writeln!(f, "  {name}, run by {owner}")?;
         }
         writeln!(
@@ -261,10 +262,10 @@ impl fmt::Display for Shown {
             self.owners_needed,
             self.owners.join(", ")
         )?;
-        for owner in self.too_strong() {
+        for owner in self.owners_above_fault_limit() {
             writeln!(f, "  {owner} runs enough replicas to stop the cluster alone")?;
         }
-        let list = |members: &[Member]| {
+        let list = |members: &[RootSummaryEntry]| {
             members.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect::<Vec<_>>().join(", ")
         };
         writeln!(f, "operators: {}", list(&self.operators))?;

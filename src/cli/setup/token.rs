@@ -6,9 +6,9 @@
 use serde::Serialize;
 use std::{fmt, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf};
 
-use crate::{ExitCode, Failure, common::words::long_span, output::Output};
+use crate::{ExitCode, Failure, common::text::parse_long_duration, output::CliOutput};
 use quorate_api::tokens::{
-    ListFileError, ListedToken, Scope, Token, TokenName, add_token, read_tokens, revoke_token,
+    ListedToken, Token, TokenFileError, TokenName, TokenScope, add_token, read_tokens, revoke_token,
 };
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, SourceId, Utc};
@@ -31,43 +31,43 @@ Exit codes: 0 success, 1 failed, 2 usage error, 78 the token file is unusable.";
 /// Create, list and revoke a server's access tokens
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct TokenArgs {
     #[command(subcommand)]
-    action: Action,
+    action: TokenSubcommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Action {
+enum TokenSubcommand {
     /// Create a token; it is shown only once
-    Create(Create),
+    Create(TokenCreateArgs),
     /// List the tokens with their names, scopes and expiry times
-    List(File),
+    List(TokenFileArgs),
     /// Revoke a token, so that the server rejects it
-    Revoke(Revoke),
+    Revoke(TokenRevokeArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct File {
+struct TokenFileArgs {
     /// The token file named in the server's configuration; created if it does not exist
     #[arg(long, env = "QUORATE_TOKENS", value_name = "FILE")]
     tokens: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
-struct Create {
+struct TokenCreateArgs {
     #[command(flatten)]
-    file: File,
+    file: TokenFileArgs,
     /// A name that identifies the token's holder
     #[arg(long, value_name = "NAME")]
     name: TokenName,
     /// The token's scopes, separated by commas
     #[arg(long, value_enum, value_name = "SCOPE", required = true, value_delimiter = ',')]
-    scope: Vec<Scope>,
+    scope: Vec<TokenScope>,
     /// A source (`service.name`) whose telemetry the token may send; may be repeated [default: any source]
-    #[arg(long = "source", value_name = "NAME", value_parser = source)]
+    #[arg(long = "source", value_name = "NAME", value_parser = parse_source)]
     sources: Vec<SourceId>,
     /// How long the token is valid, such as 12h or 90d [default: no expiry]
-    #[arg(long, value_name = "SPAN", value_parser = long_span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
     expires: Option<Millis>,
     /// File to create for the token, readable only by its owner [default: standard output]
     #[arg(long, value_name = "FILE")]
@@ -75,15 +75,15 @@ struct Create {
 }
 
 #[derive(Debug, clap::Args)]
-struct Revoke {
+struct TokenRevokeArgs {
     #[command(flatten)]
-    file: File,
+    file: TokenFileArgs,
     /// The token's name
     #[arg(value_name = "NAME")]
     name: TokenName,
 }
 
-fn source(name: &str) -> Result<SourceId, String> {
+fn parse_source(name: &str) -> Result<SourceId, String> {
     SourceId::new(name).map_err(|error| error.to_string())
 }
 
@@ -91,29 +91,29 @@ fn source(name: &str) -> Result<SourceId, String> {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the token file is unusable or does not contain the named token.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &TokenArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.action {
-        Action::Create(create) => make(create, output)?,
-        Action::List(File { tokens }) => {
+        TokenSubcommand::Create(create) => create_token(create, output)?,
+        TokenSubcommand::List(TokenFileArgs { tokens }) => {
             let now = wall_clock();
-            let listed = read_tokens(tokens).map_err(failure)?;
+            let listed = read_tokens(tokens).map_err(token_file_failure)?;
             if listed.listed().is_empty() {
-                output.say("no token is listed")?;
+                output.human_line("no token is listed")?;
             }
             for token in listed.listed() {
-                output.event(&Listed { token, expired: token.has_expired(now) })?;
+                output.event(&TokenListEntry { token, expired: token.has_expired(now) })?;
             }
         }
-        Action::Revoke(Revoke { file, name }) => {
-            revoke_token(&file.tokens, name).map_err(failure)?;
-            output.event(&Revoked { name })?;
+        TokenSubcommand::Revoke(TokenRevokeArgs { file, name }) => {
+            revoke_token(&file.tokens, name).map_err(token_file_failure)?;
+            output.event(&TokenRevokedEvent { name })?;
         }
     }
     Ok(ExitCode::Done)
 }
 
-fn make(create: &Create, output: Output) -> Result<(), Failure> {
-    let Create { file, name, scope, sources, expires, out } = create;
+fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failure> {
+    let TokenCreateArgs { file, name, scope, sources, expires, out } = create;
     let token = Token::generate().map_err(Failure::failed)?;
     let now = wall_clock();
     let listed = ListedToken {
@@ -132,10 +132,10 @@ fn make(create: &Create, output: Output) -> Result<(), Failure> {
             // Cleanup is best effort, because an unregistered token is harmless.
             let _ = std::fs::remove_file(path);
         }
-        return Err(failure(error));
+        return Err(token_file_failure(error));
     }
     let secret = out.is_none().then(|| token.reveal());
-    output.event(&Created { token: &listed, secret, out: out.as_ref() })?;
+    output.event(&TokenCreatedEvent { token: &listed, secret, out: out.as_ref() })?;
     Ok(())
 }
 
@@ -150,15 +150,17 @@ fn write_new<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a PathBuf, Failur
     Ok(path)
 }
 
-fn failure(error: ListFileError) -> Failure {
+fn token_file_failure(error: TokenFileError) -> Failure {
     match &error {
-        ListFileError::Unknown { .. } | ListFileError::TooMany(_) => Failure::failed(error),
-        ListFileError::Twice { .. } => Failure::failed(error).next("choose another name, or revoke that one"),
-        ListFileError::Missing(_)
-        | ListFileError::Io { .. }
-        | ListFileError::Secret(_)
-        | ListFileError::OtherOwner(_)
-        | ListFileError::Malformed { .. } => Failure::configuration(error),
+        TokenFileError::Unknown { .. } | TokenFileError::TooMany(_) => Failure::failed(error),
+        TokenFileError::Twice { .. } => {
+            Failure::failed(error).next("choose another name, or revoke that one")
+        }
+        TokenFileError::Missing(_)
+        | TokenFileError::Io { .. }
+        | TokenFileError::Secret(_)
+        | TokenFileError::OtherOwner(_)
+        | TokenFileError::Malformed { .. } => Failure::configuration(error),
     }
 }
 
@@ -168,7 +170,7 @@ fn scopes(token: &ListedToken) -> String {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "token_created")]
-struct Created<'a> {
+struct TokenCreatedEvent<'a> {
     #[serde(flatten)]
     token: &'a ListedToken,
     #[serde(rename = "token", skip_serializing_if = "Option::is_none")]
@@ -177,7 +179,7 @@ struct Created<'a> {
     out: Option<&'a PathBuf>,
 }
 
-impl fmt::Display for Created<'_> {
+impl fmt::Display for TokenCreatedEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.secret, self.out) {
             // Print only the token, so that it can be piped into a secret store.
@@ -189,13 +191,13 @@ impl fmt::Display for Created<'_> {
 }
 
 #[derive(Serialize)]
-struct Listed<'a> {
+struct TokenListEntry<'a> {
     #[serde(flatten)]
     token: &'a ListedToken,
     expired: bool,
 }
 
-impl fmt::Display for Listed<'_> {
+impl fmt::Display for TokenListEntry<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = self.token;
         write!(f, "{}: {}", token.name, scopes(token))?;
@@ -214,11 +216,11 @@ impl fmt::Display for Listed<'_> {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "token_revoked")]
-struct Revoked<'a> {
+struct TokenRevokedEvent<'a> {
     name: &'a TokenName,
 }
 
-impl fmt::Display for Revoked<'_> {
+impl fmt::Display for TokenRevokedEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "token {} revoked", self.name)
     }
@@ -226,16 +228,16 @@ impl fmt::Display for Revoked<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::long_span;
+    use super::parse_long_duration;
     use quorate_types::Millis;
 
     #[test]
-    fn spans_have_units_and_an_end() {
+    fn durations_need_a_unit_and_have_an_upper_limit() {
         for (text, seconds) in [("45s", 45), ("30m", 1_800), ("12h", 43_200), ("90d", 7_776_000)] {
-            assert_eq!(long_span(text), Ok(Millis::from_secs(seconds)), "{text}");
+            assert_eq!(parse_long_duration(text), Ok(Millis::from_secs(seconds)), "{text}");
         }
         for text in ["", "d", "0d", "-1d", "1.5h", "10", "1w", "99999d", "18446744073709551615d"] {
-            assert!(long_span(text).is_err(), "{text}");
+            assert!(parse_long_duration(text).is_err(), "{text}");
         }
     }
 }

@@ -3,32 +3,32 @@
 //! This module only selects where the scores are written. Invariant: the scores never overwrite the input
 //! recording.
 
-mod many;
-mod recorded;
+mod batch;
 mod scoring;
+mod series_table;
 mod suggest;
 
 use std::fs;
 
 use anyhow::Context as _;
 
-pub use self::scoring::Arguments;
+pub use self::scoring::AnalyzeArgs;
 use self::scoring::{detector, score};
 use crate::{
     ExitCode, Failure,
-    output::{Output, is_stdout},
+    output::{CliOutput, is_stdout},
 };
 
 /// Runs `quorate analyze`.
 ///
 /// # Errors
 /// Returns a [`Failure`] if the recording is invalid, or a file cannot be read or written.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(out) = &arguments.out else { return suggest::run(arguments, output) };
     let input = &arguments.input;
     let detector = detector(arguments)?;
     if input.is_dir() {
-        return many::run(arguments, &detector, out, output);
+        return batch::run(arguments, &detector, out, output);
     }
     if let (Ok(input), Ok(out)) = (input.canonicalize(), out.canonicalize())
         && input == out

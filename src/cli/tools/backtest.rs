@@ -14,18 +14,18 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::{cluster::target, runtime::wait_for, table_file},
-    output::{Output, complain, terminal_width},
+    common::{cluster::target, runtime::run_async, table_file},
+    output::{CliOutput, print_error, terminal_width},
 };
 use quorate_backtest::{
-    Ended, Event, Finished, OWNER, Settings, agent_key,
-    arrivals::{self, Job, Work},
-    baseline::{Measured, TargetTracking, World},
-    protocol::{Account, Desired, PlantAnswer},
-    queue::{Queue, QueueSettings},
+    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings, OWNER, agent_key,
+    arrivals::{self, JobDurationModel, WorkloadJob},
+    baseline::{BaselineResult, BaselineScenario, TargetTracking},
+    protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
+    queue::{QueuePlant, QueueSettings},
     run as run_loop,
 };
-use quorate_config::{Completion, PolicyFile};
+use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_dev::plant::ProcessPlant;
 use quorate_documents::{
     genesis::Genesis,
@@ -33,8 +33,8 @@ use quorate_documents::{
     policy::{Target, TargetKind},
     rules::Rules,
 };
-use quorate_plan::{Decision, PolicyReport};
-use quorate_runtime::{config_file::parse_span, lifecycle::asked_to_end};
+use quorate_plan::{PolicyDecision, PolicyReport};
+use quorate_runtime::{config_file::parse_span, lifecycle::wait_for_shutdown_request};
 use quorate_types::{Digest, Millis, TargetId};
 
 const EXAMPLES: &str = "\
@@ -53,16 +53,16 @@ const QUEUE: &str = "queue";
 
 /// The metric export intervals that `--compare` tries, in seconds. These are the defaults of common SDKs and
 /// scrapers.
-const EXPORTS_S: [u64; 3] = [10, 30, 60];
+const EXPORT_INTERVALS_S: [u64; 3] = [10, 30, 60];
 
 /// The largest size tried in the search for a static pool without violations. It may exceed the target's
 /// `max`.
-const MOST_STATIC_WORKERS: u32 = 10_000;
+const MAX_STATIC_WORKERS: u32 = 10_000;
 
 /// Test a policy against a simulated system on virtual time
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct BacktestArgs {
     /// The policy file
     #[arg(long, value_name = "FILE")]
     policy: PathBuf,
@@ -73,13 +73,13 @@ pub struct Arguments {
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: u16,
     /// Virtual time per simulation step; must divide the window length evenly
-    #[arg(long, value_name = "SPAN", default_value = "1s", value_parser = span)]
+    #[arg(long, value_name = "SPAN", default_value = "1s", value_parser = parse_duration)]
     step: Millis,
     /// Maximum duration of the run, in virtual time
-    #[arg(long = "max-time", alias = "at-most", value_name = "SPAN", default_value = "24h", value_parser = span)]
+    #[arg(long = "max-time", alias = "at-most", value_name = "SPAN", default_value = "24h", value_parser = parse_duration)]
     at_most: Millis,
     /// Timeout for each response from the plant
-    #[arg(long = "timeout", alias = "time-out", value_name = "SPAN", default_value = "10s", value_parser = span)]
+    #[arg(long = "timeout", alias = "time-out", value_name = "SPAN", default_value = "10s", value_parser = parse_duration)]
     time_out: Millis,
     #[command(flatten)]
     queue: QueueFlags,
@@ -95,19 +95,19 @@ struct QueueFlags {
     arrivals: Option<PathBuf>,
     /// Job duration: a fixed number of milliseconds, or COLUMN=MS for milliseconds per unit of that column;
     /// repeated values are added
-    #[arg(long, value_name = "[COLUMN=]MS", value_parser = job_time)]
+    #[arg(long, value_name = "[COLUMN=]MS", value_parser = parse_job_time)]
     job_time: Vec<JobTime>,
     /// Time that a worker takes to start
-    #[arg(long = "startup-time", alias = "start-up", value_name = "SPAN", default_value = "60s", value_parser = span)]
+    #[arg(long = "startup-time", alias = "start-up", value_name = "SPAN", default_value = "60s", value_parser = parse_duration)]
     start_up: Millis,
     /// Maximum time that a job may wait; a longer wait is a violation
-    #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = span)]
+    #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = parse_duration)]
     wait_bound: Millis,
     /// The target that represents the worker pool; optional if the policy file has only one pool
     #[arg(long, value_name = "NAME", value_parser = target)]
     target: Option<TargetId>,
     /// Interval between the queue's metric exports [default: every step]
-    #[arg(long, value_name = "SPAN", value_parser = span)]
+    #[arg(long, value_name = "SPAN", value_parser = parse_duration)]
     export_every: Option<Millis>,
     /// Compare, on the same arrivals: the policy with metrics every 10, 30 and 60 s, static pools, target
     /// tracking, and a schedule with perfect foresight
@@ -125,13 +125,13 @@ struct JobTime {
     micros: u64,
 }
 
-fn span(text: &str) -> Result<Millis, String> {
+fn parse_duration(text: &str) -> Result<Millis, String> {
     let form = || "expected a duration with a unit, such as 500ms, 10s, 15m or 1h".to_owned();
     parse_span(text).filter(|span| *span > Millis::ZERO).ok_or_else(form)
 }
 
 /// Parses a job time such as `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.
-fn job_time(text: &str) -> Result<JobTime, String> {
+fn parse_job_time(text: &str) -> Result<JobTime, String> {
     let (column, number) = text.rsplit_once('=').map_or((None, text), |(name, number)| (Some(name), number));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
@@ -147,9 +147,9 @@ fn job_time(text: &str) -> Result<JobTime, String> {
 ///
 /// # Errors
 /// Returns a [`Failure`] if a file is invalid, the settings are inconsistent, or the plant fails.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let genesis = read_genesis(&arguments.policy, output)?;
-    let settings = Settings {
+    let settings = BacktestSettings {
         replicas: usize::from(arguments.replicas),
         step: arguments.step,
         at_most: arguments.at_most,
@@ -166,81 +166,81 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     })?;
     let stopper = plant.stopper();
     std::thread::spawn(move || {
-        wait_for(async {
-            asked_to_end().await;
+        run_async(async {
+            wait_for_shutdown_request().await;
             stopper.stop();
             // The main thread reports how far the loop got and then exits the process.
             std::future::pending::<Result<(), Failure>>().await
         })
     });
-    let followed = follow(&genesis, settings, &mut plant, output)?;
-    end(&followed, output)
+    let followed = run_and_print_plans(&genesis, settings, &mut plant, output)?;
+    report_outcome(&followed, output)
 }
 
 /// The result of running the control loop.
-struct Followed {
-    finished: Finished,
+struct BacktestOutcome {
+    finished: BacktestResult,
     /// The policies that made no plan.
-    idle: Vec<Idle>,
+    idle: Vec<IdlePolicy>,
 }
 
 /// A policy that made no plan.
 #[derive(Debug, Serialize)]
-struct Idle {
+struct IdlePolicy {
     policy: String,
     /// The policy's last action or attempted action, or the reason that it did not fire.
     why: String,
 }
 
 /// Runs the control loop and prints each plan when it is logged.
-fn follow(
+fn run_and_print_plans(
     genesis: &Genesis,
-    settings: Settings,
-    plant: &mut impl quorate_backtest::Plant,
-    output: Output,
-) -> Result<Followed, Failure> {
-    let mut told = Ok(());
-    let mut decisions: BTreeMap<String, Decision> = BTreeMap::new();
+    settings: BacktestSettings,
+    plant: &mut impl quorate_backtest::BacktestPlant,
+    output: CliOutput,
+) -> Result<BacktestOutcome, Failure> {
+    let mut reported = Ok(());
+    let mut decisions: BTreeMap<String, PolicyDecision> = BTreeMap::new();
     let mut planned: BTreeSet<String> = BTreeSet::new();
-    let mut watch = |event: Event<'_>| match event {
-        Event::Logged(after, plan) if told.is_ok() => {
-            told = output.event(&PlanLine::of(after, plan)).map_err(Failure::from);
+    let mut watch = |event: BacktestEvent<'_>| match event {
+        BacktestEvent::Logged(after, plan) if reported.is_ok() => {
+            reported = output.event(&PlanLine::of(after, plan)).map_err(Failure::from);
         }
-        Event::Decided(_, decided) => {
+        BacktestEvent::Decided(_, decided) => {
             for PolicyReport { policy, decision } in &decided.report.policies {
-                if matches!(decision, Decision::Fired { .. } | Decision::TookBack { .. }) {
+                if matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. }) {
                     planned.insert(policy.clone());
                 }
                 // Keep the last action or attempt, which is more informative than a later quiet decision.
-                let is_quiet = |decision: &Decision| matches!(decision, Decision::Quiet { .. });
+                let is_quiet = |decision: &PolicyDecision| matches!(decision, PolicyDecision::Quiet { .. });
                 if !is_quiet(decision) || decisions.get(policy).is_none_or(is_quiet) {
                     decisions.insert(policy.clone(), decision.clone());
                 }
             }
         }
-        Event::Logged(..) | Event::Answered(..) => {}
+        BacktestEvent::Logged(..) | BacktestEvent::Answered(..) => {}
     };
     let finished = run_loop(genesis, settings, plant, &mut watch).map_err(Failure::configuration)?;
-    told?;
+    reported?;
     let idle = decisions.into_iter().filter(|(policy, _)| !planned.contains(policy));
-    let idle = idle.map(|(policy, decision)| Idle { policy, why: decision.to_string() }).collect();
-    Ok(Followed { finished, idle })
+    let idle = idle.map(|(policy, decision)| IdlePolicy { policy, why: decision.to_string() }).collect();
+    Ok(BacktestOutcome { finished, idle })
 }
 
-fn end(followed: &Followed, output: Output) -> Result<ExitCode, Failure> {
+fn report_outcome(followed: &BacktestOutcome, output: CliOutput) -> Result<ExitCode, Failure> {
     output.event(&EndLine::of(followed))?;
     match &followed.finished.ended {
-        Ended::Done | Ended::TimeOver => Ok(ExitCode::Done),
-        Ended::Failed(failure) => Err(Failure::failed(failure.clone())),
+        BacktestEndReason::Done | BacktestEndReason::TimeOver => Ok(ExitCode::Done),
+        BacktestEndReason::Failed(failure) => Err(Failure::failed(failure.clone())),
     }
 }
 
-fn read_genesis(path: &Path, output: Output) -> Result<Genesis, Failure> {
+fn read_genesis(path: &Path, output: CliOutput) -> Result<Genesis, Failure> {
     let file = PolicyFile::read(path).map_err(Failure::configuration)?;
     for note in file.policy_notes() {
-        output.say(note)?;
+        output.human_line(note)?;
     }
-    let completion = Completion {
+    let completion = GenesisDefaults {
         agents: file.targets().map(|target| (target.clone(), agent_key(target).public())).collect(),
         owner: Some(OWNER.to_owned()),
         rules: Rules::NEWEST,
@@ -249,48 +249,48 @@ fn read_genesis(path: &Path, output: Output) -> Result<Genesis, Failure> {
 }
 
 fn run_queue(
-    arguments: &Arguments,
+    arguments: &BacktestArgs,
     genesis: &Genesis,
-    settings: Settings,
-    output: Output,
+    settings: BacktestSettings,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let flags = &arguments.queue;
-    let pool = Pool::of(genesis, flags.target.as_ref())?;
+    let pool = QueuePoolTarget::of(genesis, flags.target.as_ref())?;
     let jobs = read_jobs(flags)?;
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
-    let fresh = Queue::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
+    let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
     let mut plant = fresh.clone().exporting_every(flags.export_every.unwrap_or(Millis::ZERO));
-    let followed = follow(genesis, settings, &mut plant, output)?;
-    let ended = end(&followed, output);
+    let followed = run_and_print_plans(genesis, settings, &mut plant, output)?;
+    let ended = report_outcome(&followed, output);
     if !flags.compare || ended.is_err() {
         return ended;
     }
-    let world = World {
+    let world = BaselineScenario {
         settings: queue,
         target: pool.target.clone(),
         jobs,
         step: arguments.step,
         at_most: arguments.at_most,
     };
-    output.say(Row::HEADING)?;
-    output.event(&Row::of("quorate".to_owned(), Ok(measured(&plant, &followed.finished))))?;
-    for seconds in EXPORTS_S {
+    output.human_line(ComparisonRow::HEADING)?;
+    output.event(&ComparisonRow::of("quorate".to_owned(), Ok(measured(&plant, &followed.finished))))?;
+    for seconds in EXPORT_INTERVALS_S {
         let rule = format!("quorate, metrics every {seconds} s");
         progress(&rule);
         let mut plant = fresh.clone().exporting_every(Millis::from_secs(seconds));
         let finished =
             run_loop(genesis, settings, &mut plant, &mut |_| {}).map_err(Failure::configuration)?;
-        output.event(&Row::of(rule, Ok(measured(&plant, &finished))))?;
+        output.event(&ComparisonRow::of(rule, Ok(measured(&plant, &finished))))?;
     }
     compare(&world, &pool, &flags.tracking_target, output)?;
     ended
 }
 
-fn measured(queue: &Queue, finished: &Finished) -> Measured {
-    Measured {
+fn measured(queue: &QueuePlant, finished: &BacktestResult) -> BaselineResult {
+    BaselineResult {
         account: queue.account(),
         totals: *queue.totals(),
-        is_done: finished.ended == Ended::Done,
+        is_done: finished.ended == BacktestEndReason::Done,
         ended_ms: finished.after.as_millis(),
     }
 }
@@ -298,14 +298,19 @@ fn measured(queue: &Queue, finished: &Finished) -> Measured {
 /// Prints the current step if the output is a terminal, because a comparison takes minutes.
 fn progress(rule: &str) {
     if terminal_width().is_some() {
-        complain(format_args!("... {rule}"));
+        print_error(format_args!("... {rule}"));
     }
 }
 
 /// Prints the baseline rows of the comparison: target tracking, static pools, perfect foresight, and job time
 /// without idle time.
-fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result<(), Failure> {
-    let tell = |rule: String, measured| output.event(&Row::of(rule, measured));
+fn compare(
+    world: &BaselineScenario,
+    pool: &QueuePoolTarget,
+    targets: &[u8],
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let tell = |rule: String, measured| output.event(&ComparisonRow::of(rule, measured));
     for percent in targets {
         let mut rule = TargetTracking::new(u64::from(*percent), pool.initial, (pool.min, pool.max));
         let measured = world.measure(pool.initial, &mut rule);
@@ -314,7 +319,7 @@ fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result
     let mean = world.mean_workers();
     tell(format!("static, the mean: {mean}"), Ok(world.fixed(mean)))?;
     progress("the smallest static pool without violations");
-    let smallest = world.smallest(MOST_STATIC_WORKERS);
+    let smallest = world.smallest(MAX_STATIC_WORKERS);
     let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
     let serves = smallest.map(|(_, measured)| measured).ok_or("no static pool size avoids violations");
     tell(format!("static, the smallest that serves: {workers}"), serves)?;
@@ -324,7 +329,7 @@ fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result
         "foresight".to_owned(),
         world.foresight(most).ok_or("the search found no schedule without a violation"),
     )?;
-    output.event(&Row {
+    output.event(&ComparisonRow {
         rule: "the work alone".to_owned(),
         violation_minutes: None,
         worker_hours: hours(world.work_ms()),
@@ -335,14 +340,14 @@ fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result
 }
 
 /// The pool target that represents the queue's workers.
-struct Pool {
+struct QueuePoolTarget {
     target: TargetId,
     initial: u32,
     min: u32,
     max: u32,
 }
 
-impl Pool {
+impl QueuePoolTarget {
     fn of(genesis: &Genesis, named: Option<&TargetId>) -> Result<Self, Failure> {
         let pool = |target: &Target| match target.kind {
             TargetKind::Pool { initial, min, max, .. } => {
@@ -370,14 +375,14 @@ impl Pool {
     }
 }
 
-fn read_jobs(flags: &QueueFlags) -> Result<Arc<[Job]>, Failure> {
+fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
     let Some(path) = &flags.arrivals else {
         return Err(Failure::usage(anyhow::anyhow!("--plant queue needs --arrivals FILE")));
     };
     if flags.job_time.is_empty() {
         return Err(Failure::usage(anyhow::anyhow!("--plant queue needs --job-time: how long a job takes")));
     }
-    let mut work = Work::default();
+    let mut work = JobDurationModel::default();
     for time in &flags.job_time {
         match &time.column {
             Some(column) => work.per.push((column.clone(), time.micros)),
@@ -428,21 +433,21 @@ struct EndLine<'a> {
     after_ms: u64,
     plans: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    account: Option<Account>,
-    desired: &'a [Desired],
+    account: Option<CostAndViolations>,
+    desired: &'a [OrderedTargetState],
     last: Option<&'a PlantAnswer>,
     #[serde(skip_serializing_if = "<[Idle]>::is_empty")]
-    without_a_plan: &'a [Idle],
+    without_a_plan: &'a [IdlePolicy],
     digest: Digest,
 }
 
 impl<'a> EndLine<'a> {
-    fn of(followed: &'a Followed) -> Self {
-        let Followed { finished, idle } = followed;
+    fn of(followed: &'a BacktestOutcome) -> Self {
+        let BacktestOutcome { finished, idle } = followed;
         let (ended, why) = match &finished.ended {
-            Ended::Done => ("done", None),
-            Ended::TimeOver => ("time_over", None),
-            Ended::Failed(failure) => ("failed", Some(failure.to_string())),
+            BacktestEndReason::Done => ("done", None),
+            BacktestEndReason::TimeOver => ("time_over", None),
+            BacktestEndReason::Failed(failure) => ("failed", Some(failure.to_string())),
         };
         Self {
             ended,
@@ -476,7 +481,7 @@ impl fmt::Display for EndLine<'_> {
         for sample in self.last.iter().flat_map(|answer| &answer.samples) {
             write!(f, "\n  {} = {}", sample.name, sample.value)?;
         }
-        for Idle { policy, why } in self.without_a_plan {
+        for IdlePolicy { policy, why } in self.without_a_plan {
             write!(f, "\n  policy {policy} made no plan; {why}")?;
         }
         write!(f, "\n  digest {}", self.digest)
@@ -486,7 +491,7 @@ impl fmt::Display for EndLine<'_> {
 /// One row of the comparison table.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "row")]
-struct Row {
+struct ComparisonRow {
     rule: String,
     violation_minutes: Option<u64>,
     worker_hours: f64,
@@ -496,14 +501,14 @@ struct Row {
     why: Option<&'static str>,
 }
 
-impl Row {
+impl ComparisonRow {
     const HEADING: &'static str =
         "rule                                 violation minutes   worker-hours   longest wait s";
 
-    fn of(rule: String, measured: Result<Measured, &'static str>) -> Self {
+    fn of(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {
         let unfinished = "jobs remained at the time limit; increase --max-time";
         let why = match measured {
-            Ok(Measured { is_done, .. }) => (!is_done).then_some(unfinished),
+            Ok(BaselineResult { is_done, .. }) => (!is_done).then_some(unfinished),
             Err(why) => Some(why),
         };
         let measured = measured.ok();
@@ -517,7 +522,7 @@ impl Row {
     }
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for ComparisonRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
         let (minutes, wait) = (number(self.violation_minutes), number(self.longest_wait_s));

@@ -9,13 +9,13 @@ use serde::Serialize;
 use crate::{
     ExitCode, Failure,
     common::protocol,
-    output::{Format, Output},
+    output::{CliOutput, OutputFormat},
 };
 use quorate_bench::{
-    Quantiles, TemporaryFolder, consensus, cycle, detectors, edges, evidence, fleet, footprint, history,
-    ingest, lineage, paced,
+    BenchTempDir, Quantiles, circuit_breaker, consensus, cycle, detectors, evidence, fixed_rate, fleet,
+    footprint, history, ingest, lineage,
 };
-use quorate_runtime::lifecycle::asked_to_end;
+use quorate_runtime::lifecycle::wait_for_shutdown_request;
 use quorate_types::Protocol;
 
 const EXAMPLES: &str = "\
@@ -32,13 +32,13 @@ Other load affects the results. Use a release build on an idle machine.";
 /// Run benchmarks on this machine
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct BenchArgs {
     #[command(subcommand)]
-    what: What,
+    what: BenchSubcommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum BenchSubcommand {
     Consensus(ConsensusArguments),
     Ingest(IngestArguments),
     Lineage(LineageArguments),
@@ -58,7 +58,7 @@ enum What {
     Evidence,
     /// Run one replica process for `bench consensus`
     #[command(hide = true)]
-    Replica(ReplicaArguments),
+    Replica(BenchReplicaArgs),
     /// Run the ingest endpoint for `bench ingest`
     #[command(hide = true)]
     Door,
@@ -72,7 +72,7 @@ struct ConsensusArguments {
     #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: u16,
     /// The consensus protocol
-    #[arg(long, value_name = "NAME", value_parser = protocol::by_name(), default_value = Protocol::default().name())]
+    #[arg(long, value_name = "NAME", value_parser = protocol::name_parser(), default_value = Protocol::default().name())]
     protocol: Protocol,
     /// Number of commands that the client keeps in flight; each value is measured separately
     #[arg(
@@ -162,7 +162,7 @@ struct FootprintArguments {
 struct FleetArguments {
     /// The scenarios (table rows) to run; each takes about a minute [default: all]
     #[arg(long, value_name = "ROW,..", value_delimiter = ',')]
-    rows: Vec<fleet::Row>,
+    rows: Vec<fleet::FleetScenario>,
     /// Number of targets, which also determines the number of series and plans
     #[arg(long, value_name = "COUNT", default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(5..=5_000))]
     targets: u16,
@@ -211,12 +211,12 @@ struct ClusterArguments {
 }
 
 #[derive(Debug, clap::Args)]
-struct ReplicaArguments {
+struct BenchReplicaArgs {
     #[arg(long)]
     place: u16,
     #[arg(long)]
     replicas: u16,
-    #[arg(long, value_parser = protocol::by_name())]
+    #[arg(long, value_parser = protocol::name_parser())]
     protocol: Protocol,
     #[arg(long)]
     journal: PathBuf,
@@ -226,52 +226,54 @@ struct ReplicaArguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the benchmark cannot run.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
-        What::Consensus(arguments) => measure_consensus(arguments, output).await,
-        What::Ingest(arguments) => measure_ingest(&arguments, output).await,
-        What::Lineage(LineageArguments { seconds, rate }) => {
-            output.say(format_args!("sending events for {seconds} s, then waiting until all are counted"))?;
+        BenchSubcommand::Consensus(arguments) => measure_consensus(arguments, output).await,
+        BenchSubcommand::Ingest(arguments) => measure_ingest(&arguments, output).await,
+        BenchSubcommand::Lineage(LineageArguments { seconds, rate }) => {
+            output.human_line(format_args!(
+                "sending events for {seconds} s, then waiting until all are counted"
+            ))?;
             let figures = lineage::measure(Duration::from_secs(seconds.into()), rate).await;
             output.event(&figures.map_err(Failure::failed)?)?;
             Ok(ExitCode::Done)
         }
-        What::Cycle(arguments) => measure_cycles(arguments, output).await,
-        What::Idle(arguments) => measure_footprint(arguments, false, output).await,
-        What::Memory(arguments) => measure_footprint(arguments, true, output).await,
-        What::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await,
-        What::History(arguments) => Box::pin(measure_history(arguments, output)).await,
-        What::Detectors => measure_detectors(output),
-        What::Evidence => {
+        BenchSubcommand::Cycle(arguments) => measure_cycles(arguments, output).await,
+        BenchSubcommand::Idle(arguments) => measure_footprint(arguments, false, output).await,
+        BenchSubcommand::Memory(arguments) => measure_footprint(arguments, true, output).await,
+        BenchSubcommand::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await,
+        BenchSubcommand::History(arguments) => Box::pin(measure_history(arguments, output)).await,
+        BenchSubcommand::Detectors => measure_detectors(output),
+        BenchSubcommand::Evidence => {
             output.event(&evidence::measure())?;
             Ok(ExitCode::Done)
         }
-        What::Edges => {
-            output.event(&edges::measure())?;
+        BenchSubcommand::Edges => {
+            output.event(&circuit_breaker::measure())?;
             Ok(ExitCode::Done)
         }
-        What::Replica(ReplicaArguments { place, replicas, protocol, journal }) => {
-            let driver = Output::new(Format::Jsonl);
-            let seat = consensus::Seat { place, replicas, protocol, journal };
-            consensus::run(seat, |said| driver.record(said)).await.map_err(Failure::failed)?;
+        BenchSubcommand::Replica(BenchReplicaArgs { place, replicas, protocol, journal }) => {
+            let driver = CliOutput::new(OutputFormat::Jsonl);
+            let seat = consensus::BenchReplicaConfig { place, replicas, protocol, journal };
+            consensus::run(seat, |text| driver.record(text)).await.map_err(Failure::failed)?;
             Ok(ExitCode::Done)
         }
-        What::Door => {
-            let driver = Output::new(Format::Jsonl);
-            ingest::serve_door(|address| driver.record(address)).await.map_err(Failure::failed)?;
+        BenchSubcommand::Door => {
+            let driver = CliOutput::new(OutputFormat::Jsonl);
+            ingest::serve_endpoint(|address| driver.record(address)).await.map_err(Failure::failed)?;
             Ok(ExitCode::Done)
         }
     }
 }
 
-fn measure_detectors(output: Output) -> Result<ExitCode, Failure> {
+fn measure_detectors(output: CliOutput) -> Result<ExitCode, Failure> {
     for kind in quorate_analyze::series::clean::CleanSeries::ALL {
         output.event(&detectors::measure(kind))?;
     }
     Ok(ExitCode::Done)
 }
 
-async fn measure_consensus(arguments: ConsensusArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn measure_consensus(arguments: ConsensusArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let ConsensusArguments { replicas, protocol, outstanding, seconds, command_bytes, one_down, dir } =
         arguments;
     if one_down && replicas < 4 {
@@ -279,18 +281,18 @@ async fn measure_consensus(arguments: ConsensusArguments, output: Output) -> Res
             "{replicas} replicas cannot tolerate a failure: use --replicas 4 or more"
         )));
     }
-    output.say(format_args!(
+    output.human_line(format_args!(
         "{replicas} replicas running {} on loopback, with TLS and journals in {}; distinct commands of \
          {command_bytes} bytes",
         protocol.name(),
         dir.display()
     ))?;
-    output.say(
+    output.human_line(
         "in flight  commands/s   blocks/s  commands/block   p50 ms   p99 ms  cores  flushes/block  \
          peak MB       wire overhead",
     )?;
     for outstanding in outstanding {
-        let setting = consensus::Setting {
+        let setting = consensus::ConsensusBenchConfig {
             replicas,
             protocol,
             outstanding: outstanding.into(),
@@ -300,16 +302,16 @@ async fn measure_consensus(arguments: ConsensusArguments, output: Output) -> Res
             folder: dir.clone(),
         };
         let figures = consensus::measure(&setting).await.map_err(Failure::failed)?;
-        output.event(&Row(figures))?;
+        output.event(&ConsensusBenchRow(figures))?;
     }
     Ok(ExitCode::Done)
 }
 
 #[derive(Serialize)]
 #[serde(transparent)]
-struct Row(consensus::Figures);
+struct ConsensusBenchRow(consensus::ConsensusBenchResults);
 
-impl fmt::Display for Row {
+impl fmt::Display for ConsensusBenchRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(figures) = self;
         let millis = |micros: u32| f64::from(micros) / 1e3;
@@ -330,29 +332,30 @@ impl fmt::Display for Row {
     }
 }
 
-async fn measure_ingest(arguments: &IngestArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let measure = Duration::from_secs(arguments.seconds.into());
-    output.say(format_args!(
+    output.human_line(format_args!(
         "{} points per request, {} series, half of them gauges and half cumulative sums",
         ingest::POINTS_PER_REQUEST,
         ingest::SERIES
     ))?;
-    let alone = ingest::measure_alone(measure).map_err(Failure::failed)?;
+    let alone = ingest::measure_decoding(measure).map_err(Failure::failed)?;
     output.event(&alone)?;
-    let door = ingest::measure_door(measure, arguments.connections.into()).await.map_err(Failure::failed)?;
-    output.event(&door)?;
+    let endpoint =
+        ingest::measure_endpoint(measure, arguments.connections.into()).await.map_err(Failure::failed)?;
+    output.event(&endpoint)?;
     for rate in &arguments.rates {
-        let paced = paced::measure_paced(measure, *rate, arguments.rate_points.into()).await;
+        let paced = fixed_rate::measure_fixed_rate(measure, *rate, arguments.rate_points.into()).await;
         output.event(&paced.map_err(Failure::failed)?)?;
     }
     Ok(ExitCode::Done)
 }
 
-async fn measure_cycles(arguments: CycleArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn measure_cycles(arguments: CycleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
-    let folder = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
-    let setting = cycle::CycleSetting {
-        folder: folder.path().to_owned(),
+    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
+    let setting = cycle::CycleBenchConfig {
+        folder: directory.path().to_owned(),
         replicas,
         base_port,
         otlp_port,
@@ -367,7 +370,7 @@ async fn measure_cycles(arguments: CycleArguments, output: Output) -> Result<Exi
 
 #[derive(Serialize)]
 #[serde(transparent)]
-struct CycleReport(cycle::CycleFigures);
+struct CycleReport(cycle::CycleBenchResults);
 
 impl fmt::Display for CycleReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -389,22 +392,22 @@ impl fmt::Display for CycleReport {
     }
 }
 
-async fn measure_fleet(arguments: FleetArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let FleetArguments {
         rows,
         targets,
         windows,
         cluster: ClusterArguments { replicas, base_port, otlp_port, dir },
     } = arguments;
-    let folder = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
+    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
     let (interrupt, interrupted) = tokio::sync::watch::channel(false);
     tokio::spawn(async move {
-        asked_to_end().await;
+        wait_for_shutdown_request().await;
         interrupt.send_replace(true);
     });
     let rows = if rows.is_empty() { clap::ValueEnum::value_variants().to_vec() } else { rows };
-    let setting = fleet::FleetSetting {
-        folder: folder.path().to_owned(),
+    let setting = fleet::FleetBenchConfig {
+        folder: directory.path().to_owned(),
         replicas,
         base_port,
         otlp_port,
@@ -413,12 +416,12 @@ async fn measure_fleet(arguments: FleetArguments, output: Output) -> Result<Exit
         rows,
         interrupted,
     };
-    output.say(format_args!(
+    output.human_line(format_args!(
         "{replicas} replicas with default timing, a relay and Postgres; each row takes about a minute"
     ))?;
     // Defer output errors until the clusters have shut down cleanly.
     let mut shown = Ok(());
-    let show = |figures: &fleet::Figures| {
+    let show = |figures: &fleet::FleetBenchResults| {
         if shown.is_ok() {
             shown = output.event(figures);
         }
@@ -428,10 +431,10 @@ async fn measure_fleet(arguments: FleetArguments, output: Output) -> Result<Exit
     Ok(ExitCode::Done)
 }
 
-async fn measure_history(arguments: HistoryArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let HistoryArguments { targets, plans, no_database, base_port, dir } = arguments;
-    let directory = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
-    let setting = history::HistorySetting {
+    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
+    let setting = history::HistoryBenchConfig {
         directory: directory.path().to_owned(),
         base_port,
         targets: targets.into(),
@@ -439,14 +442,14 @@ async fn measure_history(arguments: HistoryArguments, output: Output) -> Result<
         has_database: !no_database,
     };
     let mut shown = Ok(());
-    let show = |figures: history::HistoryFigures| {
+    let show = |figures: history::HistoryBenchResults| {
         if shown.is_ok() {
             shown = output.event(&figures);
         }
     };
     tokio::select! {
         measured = history::measure(&setting, show) => measured.map_err(Failure::failed)?,
-        () = asked_to_end() => return Err(Failure::failed(anyhow::anyhow!("the benchmark was interrupted"))),
+        () = wait_for_shutdown_request() => return Err(Failure::failed(anyhow::anyhow!("the benchmark was interrupted"))),
     }
     shown?;
     Ok(ExitCode::Done)
@@ -455,19 +458,19 @@ async fn measure_history(arguments: HistoryArguments, output: Output) -> Result<
 async fn measure_footprint(
     arguments: FootprintArguments,
     telemetry: bool,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
-    let folder = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
-    let setting = footprint::FootprintSetting {
-        folder: folder.path().to_owned(),
+    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
+    let setting = footprint::FootprintBenchConfig {
+        folder: directory.path().to_owned(),
         replicas,
         base_port,
         otlp_port,
         measure: Duration::from_secs(arguments.seconds.into()),
         telemetry,
     };
-    output.say("process                     % of a core  resident MB  peak MB")?;
+    output.human_line("process                     % of a core  resident MB  peak MB")?;
     let footprints = footprint::measure_footprint(&setting).await.map_err(Failure::failed)?;
     for footprint in footprints {
         output.event(&FootprintRow(footprint))?;

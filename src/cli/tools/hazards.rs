@@ -16,9 +16,9 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    output::{Output, STREAM},
+    output::{CliOutput, STDIO_PATH},
 };
-use quorate_lineage::{Confidence, Event, Examined, Flaw, Flaws};
+use quorate_lineage::{Confidence, Flaw, Flaws, LineageEvent, RecordingAnalysis};
 use quorate_runtime::text_file;
 
 const EXAMPLES: &str = "\
@@ -36,13 +36,13 @@ which operations conflict.";
 const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The input flaws that exclude events, runs or pairs of runs from the analysis, and so may hide a hazard.
-const HIDE_HAZARDS: [Flaw; 5] =
+const HAZARD_HIDING_FLAWS: [Flaw; 5] =
     [Flaw::BadEvent, Flaw::EndBeforeStart, Flaw::ClockOff, Flaw::ReusedRunId, Flaw::TooManyAtOnce];
 
 /// Find races and deadlocks between workflows in recorded OpenLineage events
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct HazardsArgs {
     /// Event files, directories (searched recursively), or - for standard input. Files contain JSON lines or
     /// JSON documents, optionally gzipped.
     #[arg(long = "in", value_name = "FILE", required = true, num_args = 1..)]
@@ -59,10 +59,10 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if a file cannot be read or the input contains no event.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let mut recording = Recording::default();
+pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let mut recording = LineageRecording::default();
     arguments.inputs.iter().try_for_each(|input| recording.read_all(input)).map_err(Failure::failed)?;
-    let Recording { events, skipped, .. } = recording;
+    let LineageRecording { events, skipped, .. } = recording;
     if events.is_empty() {
         let why = skipped.iter().next().map(|first| format!(" ({})", first.example)).unwrap_or_default();
         let failure = Failure::failed(anyhow!("the input contains no OpenLineage run event{why}"));
@@ -70,43 +70,43 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     }
     let (count, least) =
         (events.len(), if arguments.all { Confidence::Possible } else { Confidence::Observed });
-    let Examined { runs, datasets, hazards, flaws } = quorate_lineage::examine(events, least);
+    let RecordingAnalysis { runs, datasets, hazards, flaws } = quorate_lineage::examine(events, least);
     for hazard in &hazards {
         output.event(hazard)?;
-        output.say("")?;
+        output.human_line("")?;
     }
     let flaws: Vec<_> = skipped.iter().chain(flaws.iter()).collect();
     for flawed in &flaws {
-        output.say(flawed)?;
+        output.human_line(flawed)?;
     }
     let found = hazards.len();
     let hint = if arguments.all { "" } else { "; --all also shows possible ones" };
-    output.say(format_args!(
+    output.human_line(format_args!(
         "events: {count}, runs: {runs}, data sets written: {datasets}, hazards: {found}{hint}"
     ))?;
     output.record(&json!({"summary": {"events": count, "runs": runs, "datasets": datasets, "hazards": found, "flaws": flaws}}))?;
-    let is_incomplete = flaws.iter().any(|flawed| HIDE_HAZARDS.contains(&flawed.flaw));
+    let is_incomplete = flaws.iter().any(|flawed| HAZARD_HIDING_FLAWS.contains(&flawed.flaw));
     if arguments.check && is_incomplete {
-        output.say("the check fails, because the input that was left out may hide a hazard")?;
+        output.human_line("the check fails, because the input that was left out may hide a hazard")?;
     }
     Ok(if arguments.check && (found > 0 || is_incomplete) { ExitCode::Degraded } else { ExitCode::Done })
 }
 
 #[derive(serde::Deserialize)]
-struct Page<'a> {
+struct MarquezPage<'a> {
     #[serde(borrow)]
     events: &'a RawValue,
 }
 
 #[derive(Default)]
-struct Recording {
-    events: Vec<Event>,
+struct LineageRecording {
+    events: Vec<LineageEvent>,
     skipped: Flaws,
     /// The directories already visited. Symbolic links can lead to a directory twice or form a cycle.
     directories: BTreeSet<PathBuf>,
 }
 
-impl Recording {
+impl LineageRecording {
     /// Reads a file or a directory. By default OpenLineage's file transport writes a file for each event.
     fn read_all(&mut self, path: &Path) -> anyhow::Result<()> {
         let unreadable = || format!("cannot read {}", path.display());
@@ -130,7 +130,7 @@ impl Recording {
     }
 
     fn read(&mut self, path: &Path) -> io::Result<()> {
-        let mut input: Box<dyn BufRead> = if path == Path::new(STREAM) {
+        let mut input: Box<dyn BufRead> = if path == Path::new(STDIO_PATH) {
             Box::new(io::stdin().lock())
         } else {
             Box::new(BufReader::new(File::open(path)?))
@@ -198,7 +198,7 @@ impl Recording {
         let page = document
             .trim_ascii_start()
             .starts_with(b"{")
-            .then(|| serde_json::from_slice::<Page<'_>>(document).ok());
+            .then(|| serde_json::from_slice::<MarquezPage<'_>>(document).ok());
         let document = page.flatten().map_or(document, |page| page.events.get().as_bytes());
         let events = quorate_lineage::decode(document).inspect_err(|why| skip(why)).unwrap_or_default();
         self.events.extend(events.into_iter().filter_map(|event| event.inspect_err(|why| skip(why)).ok()?));
@@ -207,10 +207,10 @@ impl Recording {
 
 #[cfg(test)]
 mod tests {
-    use super::{Flaw, Recording, fs, json};
+    use super::{Flaw, LineageRecording, fs, json};
 
     #[test]
-    fn exports_are_read_from_subdirectories_and_what_is_skipped_is_counted() {
+    fn exports_are_read_recursively_and_skipped_entries_are_counted() {
         let home = tempfile::tempdir().expect("a directory for the test");
         let (top, below) = (home.path(), home.path().join("2026/03"));
         let event = json!({"eventTime": "2026-03-01T12:00:00Z", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"}});
@@ -225,7 +225,7 @@ mod tests {
         }
         std::os::unix::fs::symlink(top, below.join("circle")).expect("the directory is writable");
         std::os::unix::fs::symlink("nowhere", top.join("broken")).expect("the directory is writable");
-        let mut recording = Recording::default();
+        let mut recording = LineageRecording::default();
         recording.read_all(top).expect("it can be read");
         assert_eq!((recording.events.len(), recording.skipped.count(Flaw::BadEvent)), (5, 1));
     }

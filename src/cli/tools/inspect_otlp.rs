@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use crate::{
     ExitCode, Failure,
-    output::{self, Output},
+    output::{self, CliOutput},
 };
 use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey, SeriesSummary};
 use quorate_ingest::{recording, totals};
@@ -29,7 +29,7 @@ points and requests are reported on standard error with the reason. docs/telemet
 /// Show the series that a replica would ingest from an OTLP recording
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct InspectOtlpArgs {
     /// A compressed recording, or a directory that contains index.jsonl.
     #[arg(value_name = "DIR_OR_FILE")]
     recording: PathBuf,
@@ -42,19 +42,19 @@ pub struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the recording cannot be read or the output cannot be written.
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub fn run(arguments: &InspectOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let requests = recording::read(&arguments.recording).map_err(Failure::failed)?;
     let totals = totals::totals(&requests);
     for ((key, kind), summary) in &totals.series {
-        output.event(&Line::of(key, *kind, summary, totals.rises.get(key), arguments.identity))?;
+        output.event(&InspectedSeries::of(key, *kind, summary, totals.rises.get(key), arguments.identity))?;
     }
     for (n, error) in &totals.refused_requests {
-        output::complain(format_args!("request {n} is refused: {error}"));
+        output::print_error(format_args!("request {n} is refused: {error}"));
     }
     for (reason, points) in &totals.rejected {
-        output::complain(format_args!("{points} points were rejected: {reason}"));
+        output::print_error(format_args!("{points} points were rejected: {reason}"));
     }
-    output.say(format_args!(
+    output.human_line(format_args!(
         "{} series, {} points counted, {} requests",
         totals.series.len(),
         totals.accepted,
@@ -64,7 +64,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
 }
 
 #[derive(Debug, Serialize)]
-struct Line<'a> {
+struct InspectedSeries<'a> {
     name: &'a str,
     attributes: BTreeMap<&'a str, serde_json::Value>,
     #[serde(rename = "type")]
@@ -83,7 +83,7 @@ struct Line<'a> {
     resource: Option<BTreeMap<&'a str, serde_json::Value>>,
 }
 
-impl<'a> Line<'a> {
+impl<'a> InspectedSeries<'a> {
     fn of(
         key: &'a SeriesKey,
         kind: MetricKind,
@@ -116,7 +116,7 @@ impl<'a> Line<'a> {
     }
 }
 
-impl fmt::Display for Line<'_> {
+impl fmt::Display for InspectedSeries<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.name)?;
         write_attributes(f, &self.attributes)?;

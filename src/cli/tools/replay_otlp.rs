@@ -9,7 +9,7 @@ use serde::Serialize;
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
 
-use crate::{ClientFlags, ExitCode, Failure, output::Output};
+use crate::{ClientFlags, ExitCode, Failure, output::CliOutput};
 use quorate_ingest::{
     otlp::{decode, map_times},
     recording::{self, RecordedRequest},
@@ -17,15 +17,16 @@ use quorate_ingest::{
 use quorate_monitor::Batch;
 use quorate_runtime::{
     clock::{Stopwatch, wall_clock},
-    http::client::{Bounds, HttpClient, HttpError},
+    http::client::{HttpClient, HttpError, ResponseLimits},
 };
 use quorate_types::Millis;
 
 /// The timeout and size limit for a response. An ingest endpoint's responses are only a few bytes.
-const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
+const REQUEST_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
 /// The maximum number of requests in flight, which matches the concurrency of one engine's processes.
-const IN_FLIGHT: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
 
 /// The number of consecutive unanswered requests after which the endpoint is considered down.
 const GIVE_UP_AFTER: u64 = 20;
@@ -44,27 +45,27 @@ Exit codes: 0 all requests were accepted, 1 none were accepted, 2 usage error, 3
 /// Replay an OTLP recording to a relay or replica as if it were happening now
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct ReplayOtlpArgs {
     /// A compressed recording, or a directory that contains index.jsonl.
     #[arg(value_name = "FILE")]
     recording: PathBuf,
     /// URL of the ingest endpoint; /v1/metrics is added if it has no path.
-    #[arg(long, value_name = "URL", value_parser = door_address)]
+    #[arg(long, value_name = "URL", value_parser = parse_ingest_url)]
     to: String,
     /// Replay speed, as a multiple of the recorded speed.
-    #[arg(long, value_name = "X", default_value = "1", value_parser = Speed::parse)]
-    speed: Speed,
+    #[arg(long, value_name = "X", default_value = "1", value_parser = ReplaySpeedFactor::parse)]
+    speed: ReplaySpeedFactor,
     #[command(flatten)]
     reach: ClientFlags,
 }
 
 /// The replay speed factor, stored in thousandths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Speed {
+struct ReplaySpeedFactor {
     milli: u32,
 }
 
-impl Speed {
+impl ReplaySpeedFactor {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -88,7 +89,7 @@ impl Speed {
     }
 }
 
-pub(crate) fn door_address(text: &str) -> Result<String, String> {
+pub(crate) fn parse_ingest_url(text: &str) -> Result<String, String> {
     let uri: axum::http::Uri = text.parse().map_err(|error| format!("{error}"))?;
     if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none() {
         return Err("expected an address such as http://127.0.0.1:4318".to_owned());
@@ -99,20 +100,20 @@ pub(crate) fn door_address(text: &str) -> Result<String, String> {
 
 /// The mapping from recorded timestamps to replay timestamps.
 #[derive(Clone, Copy, Debug)]
-struct Shift {
+struct TimeShift {
     /// The recorded time at which the first request arrived, in nanoseconds.
     first: u64,
     /// The start time of the replay, in nanoseconds.
-    began: u64,
-    speed: Speed,
+    started: u64,
+    speed: ReplaySpeedFactor,
 }
 
-impl Shift {
+impl TimeShift {
     /// Maps a recorded timestamp to replay time. A result before 1970 is clamped to 1 ns, because zero means
     /// "unknown".
     fn map(self, time: u64) -> u64 {
         let span = self.speed.shorten_nanos(i128::from(time) - i128::from(self.first));
-        u64::try_from((i128::from(self.began) + span).max(1)).unwrap_or(u64::MAX)
+        u64::try_from((i128::from(self.started) + span).max(1)).unwrap_or(u64::MAX)
     }
 }
 
@@ -135,8 +136,8 @@ fn decode_recorded(request: &RecordedRequest) -> Result<Batch, quorate_ingest::b
 ///
 /// # Errors
 /// Returns a [`Failure`] if the recording cannot be read or the endpoint does not respond.
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let Arguments { recording, to, speed, reach } = arguments;
+pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let ReplayOtlpArgs { recording, to, speed, reach } = arguments;
     let client = reach.client(std::slice::from_ref(&to))?;
     let mut requests = recording::read(&recording).map_err(Failure::failed)?;
     requests.retain(RecordedRequest::is_metrics);
@@ -145,18 +146,18 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         let error = anyhow::anyhow!("{} contains no readable metrics request", recording.display());
         return Err(Failure::failed(error));
     };
-    let began = wall_clock().as_millis().saturating_mul(1_000_000);
+    let started = wall_clock().as_millis().saturating_mul(1_000_000);
     let replay = Replay {
         client,
         to,
-        shift: Shift { first, began, speed },
+        shift: TimeShift { first, started, speed },
         clock: Stopwatch::start(),
-        summary: Summary::default(),
+        summary: ReplaySummary::default(),
         unanswered: 0,
     };
     let summary = replay.send_all(requests, output).await?;
     output.event(&summary)?;
-    Ok(match (summary.taken(), summary.requests) {
+    Ok(match (summary.accepted(), summary.requests) {
         (taken, requests) if taken == requests => ExitCode::Done,
         (0, _) => ExitCode::Failed,
         (_, _) => ExitCode::Degraded,
@@ -166,22 +167,26 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
 struct Replay {
     client: HttpClient,
     to: String,
-    shift: Shift,
+    shift: TimeShift,
     clock: Stopwatch,
-    summary: Summary,
+    summary: ReplaySummary,
     unanswered: u64,
 }
 
 /// The outcome of sending one request.
-enum Sent {
+enum ReplayOutcome {
     Answered(u16),
     Unanswered(HttpError),
     Unreadable,
 }
 
 impl Replay {
-    async fn send_all(mut self, requests: Vec<RecordedRequest>, output: Output) -> Result<Summary, Failure> {
-        let places = Arc::new(Semaphore::new(IN_FLIGHT));
+    async fn send_all(
+        mut self,
+        requests: Vec<RecordedRequest>,
+        output: CliOutput,
+    ) -> Result<ReplaySummary, Failure> {
+        let places = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let mut sending = JoinSet::new();
         let (all, last) = (requests.len(), requests.last().map_or(0, |request| request.received_at_ms));
         let mut next_mark = 10;
@@ -198,29 +203,30 @@ impl Replay {
                 sent
             });
             while let Some(sent) = sending.try_join_next() {
-                self.note(sent.map_err(Failure::failed)?)?;
+                self.record_outcome(sent.map_err(Failure::failed)?)?;
             }
             while last > 0 && received_at_ms * 100 / last >= next_mark {
-                let progress = Progress { recorded_s: received_at_ms / 1_000, sent: number + 1, of: all };
+                let progress =
+                    ReplayProgress { recorded_s: received_at_ms / 1_000, sent: number + 1, of: all };
                 output.event(&progress)?;
                 next_mark += 10;
             }
         }
         while let Some(sent) = sending.join_next().await {
-            self.note(sent.map_err(Failure::failed)?)?;
+            self.record_outcome(sent.map_err(Failure::failed)?)?;
         }
         self.summary.seconds = self.clock.elapsed().as_millis() / 1_000;
         Ok(self.summary)
     }
 
-    fn note(&mut self, sent: Sent) -> Result<(), Failure> {
+    fn record_outcome(&mut self, sent: ReplayOutcome) -> Result<(), Failure> {
         self.summary.requests += 1;
         match sent {
-            Sent::Answered(status) => {
+            ReplayOutcome::Answered(status) => {
                 self.unanswered = 0;
                 *self.summary.answers.entry(status).or_default() += 1;
             }
-            Sent::Unanswered(error) => {
+            ReplayOutcome::Unanswered(error) => {
                 self.summary.unanswered += 1;
                 self.unanswered += 1;
                 // Fail fast if the first request gets no response, because the endpoint is probably not
@@ -230,34 +236,34 @@ impl Replay {
                     return Err(Failure::failed(error).next(next));
                 }
             }
-            Sent::Unreadable => self.summary.unreadable += 1,
+            ReplayOutcome::Unreadable => self.summary.unreadable += 1,
         }
         Ok(())
     }
 }
 
-async fn send(client: &HttpClient, to: &str, request: &RecordedRequest, shift: Shift) -> Sent {
+async fn send(client: &HttpClient, to: &str, request: &RecordedRequest, shift: TimeShift) -> ReplayOutcome {
     let content_type = request.content_type.as_deref();
     let encoding = request.content_encoding.as_deref();
     let Ok(body) = map_times(&request.body, content_type, encoding, &|time| shift.map(time)) else {
-        return Sent::Unreadable;
+        return ReplayOutcome::Unreadable;
     };
-    match client.post(to, content_type.unwrap_or_default(), body, BOUNDS).await {
-        Ok(answer) => Sent::Answered(answer.status.as_u16()),
-        Err(error) => Sent::Unanswered(error),
+    match client.post(to, content_type.unwrap_or_default(), body, REQUEST_LIMITS).await {
+        Ok(answer) => ReplayOutcome::Answered(answer.status.as_u16()),
+        Err(error) => ReplayOutcome::Unanswered(error),
     }
 }
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "replay_progress")]
-struct Progress {
+struct ReplayProgress {
     /// The position in the recording, in seconds.
     recorded_s: u64,
     sent: usize,
     of: usize,
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for ReplayProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "replay: {} s of the recording, {} of {} requests", self.recorded_s, self.sent, self.of)
     }
@@ -265,7 +271,7 @@ impl fmt::Display for Progress {
 
 #[derive(Debug, Default, Serialize)]
 #[serde(tag = "event", rename = "replay_done")]
-struct Summary {
+struct ReplaySummary {
     requests: u64,
     /// The number of responses with each HTTP status.
     answers: BTreeMap<u16, u64>,
@@ -276,19 +282,19 @@ struct Summary {
     seconds: u64,
 }
 
-impl Summary {
-    fn taken(&self) -> u64 {
+impl ReplaySummary {
+    fn accepted(&self) -> u64 {
         self.answers.range(200..300).map(|(_, requests)| requests).sum()
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for ReplaySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "replay: done in {} s: {} of {} requests accepted",
             self.seconds,
-            self.taken(),
+            self.accepted(),
             self.requests
         )?;
         for (status, requests) in self.answers.iter().filter(|(status, _)| !(200..300).contains(*status)) {
@@ -305,21 +311,25 @@ impl fmt::Display for Summary {
 
 #[cfg(test)]
 mod tests {
-    use super::{Shift, Speed, door_address, first_arrival};
+    use super::{ReplaySpeedFactor, TimeShift, first_arrival, parse_ingest_url};
     use quorate_ingest::{otlp, recording};
     use std::path::Path;
 
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn times_are_moved_and_squeezed() {
-        let shift = Shift { first: 500 * SECOND, began: 9_000 * SECOND, speed: Speed { milli: 20_000 } };
+    fn timestamps_are_shifted_and_scaled() {
+        let shift = TimeShift {
+            first: 500 * SECOND,
+            started: 9_000 * SECOND,
+            speed: ReplaySpeedFactor { milli: 20_000 },
+        };
         let table = [(500, 9_000_000), (520, 9_001_000), (480, 8_999_000), (501, 9_000_050)];
         for (recorded_s, replayed_ms) in table {
             assert_eq!(shift.map(recorded_s * SECOND), replayed_ms * SECOND / 1_000, "{recorded_s}");
         }
         assert_eq!(
-            Shift { began: 1, ..shift }.map(0),
+            TimeShift { started: 1, ..shift }.map(0),
             1,
             "a timestamp never maps to zero, which means unknown"
         );
@@ -330,7 +340,7 @@ mod tests {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/airflow-incident.otlp.gz");
         let requests = recording::read(&file).expect("the recording is there");
         let first = first_arrival(&requests).expect("it holds samples");
-        let shift = Shift { first, began: 9_000 * SECOND, speed: Speed { milli: 7_300 } };
+        let shift = TimeShift { first, started: 9_000 * SECOND, speed: ReplaySpeedFactor { milli: 7_300 } };
         for request in &requests {
             let body = otlp::map_times(&request.body, request.content_type.as_deref(), None, &|time| {
                 shift.map(time)
@@ -346,17 +356,17 @@ mod tests {
 
     #[test]
     fn addresses_and_speeds_are_checked() {
-        let door = |text| door_address(text).ok();
-        assert_eq!(door("http://127.0.0.1:4318").as_deref(), Some("http://127.0.0.1:4318/v1/metrics"));
-        assert_eq!(door("http://127.0.0.1:4318/").as_deref(), Some("http://127.0.0.1:4318/v1/metrics"));
-        assert_eq!(door("http://[::1]:1/x").as_deref(), Some("http://[::1]:1/x"));
+        let endpoint = |text| parse_ingest_url(text).ok();
+        assert_eq!(endpoint("http://127.0.0.1:4318").as_deref(), Some("http://127.0.0.1:4318/v1/metrics"));
+        assert_eq!(endpoint("http://127.0.0.1:4318/").as_deref(), Some("http://127.0.0.1:4318/v1/metrics"));
+        assert_eq!(endpoint("http://[::1]:1/x").as_deref(), Some("http://[::1]:1/x"));
         for text in ["127.0.0.1:4318", "ftp://localhost", "", "/v1/metrics"] {
-            assert_eq!(door(text), None, "{text:?}");
+            assert_eq!(endpoint(text), None, "{text:?}");
         }
         for (text, milli) in
             [("20", Some(20_000)), ("0.5", Some(500)), ("0", None), ("-1", None), ("x", None), ("NaN", None)]
         {
-            assert_eq!(Speed::parse(text).ok().map(|speed| speed.milli), milli, "{text:?}");
+            assert_eq!(ReplaySpeedFactor::parse(text).ok().map(|speed| speed.milli), milli, "{text:?}");
         }
     }
 }

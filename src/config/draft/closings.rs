@@ -2,7 +2,7 @@
 //! have closed the epoch, and these determine the state from which the next epoch starts (rules CONS-E4 and
 //! FOLD-N8).
 //!
-//! Every entry is verified. Invariant: if a draft produces a [`Recovery`], the previous epoch can commit
+//! Every entry is verified. Invariant: if a draft produces a [`RecoveryPoint`], the previous epoch can commit
 //! nothing more, provided that the replicas that the owners removed are permanently gone.
 
 use std::{collections::BTreeSet, fmt};
@@ -11,22 +11,22 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Deserialize;
 
 use super::DraftError;
-use quorate_consensus::{Checkpoint, Closing};
-use quorate_documents::root::{Recovery, RootReplica, VerifiedRoot};
+use quorate_consensus::{Checkpoint, ClosingStatement};
+use quorate_documents::root::{RecoveryPoint, RootReplica, VerifiedRoot};
 use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex};
 
 /// One replica's signed statement that it has closed the epoch. The replica name and the height are included
 /// for human readers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ClosedText {
+pub(super) struct ClosingEntry {
     replica: String,
     height: Height,
     proof: String,
 }
 
-impl ClosedText {
-    pub(super) fn of(closing: &Closing) -> Self {
+impl ClosingEntry {
+    pub(super) fn of(closing: &ClosingStatement) -> Self {
         let proof = borsh::to_vec(closing).expect("writing to memory does not fail");
         Self {
             replica: closing.vote.voter.to_string(),
@@ -36,22 +36,22 @@ impl ClosedText {
     }
 
     /// Returns whether this entry is from the same epoch as `closing` but from a different replica.
-    pub(super) fn stands_beside(&self, closing: &Closing, epoch: &VerifiedRoot) -> bool {
+    pub(super) fn can_coexist_with(&self, closing: &ClosingStatement, epoch: &VerifiedRoot) -> bool {
         self.replica != closing.vote.voter.to_string() && self.read(epoch).is_ok()
     }
 
-    fn read(&self, before: &VerifiedRoot) -> Result<Closing, DraftError> {
+    fn read(&self, before: &VerifiedRoot) -> Result<ClosingStatement, DraftError> {
         let Self { replica, height: _, proof } = self;
         let epoch = before.committee().epoch();
         let refused = || DraftError::NotClosed { replica: replica.clone(), epoch };
         let bytes = BASE64_STANDARD.decode(proof).map_err(|_| refused())?;
-        let closing: Closing = borsh::from_slice(&bytes).map_err(|_| refused())?;
+        let closing: ClosingStatement = borsh::from_slice(&bytes).map_err(|_| refused())?;
         let closing = closing.verify(before.committee()).map_err(|_| refused())?.into_inner();
         if *self == Self::of(&closing) { Ok(closing) } else { Err(refused()) }
     }
 }
 
-impl fmt::Display for ClosedText {
+impl fmt::Display for ClosingEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, height, proof } = self;
         write!(f, "\n[[closed]]\nreplica = \"{replica}\"\nheight = {height}\nproof = \"{proof}\"\n")
@@ -60,7 +60,7 @@ impl fmt::Display for ClosedText {
 
 /// The reason why the next epoch cannot start from the state of the remaining replicas.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoRecovery {
+pub enum DraftRecoveryError {
     /// Two replicas signed different checkpoints for the same height, although equal logs produce equal
     /// states.
     #[error(
@@ -94,19 +94,20 @@ pub enum NoRecovery {
 /// Returns the state from which the next epoch starts. Returns `None` if no replica has closed the previous
 /// epoch, in which case its quorum ends it normally.
 pub(super) fn recovery(
-    closed: &[ClosedText],
+    closed: &[ClosingEntry],
     before: &VerifiedRoot,
     next: &[RootReplica],
-) -> Result<Option<Recovery>, DraftError> {
-    let closings: Vec<Closing> = closed.iter().map(|text| text.read(before)).collect::<Result<_, _>>()?;
+) -> Result<Option<RecoveryPoint>, DraftError> {
+    let closings: Vec<ClosingStatement> =
+        closed.iter().map(|text| text.read(before)).collect::<Result<_, _>>()?;
     for (place, one) in closings.iter().enumerate() {
-        let contradicts = |other: &&Closing| {
+        let contradicts = |other: &&ClosingStatement| {
             let (one, other) = (one.vote.checkpoint, other.vote.checkpoint);
             one.height == other.height && one != other
         };
         if let Some(other) = closings[..place].iter().find(contradicts) {
             let (one, other, height) = (other.vote.voter, one.vote.voter, one.vote.checkpoint.height);
-            return Err(NoRecovery::Contradiction { one, other, height }.into());
+            return Err(DraftRecoveryError::Contradiction { one, other, height }.into());
         }
     }
     let Some(newest) = closings.iter().map(|closing| closing.vote.checkpoint).max() else { return Ok(None) };
@@ -120,63 +121,63 @@ pub(super) fn recovery(
         .collect();
     if open.len() >= committee.size().quorum() {
         let (replicas, epoch) = (open.join(", "), committee.epoch());
-        return Err(NoRecovery::CouldGoOn { replicas, epoch }.into());
+        return Err(DraftRecoveryError::CouldGoOn { replicas, epoch }.into());
     }
     let mut holders = closings.iter().filter(|closing| closing.vote.checkpoint == newest);
     if !holders.any(|closing| committee.key(closing.vote.voter).is_some_and(stays)) {
-        return Err(NoRecovery::NobodyStays(newest.height).into());
+        return Err(DraftRecoveryError::NobodyStays(newest.height).into());
     }
     let Checkpoint { height, state, .. } = newest;
-    Ok(Some(Recovery { height, state: state.root(), chunks: state.chunks(), bytes: state.bytes() }))
+    Ok(Some(RecoveryPoint { height, state: state.root(), chunks: state.chunks(), bytes: state.bytes() }))
 }
 
 #[cfg(test)]
 mod tests {
     use base64::Engine as _;
 
-    use super::{BASE64_STANDARD, Checkpoint, ClosedText, Closing, recovery};
-    use quorate_consensus::{CheckpointVote, Snapshot, StableCheckpoint};
+    use super::{BASE64_STANDARD, Checkpoint, ClosingEntry, ClosingStatement, recovery};
+    use quorate_consensus::{CheckpointVote, StableCheckpoint, StateSnapshot};
     use quorate_documents::{
         fixtures::{replica_keys, verified_root},
         root::RootReplica,
     };
     use quorate_types::{Digest, Height, ReplicaIndex, View};
 
-    fn closing(place: u16, height: u64, state: &[u8]) -> Closing {
+    fn closing(place: u16, height: u64, state: &[u8]) -> ClosingStatement {
         let checkpoint = Checkpoint {
             height: Height::new(height),
             view: View::new(height),
             block: Digest::of(b"block"),
-            state: Snapshot::of(state).expect("it is small").id(),
+            state: StateSnapshot::of(state).expect("it is small").id(),
         };
         let signed = StableCheckpoint::signed(verified_root().committee(), checkpoint, &replica_keys());
         let (voter, signature) = signed.certificate.signatures[usize::from(place)];
-        Closing { vote: CheckpointVote { checkpoint, voter, signature }, qc: signed.qc }
+        ClosingStatement { vote: CheckpointVote { checkpoint, voter, signature }, qc: signed.qc }
     }
 
     /// Returns the height at which the next epoch starts, or the error message, given the closing statements
     /// and the indexes of the replicas that remain.
-    fn begins(closed: &[Closing], kept: &[usize]) -> Result<Option<u64>, String> {
+    fn recovery_height(closed: &[ClosingStatement], kept: &[usize]) -> Result<Option<u64>, String> {
         let before = verified_root();
         let next: Vec<RootReplica> =
             kept.iter().map(|place| before.root().replicas[*place].clone()).collect();
-        let closed: Vec<_> = closed.iter().map(ClosedText::of).collect();
+        let closed: Vec<_> = closed.iter().map(ClosingEntry::of).collect();
         let recovery = recovery(&closed, &before, &next).map_err(|error| error.to_string())?;
         Ok(recovery.map(|recovery| recovery.height.number()))
     }
 
     #[test]
-    fn the_next_epoch_begins_at_the_newest_state_once_the_one_before_cannot_go_on() {
+    fn the_next_epoch_starts_from_the_newest_state_once_the_previous_one_cannot_commit() {
         let all = [0, 1, 2, 3];
         let [old, new] = [closing(0, 7, b"old"), closing(1, 9, b"new")];
-        assert_eq!(begins(&[], &all), Ok(None), "the quorum ends the epoch normally");
+        assert_eq!(recovery_height(&[], &all), Ok(None), "the quorum ends the epoch normally");
         assert_eq!(
-            begins(&[old.clone(), new.clone()], &all),
+            recovery_height(&[old.clone(), new.clone()], &all),
             Ok(Some(9)),
             "the two other replicas are not a quorum"
         );
         assert_eq!(
-            begins(std::slice::from_ref(&old), &[0]),
+            recovery_height(std::slice::from_ref(&old), &[0]),
             Ok(Some(7)),
             "the owners have removed the other replicas"
         );
@@ -189,30 +190,30 @@ mod tests {
             ),
             (vec![old, new], &[0, 2, 3], "none of the replicas that have the state of height 9"),
         ] {
-            let told = begins(&closed, kept);
-            assert!(told.as_ref().is_err_and(|told| told.contains(why)), "{why}: {told:?}");
+            let reported = recovery_height(&closed, kept);
+            assert!(reported.as_ref().is_err_and(|reported| reported.contains(why)), "{why}: {reported:?}");
         }
     }
 
     #[test]
-    fn what_a_replica_did_not_sign_in_this_epoch_is_refused() {
+    fn an_entry_that_the_replica_did_not_sign_in_this_epoch_is_rejected() {
         let (before, closing) = (verified_root(), closing(0, 7, b"state"));
-        let good = ClosedText::of(&closing);
+        let good = ClosingEntry::of(&closing);
         let vote = CheckpointVote { voter: ReplicaIndex::new(1), ..closing.vote.clone() };
-        let forged = Closing { vote, ..closing.clone() };
+        let forged = ClosingStatement { vote, ..closing.clone() };
         let qc = quorate_consensus::QuorumCertificate { signatures: Vec::new(), ..closing.qc.clone() };
-        let unproven = Closing { qc, ..closing };
+        let unproven = ClosingStatement { qc, ..closing };
         for bad in [
-            ClosedText { height: Height::new(8), ..good.clone() },
-            ClosedText { replica: "r1".to_owned(), ..good.clone() },
-            ClosedText { proof: "?".to_owned(), ..good.clone() },
-            ClosedText { proof: BASE64_STANDARD.encode(b"something"), ..good.clone() },
-            ClosedText::of(&forged),
-            ClosedText::of(&unproven),
+            ClosingEntry { height: Height::new(8), ..good.clone() },
+            ClosingEntry { replica: "r1".to_owned(), ..good.clone() },
+            ClosingEntry { proof: "?".to_owned(), ..good.clone() },
+            ClosingEntry { proof: BASE64_STANDARD.encode(b"something"), ..good.clone() },
+            ClosingEntry::of(&forged),
+            ClosingEntry::of(&unproven),
         ] {
             let refused = recovery(std::slice::from_ref(&bad), &before, &before.root().replicas);
-            let told = refused.expect_err("the entry is invalid").to_string();
-            assert!(told.contains(&format!("the [[closed]] entry of {}", bad.replica)), "{told}");
+            let reported = refused.expect_err("the entry is invalid").to_string();
+            assert!(reported.contains(&format!("the [[closed]] entry of {}", bad.replica)), "{reported}");
         }
         assert!(recovery(&[good], &before, &before.root().replicas[..3]).is_ok());
     }

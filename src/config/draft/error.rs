@@ -2,9 +2,9 @@
 
 use std::io;
 
-use super::{MAX_NAME_BYTES, NoRecovery, Role};
+use super::{DraftRecoveryError, KeyRole, MAX_NAME_BYTES};
 use crate::policy_file::IncompleteTarget;
-use quorate_consensus::limits::LEAST_CHECKPOINT_INTERVAL;
+use quorate_consensus::limits::MIN_CHECKPOINT_INTERVAL;
 use quorate_documents::{root::UnsignedRootError, rules::Rules};
 use quorate_runtime::config_file::ConfigError;
 use quorate_types::{CommitteeSizeError, Epoch, KeyError};
@@ -51,7 +51,7 @@ pub enum DraftError {
         /// The party that the entry belongs to.
         party: String,
         /// The role of the key.
-        role: Role,
+        role: KeyRole,
         /// The name of the entry.
         name: String,
         /// The reason why the key is invalid.
@@ -66,7 +66,7 @@ pub enum DraftError {
         /// The party that the entry belongs to.
         party: String,
         /// The role of the key.
-        role: Role,
+        role: KeyRole,
         /// The name of the entry.
         name: String,
     },
@@ -89,10 +89,10 @@ pub enum DraftError {
     },
     /// The current epoch has lost its quorum, and the next epoch cannot start yet.
     #[error(transparent)]
-    NoRecovery(#[from] NoRecovery),
+    NoRecovery(#[from] DraftRecoveryError),
     /// The checkpoint interval is too small.
     #[error(
-        "checkpoint_interval is {0}, and must be at least {LEAST_CHECKPOINT_INTERVAL}: with a smaller \
+        "checkpoint_interval is {0}, and must be at least {MIN_CHECKPOINT_INTERVAL}: with a smaller \
          interval, a busy cluster never certifies a checkpoint and its journals grow without limit"
     )]
     Interval(u64),

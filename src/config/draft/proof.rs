@@ -1,6 +1,6 @@
 //! Proofs of possession: each key in a draft signs its own entry, unless the root in force already names it.
 
-use super::{DraftError, Key, Role};
+use super::{DraftError, DraftKey, KeyRole};
 use quorate_documents::root::Root;
 use quorate_types::{Digest, PublicKey, Signature, pae};
 
@@ -9,36 +9,36 @@ const PROOF_TYPE: &str = "application/vnd.quorate.draft.v1+text";
 
 /// Returns the bytes that a key signs. Names contain no newlines, so different entries always have different
 /// bytes.
-pub(super) fn statement(party: &str, role: Role, name: &str, key: Digest) -> Vec<u8> {
+pub(super) fn proof_payload(party: &str, role: KeyRole, name: &str, key: Digest) -> Vec<u8> {
     pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}").as_bytes())
 }
 
 /// Returns whether the current root lists this key for the same party and role.
-fn stands_in(in_force: &Root, party: &str, role: Role, key: Digest) -> bool {
+fn is_in_root(in_force: &Root, party: &str, role: KeyRole, key: Digest) -> bool {
     let is_it = |ed25519: &Digest, owner: &str| *ed25519 == key && owner == party;
     match role {
-        Role::Owner => in_force.owners.iter().any(|it| is_it(&it.ed25519, &it.name)),
-        Role::Replica => in_force.replicas.iter().any(|it| is_it(&it.ed25519, &it.owner)),
-        Role::Operator => in_force.operators.iter().any(|it| is_it(&it.ed25519, &it.owner)),
+        KeyRole::Owner => in_force.owners.iter().any(|it| is_it(&it.ed25519, &it.name)),
+        KeyRole::Replica => in_force.replicas.iter().any(|it| is_it(&it.ed25519, &it.owner)),
+        KeyRole::Operator => in_force.operators.iter().any(|it| is_it(&it.ed25519, &it.owner)),
     }
 }
 
 /// Returns the public key of an entry if its proof of possession is valid or the current root already lists
 /// it.
-pub(super) fn proven(
+pub(super) fn verify_entry(
     party: &str,
-    role: Role,
-    entry: &Key,
+    role: KeyRole,
+    entry: &DraftKey,
     in_force: Option<&Root>,
 ) -> Result<PublicKey, DraftError> {
-    let Key { name, key: raw, proof } = entry;
-    let stands = in_force.is_some_and(|root| stands_in(root, party, role, *raw));
+    let DraftKey { name, key: raw, proof } = entry;
+    let stands = in_force.is_some_and(|root| is_in_root(root, party, role, *raw));
     let (party, name) = (party.to_owned(), name.clone());
     let key = match PublicKey::from_bytes(raw.as_bytes()) {
         Ok(key) => key,
         Err(error) => return Err(DraftError::Key { party, role, name, error }),
     };
-    let signed = statement(&party, role, &name, *raw);
+    let signed = proof_payload(&party, role, &name, *raw);
     let is_proven = signature(proof).is_some_and(|proof| key.verify(&signed, &proof).is_ok());
     if is_proven || stands { Ok(key) } else { Err(DraftError::Unproven { party, role, name }) }
 }

@@ -2,9 +2,11 @@
 
 use jiff::{civil::Date, tz::TimeZone};
 
-use super::{Draft, DraftError, Key, Party, Role, closings::recovery, error::missing, proof::proven};
-use crate::founding::shared_address;
-use quorate_consensus::limits::LEAST_CHECKPOINT_INTERVAL;
+use super::{
+    Draft, DraftError, DraftKey, DraftParty, KeyRole, closings::recovery, error::missing, proof::verify_entry,
+};
+use crate::bootstrap::shared_address;
+use quorate_consensus::limits::MIN_CHECKPOINT_INTERVAL;
 use quorate_documents::{
     root::{EpochParameters, Root, RootOperator, RootOwner, RootReplica, UnsignedRootError, VerifiedRoot},
     rules::Rules,
@@ -12,7 +14,7 @@ use quorate_documents::{
 use quorate_types::{CommitteeSize, Digest, Epoch, Protocol, UnixMillis};
 
 /// The owners, replicas and operators of a draft, in the format of a root.
-struct Members {
+struct DraftMembers {
     owners: Vec<RootOwner>,
     replicas: Vec<RootReplica>,
     operators: Vec<RootOperator>,
@@ -35,7 +37,7 @@ impl Draft {
                 "a first root takes window, series_limit and checkpoint_interval from the policy file",
             ));
         }
-        let Members { owners, mut replicas, operators } = self.members(None)?;
+        let DraftMembers { owners, mut replicas, operators } = self.members(None)?;
         replicas.iter_mut().for_each(|replica| replica.address = None);
         let root = Root {
             v: 1,
@@ -46,7 +48,7 @@ impl Draft {
             owners,
             operators,
             genesis: genesis.digest(),
-            not_after: self.until()?,
+            not_after: self.expiry()?,
             prev: Digest::ZERO,
             rules: None,
             protocol: Protocol::default(),
@@ -65,10 +67,10 @@ impl Draft {
     /// Returns [`DraftError`] if the draft is incomplete or invalid.
     pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let (in_force, committee) = (before.root(), before.committee());
-        let Members { owners, replicas, operators } = self.members(Some(in_force))?;
+        let DraftMembers { owners, replicas, operators } = self.members(Some(in_force))?;
         let rules = self.rules.unwrap_or_else(|| Self::default_rules(in_force.rules));
         Rules::numbered(rules).ok_or(DraftError::Rules(rules))?;
-        let replicas = in_places(&in_force.replicas, replicas);
+        let replicas = assign_indexes(&in_force.replicas, replicas);
         let root = Root {
             v: 2,
             cluster: committee.cluster(),
@@ -79,20 +81,20 @@ impl Draft {
             owners,
             operators,
             genesis: in_force.genesis,
-            not_after: self.until()?,
+            not_after: self.expiry()?,
             prev: committee.root(),
             rules: Some(rules),
             protocol: self.protocol.unwrap_or(in_force.protocol),
             standby: self.standby,
             parameters: self.parameters()?,
         };
-        root.check_after(before.before()).map_err(UnsignedRootError::from)?;
+        root.check_after(before.as_predecessor()).map_err(UnsignedRootError::from)?;
         Ok(root)
     }
 
     fn parameters(&self) -> Result<EpochParameters, DraftError> {
         let Self { window, series_limit, checkpoint_interval, .. } = self;
-        if let Some(interval) = checkpoint_interval.filter(|interval| *interval < LEAST_CHECKPOINT_INTERVAL) {
+        if let Some(interval) = checkpoint_interval.filter(|interval| *interval < MIN_CHECKPOINT_INTERVAL) {
             return Err(DraftError::Interval(interval));
         }
         let window = window.as_ref().map(|window| window.0);
@@ -112,15 +114,15 @@ impl Draft {
 
     /// Returns the keys of all parties. Each key needs a valid proof unless the current root lists it in the
     /// same role.
-    fn members(&self, in_force: Option<&Root>) -> Result<Members, DraftError> {
+    fn members(&self, in_force: Option<&Root>) -> Result<DraftMembers, DraftError> {
         let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
-        let proven = |party: &str, role, entry: &Key| proven(party, role, entry, in_force);
-        for Party { name: party, owner, replicas: own, operators: acting } in &self.parties {
+        let proven = |party: &str, role, entry: &DraftKey| verify_entry(party, role, entry, in_force);
+        for DraftParty { name: party, owner, replicas: own, operators: acting } in &self.parties {
             let owner = owner.as_ref().ok_or_else(|| missing(format!("party {party} has no owner key")))?;
-            proven(party, Role::Owner, owner)?;
+            proven(party, KeyRole::Owner, owner)?;
             owners.push(RootOwner { name: party.clone(), ed25519: owner.key });
             for replica in own {
-                let key = proven(party, Role::Replica, replica)?;
+                let key = proven(party, KeyRole::Replica, replica)?;
                 if replica.name.is_empty() {
                     return Err(missing(format!(
                         "a replica of party {party} has no address, because the first root does not \
@@ -135,7 +137,7 @@ impl Draft {
                 });
             }
             for operator in acting {
-                proven(party, Role::Operator, operator)?;
+                proven(party, KeyRole::Operator, operator)?;
                 let (name, ed25519) = (operator.name.clone(), operator.key);
                 operators.push(RootOperator { name, ed25519, owner: party.clone() });
             }
@@ -147,10 +149,10 @@ impl Draft {
         if let Some(address) = shared_address(self.addresses()) {
             return Err(DraftError::SharedAddress(address.to_owned()));
         }
-        Ok(Members { owners, replicas, operators })
+        Ok(DraftMembers { owners, replicas, operators })
     }
 
-    fn until(&self) -> Result<UnixMillis, DraftError> {
+    fn expiry(&self) -> Result<UnixMillis, DraftError> {
         let day = self.expires.parse::<Date>().ok().and_then(|day| day.to_zoned_datetime(TimeZone::UTC).ok());
         let ms = day.and_then(|day| u64::try_from(day.timestamp().as_millisecond()).ok());
         let ms = ms.ok_or_else(|| {
@@ -161,7 +163,7 @@ impl Draft {
 }
 
 /// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.
-fn in_places(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<RootReplica> {
+fn assign_indexes(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<RootReplica> {
     let mut take = |old: &RootReplica| {
         let place = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;
         Some(now.remove(place))

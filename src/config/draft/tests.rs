@@ -1,8 +1,8 @@
 //! Drafts are written, read back and turned into roots.
 
-use super::{Completion, Draft, DraftError, PolicyFile, Role};
+use super::{Draft, DraftError, GenesisDefaults, KeyRole, PolicyFile};
 use quorate_documents::{
-    fixtures::{next_root, owner_keys, seal, verified_root},
+    fixtures::{next_root, owner_keys, signed_envelope, verified_root},
     root::{EpochParameters, ROOT_TYPE, Root, VerifiedRoot},
     rules::Rules,
 };
@@ -15,31 +15,31 @@ fn key(seed: u8) -> SecretKey {
 }
 
 /// Returns a draft of four parties, each with one replica and one operator.
-fn complete() -> Draft {
+fn complete_draft() -> Draft {
     let mut draft = Draft::new(UnixMillis::new(2_113_000_000_000));
     for (party, seed) in ["acme", "bolt", "core", "dyne"].into_iter().zip((10..).step_by(10)) {
         let address = format!("{party}.example:7100");
-        draft.add(party, Role::Replica, &address, &key(seed)).expect("an address");
-        draft.add(party, Role::Operator, &format!("ops@{party}"), &key(seed + 1)).expect("a name");
-        draft.add(party, Role::Owner, "", &key(seed + 2)).expect("a name");
+        draft.add(party, KeyRole::Replica, &address, &key(seed)).expect("an address");
+        draft.add(party, KeyRole::Operator, &format!("ops@{party}"), &key(seed + 1)).expect("a name");
+        draft.add(party, KeyRole::Owner, "", &key(seed + 2)).expect("a name");
     }
     let file = PolicyFile::parse("policy.toml", POLICIES).expect("the example is valid");
     let agents = file.targets_without_agent().cloned().map(|target| (target, key(99).public())).collect();
-    let completion = Completion { agents, owner: Some("bolt".to_owned()), rules: Rules::NEWEST };
+    let completion = GenesisDefaults { agents, owner: Some("bolt".to_owned()), rules: Rules::NEWEST };
     draft.set_policies(&file, &completion).expect("it is complete");
     draft
 }
 
 fn read(text: &str) -> Result<Draft, String> {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = folder.path().join("draft.toml");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().join("draft.toml");
     std::fs::write(&path, text).expect("the directory is writable");
     Draft::read(&path).map(|draft| draft.expect("it is there")).map_err(|error| error.message().to_owned())
 }
 
 #[test]
 fn a_draft_reads_back_and_gives_every_party_the_same_root() {
-    let draft = complete();
+    let draft = complete_draft();
     let again = read(&draft.to_string()).expect("it was written");
     assert_eq!(again, draft);
     let root = again.root().expect("it is complete");
@@ -54,18 +54,18 @@ fn a_draft_reads_back_and_gives_every_party_the_same_root() {
 }
 
 #[test]
-fn a_key_takes_the_place_of_the_one_before() {
-    let mut draft = complete();
-    draft.add("bolt", Role::Replica, "bolt.example:7100", &key(77)).expect("an address");
+fn a_new_entry_replaces_one_with_the_same_name_or_key() {
+    let mut draft = complete_draft();
+    draft.add("bolt", KeyRole::Replica, "bolt.example:7100", &key(77)).expect("an address");
     let root = draft.root().expect("it is complete");
     assert_eq!(root.replicas[1].keyid, key(77).public().id());
-    draft.add("bolt", Role::Replica, "other.example:7100", &key(77)).expect("an address");
+    draft.add("bolt", KeyRole::Replica, "other.example:7100", &key(77)).expect("an address");
     assert_eq!(draft.addresses().nth(1), Some("other.example:7100"));
 }
 
 #[test]
-fn what_its_holder_did_not_put_there_is_refused_and_what_is_missing_is_named() {
-    let text = complete().to_string();
+fn unsigned_entries_are_rejected_and_missing_parts_are_reported() {
+    let text = complete_draft().to_string();
     let (ours, theirs) = (key(12).public(), key(11).public());
     let hex = |key: quorate_types::PublicKey| Digest::from_bytes(key.to_bytes()).to_string();
     let rows = [
@@ -80,19 +80,22 @@ fn what_its_holder_did_not_put_there_is_refused_and_what_is_missing_is_named() {
         (text.replace("[[party]]", "[[party]]\nownr = 1"), "did you mean `owner`?"),
     ];
     for (text, expected) in rows {
-        let told = read(&text).and_then(|draft| draft.root().map_err(|error| error.to_string()));
-        assert!(told.as_ref().is_err_and(|told| told.contains(expected)), "{expected}: {told:?}");
+        let reported = read(&text).and_then(|draft| draft.root().map_err(|error| error.to_string()));
+        assert!(
+            reported.as_ref().is_err_and(|reported| reported.contains(expected)),
+            "{expected}: {reported:?}"
+        );
     }
-    let mut draft = complete();
-    assert!(matches!(draft.add("a b", Role::Owner, "", &key(1)), Err(DraftError::Name(_))));
-    assert!(matches!(draft.add("acme", Role::Replica, "here", &key(1)), Err(DraftError::Address(_))));
-    draft.add("acme", Role::Operator, "ada", &key(10)).expect("a name");
+    let mut draft = complete_draft();
+    assert!(matches!(draft.add("a b", KeyRole::Owner, "", &key(1)), Err(DraftError::Name(_))));
+    assert!(matches!(draft.add("acme", KeyRole::Replica, "here", &key(1)), Err(DraftError::Address(_))));
+    draft.add("acme", KeyRole::Operator, "ada", &key(10)).expect("a name");
     let twice = draft.root().expect_err("a replica key is also used as an operator key").to_string();
     assert!(twice.contains("a key stands twice"), "{twice}");
 }
 
 #[test]
-fn in_the_next_root_members_keep_their_places_and_only_newcomers_need_proofs() {
+fn in_the_next_root_members_keep_their_indexes_and_only_new_members_need_proofs() {
     let before = verified_root();
     let addresses = ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned);
     let mut draft = Draft::of(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
@@ -130,12 +133,15 @@ fn in_the_next_root_members_keep_their_places_and_only_newcomers_need_proofs() {
 }
 
 #[test]
-fn a_next_root_keeps_the_rules_in_force_but_leaves_rules_1() {
+fn the_next_root_keeps_the_current_rules_but_upgrades_from_rules_1() {
     let (first, addresses) = (verified_root(), ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned));
     for (in_force, expected) in [(1, 2), (2, 2), (3, 3)] {
-        let envelope =
-            seal(ROOT_TYPE, Root { rules: Some(in_force), ..next_root() }.to_bytes(), &owner_keys());
-        let before = VerifiedRoot::following(first.before(), &envelope).expect("it follows");
+        let envelope = signed_envelope(
+            ROOT_TYPE,
+            Root { rules: Some(in_force), ..next_root() }.to_bytes(),
+            &owner_keys(),
+        );
+        let before = VerifiedRoot::following(first.as_predecessor(), &envelope).expect("it follows");
         let mut draft = Draft::of(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
         assert_eq!(draft.rules(), Some(expected));
         draft.rules = None;

@@ -4,9 +4,9 @@
 
 use std::fmt;
 
-use super::{Draft, GenesisText, Key, Party};
-use quorate_runtime::config_file::SpanText;
-use quorate_types::span_text;
+use super::{Draft, DraftKey, DraftParty, GenesisText};
+use quorate_runtime::config_file::DurationText;
+use quorate_types::format_duration;
 
 const HEADER: &str = "\
 # A cluster draft, which each party completes and passes on. See `quorate cluster draft --help`.
@@ -41,8 +41,8 @@ impl fmt::Display for Draft {
         if *standby {
             writeln!(f, "standby = true")?;
         }
-        if let Some(SpanText(window)) = window {
-            writeln!(f, "window = \"{}\"", span_text(*window))?;
+        if let Some(DurationText(window)) = window {
+            writeln!(f, "window = \"{}\"", format_duration(*window))?;
         }
         if let Some(limit) = series_limit {
             writeln!(f, "series_limit = {limit}")?;
@@ -50,13 +50,13 @@ impl fmt::Display for Draft {
         if let Some(interval) = checkpoint_interval {
             writeln!(f, "checkpoint_interval = {interval}")?;
         }
-        for Party { name, owner, replicas, operators } in parties {
+        for DraftParty { name, owner, replicas, operators } in parties {
             writeln!(f, "\n[[party]]\nname = \"{name}\"")?;
-            if let Some(Key { name: _, key, proof }) = owner {
+            if let Some(DraftKey { name: _, key, proof }) = owner {
                 writeln!(f, "owner = {{ key = \"{key}\"{} }}", proof_text(proof))?;
             }
             for (list, keys) in [("replicas", replicas), ("operators", operators)] {
-                let line = |Key { name, key, proof }: &Key| {
+                let line = |DraftKey { name, key, proof }: &DraftKey| {
                     format!("  {{ name = \"{name}\", key = \"{key}\"{} }},\n", proof_text(proof))
                 };
                 if !keys.is_empty() {

@@ -4,7 +4,7 @@ use std::ops::Range;
 use toml::Spanned;
 
 use super::{
-    controls, stated,
+    controls, parse_true_flag,
     target::{FileTarget, check_cooldown},
     text::ThenText,
     trust,
@@ -12,28 +12,28 @@ use super::{
 use quorate_documents::{
     genesis::{LONGEST_EXPIRY, Parameters},
     plan::OnStale,
-    policy::{Action, Change, Controls, ForEach, Policy, TargetKind},
+    policy::{ActionKind, ForEach, Policy, PolicyAction, PolicyControls, TargetKind},
 };
-use quorate_runtime::config_file::{ConfigError, Source, did_you_mean};
-use quorate_types::{Millis, ShortName, TargetId, span_text};
+use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean};
+use quorate_types::{Millis, ShortName, TargetId, format_duration};
 
 pub(super) fn check_then(
     then: Spanned<ThenText>,
     policy: &Policy,
     targets: &[FileTarget],
     parameters: &Parameters,
-    source: Source<'_>,
-) -> Result<Action, ConfigError> {
+    source: ConfigText<'_>,
+) -> Result<PolicyAction, ConfigError> {
     let whole = then.span();
     let then = then.into_inner();
-    let named = then.target.as_ref().map(|id| named_target(id, targets, source)).transpose()?;
+    let named = then.target.as_ref().map(|id| find_target(id, targets, source)).transpose()?;
     let place = then.target.as_ref().map_or(whole.clone(), Spanned::span);
     if named.is_none() && policy.for_each.is_none() {
         return Err(source.error(whole, "missing field `target`"));
     }
     let (change, span) = check_change(&then, whole, source)?;
-    let (target, kind) = named.unwrap_or_else(|| own_target(change, &then));
-    if let Some(message) = refusal(change, &then, &target, &kind) {
+    let (target, kind) = named.unwrap_or_else(|| placeholder_target(change, &then));
+    if let Some(message) = change_error(change, &then, &target, &kind) {
         return Err(source.error(span, message));
     }
     let approvals = trust::check_approvals(&then, source)?;
@@ -41,12 +41,12 @@ pub(super) fn check_then(
         then.expiry.as_ref().map_or(DEFAULT_EXPIRY.plus(approvals.within), |expiry| expiry.get_ref().0);
     if !(parameters.activation_limit.plus(approvals.within)..=LONGEST_EXPIRY).contains(&expiry) {
         let place = then.expiry.as_ref().map_or(place, Spanned::span);
-        let limit = span_text(parameters.activation_limit);
+        let limit = format_duration(parameters.activation_limit);
         let after = match approvals.within {
             Millis::ZERO => String::new(),
             within => format!(
                 " after the time for approvals ({}), since agents refuse expired plans,",
-                span_text(within)
+                format_duration(within)
             ),
         };
         let message = format!("expiry must be at least activation_limit ({limit}){after} and at most 24h");
@@ -64,8 +64,8 @@ pub(super) fn check_then(
         return Err(source.error(place, "verify_within must be more than 0"));
     }
     let controls = controls::check_controls(&then, change, &kind, source)?;
-    let controls = Controls { approvals, ..controls };
-    Ok(Action {
+    let controls = PolicyControls { approvals, ..controls };
+    Ok(PolicyAction {
         witnesses: then.witness.map_or_else(Vec::new, |witness| witness.into_inner().into()),
         controls,
         cooldown,
@@ -83,10 +83,10 @@ pub(super) fn check_then(
 const DEFAULT_EXPIRY: Millis = Millis::from_secs(15 * 60);
 
 /// Looks up a target by ID in the sorted list of targets.
-fn named_target(
+fn find_target(
     id: &Spanned<TargetId>,
     targets: &[FileTarget],
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<(TargetId, TargetKind), ConfigError> {
     let (span, id) = (id.span(), id.get_ref());
     let place = targets.binary_search_by_key(&id, |target| &target.id).map_err(|_| {
@@ -98,12 +98,13 @@ fn named_target(
 
 /// Returns a placeholder for the targets of a template's instances. The genesis later checks each instance
 /// against its real target.
-fn own_target(change: Change, then: &ThenText) -> (TargetId, TargetKind) {
+fn placeholder_target(change: ActionKind, then: &ThenText) -> (TargetId, TargetKind) {
     let kind = if then.add.is_some() || then.set.is_some() {
         TargetKind::Number { unit: String::new(), initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
     } else {
-        change
-            .widest_target(then.fallback.as_ref().and_then(|text| text.get_ref().choose).map(Change::Choose))
+        change.widest_target(
+            then.fallback.as_ref().and_then(|text| text.get_ref().choose).map(ActionKind::Choose),
+        )
     };
     (TargetId::new(ForEach::OWN_TARGET).expect("a valid name"), kind)
 }
@@ -111,25 +112,25 @@ fn own_target(change: Change, then: &ThenText) -> (TargetId, TargetKind) {
 fn check_change(
     then: &ThenText,
     whole: Range<usize>,
-    source: Source<'_>,
-) -> Result<(Change, Range<usize>), ConfigError> {
+    source: ConfigText<'_>,
+) -> Result<(ActionKind, Range<usize>), ConfigError> {
     let amount = |add: &Option<Spanned<i32>>| {
-        add.as_ref().map(|amount| (Change::AddSlots(*amount.get_ref()), amount.span()))
+        add.as_ref().map(|amount| (ActionKind::AddSlots(*amount.get_ref()), amount.span()))
     };
     let value = |set: &Option<Spanned<u32>>| {
-        set.as_ref().map(|value| (Change::SetSlots(*value.get_ref()), value.span()))
+        set.as_ref().map(|value| (ActionKind::SetSlots(*value.get_ref()), value.span()))
     };
     let changes = [
         amount(&then.add_slots),
         value(&then.set_slots),
         amount(&then.add),
         value(&then.set),
-        stated(then.pause.as_ref(), Change::Pause, source)?,
-        stated(then.resume.as_ref(), Change::Resume, source)?,
-        stated(then.retry.as_ref(), Change::Retry, source)?,
-        stated(then.scale.as_ref(), Change::Scale, source)?,
-        then.choose.as_ref().map(|choice| (Change::Choose(*choice.get_ref()), choice.span())),
-        stated(then.notify.as_ref(), Change::Notify, source)?,
+        parse_true_flag(then.pause.as_ref(), ActionKind::Pause, source)?,
+        parse_true_flag(then.resume.as_ref(), ActionKind::Resume, source)?,
+        parse_true_flag(then.retry.as_ref(), ActionKind::Retry, source)?,
+        parse_true_flag(then.scale.as_ref(), ActionKind::Scale, source)?,
+        then.choose.as_ref().map(|choice| (ActionKind::Choose(*choice.get_ref()), choice.span())),
+        parse_true_flag(then.notify.as_ref(), ActionKind::Notify, source)?,
     ];
     let mut stated = changes.into_iter().flatten();
     let (Some((change, span)), None) = (stated.next(), stated.next()) else {
@@ -140,13 +141,13 @@ fn check_change(
     };
     match then.undo_manual_pause.as_ref().filter(|undo| *undo.get_ref()) {
         None => Ok((change, span)),
-        Some(_) if change == Change::Resume => Ok((Change::ResumeManualPause, span)),
+        Some(_) if change == ActionKind::Resume => Ok((ActionKind::ResumeManualPause, span)),
         Some(undo) => Err(source.error(undo.span(), "`undo_manual_pause` needs `resume = true`")),
     }
 }
 
 /// Returns the reason why the change cannot be applied to this target, if there is one.
-fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) -> Option<String> {
+fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &TargetKind) -> Option<String> {
     let (is_pool_key, is_number_key) =
         (then.add_slots.is_some() || then.set_slots.is_some(), then.add.is_some() || then.set.is_some());
     match (change, kind) {
@@ -156,37 +157,43 @@ fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) ->
         (_, TargetKind::Pool { .. }) if is_number_key => {
             Some(format!("{id} is a pool: use `add_slots` or `set_slots`"))
         }
-        (Change::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
+        (ActionKind::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
             Some("adding 0 changes nothing".to_owned())
         }
         (
-            Change::AddSlots(amount),
+            ActionKind::AddSlots(amount),
             TargetKind::Pool { max_step, .. } | TargetKind::Number { max_step, .. },
         ) if amount.unsigned_abs() > *max_step => {
             Some(format!("one plan may change {id} by at most {max_step}"))
         }
         (
-            Change::SetSlots(value),
+            ActionKind::SetSlots(value),
             TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. },
         ) if !(*min..=*max).contains(&value) => {
             Some(format!("the value of {id} must be from {min} to {max}"))
         }
-        (Change::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
+        (ActionKind::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
             let values: Vec<&str> = values.iter().map(ShortName::as_str).collect();
             let hint = did_you_mean(choice.as_str(), values.iter().copied());
             Some(format!("{choice} is not one of the values of {id}: {}{hint}", values.join(", ")))
         }
-        (Change::Retry | Change::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
+        (ActionKind::Retry | ActionKind::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
             if matches!(then.on_stale, OnStale::Rollback) =>
         {
             Some("a retry or a notice cannot be rolled back: on_stale must be \"hold\"".to_owned())
         }
-        (Change::AddSlots(_) | Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
-        | (Change::Scale, TargetKind::Pool { .. })
-        | (Change::Pause | Change::Resume | Change::ResumeManualPause, TargetKind::Switch { .. })
-        | (Change::Retry, TargetKind::Tasks { .. })
-        | (Change::Choose(_), TargetKind::Choice { .. })
-        | (Change::Notify, TargetKind::Notice) => None,
+        (
+            ActionKind::AddSlots(_) | ActionKind::SetSlots(_),
+            TargetKind::Pool { .. } | TargetKind::Number { .. },
+        )
+        | (ActionKind::Scale, TargetKind::Pool { .. })
+        | (
+            ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause,
+            TargetKind::Switch { .. },
+        )
+        | (ActionKind::Retry, TargetKind::Tasks { .. })
+        | (ActionKind::Choose(_), TargetKind::Choice { .. })
+        | (ActionKind::Notify, TargetKind::Notice) => None,
         (_, TargetKind::Pool { .. }) => {
             Some(format!("{id} is a pool: use `add_slots`, `set_slots` or `scale`"))
         }

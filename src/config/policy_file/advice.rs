@@ -4,55 +4,59 @@
 //! Invariant: this module never rejects a policy.
 
 use quorate_documents::policy::{
-    Action, Change, Condition, IfWorse, Indicator, Judged, Mode, Policy, Side, Statistic, Way,
+    ActionKind, Condition, DirectionState, IfWorse, Indicator, Policy, PolicyAction, PolicyMode, Statistic,
+    SuccessCriterion, ThresholdSide,
 };
 
 /// Returns the most important note about a policy's action, if there is one.
-pub(super) fn of(policy: &Policy, action: &Action, all: &[Policy]) -> Option<String> {
-    of_controls(&policy.name, action)
-        .or_else(|| takes_back(policy, action))
-        .or_else(|| pulls(policy, action, all))
-        .or_else(|| unbounded(policy, action))
+pub(super) fn note_for(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
+    controls_note(&policy.name, action)
+        .or_else(|| rollback_note(policy, action))
+        .or_else(|| oscillation_note(policy, action, all))
+        .or_else(|| unbounded_change_note(policy, action))
 }
 
 /// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
 /// triggers every instance in the same window.
-fn unbounded(policy: &Policy, action: &Action) -> Option<String> {
-    let changes_all =
-        policy.acts_on_each() && action.change != Change::Notify && action.controls.changing_milli.is_none();
+fn unbounded_change_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
+    let changes_all = policy.acts_on_each()
+        && action.change != ActionKind::Notify
+        && action.controls.changing_milli.is_none();
     changes_all.then(|| format!("policy {} does not limit how many of its targets change at once; set `changing_at_once = 0.1` to \
          limit it to 10%", policy.name))
 }
 
-fn of_controls(name: &str, action: &Action) -> Option<String> {
+fn controls_note(name: &str, action: &PolicyAction) -> Option<String> {
     let (mode, up, down) = (action.controls.mode, action.controls.up.way, action.controls.down.way);
     let is_paused = match (action.change, up, down) {
-        (Change::AddSlots(slots), Way::Paused, _) if slots > 0 => true,
-        (Change::AddSlots(slots), _, Way::Paused) if slots < 0 => true,
-        (_, Way::Paused, Way::Paused) => true,
-        (_, Way::Open | Way::Paused, Way::Open | Way::Paused) => false,
+        (ActionKind::AddSlots(slots), DirectionState::Paused, _) if slots > 0 => true,
+        (ActionKind::AddSlots(slots), _, DirectionState::Paused) if slots < 0 => true,
+        (_, DirectionState::Paused, DirectionState::Paused) => true,
+        (_, DirectionState::Open | DirectionState::Paused, DirectionState::Open | DirectionState::Paused) => {
+            false
+        }
     };
     match (is_paused, mode) {
-        (true, Mode::Act | Mode::Shadow) => Some(format!(
+        (true, PolicyMode::Act | PolicyMode::Shadow) => Some(format!(
             "policy {name} never acts: `up = false` or `down = false` disables the direction in which \
                  it would change its target"
         )),
-        (false, Mode::Shadow) => Some(format!(
+        (false, PolicyMode::Shadow) => Some(format!(
             "policy {name} is in shadow mode: it reports what it would do and never acts; set `mode = \
                  \"act\"` to enable it"
         )),
-        (false, Mode::Act) => None,
+        (false, PolicyMode::Act) => None,
     }
 }
 
 /// Warns that a load that keeps growing counts as a worse outcome, which rolls back the slots that were added
 /// for it.
-fn takes_back(policy: &Policy, action: &Action) -> Option<String> {
-    let adds = matches!(action.change, Change::AddSlots(more) if more > 0);
-    let is_load = matches!(policy.condition, Condition::Threshold { side: Side::Above, .. })
+fn rollback_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
+    let adds = matches!(action.change, ActionKind::AddSlots(more) if more > 0);
+    let is_load = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. })
         && policy.indicator.statistic != Statistic::Increase;
-    let is_judged =
-        (action.controls.if_worse, action.controls.judged) == (IfWorse::Rollback, Judged::BySymptom);
+    let is_judged = (action.controls.if_worse, action.controls.judged)
+        == (IfWorse::Rollback, SuccessCriterion::BySymptom);
     let (name, series) = (&policy.name, &policy.indicator.selector.name);
     (adds && is_load && is_judged).then(|| {
         format!(
@@ -64,9 +68,9 @@ fn takes_back(policy: &Policy, action: &Action) -> Option<String> {
 
 /// Warns about oscillation. If another policy makes the work cheaper, a capacity model sees less load and
 /// removes slots, and then the load returns.
-fn pulls(policy: &Policy, action: &Action, all: &[Policy]) -> Option<String> {
+fn oscillation_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
     let is_model = matches!(policy.condition, Condition::Capacity(_));
-    if !is_model || action.controls.down.way == Way::Paused {
+    if !is_model || action.controls.down.way == DirectionState::Paused {
         return None;
     }
     let read = |policy: &Policy| -> Vec<Indicator> {
@@ -75,7 +79,7 @@ fn pulls(policy: &Policy, action: &Action, all: &[Policy]) -> Option<String> {
     let own = read(policy);
     let acts_elsewhere = |other: &&Policy| {
         let action_of = other.action.as_ref();
-        action_of.is_some_and(|other| other.target != action.target && other.change != Change::Notify)
+        action_of.is_some_and(|other| other.target != action.target && other.change != ActionKind::Notify)
     };
     all.iter().filter(acts_elsewhere).find_map(|other| {
         let both = read(other).into_iter().find(|one| own.iter().any(|own| own.selector == one.selector))?;

@@ -9,9 +9,9 @@ use super::{
 };
 use quorate_documents::{
     genesis::Parameters,
-    policy::{Combine, Condition, Indicator, Policy, Statistic},
+    policy::{Condition, Indicator, Policy, SeriesAggregation, Statistic},
 };
-use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::Quantity;
 
 /// The maximum number of windows that a check may sum: one hour of 10 s windows. A genesis may have slightly
@@ -19,7 +19,11 @@ use quorate_types::Quantity;
 const MAX_SUMMED_WINDOWS: u64 = 360;
 
 impl ConservationText {
-    pub(super) fn check(self, parameters: &Parameters, source: Source<'_>) -> Result<Policy, ConfigError> {
+    pub(super) fn check(
+        self,
+        parameters: &Parameters,
+        source: ConfigText<'_>,
+    ) -> Result<Policy, ConfigError> {
         check_policy_name(&self.name, source)?;
         let term = |TermText { name, attributes }: TermText| {
             check_series(SeriesText { name, source: Some(self.source.clone()), attributes }, source)
@@ -36,7 +40,11 @@ impl ConservationText {
         }
         Ok(Policy {
             name: self.name.into_inner(),
-            indicator: Indicator { selector, statistic: Statistic::Increase, combine: Combine::Sum },
+            indicator: Indicator {
+                selector,
+                statistic: Statistic::Increase,
+                combine: SeriesAggregation::Sum,
+            },
             condition: Condition::Conservation { outflow, stock, tolerance, over },
             action: None,
             for_each: None,

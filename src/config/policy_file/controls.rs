@@ -4,37 +4,41 @@
 
 use toml::Spanned;
 
-use super::{check_share, fallback::check_fallback, text::ThenText};
+use super::{check_fraction, fallback::check_fallback, text::ThenText};
 use quorate_documents::{
-    genesis::REMEMBERED,
-    policy::{Change, Controls, Direction, Judged, TargetKind, Way},
+    genesis::PLAN_HISTORY_RETENTION,
+    policy::{ActionKind, DirectionLimits, DirectionState, PolicyControls, SuccessCriterion, TargetKind},
 };
-use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::Millis;
 
 /// Validates the controls of a change to a target of this kind.
 pub(super) fn check_controls(
     then: &ThenText,
-    change: Change,
+    change: ActionKind,
     kind: &TargetKind,
-    source: Source<'_>,
-) -> Result<Controls, ConfigError> {
-    let of_any_target = Controls {
+    source: ConfigText<'_>,
+) -> Result<PolicyControls, ConfigError> {
+    let of_any_target = PolicyControls {
         mode: then.mode,
         plans_per_hour: check_per_hour(then.plans_per_hour.as_ref(), source)?,
         changing_milli: then
             .changing_at_once
             .as_ref()
-            .map(|share| check_share("changing_at_once", share, source))
+            .map(|share| check_fraction("changing_at_once", share, source))
             .transpose()?,
-        judged: if then.judged == Some(false) { Judged::ByNothing } else { Judged::BySymptom },
+        judged: if then.judged == Some(false) {
+            SuccessCriterion::ByNothing
+        } else {
+            SuccessCriterion::BySymptom
+        },
         if_worse: then.if_worse,
         fallback: then.fallback.as_ref().map(|text| check_fallback(text, kind, source)).transpose()?,
-        ..Controls::default()
+        ..PolicyControls::default()
     };
     let (TargetKind::Pool { max_step: allowed, .. } | TargetKind::Number { max_step: allowed, .. }) = *kind
     else {
-        refuse_slots(then, source)?;
+        reject_numeric_controls(then, source)?;
         return Ok(of_any_target);
     };
     check_step(then, change, allowed, source)?;
@@ -42,16 +46,16 @@ pub(super) fn check_controls(
     let band = |own: &Option<Spanned<u32>>| {
         check_dead_band(own.as_ref().or(then.dead_band.as_ref()), max_step.unwrap_or(allowed), source)
     };
-    Ok(Controls {
+    Ok(PolicyControls {
         max_step,
-        up: Direction {
-            way: way(then.up.as_ref()),
+        up: DirectionLimits {
+            way: direction_state(then.up.as_ref()),
             slots_per_hour: check_per_hour(then.up_per_hour.as_ref(), source)?,
             after_reversal: check_wait(then.up_after_down.as_ref(), source)?,
             dead_band: band(&then.up_dead_band)?,
         },
-        down: Direction {
-            way: way(then.down.as_ref()),
+        down: DirectionLimits {
+            way: direction_state(then.down.as_ref()),
             slots_per_hour: check_per_hour(then.down_per_hour.as_ref(), source)?,
             after_reversal: check_wait(then.down_after_up.as_ref(), source)?,
             dead_band: band(&then.down_dead_band)?,
@@ -61,7 +65,7 @@ pub(super) fn check_controls(
 }
 
 /// Rejects the controls that apply only to pools and numbers.
-fn refuse_slots(then: &ThenText, source: Source<'_>) -> Result<(), ConfigError> {
+fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<(), ConfigError> {
     let places = [
         ("max_step", then.max_step.as_ref().map(Spanned::span)),
         ("up", then.up.as_ref().map(Spanned::span)),
@@ -84,14 +88,19 @@ fn refuse_slots(then: &ThenText, source: Source<'_>) -> Result<(), ConfigError> 
     }
 }
 
-fn check_step(then: &ThenText, change: Change, allowed: u32, source: Source<'_>) -> Result<(), ConfigError> {
+fn check_step(
+    then: &ThenText,
+    change: ActionKind,
+    allowed: u32,
+    source: ConfigText<'_>,
+) -> Result<(), ConfigError> {
     let Some(own) = &then.max_step else { return Ok(()) };
     let most = *own.get_ref();
     if !(1..=allowed).contains(&most) {
         let message = format!("max_step must be from 1 to the target's max_step ({allowed})");
         return Err(source.error(own.span(), message));
     }
-    if let Change::AddSlots(slots) = change
+    if let ActionKind::AddSlots(slots) = change
         && slots.unsigned_abs() > most
     {
         return Err(source.error(own.span(), format!("a step of {slots} is more than max_step allows")));
@@ -99,7 +108,11 @@ fn check_step(then: &ThenText, change: Change, allowed: u32, source: Source<'_>)
     Ok(())
 }
 
-fn check_dead_band(given: Option<&Spanned<u32>>, most: u32, source: Source<'_>) -> Result<u32, ConfigError> {
+fn check_dead_band(
+    given: Option<&Spanned<u32>>,
+    most: u32,
+    source: ConfigText<'_>,
+) -> Result<u32, ConfigError> {
     let Some(given) = given else { return Ok(0) };
     let slots = *given.get_ref();
     if !(1..=most).contains(&slots) {
@@ -112,7 +125,7 @@ fn check_dead_band(given: Option<&Spanned<u32>>, most: u32, source: Source<'_>) 
     Ok(slots)
 }
 
-fn check_per_hour(given: Option<&Spanned<u32>>, source: Source<'_>) -> Result<Option<u32>, ConfigError> {
+fn check_per_hour(given: Option<&Spanned<u32>>, source: ConfigText<'_>) -> Result<Option<u32>, ConfigError> {
     match given.map(|given| (*given.get_ref(), given.span())) {
         Some((0, place)) => {
             let message = "a limit per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` or \
@@ -124,10 +137,10 @@ fn check_per_hour(given: Option<&Spanned<u32>>, source: Source<'_>) -> Result<Op
     }
 }
 
-fn check_wait(given: Option<&Spanned<SpanText>>, source: Source<'_>) -> Result<Millis, ConfigError> {
+fn check_wait(given: Option<&Spanned<DurationText>>, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
     let Some(given) = given else { return Ok(Millis::ZERO) };
     let span = given.get_ref().0;
-    if span > REMEMBERED {
+    if span > PLAN_HISTORY_RETENTION {
         return Err(source.error(
             given.span(),
             "the delay must be at most 1h, because the plan history covers only that long",
@@ -136,9 +149,9 @@ fn check_wait(given: Option<&Spanned<SpanText>>, source: Source<'_>) -> Result<M
     Ok(span)
 }
 
-fn way(open: Option<&Spanned<bool>>) -> Way {
+fn direction_state(open: Option<&Spanned<bool>>) -> DirectionState {
     match open.map(Spanned::get_ref) {
-        None | Some(true) => Way::Open,
-        Some(false) => Way::Paused,
+        None | Some(true) => DirectionState::Open,
+        Some(false) => DirectionState::Paused,
     }
 }

@@ -10,17 +10,17 @@ use super::{
     check_series,
     text::{BurnsText, ReachesText, WhenText},
 };
-use quorate_documents::policy::{Combine, Condition, Detection, Indicator, Statistic};
-use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_documents::policy::{Condition, DetectorSpec, Indicator, SeriesAggregation, Statistic};
+use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::{Millis, Quantity, Sensitivity};
 
 /// Applies the given sensitivity to a detector. Normal sensitivity is the default and leaves the detector
 /// unchanged.
-fn tune(
-    unusual: Detection,
+fn apply_sensitivity(
+    unusual: DetectorSpec,
     sensitivity: Option<Spanned<Sensitivity>>,
-    source: Source<'_>,
-) -> Result<Detection, ConfigError> {
+    source: ConfigText<'_>,
+) -> Result<DetectorSpec, ConfigError> {
     let Some(sensitivity) = sensitivity else { return Ok(unusual) };
     let message =
         "`sensitivity` applies only to `novelty` and `outlier`; this detector has a fixed sensitivity";
@@ -35,10 +35,14 @@ impl WhenText {
     pub(super) fn take_detection(
         &mut self,
         whole: Range<usize>,
-        source: Source<'_>,
+        source: ConfigText<'_>,
     ) -> Result<Option<Condition>, ConfigError> {
         let beside = |series, statistic| {
-            Ok(Indicator { selector: check_series(series, source)?, statistic, combine: Combine::Sum })
+            Ok(Indicator {
+                selector: check_series(series, source)?,
+                statistic,
+                combine: SeriesAggregation::Sum,
+            })
         };
         let (unusual, burns) = (self.unusual.take(), self.burns.take());
         let (reaches, stalls) = (self.reaches.take(), self.stalls_while.take());
@@ -50,7 +54,7 @@ impl WhenText {
             (None, None, None, None) => return Ok(None),
             (Some(unusual), None, None, None) => {
                 let span = unusual.span();
-                (span, tune(unusual.into_inner(), sensitivity, source)?)
+                (span, apply_sensitivity(unusual.into_inner(), sensitivity, source)?)
             }
             (None, Some(burns), None, None) => {
                 let (span, BurnsText { objective, of }) = (burns.span(), burns.into_inner());
@@ -59,15 +63,15 @@ impl WhenText {
                     let message = "`objective` is the target success rate and must be above 0 and below 1";
                     return Err(source.error(objective.span(), message));
                 }
-                (span, Detection::BurnRate { objective: share, of: beside(of, Statistic::Increase)? })
+                (span, DetectorSpec::BurnRate { objective: share, of: beside(of, Statistic::Increase)? })
             }
             (None, None, Some(reaches), None) => {
                 let (span, ReachesText { limit, within }) = (reaches.span(), reaches.into_inner());
-                (span, Detection::Limit { limit: limit.0, within: within.0 })
+                (span, DetectorSpec::Limit { limit: limit.0, within: within.0 })
             }
             (None, None, None, Some(backlog)) => {
                 let span = backlog.span();
-                (span, Detection::Stall { backlog: beside(backlog.into_inner(), Statistic::Last)? })
+                (span, DetectorSpec::Stall { backlog: beside(backlog.into_inner(), Statistic::Last)? })
             }
             (Some(_), _, _, _) | (_, Some(_), _, _) | (_, _, Some(_), _) => {
                 return Err(source.error(whole, "a condition can have only one detector"));
@@ -77,7 +81,7 @@ impl WhenText {
             let message = "a detector learns its own thresholds, so it can only be combined with `for`";
             return Err(source.error(span, message));
         }
-        if let Some(hold) = self.hold.as_ref().filter(|_| detection.is_of_one_value()) {
+        if let Some(hold) = self.hold.as_ref().filter(|_| detection.fires_on_single_value()) {
             let message =
                 "this `unusual` detector triggers on a single value and has no duration; remove `for`";
             return Err(source.error(hold.span(), message));

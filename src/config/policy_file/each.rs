@@ -10,10 +10,10 @@ use toml::Spanned;
 
 use super::{
     target::FileTarget,
-    text::{RowText, TargetText},
+    text::{RowText, TargetTableText},
 };
 use quorate_documents::genesis::some_names;
-use quorate_runtime::config_file::{ConfigError, Source, did_you_mean};
+use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean};
 use quorate_types::TargetId;
 
 /// The keys that a row may have in addition to the placeholders in its table's `id`.
@@ -34,8 +34,8 @@ pub(crate) const ROW_KEYS: [&str; 12] = [
 
 /// Validates all `[[target]]` tables and returns their targets, sorted by ID.
 pub(super) fn check_targets(
-    tables: Vec<Spanned<TargetText>>,
-    source: Source<'_>,
+    tables: Vec<Spanned<TargetTableText>>,
+    source: ConfigText<'_>,
 ) -> Result<Vec<FileTarget>, ConfigError> {
     let mut targets: BTreeMap<TargetId, FileTarget> = BTreeMap::new();
     for (place, table) in tables.into_iter().enumerate() {
@@ -56,18 +56,18 @@ pub(super) fn check_targets(
 }
 
 fn check_rows(
-    table: &TargetText,
+    table: &TargetTableText,
     rows: &[Spanned<RowText>],
     place: usize,
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<Vec<FileTarget>, ConfigError> {
     let (mut targets, mut faults) = (Vec::new(), Vec::new());
     for row in rows {
-        let text = table.with(row, source)?;
+        let text = table.apply_row(row, source)?;
         let id = text.id.get_ref().clone();
         // Pass an empty text: computing an error's line number scans the whole text, and every row may have
         // an error.
-        let checked = text.check(place, Source { text: "", ..source });
+        let checked = text.check(place, ConfigText { text: "", ..source });
         let filled = checked.map_err(|error| error.message().to_owned()).and_then(|mut target| {
             target.seen.iter_mut().try_for_each(|series| series.fill(&target.id, &target.labels))?;
             Ok(target)
@@ -84,13 +84,13 @@ fn check_rows(
 }
 
 /// One key and its value in a row.
-struct Cell<'a> {
+struct RowEntry<'a> {
     key: &'a Spanned<String>,
     value: &'a toml::Value,
-    source: Source<'a>,
+    source: ConfigText<'a>,
 }
 
-impl Cell<'_> {
+impl RowEntry<'_> {
     fn read<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
         T::deserialize(self.value.clone()).map_err(|error| self.error(error.message()))
     }
@@ -104,17 +104,17 @@ impl Cell<'_> {
     }
 }
 
-impl TargetText {
+impl TargetTableText {
     /// Returns the label names that appear in braces in the table's `id`.
     fn placeholders(&self) -> impl Iterator<Item = &str> {
         self.id.get_ref().split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0))
     }
 
     /// Returns a copy of the table with the row's values applied.
-    fn with(&self, row: &Spanned<RowText>, source: Source<'_>) -> Result<Self, ConfigError> {
+    fn apply_row(&self, row: &Spanned<RowText>, source: ConfigText<'_>) -> Result<Self, ConfigError> {
         let mut own = self.clone();
         for (key, value) in row.get_ref() {
-            let cell = Cell { key, value, source };
+            let cell = RowEntry { key, value, source };
             match key.get_ref().as_str() {
                 label if self.placeholders().any(|known| known == label) => {
                     own.labels.insert(label.to_owned(), cell.read()?);
@@ -145,7 +145,7 @@ impl TargetText {
     }
 
     /// Overrides the target's initial state or one of its limits.
-    fn set_state(&mut self, cell: &Cell<'_>) -> Result<(), ConfigError> {
+    fn set_state(&mut self, cell: &RowEntry<'_>) -> Result<(), ConfigError> {
         let amount = self.pool.as_mut().or(self.number.as_mut()).map(Spanned::get_mut);
         match (cell.key.get_ref().as_str(), amount, &mut self.switch, &mut self.choice) {
             ("initial", Some(amount), ..) => amount.initial = Some(cell.read()?),

@@ -14,18 +14,18 @@ use super::{
     text::{InputText, SeriesText},
 };
 use quorate_documents::{
-    genesis::asked_policy,
+    genesis::referenced_policy,
     policy::{
-        Combine, Condition, Indicator, Policy, Selector, Statistic,
-        expression::{Comparison, Expression, MAX_TEXT_BYTES, Step, is_name},
+        Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic,
+        expression::{Comparison, Expression, ExpressionStep, MAX_TEXT_BYTES, is_name},
     },
 };
-use quorate_runtime::config_file::{ConfigError, Source, did_you_mean, nearest};
+use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean, nearest};
 use quorate_types::{Millis, Quantity};
 
 /// The maximum length of an expression's source text. It is twice the limit of the canonical text, to allow
 /// for whitespace and comments.
-const MAX_WRITTEN_BYTES: usize = 2 * MAX_TEXT_BYTES;
+const MAX_SOURCE_BYTES: usize = 2 * MAX_TEXT_BYTES;
 /// The maximum nesting depth of parentheses and conditionals. It is more than a readable expression needs.
 const MAX_NESTING: usize = 16;
 /// The stack size of the parser thread. A debug build uses about 100 KiB per nesting level, and untouched
@@ -33,20 +33,20 @@ const MAX_NESTING: usize = 16;
 const STACK_BYTES: usize = 64 * 1024 * 1024;
 
 /// A validated condition with its first input and the file offset of each expression step.
-pub(super) struct Written {
+pub(super) struct ParsedCondition {
     pub(super) indicator: Indicator,
     pub(super) condition: Condition,
-    pub(super) places: Vec<usize>,
+    pub(super) offsets: Vec<usize>,
 }
 
 /// An error in an expression, with its byte offset.
 #[derive(Debug, PartialEq, Eq)]
-struct Fault {
+struct ExpressionParseError {
     at: usize,
     why: String,
 }
 
-impl Fault {
+impl ExpressionParseError {
     fn new(at: usize, why: impl Into<String>) -> Self {
         Self { at, why: why.into() }
     }
@@ -54,31 +54,31 @@ impl Fault {
 
 /// The steps of an expression with their byte offsets, and its input names in order of first use.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Lowered {
+struct LoweredExpression {
     names: Vec<String>,
-    steps: Vec<Step>,
-    places: Vec<usize>,
+    steps: Vec<ExpressionStep>,
+    offsets: Vec<usize>,
 }
 
 pub(super) fn check_expression(
     text: &Spanned<String>,
     inputs: BTreeMap<Spanned<String>, InputText>,
     hold: Millis,
-    source: Source<'_>,
-) -> Result<Written, ConfigError> {
+    source: ConfigText<'_>,
+) -> Result<ParsedCondition, ConfigError> {
     let span = text.span();
-    let in_file = |at: usize| span.start + place_in_string(&source.text[span.clone()], at);
-    let refused = |fault: Fault| source.error(in_file(fault.at)..span.end, fault.why);
+    let in_file = |at: usize| span.start + offset_in_raw_string(&source.text[span.clone()], at);
+    let refused = |fault: ExpressionParseError| source.error(in_file(fault.at)..span.end, fault.why);
     if let Some(wrong) = inputs.keys().find(|name| !is_name(name.get_ref())) {
         let message =
             "an input name must consist of letters, digits and `_`, so that an expression can refer to it";
         return Err(source.error(wrong.span(), message));
     }
     let known: Vec<&str> = inputs.keys().map(|name| name.get_ref().as_str()).collect();
-    let Lowered { names, steps, places } = lower(text.get_ref(), &known).map_err(refused)?;
-    let places: Vec<usize> = places.into_iter().map(in_file).collect();
+    let LoweredExpression { names, steps, offsets } = lower(text.get_ref(), &known).map_err(refused)?;
+    let offsets: Vec<usize> = offsets.into_iter().map(in_file).collect();
     let expression = Expression::new(names, steps).map_err(|error| {
-        let place = places.get(error.at).copied().unwrap_or(span.start);
+        let place = offsets.get(error.at).copied().unwrap_or(span.start);
         source.error(place..span.end, error.why)
     })?;
     let mut indicators = Vec::new();
@@ -93,33 +93,35 @@ pub(super) fn check_expression(
         return Err(source.error(name.span(), message));
     }
     let mut indicators = indicators.into_iter();
-    Ok(Written {
-        indicator: indicators.next().unwrap_or_else(of_the_asked),
+    Ok(ParsedCondition {
+        indicator: indicators.next().unwrap_or_else(placeholder_indicator),
         condition: Condition::Expression {
             expression: Box::new(expression),
             others: indicators.collect(),
             hold,
         },
-        places,
+        offsets,
     })
 }
 
 /// Parses a formula over one input. Expressions must be conditions, so the result is the comparison of the
 /// formula with that input.
-pub(super) fn rule(text: &str, input: &str) -> Option<Expression> {
+pub(super) fn parse_formula(text: &str, input: &str) -> Option<Expression> {
     let mut steps = lower(text, &[input]).ok()?.steps;
-    steps.extend([Step::Input(0), Step::Compare(Comparison::Equal)]);
-    Expression::new(vec![input.to_owned()], steps).ok().filter(|rule| rule.asked().next().is_none())
+    steps.extend([ExpressionStep::Input(0), ExpressionStep::Compare(Comparison::Equal)]);
+    Expression::new(vec![input.to_owned()], steps)
+        .ok()
+        .filter(|rule| rule.referenced_policies().next().is_none())
 }
 
-/// Returns a placeholder indicator for an expression without inputs. Once all policies are parsed, [`settle`]
+/// Returns a placeholder indicator for an expression without inputs. Once all policies are parsed, [`resolve_policy_references`]
 /// replaces it with the indicator of the first policy that the expression refers to.
-fn of_the_asked() -> Indicator {
+fn placeholder_indicator() -> Indicator {
     let selector = Selector { source: None, name: String::new(), attributes: Default::default() };
-    Indicator { selector, statistic: Statistic::Last, combine: Combine::Sum }
+    Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum }
 }
 
-fn check_input(input: InputText, source: Source<'_>) -> Result<Indicator, ConfigError> {
+fn check_input(input: InputText, source: ConfigText<'_>) -> Result<Indicator, ConfigError> {
     let InputText { name, source: engine, attributes, statistic, combine } = input;
     let selector = check_series(SeriesText { name, source: engine, attributes }, source)?;
     Ok(Indicator { selector, statistic, combine })
@@ -127,16 +129,16 @@ fn check_input(input: InputText, source: Source<'_>) -> Result<Indicator, Config
 
 /// Resolves the `found()` references of all expressions, after all policies have been parsed. `places` holds
 /// the file offsets of each policy's steps.
-pub(super) fn settle(
+pub(super) fn resolve_policy_references(
     policies: &mut [Policy],
     places: &[Vec<usize>],
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<(), ConfigError> {
     for (asking, places) in places.iter().enumerate() {
         let Condition::Expression { expression, .. } = &policies[asking].condition else { continue };
         let mut first = None;
-        for (step, name) in expression.asked() {
-            let asked = asked_policy(policies, asking, name).map_err(|why| {
+        for (step, name) in expression.referenced_policies() {
+            let asked = referenced_policy(policies, asking, name).map_err(|why| {
                 let place = places[step];
                 let known = policies.iter().map(|policy| policy.name.as_str());
                 let message = if known.clone().any(|known| known == name) {
@@ -158,16 +160,16 @@ pub(super) fn settle(
 }
 
 /// Parses an expression and lowers it to steps. `known` lists the valid input names.
-fn lower(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
+fn lower(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionParseError> {
     if let Some(at) = text.find(|character: char| !character.is_ascii()) {
-        return Err(Fault::new(at, "an expression must contain only ASCII characters"));
+        return Err(ExpressionParseError::new(at, "an expression must contain only ASCII characters"));
     }
-    if text.len() > MAX_WRITTEN_BYTES {
+    if text.len() > MAX_SOURCE_BYTES {
         let why = format!(
-            "an expression can have at most {MAX_WRITTEN_BYTES} characters; move part of it to another \
+            "an expression can have at most {MAX_SOURCE_BYTES} characters; move part of it to another \
              policy and refer to that with found('policy')"
         );
-        return Err(Fault::new(MAX_WRITTEN_BYTES, why));
+        return Err(ExpressionParseError::new(MAX_SOURCE_BYTES, why));
     }
     let mut depth = 0_usize;
     for (at, byte) in text.bytes().enumerate() {
@@ -177,7 +179,7 @@ fn lower(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
             _ => {}
         }
         if depth > MAX_NESTING {
-            return Err(Fault::new(
+            return Err(ExpressionParseError::new(
                 at,
                 format!("parentheses and conditionals can nest at most {MAX_NESTING} deep"),
             ));
@@ -186,61 +188,62 @@ fn lower(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
     std::thread::scope(|scope| {
         let parser = std::thread::Builder::new().stack_size(STACK_BYTES);
         let parser = parser.spawn_scoped(scope, || parse(text, known));
-        let parser =
-            parser.map_err(|error| Fault::new(0, format!("cannot start a thread to parse it: {error}")))?;
-        parser.join().unwrap_or_else(|_| Err(Fault::new(0, "the expression parser panicked")))
+        let parser = parser.map_err(|error| {
+            ExpressionParseError::new(0, format!("cannot start a thread to parse it: {error}"))
+        })?;
+        parser.join().unwrap_or_else(|_| Err(ExpressionParseError::new(0, "the expression parser panicked")))
     })
 }
 
-fn parse(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
+fn parse(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionParseError> {
     let parsed = cel::parser::Parser::new().parse_with_source_info(text);
     let (expression, info) = parsed.map_err(|errors| {
         let first = errors.errors.into_iter().next();
         first.map_or_else(
-            || Fault::new(0, "the expression cannot be parsed"),
-            |error| syntax_fault(text, &error),
+            || ExpressionParseError::new(0, "the expression cannot be parsed"),
+            |error| syntax_error(text, &error),
         )
     })?;
-    let mut lowering = Lowering { text, known, info, lowered: Lowered::default() };
+    let mut lowering = ExpressionCompiler { text, known, info, lowered: LoweredExpression::default() };
     lowering.lower(&expression)?;
     Ok(lowering.lowered)
 }
 
-fn syntax_fault(text: &str, error: &cel::ParseError) -> Fault {
+fn syntax_error(text: &str, error: &cel::ParseError) -> ExpressionParseError {
     let (line, column) = error.pos;
     let above = text.split_inclusive('\n').take(usize::try_from(line - 1).unwrap_or(0));
     let at = above.map(str::len).sum::<usize>() + usize::try_from(column - 1).unwrap_or(0);
-    Fault::new(at.min(text.len()), error.msg.clone())
+    ExpressionParseError::new(at.min(text.len()), error.msg.clone())
 }
 
 /// The state for lowering a syntax tree to steps.
-struct Lowering<'a> {
+struct ExpressionCompiler<'a> {
     text: &'a str,
     known: &'a [&'a str],
     info: SourceInfo,
-    lowered: Lowered,
+    lowered: LoweredExpression,
 }
 
-const NO_PLACE: &str = "an expression can contain numbers, series, comparisons, `&&`, `||`, `!`, `? :`, min, max, abs and \
+const UNSUPPORTED_SYNTAX: &str = "an expression can contain numbers, series, comparisons, `&&`, `||`, `!`, `? :`, min, max, abs and \
      found('policy'), and nothing else";
 
-impl Lowering<'_> {
+impl ExpressionCompiler<'_> {
     /// Returns the byte offset at which an expression node starts.
-    fn place(&self, expression: &IdedExpr) -> usize {
+    fn offset_of(&self, expression: &IdedExpr) -> usize {
         self.info.offset_for(expression.id).map_or(0, |(start, _)| start as usize)
     }
 
-    fn push(&mut self, step: Step, at: usize) {
+    fn push(&mut self, step: ExpressionStep, at: usize) {
         self.lowered.steps.push(step);
-        self.lowered.places.push(at);
+        self.lowered.offsets.push(at);
     }
 
-    fn lower(&mut self, expression: &IdedExpr) -> Result<(), Fault> {
-        let at = self.place(expression);
+    fn lower(&mut self, expression: &IdedExpr) -> Result<(), ExpressionParseError> {
+        let at = self.offset_of(expression);
         match &expression.expr {
             Expr::Literal(literal) => {
                 let number = self.number(literal, expression)?;
-                self.push(Step::Number(number), at);
+                self.push(ExpressionStep::Number(number), at);
                 Ok(())
             }
             Expr::Ident(name) => self.input(name, at),
@@ -251,15 +254,19 @@ impl Lowering<'_> {
             | Expr::Map(_)
             | Expr::Select(_)
             | Expr::Struct(_)
-            | Expr::Unspecified => Err(Fault::new(at, NO_PLACE)),
+            | Expr::Unspecified => Err(ExpressionParseError::new(at, UNSUPPORTED_SYNTAX)),
         }
     }
 
     /// Parses a number from its source digits, which avoids floating-point rounding.
-    fn number(&self, literal: &LiteralValue, expression: &IdedExpr) -> Result<Quantity, Fault> {
-        let at = self.place(expression);
+    fn number(
+        &self,
+        literal: &LiteralValue,
+        expression: &IdedExpr,
+    ) -> Result<Quantity, ExpressionParseError> {
+        let at = self.offset_of(expression);
         let refused = || {
-            Fault::new(
+            ExpressionParseError::new(
                 at,
                 "a number must be a plain decimal such as 20 or 0.5, with at most 9 decimal places",
             )
@@ -272,57 +279,64 @@ impl Lowering<'_> {
                 let size: Quantity = digits.parse().map_err(|_| refused())?;
                 Ok(if *number.inner() < 0.0 { size.times(-1) } else { size })
             }
-            LiteralValue::Boolean(_) => {
-                Err(Fault::new(at, "the literals true and false are not supported: remove them"))
+            LiteralValue::Boolean(_) => Err(ExpressionParseError::new(
+                at,
+                "the literals true and false are not supported: remove them",
+            )),
+            LiteralValue::String(_) => {
+                Err(ExpressionParseError::new(at, "text is allowed only in found('policy')"))
             }
-            LiteralValue::String(_) => Err(Fault::new(at, "text is allowed only in found('policy')")),
             LiteralValue::Bytes(_) | LiteralValue::Null | LiteralValue::UInt(_) => {
-                Err(Fault::new(at, NO_PLACE))
+                Err(ExpressionParseError::new(at, UNSUPPORTED_SYNTAX))
             }
         }
     }
 
-    fn input(&mut self, name: &str, at: usize) -> Result<(), Fault> {
+    fn input(&mut self, name: &str, at: usize) -> Result<(), ExpressionParseError> {
         if !self.known.contains(&name) {
             let near = nearest(name, self.known.iter().copied());
             let hint = near.map_or_else(
                 || "; declare each series of an expression under [policy.inputs]".to_owned(),
                 |near| format!("; did you mean {near}?"),
             );
-            return Err(Fault::new(at, format!("{name} is not an input of the policy{hint}")));
+            return Err(ExpressionParseError::new(at, format!("{name} is not an input of the policy{hint}")));
         }
         let names = &mut self.lowered.names;
         let place = names.iter().position(|known| known == name).unwrap_or_else(|| {
             names.push(name.to_owned());
             names.len() - 1
         });
-        let place = u8::try_from(place).map_err(|_| Fault::new(at, "too many inputs"))?;
-        self.push(Step::Input(place), at);
+        let place = u8::try_from(place).map_err(|_| ExpressionParseError::new(at, "too many inputs"))?;
+        self.push(ExpressionStep::Input(place), at);
         Ok(())
     }
 
-    fn call(&mut self, name: &str, operands: &[IdedExpr], at: usize) -> Result<(), Fault> {
-        let compare = Step::Compare;
+    fn call(&mut self, name: &str, operands: &[IdedExpr], at: usize) -> Result<(), ExpressionParseError> {
+        let compare = ExpressionStep::Compare;
         let step = match (name, operands) {
-            (operators::LOGICAL_AND | operators::LOGICAL_OR, _) => return self.join(name, operands, at),
-            ("found", _) => return self.found(operands, at),
+            (operators::LOGICAL_AND | operators::LOGICAL_OR, _) => {
+                return self.lower_logical_chain(name, operands, at);
+            }
+            ("found", _) => return self.lower_found_call(operands, at),
             (operators::NEGATE, [_]) => return self.negate(operands, at),
-            (operators::LOGICAL_NOT, [_]) => Step::Not,
-            (operators::CONDITIONAL, [_, _, _]) => Step::Choose,
-            (operators::ADD, [_, _]) => Step::Add,
-            (operators::SUBSTRACT, [_, _]) => Step::Subtract,
-            (operators::MULTIPLY, [_, _]) => Step::Multiply,
-            (operators::DIVIDE, [_, _]) => Step::Divide,
+            (operators::LOGICAL_NOT, [_]) => ExpressionStep::Not,
+            (operators::CONDITIONAL, [_, _, _]) => ExpressionStep::Choose,
+            (operators::ADD, [_, _]) => ExpressionStep::Add,
+            (operators::SUBSTRACT, [_, _]) => ExpressionStep::Subtract,
+            (operators::MULTIPLY, [_, _]) => ExpressionStep::Multiply,
+            (operators::DIVIDE, [_, _]) => ExpressionStep::Divide,
             (operators::LESS, [_, _]) => compare(Comparison::Less),
             (operators::LESS_EQUALS, [_, _]) => compare(Comparison::AtMost),
             (operators::GREATER, [_, _]) => compare(Comparison::More),
             (operators::GREATER_EQUALS, [_, _]) => compare(Comparison::AtLeast),
             (operators::EQUALS, [_, _]) => compare(Comparison::Equal),
             (operators::NOT_EQUALS, [_, _]) => compare(Comparison::Unequal),
-            ("abs", [_]) => Step::Absolute,
-            ("min", numbers) => Step::Min(count(numbers.len(), at)?),
-            ("max", numbers) => Step::Max(count(numbers.len(), at)?),
-            ("abs", _) => return Err(Fault::new(self.start_of(name, at), "abs takes one number")),
+            ("abs", [_]) => ExpressionStep::Absolute,
+            ("min", numbers) => ExpressionStep::Min(count(numbers.len(), at)?),
+            ("max", numbers) => ExpressionStep::Max(count(numbers.len(), at)?),
+            ("abs", _) => {
+                return Err(ExpressionParseError::new(self.start_of(name, at), "abs takes one number"));
+            }
             (_, _) => return Err(self.unknown_call(name, at)),
         };
         for operand in operands {
@@ -339,20 +353,25 @@ impl Lowering<'_> {
         self.text.get(..at).and_then(|before| before.rfind(name)).unwrap_or(at)
     }
 
-    fn unknown_call(&self, name: &str, at: usize) -> Fault {
+    fn unknown_call(&self, name: &str, at: usize) -> ExpressionParseError {
         // Users never write the parser's internal names for operators, so suggest no alternative for those.
         let is_written = name.starts_with(|first: char| first.is_ascii_alphabetic());
         let known = ["min", "max", "abs", "found"].into_iter();
         let near = nearest(name, known).filter(|_| is_written);
         let why = near.map_or_else(
-            || NO_PLACE.to_owned(),
+            || UNSUPPORTED_SYNTAX.to_owned(),
             |near| format!("there is no function {name}; did you mean {near}?"),
         );
-        Fault::new(self.start_of(name, at), why)
+        ExpressionParseError::new(self.start_of(name, at), why)
     }
 
     /// Lowers a chain of `&&` or of `||` to a single step, regardless of how the parser grouped the operands.
-    fn join(&mut self, name: &str, operands: &[IdedExpr], at: usize) -> Result<(), Fault> {
+    fn lower_logical_chain(
+        &mut self,
+        name: &str,
+        operands: &[IdedExpr],
+        at: usize,
+    ) -> Result<(), ExpressionParseError> {
         let mut joined = Vec::new();
         let mut open: Vec<&IdedExpr> = operands.iter().rev().collect();
         while let Some(operand) = open.pop() {
@@ -368,38 +387,48 @@ impl Lowering<'_> {
             self.lower(operand)?;
         }
         let count = count(joined.len(), at)?;
-        self.push(if name == operators::LOGICAL_AND { Step::All(count) } else { Step::Any(count) }, at);
+        self.push(
+            if name == operators::LOGICAL_AND {
+                ExpressionStep::All(count)
+            } else {
+                ExpressionStep::Any(count)
+            },
+            at,
+        );
         Ok(())
     }
 
-    fn found(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), Fault> {
+    fn lower_found_call(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), ExpressionParseError> {
         let at = self.start_of("found", at);
         let [IdedExpr { expr: Expr::Literal(LiteralValue::String(policy)), .. }] = operands else {
-            return Err(Fault::new(at, "found takes the name of one policy, in quotes: found('backlog')"));
+            return Err(ExpressionParseError::new(
+                at,
+                "found takes the name of one policy, in quotes: found('backlog')",
+            ));
         };
-        self.push(Step::Found(policy.inner().to_owned()), at);
+        self.push(ExpressionStep::Found(policy.inner().to_owned()), at);
         Ok(())
     }
 
     /// Lowers a negation. A negated literal is folded into a single number.
-    fn negate(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), Fault> {
+    fn negate(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), ExpressionParseError> {
         operands.iter().try_for_each(|operand| self.lower(operand))?;
         match self.lowered.steps.last_mut() {
-            Some(Step::Number(number)) => *number = number.times(-1),
-            Some(_) | None => self.push(Step::Negate, at),
+            Some(ExpressionStep::Number(number)) => *number = number.times(-1),
+            Some(_) | None => self.push(ExpressionStep::Negate, at),
         }
         Ok(())
     }
 }
 
-fn count(operands: usize, at: usize) -> Result<u8, Fault> {
+fn count(operands: usize, at: usize) -> Result<u8, ExpressionParseError> {
     u8::try_from(operands)
-        .map_err(|_| Fault::new(at, "an operator or function can have at most 255 operands"))
+        .map_err(|_| ExpressionParseError::new(at, "an operator or function can have at most 255 operands"))
 }
 
 /// Maps a byte offset in the value of a TOML string to the offset in its source text, which includes quotes
 /// and escapes. The value must be ASCII up to that offset.
-fn place_in_string(raw: &str, at: usize) -> usize {
+fn offset_in_raw_string(raw: &str, at: usize) -> usize {
     let quotes = if raw.starts_with("\"\"\"") || raw.starts_with("'''") { 3 } else { 1 };
     let has_escapes = raw.starts_with('"');
     let mut place = quotes;

@@ -4,14 +4,14 @@
 use toml::Spanned;
 
 use super::text::FallbackText;
-use quorate_documents::policy::{Change, Fallback, TargetKind};
-use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_documents::policy::{ActionKind, Fallback, TargetKind};
+use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::Millis;
 
 pub(super) fn check_fallback(
     text: &Spanned<FallbackText>,
     kind: &TargetKind,
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<Fallback, ConfigError> {
     let FallbackText { set_slots, set, choose, pause, resume, after } = text.get_ref();
     let refused = |message: String| Err(source.error(text.span(), message));
@@ -24,11 +24,11 @@ pub(super) fn check_fallback(
     }
     let is_number = matches!(kind, TargetKind::Number { .. });
     let change = match (set_slots, set, choose, pause, resume) {
-        (Some(slots), None, None, None, None) if !is_number => Change::SetSlots(*slots),
-        (None, Some(value), None, None, None) if is_number => Change::SetSlots(*value),
-        (None, None, Some(choice), None, None) => Change::Choose(*choice),
-        (None, None, None, Some(true), None) => Change::Pause,
-        (None, None, None, None, Some(true)) => Change::Resume,
+        (Some(slots), None, None, None, None) if !is_number => ActionKind::SetSlots(*slots),
+        (None, Some(value), None, None, None) if is_number => ActionKind::SetSlots(*value),
+        (None, None, Some(choice), None, None) => ActionKind::Choose(*choice),
+        (None, None, None, Some(true), None) => ActionKind::Pause,
+        (None, None, None, None, Some(true)) => ActionKind::Resume,
         (_, _, _, _, _) => {
             let one = "a fallback needs exactly one of `set_slots` (for a pool), `set` (for a number), `choose` \
                  (for a choice), `pause = true` or `resume = true` (for a switch)";
@@ -37,17 +37,17 @@ pub(super) fn check_fallback(
     };
     match (change, kind) {
         (
-            Change::SetSlots(amount),
+            ActionKind::SetSlots(amount),
             TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. },
         ) if !(*min..=*max).contains(&amount) => {
             refused(format!("the fallback value must be within the target's limits, {min} to {max}"))
         }
-        (Change::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
+        (ActionKind::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
             refused(format!("{choice} is not one of the target's values"))
         }
-        (Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
-        | (Change::Choose(_), TargetKind::Choice { .. })
-        | (Change::Pause | Change::Resume, TargetKind::Switch { .. }) => {
+        (ActionKind::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
+        | (ActionKind::Choose(_), TargetKind::Choice { .. })
+        | (ActionKind::Pause | ActionKind::Resume, TargetKind::Switch { .. }) => {
             Ok(Fallback { change, after: after.get_ref().0 })
         }
         (_, TargetKind::Pool { .. }) => refused("the target is a pool: use `set_slots`".to_owned()),

@@ -6,8 +6,8 @@
 use serde::{Deserialize, Deserializer, de};
 use std::fmt;
 
-use super::expression::rule;
-use quorate_documents::policy::expression::{Expression, Range, Value};
+use super::expression::parse_formula;
+use quorate_documents::policy::expression::{Expression, StepValue, ValueRange};
 use quorate_types::Quantity;
 
 /// A limit as written in the file: an integer or a formula.
@@ -15,31 +15,32 @@ use quorate_types::Quantity;
 pub(super) enum LimitText {
     Number(u32),
     /// A formula. It is stored as a comparison with `initial`, because an expression must be a condition.
-    Rule(Expression),
+    Formula(Expression),
 }
 
 impl LimitText {
     /// Evaluates the limit for a target with this initial value, rounding down.
-    pub(super) fn of(&self, initial: u32) -> Option<u32> {
+    pub(super) fn evaluate(&self, initial: u32) -> Option<u32> {
         let rule = match self {
             Self::Number(number) => return Some(*number),
-            Self::Rule(rule) => rule,
+            Self::Formula(rule) => rule,
         };
-        let values = rule.evaluate(&[Some(Range::exactly(Quantity::from_u64(initial.into())))], |_| None);
-        let [.., Value::Number(limit), _initial, _comparison] = values[..] else { return None };
+        let values =
+            rule.evaluate(&[Some(ValueRange::exactly(Quantity::from_u64(initial.into())))], |_| None);
+        let [.., StepValue::Number(limit), _initial, _comparison] = values[..] else { return None };
         u32::try_from(limit.high().as_nanos().div_euclid(Quantity::ONE.as_nanos())).ok()
     }
 }
 
 impl<'de> Deserialize<'de> for LimitText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Visitor)
+        deserializer.deserialize_any(LimitVisitor)
     }
 }
 
-struct Visitor;
+struct LimitVisitor;
 
-impl de::Visitor<'_> for Visitor {
+impl de::Visitor<'_> for LimitVisitor {
     type Value = LimitText;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,6 +55,6 @@ impl de::Visitor<'_> for Visitor {
     fn visit_str<E: de::Error>(self, text: &str) -> Result<LimitText, E> {
         let why = "a formula must compute a number from `initial` with + - * /, min and max, such as \"max(1, \
              initial / 2)\"";
-        rule(text, "initial").map(LimitText::Rule).ok_or_else(|| E::custom(why))
+        parse_formula(text, "initial").map(LimitText::Formula).ok_or_else(|| E::custom(why))
     }
 }

@@ -11,11 +11,11 @@ use std::{
 
 use super::{
     PolicyFile,
-    screen::{Candidate, Screen},
-    text::{FileText, TargetText},
+    candidate::{CandidateValidator, TargetCandidate},
+    text::{PolicyFileText, TargetTableText},
 };
 use crate::policy_text::text as quoted;
-use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::{Digest, TargetId};
 
 /// Limits for a new table of pools, for operators to review: from half of a pool's size to four times that size.
@@ -27,7 +27,7 @@ const LONGEST_ID: usize = 112;
 
 /// All items of one kind that an engine lists, such as its DAGs or its pools.
 #[derive(Debug)]
-pub struct Listing {
+pub struct EngineListing {
     /// The common prefix of the target IDs, such as `airflow/dag`.
     pub prefix: String,
     /// The labels that identify an item.
@@ -35,7 +35,7 @@ pub struct Listing {
     /// The label for a target's name in the engine's metrics, if that name can differ from the one in its API.
     pub metric_label: Option<MetricLabel>,
     /// The state of each item, keyed by the values of `labels`.
-    pub found: BTreeMap<Vec<String>, Found>,
+    pub found: BTreeMap<Vec<String>, DiscoveredState>,
 }
 
 /// A label that holds the name under which an engine's metrics report a target.
@@ -49,7 +49,7 @@ pub struct MetricLabel {
 
 /// The state of an item that was discovered in an engine.
 #[derive(Clone, Copy, Debug)]
-pub enum Found {
+pub enum DiscoveredState {
     /// A switch that is on.
     Running,
     /// A switch that is off.
@@ -62,11 +62,11 @@ pub enum Found {
 
 /// An edited policy file with a summary of the changes.
 #[derive(Debug, Default)]
-pub struct Proposal {
+pub struct DiscoveryProposal {
     /// The edited policy file.
     pub text: String,
     /// The new targets, with the state that the engine reports.
-    pub added: BTreeMap<TargetId, Found>,
+    pub added: BTreeMap<TargetId, DiscoveredState>,
     /// The targets that the engine no longer has.
     pub removed: BTreeSet<TargetId>,
     /// The number of the file's targets that still exist in the engine.
@@ -77,7 +77,7 @@ pub struct Proposal {
     pub table: Option<String>,
 }
 
-impl Listing {
+impl EngineListing {
     fn pattern(&self) -> String {
         self.labels.iter().fold(self.prefix.clone(), |pattern, label| format!("{pattern}/{{{label}}}"))
     }
@@ -105,7 +105,7 @@ impl Listing {
         (id.as_str() != format!("{}/{value}", self.prefix)).then_some((label.key, value))
     }
 
-    fn row(&self, values: &[String], found: Found) -> String {
+    fn row(&self, values: &[String], found: DiscoveredState) -> String {
         let labels = self.labels.iter().zip(values);
         let mut keys: Vec<String> =
             labels.map(|(label, value)| format!("{label} = {}", quoted(value))).collect();
@@ -115,16 +115,16 @@ impl Listing {
             keys.push(format!("labels = {{ {key} = {} }}", quoted(&value)));
         }
         match found {
-            Found::Paused => keys.push("initially = \"paused\"".to_owned()),
-            Found::Slots(slots) => keys.push(format!("initial = {slots}")),
-            Found::Running | Found::Unfit(_) => {}
+            DiscoveredState::Paused => keys.push("initially = \"paused\"".to_owned()),
+            DiscoveredState::Slots(slots) => keys.push(format!("initial = {slots}")),
+            DiscoveredState::Running | DiscoveredState::Unfit(_) => {}
         }
         format!("\n  {{ {}, mode = \"shadow\" }},", keys.join(", "))
     }
 
     /// Returns whether new rows can be added to this table. A table that sets `initial` is not used, because
     /// its limits suit only pools of that size.
-    fn fits(&self, table: &TargetText) -> bool {
+    fn fits(&self, table: &TargetTableText) -> bool {
         let amount = table.pool.as_ref().or(table.number.as_ref());
         let is_open = amount.is_some_and(|amount| amount.get_ref().initial.is_none());
         let runs = table
@@ -139,12 +139,12 @@ impl Listing {
     #[doc(hidden)]
     pub fn propose(
         &self,
-        source: Source<'_>,
+        source: ConfigText<'_>,
         in_scope: impl Fn(&TargetId) -> bool,
         more_keys: &str,
-    ) -> Result<Proposal, ConfigError> {
+    ) -> Result<DiscoveryProposal, ConfigError> {
         let file = PolicyFile::parse(source.file, source.text)?;
-        let mut proposal = Proposal::default();
+        let mut proposal = DiscoveryProposal::default();
         let mut new: BTreeMap<TargetId, _> = self.found.iter().map(|one| (self.id(one.0), one)).collect();
         let named: BTreeSet<_> = file
             .outline
@@ -174,21 +174,25 @@ impl Listing {
                      table by hand",
                 ),
                 Some(row) => {
-                    edits.extend(cuts(source.text, row).map(|cut| (cut, String::new())));
+                    edits.extend(ranges_to_delete(source.text, row).map(|cut| (cut, String::new())));
                     proposal.removed.insert(target.id.clone());
                 }
             }
             known.insert(listed);
         }
         new.retain(|id, _| in_scope(id) && !known.contains(id));
-        let has_pools = new.values().any(|(_, found)| matches!(found, Found::Slots(_)));
+        let has_pools = new.values().any(|(_, found)| matches!(found, DiscoveredState::Slots(_)));
         let destination = self.destination(source, if has_pools { POOL } else { SWITCH })?;
-        let (screen, mut rows) = (Screen::new(&file, destination.table), String::new());
+        let (screen, mut rows) = (CandidateValidator::new(&file, destination.table), String::new());
         for (id, (values, found)) in new {
             let objection = match *found {
-                Found::Unfit(why) => Some(why),
-                Found::Slots(slots) => screen.objection(self.candidate(&id, values, Some(slots))),
-                Found::Running | Found::Paused => screen.objection(self.candidate(&id, values, None)),
+                DiscoveredState::Unfit(why) => Some(why),
+                DiscoveredState::Slots(slots) => {
+                    screen.rejection_reason(self.candidate(&id, values, Some(slots)))
+                }
+                DiscoveredState::Running | DiscoveredState::Paused => {
+                    screen.rejection_reason(self.candidate(&id, values, None))
+                }
             };
             if let Some(why) = objection {
                 proposal.passed_over.entry(why).or_default().push(id);
@@ -198,51 +202,51 @@ impl Listing {
             }
         }
         match destination.position {
-            Position::InTable(offset) => edits.push((offset..offset, rows)),
-            Position::NewTable(_) if rows.is_empty() => {}
-            Position::NewTable(keys) => {
+            InsertPosition::InTable(offset) => edits.push((offset..offset, rows)),
+            InsertPosition::NewTable(_) if rows.is_empty() => {}
+            InsertPosition::NewTable(keys) => {
                 let (table, end) = (keys + more_keys, source.text.len());
                 edits.push((end..end, format!("\n[[target]]\n{table}each = [{rows}\n]\n")));
                 proposal.table = Some(table);
             }
         }
-        Ok(Proposal { text: edited(source.text, edits), ..proposal })
+        Ok(DiscoveryProposal { text: apply_edits(source.text, edits), ..proposal })
     }
 
-    fn candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> Candidate {
+    fn candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> TargetCandidate {
         let labels =
             self.labels.iter().copied().zip(values.iter().cloned()).chain(self.needed_label(id, values));
         let labels = labels.map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>().into();
-        Candidate { id: id.clone(), labels, slots, is_renamed: id.as_str() != self.name(values) }
+        TargetCandidate { id: id.clone(), labels, slots, is_renamed: id.as_str() != self.name(values) }
     }
 
     /// Returns the first table that can take the new rows, or else a new table of this kind.
-    fn destination(&self, source: Source<'_>, kind: &str) -> Result<Destination, ConfigError> {
-        for table in source.parse::<FileText>()?.target {
+    fn destination(&self, source: ConfigText<'_>, kind: &str) -> Result<Destination, ConfigError> {
+        for table in source.parse::<PolicyFileText>()?.target {
             let table = table.into_inner();
             let open = table.each.as_ref().map(|list| list.span().start + 1);
             if let Some(open) =
                 open.filter(|open| self.fits(&table) && !source.text[*open..].starts_with('['))
             {
-                let position = Position::InTable(end_of_line(source.text, open).unwrap_or(open));
+                let position = InsertPosition::InTable(end_of_line(source.text, open).unwrap_or(open));
                 return Ok(Destination { table, position });
             }
         }
         let keys = format!("id = \"{}\"\n{kind}\ncooldown = \"5m\"\nplans_per_hour = 4\n", self.pattern());
         Ok(Destination {
-            table: Source { text: &keys, ..source }.parse()?,
-            position: Position::NewTable(keys),
+            table: ConfigText { text: &keys, ..source }.parse()?,
+            position: InsertPosition::NewTable(keys),
         })
     }
 }
 
 /// The table that gets the new rows.
 struct Destination {
-    table: TargetText,
-    position: Position,
+    table: TargetTableText,
+    position: InsertPosition,
 }
 
-enum Position {
+enum InsertPosition {
     /// The offset in the file after the bracket that opens the table's rows.
     InTable(usize),
     /// The keys of a table that is appended to the file.
@@ -256,7 +260,7 @@ fn end_of_line(text: &str, place: usize) -> Option<usize> {
 }
 
 /// Returns the byte ranges to delete with a row: the row, its comma, and its line if nothing else is on it.
-fn cuts(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+fn ranges_to_delete(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let mut rest = text[row.end..].trim_start();
     while rest.starts_with('#') {
         rest = rest.split_once('\n').unwrap_or_default().1.trim_start();
@@ -270,7 +274,7 @@ fn cuts(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
 }
 
 /// Returns the text with each range replaced. Ranges may overlap.
-fn edited(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
+fn apply_edits(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
     edits.sort_by_key(|(range, _)| (range.start, range.end));
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let (mut result, mut copied) = (String::new(), 0);
@@ -284,20 +288,20 @@ fn edited(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Found, Listing, PolicyFile, Proposal, Source};
+    use super::{ConfigText, DiscoveredState, DiscoveryProposal, EngineListing, PolicyFile};
 
     const TABLE: &str = "[[target]]\nid = 'dag/{d}'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 4\neach = ";
 
-    fn propose(text: &str, dags: &[&str]) -> Proposal {
-        let found = dags.iter().map(|dag| (vec![(*dag).to_owned()], Found::Running)).collect();
-        let listing = Listing { prefix: "dag".to_owned(), labels: &["d"], metric_label: None, found };
-        let proposal = listing.propose(Source { file: "f", text }, |_| true, "").expect("it is valid");
+    fn propose(text: &str, dags: &[&str]) -> DiscoveryProposal {
+        let found = dags.iter().map(|dag| (vec![(*dag).to_owned()], DiscoveredState::Running)).collect();
+        let listing = EngineListing { prefix: "dag".to_owned(), labels: &["d"], metric_label: None, found };
+        let proposal = listing.propose(ConfigText { file: "f", text }, |_| true, "").expect("it is valid");
         PolicyFile::parse("f", &proposal.text).expect(&proposal.text);
         proposal
     }
 
     #[test]
-    fn rows_come_and_go_however_the_list_is_laid_out() {
+    fn rows_are_added_and_removed_in_any_list_layout() {
         let rows = [
             ("[ # ours\n  {d='a'}, # old\n  {d='b'}, # dear\n]", "[ # ours\nNEW\n  {d='b'}, # dear\n]"),
             ("[\r\n  {d='a'},\r\n  {d='b'}\r\n]", "[\r\nNEW\r\n  {d='b'}\r\n]"),
@@ -311,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn any_name_becomes_one_target_that_is_known_the_next_time() {
+    fn any_name_becomes_one_target_that_the_next_discovery_recognizes() {
         let long = "x".repeat(250);
         let dags = ["a b", "a_b", "aüb", "\"}{d}", &long];
         let first = propose("# no end of line", &dags);
@@ -320,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_its_own_table_or_policy_is_left_to_people() {
+    fn a_target_with_a_separate_table_or_a_policy_is_not_removed() {
         let own = TABLE.replace("{d}", "own").replace("each = ", "");
         let policy = "[[policy]]\nname = 'p'\nseries.name = 's'\nstatistic = 'last'\nwhen.absent = 2\n\
             then = { target = 'dag/a', pause = true, cooldown = '1m', risk = 'low' }";
@@ -348,14 +352,14 @@ mod tests {
         ];
         for (text, name, slots, expected) in rows {
             let found = [(name, slots), ("good", 4)]
-                .map(|(name, slots)| (vec![name.to_owned()], Found::Slots(slots)));
-            let listing = Listing {
+                .map(|(name, slots)| (vec![name.to_owned()], DiscoveredState::Slots(slots)));
+            let listing = EngineListing {
                 prefix: "pool".to_owned(),
                 labels: &["p"],
                 metric_label: None,
                 found: found.into(),
             };
-            let proposal = listing.propose(Source { file: "f", text }, |_| true, "").expect(name);
+            let proposal = listing.propose(ConfigText { file: "f", text }, |_| true, "").expect(name);
             PolicyFile::parse("f", &proposal.text).expect(name);
             assert!(
                 proposal.added.keys().map(super::TargetId::as_str).eq(["pool/good"]),

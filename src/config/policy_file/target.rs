@@ -6,14 +6,14 @@ use toml::Spanned;
 use super::{
     check_series,
     limit::LimitText,
-    stated,
-    text::{AmountText, ChoiceText, SeriesText, SwitchState, TargetText, TasksText},
+    parse_true_flag,
+    text::{AmountText, ChoiceText, SeriesText, SwitchState, TargetTableText, TasksText},
 };
 use quorate_documents::{
-    genesis::{MAX_PLANS_PER_HOUR, MAX_SEEN_SERIES, REMEMBERED, check_kind, check_labels},
-    policy::{Labels, Mode, Selector, Target, TargetKind},
+    genesis::{MAX_PLANS_PER_HOUR, MAX_SEEN_SERIES, PLAN_HISTORY_RETENTION, check_kind, check_labels},
+    policy::{PolicyMode, Selector, Target, TargetKind, TargetLabels},
 };
-use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::{Millis, PublicKey, TargetId};
 
 /// The maximum length of an owner's name. It equals the limit for other names in documents.
@@ -29,8 +29,8 @@ pub(super) struct FileTarget {
     pub(super) owner: Option<String>,
     pub(super) agent: Option<PublicKey>,
     pub(super) seen: Vec<Selector>,
-    pub(super) labels: Labels,
-    pub(super) mode: Mode,
+    pub(super) labels: TargetLabels,
+    pub(super) mode: PolicyMode,
     /// The index of the `[[target]]` table that defines the target.
     pub(super) table: usize,
     /// The location of the target's row, if its table has `each`.
@@ -38,14 +38,14 @@ pub(super) struct FileTarget {
 }
 
 impl FileTarget {
-    pub(super) fn completed(&self, owner: String, agent: PublicKey) -> Target {
+    pub(super) fn to_target(&self, owner: String, agent: PublicKey) -> Target {
         let Self { id, kind, cooldown, plans_per_hour, seen, labels, mode, .. } = self.clone();
         Target { id, kind, cooldown, plans_per_hour, owner, agent, seen, labels, mode }
     }
 }
 
 /// Validates a pool, or a number if the table has a `unit`.
-fn check_amount(text: &Spanned<AmountText>, source: Source<'_>) -> Result<TargetKind, ConfigError> {
+fn check_amount(text: &Spanned<AmountText>, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
     let AmountText { unit, initial, min, max, max_step } = text.get_ref();
     let initial = initial.ok_or_else(|| source.error(text.span(), "missing field `initial`"))?;
     let limit = |key: &str, limit: &LimitText| {
@@ -55,7 +55,7 @@ fn check_amount(text: &Spanned<AmountText>, source: Source<'_>) -> Result<Target
                 format!("the formula for `{key}` does not evaluate to a number from 0 to 4294967295"),
             )
         };
-        limit.of(initial).ok_or_else(wrong)
+        limit.evaluate(initial).ok_or_else(wrong)
     };
     let (min, max, max_step) = (limit("min", min)?, limit("max", max)?, limit("max_step", max_step)?);
     Ok(match unit.clone() {
@@ -64,9 +64,9 @@ fn check_amount(text: &Spanned<AmountText>, source: Source<'_>) -> Result<Target
     })
 }
 
-impl TargetText {
+impl TargetTableText {
     /// Returns the target's kind after validating its limits.
-    pub(super) fn kind(&self, source: Source<'_>) -> Result<TargetKind, ConfigError> {
+    pub(super) fn kind(&self, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
             None => Ok((check_amount(pool, source)?, pool.span())),
             Some(_) => {
@@ -81,7 +81,7 @@ impl TargetText {
             (TargetKind::Switch { initially_paused }, self.id.span())
         });
         let tasks = self.tasks.as_ref().map(|tasks| {
-            let TasksText { most, within: SpanText(within) } = *tasks.get_ref();
+            let TasksText { most, within: DurationText(within) } = *tasks.get_ref();
             (TargetKind::Tasks { most, within }, tasks.span())
         });
         let number = self.number.as_ref().map(|number| match number.get_ref().unit {
@@ -93,7 +93,7 @@ impl TargetText {
             let ChoiceText { initial, values } = choice.get_ref().clone();
             (TargetKind::Choice { initial, values }, choice.span())
         });
-        let notice = stated(self.notice.as_ref(), TargetKind::Notice, source)?;
+        let notice = parse_true_flag(self.notice.as_ref(), TargetKind::Notice, source)?;
         let mut kinds = [pool, switch, tasks, number, choice, notice].into_iter().flatten();
         let (Some((kind, span)), None) = (kinds.next(), kinds.next()) else {
             let message = "a target needs exactly one of `pool`, `switch`, `tasks`, `number`, `choice` or `notice = \
@@ -104,7 +104,7 @@ impl TargetText {
         Ok(kind)
     }
 
-    pub(super) fn check(self, table: usize, source: Source<'_>) -> Result<FileTarget, ConfigError> {
+    pub(super) fn check(self, table: usize, source: ConfigText<'_>) -> Result<FileTarget, ConfigError> {
         let id = TargetId::new(self.id.get_ref())
             .map_err(|error| source.error(self.id.span(), error.to_string()))?;
         check_labels(&self.labels).map_err(|why| source.error(self.id.span(), why))?;
@@ -123,7 +123,7 @@ impl TargetText {
         Ok(FileTarget {
             id,
             labels: self.labels,
-            mode: self.mode.unwrap_or(Mode::Act),
+            mode: self.mode.unwrap_or(PolicyMode::Act),
             table,
             row: None,
             seen: check_seen(self.seen, &kind, source)?,
@@ -138,7 +138,7 @@ impl TargetText {
 
 pub(super) fn check_owner(
     owner: Option<Spanned<String>>,
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<Option<String>, ConfigError> {
     let Some(owner) = owner else { return Ok(None) };
     if !(1..=MAX_OWNER_NAME_BYTES).contains(&owner.get_ref().len()) {
@@ -151,7 +151,7 @@ pub(super) fn check_owner(
 fn check_seen(
     seen: Option<Spanned<Vec<SeriesText>>>,
     kind: &TargetKind,
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<Vec<Selector>, ConfigError> {
     let Some(seen) = seen else { return Ok(Vec::new()) };
     if !matches!(kind, TargetKind::Pool { .. } | TargetKind::Number { .. }) {
@@ -166,11 +166,11 @@ fn check_seen(
 
 /// Validates that a cooldown is no longer than the plan history.
 pub(super) fn check_cooldown(
-    cooldown: &Spanned<SpanText>,
-    source: Source<'_>,
+    cooldown: &Spanned<DurationText>,
+    source: ConfigText<'_>,
 ) -> Result<Millis, ConfigError> {
     let span = cooldown.get_ref().0;
-    if span > REMEMBERED {
+    if span > PLAN_HISTORY_RETENTION {
         return Err(source.error(
             cooldown.span(),
             "a cooldown must be at most 1h, because the plan history covers only that long",

@@ -9,19 +9,20 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 use super::PolicyFile;
-use crate::{Completion, IncompleteTarget, POLICY_EXAMPLE, policy_text};
+use crate::{GenesisDefaults, IncompleteTarget, POLICY_EXAMPLE, policy_text};
 use quorate_documents::{
     genesis::{Genesis, Parameters},
     observation::AttributeValue,
     plan::OnStale,
     policy::{
-        Action, Approvals, BoundSource, Capacity, Change, Combine, Condition, Controls, Detection, Direction,
-        IfWorse, Indicator, Judged, Mode, OwnersApproval, Policy, Risk, Selector, Side, Statistic,
-        TargetKind, Tunable, Way,
+        ActionKind, Approvals, BoundSource, CapacityModelSpec, Condition, DetectorSpec, DirectionLimits,
+        DirectionState, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction, PolicyControls, PolicyMode,
+        Risk, Selector, SeriesAggregation, Statistic, SuccessCriterion, TargetKind, ThresholdSide,
+        TunableDetector,
     },
     rules::Rules,
 };
-use quorate_runtime::config_file::Place;
+use quorate_runtime::config_file::FilePosition;
 use quorate_types::{Millis, PublicKey, Quantity, SecretKey, Sensitivity, ShortName, SourceId, TargetId};
 
 const AIRFLOW: &str = include_str!("../../../examples/policies/airflow.toml");
@@ -30,13 +31,13 @@ fn key() -> PublicKey {
     SecretKey::from_seed(&[9; 32]).public()
 }
 
-fn completion_for(file: &PolicyFile) -> Completion {
+fn completion_for(file: &PolicyFile) -> GenesisDefaults {
     let agents = file.targets().map(|target| (target.clone(), key())).collect();
-    Completion { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) }
+    GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) }
 }
 
 #[test]
-fn the_demo_policy_is_what_it_says() {
+fn the_demo_policy_parses_to_the_expected_genesis() {
     let file = PolicyFile::parse("airflow.toml", AIRFLOW).expect("it is valid");
     let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
     let window = Millis::from_secs(10);
@@ -58,23 +59,23 @@ fn the_demo_policy_is_what_it_says() {
                         .into(),
                 },
                 statistic: Statistic::Last,
-                combine: Combine::Sum,
+                combine: SeriesAggregation::Sum,
             },
             condition: Condition::Threshold {
-                side: Side::Above,
+                side: ThresholdSide::Above,
                 enter: Quantity::from_i64(20),
                 leave: Quantity::from_i64(5),
                 hold: Millis::ZERO,
             },
-            action: Some(Action {
+            action: Some(PolicyAction {
                 target: TargetId::new("airflow/extract_pool").expect("a valid name"),
-                change: Change::AddSlots(3),
+                change: ActionKind::AddSlots(3),
                 cooldown: Millis::from_secs(300),
                 expiry: Millis::from_secs(900),
                 risk: Risk::Low,
                 on_stale: OnStale::Hold,
                 verify_within: Millis::from_secs(300),
-                controls: Controls { if_worse: IfWorse::Keep, ..Controls::ACTING },
+                controls: PolicyControls { if_worse: IfWorse::Keep, ..PolicyControls::ACTING },
                 witnesses: Vec::new(),
             }),
             for_each: None,
@@ -92,17 +93,20 @@ fn the_example_states_the_defaults() {
     assert_eq!(example.parameters(), defaults.parameters());
     let changes: Vec<_> =
         example.policies().iter().map(|policy| policy.action.as_ref().map(|action| action.change)).collect();
-    assert_eq!(changes, [Some(Change::AddSlots(3)), Some(Change::Pause), None, None, None, None, None]);
+    assert_eq!(
+        changes,
+        [Some(ActionKind::AddSlots(3)), Some(ActionKind::Pause), None, None, None, None, None]
+    );
 }
 
 #[test]
-fn every_example_is_the_same_genesis_once_written() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/policies");
-    for example in std::fs::read_dir(folder).expect("the directory exists") {
+fn every_example_round_trips_through_its_text() {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/policies");
+    for example in std::fs::read_dir(directory).expect("the directory exists") {
         let file = PolicyFile::read(&example.expect("it can be listed").path()).expect("it is valid");
         let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
         let written = PolicyFile::parse("written.toml", &policy_text(&genesis)).expect("it is valid");
-        assert_eq!(written.genesis(&Completion::default()), Ok(genesis));
+        assert_eq!(written.genesis(&GenesisDefaults::default()), Ok(genesis));
     }
 }
 
@@ -132,7 +136,7 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
         indicator: Indicator {
             selector: part("in", &[("queue", "a")]),
             statistic: Statistic::Increase,
-            combine: Combine::Sum,
+            combine: SeriesAggregation::Sum,
         },
         condition: Condition::Conservation {
             outflow: part("out", &[]),
@@ -164,7 +168,7 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
         let error = PolicyFile::parse("check.toml", &CHECK.replacen(part, instead, 1)).expect_err(message);
         assert!(error.to_string().contains(message), "{message}: {error}");
         let (line, column) = place;
-        assert_eq!(error.place(), Some(Place { line, column }), "{message}");
+        assert_eq!(error.position(), Some(FilePosition { line, column }), "{message}");
     }
     let error =
         PolicyFile::parse("check.toml", &[CHECK, CHECK].concat()).expect_err("the name appears twice");
@@ -179,21 +183,21 @@ fn a_genesis_needs_an_owner_and_an_agent_for_every_target_and_never_replaces_one
     let file = PolicyFile::parse("airflow.toml", AIRFLOW).expect("it is valid");
     let target = TargetId::new("airflow/extract_pool").expect("a valid name");
     let whole = completion_for(&file);
-    let nobody = Completion { rules: Rules::NEWEST, agents: BTreeMap::new(), ..whole.clone() };
+    let nobody = GenesisDefaults { rules: Rules::NEWEST, agents: BTreeMap::new(), ..whole.clone() };
     assert_eq!(file.genesis(&nobody), Err(IncompleteTarget::Agent(target.clone())));
-    assert_eq!(file.genesis(&Completion { owner: None, ..whole }), Err(IncompleteTarget::Owner(target)));
+    assert_eq!(file.genesis(&GenesisDefaults { owner: None, ..whole }), Err(IncompleteTarget::Owner(target)));
     assert_eq!(file.targets_without_agent().count(), 1);
     let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
     let written = PolicyFile::parse("written", &policy_text(&genesis)).expect("it is valid");
     assert_eq!(written.targets_without_agent().count(), 0);
     let other = SecretKey::from_seed(&[1; 32]).public();
     let agents = file.targets().map(|target| (target.clone(), other)).collect();
-    let others = Completion { rules: Rules::NEWEST, agents, owner: Some("owner-1".to_owned()) };
+    let others = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-1".to_owned()) };
     assert_eq!(written.genesis(&others), Ok(genesis));
 }
 
 /// A valid policy file. Each test case replaces a part of it.
-const GOOD: &str = r#"[cycle]
+const VALID_FILE: &str = r#"[cycle]
 window = "10s"
 
 [[target]]
@@ -237,7 +241,7 @@ plans_per_hour = 6
 /// Each row has a part of the file, its replacement, the expected error location, and a substring of the
 /// expected message.
 #[test]
-fn what_is_wrong_is_said_with_its_place() {
+fn errors_are_reported_with_their_location() {
     let rows: &[(&str, &str, (usize, usize), &str)] = &[
         ("window = ", "windwo = ", (2, 1), "`windwo` is not known here; did you mean `window`?"),
         ("\"10s\"", "\"10\"", (2, 10), "\"10\" is not a span of time with its unit, such as"),
@@ -296,14 +300,14 @@ fn what_is_wrong_is_said_with_its_place() {
         ("\"low\"", "\"low\", verify_within = \"0s\"", (21, 89), "verify_within must be more than 0"),
         ("[cycle]", "[cycle", (1, 7), "unclosed table"),
     ];
-    PolicyFile::parse("good.toml", GOOD).expect("the file is valid before it is broken");
+    PolicyFile::parse("good.toml", VALID_FILE).expect("the file is valid before it is broken");
     let mut wrong = Vec::new();
     for (part, instead, (line, column), words) in rows {
-        assert!(GOOD.contains(part), "{part:?} is not in the file");
-        let text = GOOD.replacen(part, instead, 1);
+        assert!(VALID_FILE.contains(part), "{part:?} is not in the file");
+        let text = VALID_FILE.replacen(part, instead, 1);
         let error = PolicyFile::parse("bad.toml", &text).expect_err(instead);
-        let place = Some(Place { line: *line, column: *column });
-        if error.place() != place || !error.message().contains(words) {
+        let place = Some(FilePosition { line: *line, column: *column });
+        if error.position() != place || !error.message().contains(words) {
             wrong.push(format!("{instead:?}: {error}"));
         }
     }
@@ -311,7 +315,7 @@ fn what_is_wrong_is_said_with_its_place() {
 }
 
 #[test]
-fn only_what_has_an_amount_is_seen_by_series() {
+fn only_pools_and_numbers_can_have_seen_series() {
     let rows = [
         ("max_step = 3 }", "max_step = 3 }\nseen = []", (7, 8), "`seen` must list 1 to 8 series"),
         ("max_step = 3 }", "max_step = 3 }\nseen = [{ name = \"\" }]", (7, 18), "1 to 255 bytes"),
@@ -323,18 +327,18 @@ fn only_what_has_an_amount_is_seen_by_series() {
         ),
     ];
     for (part, instead, (line, column), words) in rows {
-        let error = PolicyFile::parse("bad.toml", &GOOD.replacen(part, instead, 1)).expect_err(instead);
-        assert_eq!(error.place(), Some(Place { line, column }), "{error}");
+        let error = PolicyFile::parse("bad.toml", &VALID_FILE.replacen(part, instead, 1)).expect_err(instead);
+        assert_eq!(error.position(), Some(FilePosition { line, column }), "{error}");
         assert!(error.message().contains(words), "{error}");
     }
 }
 
 #[test]
-fn tasks_are_retried_and_nothing_else() {
-    let good = GOOD.replace("target = \"pool\", add_slots = 3", "target = \"tasks\", retry = true");
+fn retry_is_the_only_action_for_tasks() {
+    let good = VALID_FILE.replace("target = \"pool\", add_slots = 3", "target = \"tasks\", retry = true");
     let file = PolicyFile::parse("good.toml", &good).expect("tasks can be retried");
     let action = file.policies()[0].action.as_ref().expect("the policy has an action");
-    assert_eq!(action.change, Change::Retry);
+    assert_eq!(action.change, ActionKind::Retry);
     let rows = [
         ("most = 20", "most = 101", "most must be from 1 to 100"),
         ("\"10m\"", "\"0s\"", "within more than 0"),
@@ -345,17 +349,17 @@ fn tasks_are_retried_and_nothing_else() {
     ];
     for (part, instead, words) in rows {
         let error = PolicyFile::parse("bad.toml", &good.replace(part, instead)).expect_err(instead);
-        assert!(error.place().is_some() && error.message().contains(words), "{error}");
+        assert!(error.position().is_some() && error.message().contains(words), "{error}");
     }
 }
 
 #[test]
-fn a_detector_is_a_condition_and_what_does_not_fit_it_is_named() {
+fn detectors_are_parsed_and_incompatible_keys_are_rejected() {
     let with = |when: &str, statistic: &str| {
         let policy = format!(
             "\n[[policy]]\nname = \"detects\"\nseries = {{ name = \"jobs.failed\" }}\nstatistic = \"{statistic}\"\nwhen = {{ {when} }}\n"
         );
-        PolicyFile::parse("detects.toml", &(GOOD.to_owned() + &policy))
+        PolicyFile::parse("detects.toml", &(VALID_FILE.to_owned() + &policy))
     };
     let burns = "burns = { objective = 0.999, of = { name = \"jobs\" } }";
     let stalls = "stalls_while = { name = \"queue.depth\" }";
@@ -395,17 +399,17 @@ fn a_detector_is_a_condition_and_what_does_not_fit_it_is_named() {
     ];
     for (when, statistic, words) in bad {
         let error = with(when, statistic).expect_err(when);
-        assert!(error.place().is_some() && error.to_string().contains(words), "{when}: {error}");
+        assert!(error.position().is_some() && error.to_string().contains(words), "{when}: {error}");
     }
 }
 
 #[test]
-fn every_kind_of_action_is_read_written_and_refused_where_it_does_not_fit() {
+fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
     const ACTIONS: &str = include_str!("../../../examples/policies/actions.toml");
     let file = PolicyFile::parse("actions.toml", ACTIONS).expect("the example is valid");
     let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
     let written = PolicyFile::parse("written.toml", &policy_text(&genesis)).expect("it is valid");
-    assert_eq!(written.genesis(&Completion::default()), Ok(genesis));
+    assert_eq!(written.genesis(&GenesisDefaults::default()), Ok(genesis));
     let rows: &[(&str, &str, &str)] = &[
         (
             "choose = \"secondary\"",
@@ -431,19 +435,19 @@ fn every_kind_of_action_is_read_written_and_refused_where_it_does_not_fit() {
     for (part, instead, words) in rows {
         assert!(ACTIONS.contains(part), "{part:?} is not in the file");
         let error = PolicyFile::parse("bad.toml", &ACTIONS.replacen(part, instead, 1)).expect_err(instead);
-        assert!(error.place().is_some() && error.message().contains(words), "{instead}: {error}");
+        assert!(error.position().is_some() && error.message().contains(words), "{instead}: {error}");
     }
 }
 
 #[test]
-fn a_pool_is_scaled_by_a_capacity_model_and_nothing_else() {
+fn scale_and_a_capacity_model_require_each_other() {
     let text = include_str!("../../../examples/policies/scaling.toml");
     let file = PolicyFile::parse("scaling.toml", text).expect("the example is valid");
     let Condition::Capacity(capacity) = &file.policies()[0].condition else {
         panic!("the condition is a capacity model")
     };
     assert_eq!((capacity.utilization_milli, capacity.drain), (1000, Millis::from_secs(60)));
-    assert_eq!(file.policies()[0].action.as_ref().map(|action| action.change), Some(Change::Scale));
+    assert_eq!(file.policies()[0].action.as_ref().map(|action| action.change), Some(ActionKind::Scale));
     let rows = [
         ("utilization = 1", "utilization = 1.5", "a fraction from 0.001 to 1"),
         ("utilization = 1", "utilization = 0.0005", "a fraction from 0.001 to 1"),
@@ -467,16 +471,16 @@ fn a_pool_is_scaled_by_a_capacity_model_and_nothing_else() {
     ];
     for (part, instead, words) in rows {
         let error = PolicyFile::parse("bad.toml", &text.replace(part, instead)).expect_err(instead);
-        assert!(error.place().is_some() && error.message().contains(words), "{instead}: {error}");
+        assert!(error.position().is_some() && error.message().contains(words), "{instead}: {error}");
     }
-    let other = GOOD.replace("add_slots = 3", "scale = true");
+    let other = VALID_FILE.replace("add_slots = 3", "scale = true");
     let error =
         PolicyFile::parse("bad.toml", &other).expect_err("a threshold does not determine a slot count");
     assert!(error.message().contains("scale needs a capacity model"), "{error}");
 }
 
 #[test]
-fn what_lies_in_no_one_place_is_said_without_one() {
+fn an_error_about_the_whole_file_has_no_location() {
     let target = |index| {
         let name = format!("{index:0>128}");
         format!(
@@ -485,7 +489,7 @@ fn what_lies_in_no_one_place_is_said_without_one() {
     };
     let text: String = (0..256).map(target).collect();
     let error = PolicyFile::parse("many.toml", &text).expect_err("the names are too long for one head");
-    assert_eq!(error.place(), None);
+    assert_eq!(error.position(), None);
     assert!(error.message().contains("too long for one head"), "{error}");
 }
 
@@ -495,36 +499,45 @@ fn an_error_is_one_line_with_file_line_and_column() {
     assert_eq!(error.to_string(), "bad.toml:2:1: `windwo` is not known here; did you mean `window`?");
 }
 
-const PAUSED: Direction = Direction { way: Way::Paused, ..Direction::OPEN };
+const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
 
 /// Each row has additional keys for `then` and the expected controls.
 #[test]
-fn a_policy_is_in_shadow_unless_it_says_that_it_acts() {
-    let acting = Controls::ACTING;
-    let band = |dead_band| Direction { dead_band, ..Direction::OPEN };
-    let keeping = Controls { up: band(2), down: band(2), if_worse: IfWorse::Keep, ..acting };
-    let slow =
-        Direction { slots_per_hour: Some(4), after_reversal: Millis::from_secs(600), ..Direction::OPEN };
+fn a_policy_is_in_shadow_unless_its_mode_is_act() {
+    let acting = PolicyControls::ACTING;
+    let band = |dead_band| DirectionLimits { dead_band, ..DirectionLimits::OPEN };
+    let keeping = PolicyControls { up: band(2), down: band(2), if_worse: IfWorse::Keep, ..acting };
+    let slow = DirectionLimits {
+        slots_per_hour: Some(4),
+        after_reversal: Millis::from_secs(600),
+        ..DirectionLimits::OPEN
+    };
     let rows = [
-        ("", Controls::default()),
-        (", mode = \"shadow\"", Controls { mode: Mode::Shadow, ..acting }),
+        ("", PolicyControls::default()),
+        (", mode = \"shadow\"", PolicyControls { mode: PolicyMode::Shadow, ..acting }),
         (", mode = \"act\"", acting),
-        (", mode = \"act\", max_step = 3, up = true", Controls { max_step: Some(3), ..acting }),
-        (", mode = \"act\", up = false, down = true", Controls { up: PAUSED, ..acting }),
-        (", down = false", Controls { down: PAUSED, ..Controls::default() }),
+        (", mode = \"act\", max_step = 3, up = true", PolicyControls { max_step: Some(3), ..acting }),
+        (", mode = \"act\", up = false, down = true", PolicyControls { up: PAUSED, ..acting }),
+        (", down = false", PolicyControls { down: PAUSED, ..PolicyControls::default() }),
         (", mode = \"act\", dead_band = 2, if_worse = \"keep\"", keeping),
         (
             ", mode = \"act\", dead_band = 1, down_dead_band = 3",
-            Controls { up: band(1), down: band(3), ..acting },
+            PolicyControls { up: band(1), down: band(3), ..acting },
         ),
-        (", mode = \"act\", judged = false", Controls { judged: Judged::ByNothing, ..acting }),
+        (
+            ", mode = \"act\", judged = false",
+            PolicyControls { judged: SuccessCriterion::ByNothing, ..acting },
+        ),
         (", mode = \"act\", judged = true", acting),
-        (", mode = \"act\", plans_per_hour = 2", Controls { plans_per_hour: Some(2), ..acting }),
-        (", mode = \"act\", down_per_hour = 4, down_after_up = \"10m\"", Controls { down: slow, ..acting }),
-        (", mode = \"act\", up_per_hour = 4, up_after_down = \"10m\"", Controls { up: slow, ..acting }),
+        (", mode = \"act\", plans_per_hour = 2", PolicyControls { plans_per_hour: Some(2), ..acting }),
+        (
+            ", mode = \"act\", down_per_hour = 4, down_after_up = \"10m\"",
+            PolicyControls { down: slow, ..acting },
+        ),
+        (", mode = \"act\", up_per_hour = 4, up_after_down = \"10m\"", PolicyControls { up: slow, ..acting }),
     ];
     for (written, expected) in rows {
-        let text = GOOD.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
+        let text = VALID_FILE.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
         let file = PolicyFile::parse("good.toml", &text).expect(written);
         let action = file.policies()[0].action.as_ref().expect("the policy has an action");
         assert_eq!(action.controls, expected, "{written}");
@@ -532,7 +545,7 @@ fn a_policy_is_in_shadow_unless_it_says_that_it_acts() {
 }
 
 #[test]
-fn a_policy_that_cannot_act_is_noted() {
+fn a_policy_that_cannot_act_gets_a_note() {
     let rows = [
         ("", Some("in shadow")),
         (", mode = \"act\"", Some("set `if_worse = \"keep\"` to keep them")),
@@ -542,7 +555,7 @@ fn a_policy_that_cannot_act_is_noted() {
         (", up = false, down = false", Some("never acts")),
     ];
     for (written, words) in rows {
-        let text = GOOD.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
+        let text = VALID_FILE.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
         let notes = PolicyFile::parse("good.toml", &text).expect(written).notes();
         let about: Vec<_> = notes.iter().filter(|note| note.starts_with("policy backlog")).collect();
         assert_eq!(about.len(), usize::from(words.is_some()), "{written}: {notes:?}");
@@ -551,7 +564,7 @@ fn a_policy_that_cannot_act_is_noted() {
 }
 
 #[test]
-fn controls_that_do_not_fit_are_refused_where_they_stand() {
+fn invalid_controls_are_rejected_at_their_line() {
     let then = "then = { target = \"pool\", add_slots = 3, cooldown = \"5m\", risk = \"low\"";
     let switch = "then = { target = \"switch\", pause = true, cooldown = \"5m\", risk = \"low\"";
     let rows = [
@@ -577,9 +590,9 @@ fn controls_that_do_not_fit_are_refused_where_they_stand() {
         (then, ", if_worse = \"shrug\"", "rollback"),
     ];
     for (action, written, words) in rows {
-        let text = GOOD.replace(then, &format!("{action}{written}"));
+        let text = VALID_FILE.replace(then, &format!("{action}{written}"));
         let error = PolicyFile::parse("bad.toml", &text).expect_err(written);
-        let line = error.place().map(|place| place.line);
+        let line = error.position().map(|place| place.line);
         assert!(line == Some(21) && error.message().contains(words), "{written}: {error}");
     }
 }

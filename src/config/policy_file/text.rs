@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 
 use super::limit::LimitText;
-use crate::values::{Attribute, Decimal};
+use crate::values::{AttributeLiteral, Decimal};
 use quorate_documents::{
     plan::OnStale,
-    policy::{Combine, Detection, IfWorse, Labels, Mode, Risk, Statistic},
+    policy::{DetectorSpec, IfWorse, PolicyMode, Risk, SeriesAggregation, Statistic, TargetLabels},
 };
-use quorate_runtime::config_file::SpanText;
+use quorate_runtime::config_file::DurationText;
 use quorate_types::{Digest, Sensitivity, ShortName, SourceId, TargetId};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct FileText {
+pub(super) struct PolicyFileText {
     pub(super) cycle: Option<Spanned<CycleText>>,
     #[serde(default)]
-    pub(super) target: Vec<Spanned<TargetText>>,
+    pub(super) target: Vec<Spanned<TargetTableText>>,
     #[serde(default)]
     pub(super) source: Vec<BoundSourceText>,
     #[serde(default)]
@@ -32,14 +32,14 @@ pub(super) struct FileText {
 #[serde(deny_unknown_fields)]
 pub(super) struct CycleText {
     pub(super) rules: Option<Spanned<u32>>,
-    pub(super) window: Option<SpanText>,
-    pub(super) grace: Option<SpanText>,
-    pub(super) settle: Option<SpanText>,
-    pub(super) deadline: Option<SpanText>,
-    pub(super) activation_limit: Option<SpanText>,
-    pub(super) head_slot: Option<SpanText>,
-    pub(super) stale_after: Option<SpanText>,
-    pub(super) longest_hold: Option<SpanText>,
+    pub(super) window: Option<DurationText>,
+    pub(super) grace: Option<DurationText>,
+    pub(super) settle: Option<DurationText>,
+    pub(super) deadline: Option<DurationText>,
+    pub(super) activation_limit: Option<DurationText>,
+    pub(super) head_slot: Option<DurationText>,
+    pub(super) stale_after: Option<DurationText>,
+    pub(super) longest_hold: Option<DurationText>,
     pub(super) series_limit: Option<u32>,
     pub(super) checkpoint_interval: Option<u64>,
     pub(super) changing_at_once: Option<Spanned<Decimal>>,
@@ -47,19 +47,19 @@ pub(super) struct CycleText {
 
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct TargetText {
+pub(super) struct TargetTableText {
     pub(super) id: Spanned<String>,
     pub(super) each: Option<Spanned<Vec<Spanned<RowText>>>>,
     #[serde(default)]
-    pub(super) labels: Labels,
-    pub(super) mode: Option<Mode>,
+    pub(super) labels: TargetLabels,
+    pub(super) mode: Option<PolicyMode>,
     pub(super) pool: Option<Spanned<AmountText>>,
     pub(super) switch: Option<SwitchText>,
     pub(super) tasks: Option<Spanned<TasksText>>,
     pub(super) number: Option<Spanned<AmountText>>,
     pub(super) choice: Option<Spanned<ChoiceText>>,
     pub(super) notice: Option<Spanned<bool>>,
-    pub(super) cooldown: Spanned<SpanText>,
+    pub(super) cooldown: Spanned<DurationText>,
     pub(super) plans_per_hour: Spanned<u32>,
     pub(super) owner: Option<Spanned<String>>,
     pub(super) agent: Option<Spanned<Digest>>,
@@ -105,7 +105,7 @@ pub(super) struct SwitchText {
 #[serde(deny_unknown_fields)]
 pub(super) struct TasksText {
     pub(super) most: u32,
-    pub(super) within: SpanText,
+    pub(super) within: DurationText,
 }
 
 #[derive(Deserialize)]
@@ -129,7 +129,7 @@ pub(super) struct PolicyText {
     pub(super) for_each: Option<Spanned<ForEachText>>,
     pub(super) series: Option<SeriesText>,
     pub(super) statistic: Option<Statistic>,
-    pub(super) combine: Option<Combine>,
+    pub(super) combine: Option<SeriesAggregation>,
     #[serde(default)]
     pub(super) inputs: BTreeMap<Spanned<String>, InputText>,
     pub(super) when: Spanned<WhenText>,
@@ -145,7 +145,7 @@ pub(super) struct ConservationText {
     pub(super) outflow: TermText,
     pub(super) stock: TermText,
     pub(super) tolerance: Spanned<Decimal>,
-    pub(super) over: Spanned<SpanText>,
+    pub(super) over: Spanned<DurationText>,
 }
 
 #[derive(Deserialize)]
@@ -153,7 +153,7 @@ pub(super) struct ConservationText {
 pub(super) struct TermText {
     pub(super) name: Spanned<String>,
     #[serde(default)]
-    pub(super) attributes: BTreeMap<String, Attribute>,
+    pub(super) attributes: BTreeMap<String, AttributeLiteral>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -162,7 +162,7 @@ pub(super) struct SeriesText {
     pub(super) name: Spanned<String>,
     pub(super) source: Option<SourceId>,
     #[serde(default)]
-    pub(super) attributes: BTreeMap<String, Attribute>,
+    pub(super) attributes: BTreeMap<String, AttributeLiteral>,
 }
 
 /// One of the series that an expression reads.
@@ -172,10 +172,10 @@ pub(super) struct InputText {
     pub(super) name: Spanned<String>,
     pub(super) source: Option<SourceId>,
     #[serde(default)]
-    pub(super) attributes: BTreeMap<String, Attribute>,
+    pub(super) attributes: BTreeMap<String, AttributeLiteral>,
     pub(super) statistic: Statistic,
     #[serde(default)]
-    pub(super) combine: Combine,
+    pub(super) combine: SeriesAggregation,
 }
 
 #[derive(Deserialize)]
@@ -185,12 +185,12 @@ pub(super) struct WhenText {
     pub(super) below: Option<Decimal>,
     pub(super) until: Option<Spanned<Decimal>>,
     #[serde(rename = "for")]
-    pub(super) hold: Option<Spanned<SpanText>>,
-    pub(super) over: Option<SpanText>,
+    pub(super) hold: Option<Spanned<DurationText>>,
+    pub(super) over: Option<DurationText>,
     pub(super) absent: Option<Spanned<Decimal>>,
     pub(super) inactive: Option<Spanned<Decimal>>,
     pub(super) capacity: Option<Spanned<CapacityText>>,
-    pub(super) unusual: Option<Spanned<Detection>>,
+    pub(super) unusual: Option<Spanned<DetectorSpec>>,
     pub(super) sensitivity: Option<Spanned<Sensitivity>>,
     pub(super) burns: Option<Spanned<BurnsText>>,
     pub(super) reaches: Option<Spanned<ReachesText>>,
@@ -223,7 +223,7 @@ pub(super) struct BurnsText {
 #[serde(deny_unknown_fields)]
 pub(super) struct ReachesText {
     pub(super) limit: Decimal,
-    pub(super) within: SpanText,
+    pub(super) within: DurationText,
 }
 
 #[derive(Deserialize)]
@@ -233,10 +233,10 @@ pub(super) struct CapacityText {
     pub(super) completions: SeriesText,
     pub(super) backlog: SeriesText,
     pub(super) utilization: Spanned<Decimal>,
-    pub(super) drain: Spanned<SpanText>,
-    pub(super) lead: Spanned<SpanText>,
-    pub(super) smooth: Option<Spanned<SpanText>>,
-    pub(super) keep: Spanned<SpanText>,
+    pub(super) drain: Spanned<DurationText>,
+    pub(super) lead: Spanned<DurationText>,
+    pub(super) smooth: Option<Spanned<DurationText>>,
+    pub(super) keep: Spanned<DurationText>,
 }
 
 #[derive(Deserialize)]
@@ -254,14 +254,14 @@ pub(super) struct ThenText {
     pub(super) undo_manual_pause: Option<Spanned<bool>>,
     pub(super) retry: Option<Spanned<bool>>,
     pub(super) scale: Option<Spanned<bool>>,
-    pub(super) cooldown: Spanned<SpanText>,
-    pub(super) expiry: Option<Spanned<SpanText>>,
+    pub(super) cooldown: Spanned<DurationText>,
+    pub(super) expiry: Option<Spanned<DurationText>>,
     pub(super) risk: Risk,
     #[serde(default)]
     pub(super) on_stale: OnStale,
-    pub(super) verify_within: Option<Spanned<SpanText>>,
+    pub(super) verify_within: Option<Spanned<DurationText>>,
     #[serde(default)]
-    pub(super) mode: Mode,
+    pub(super) mode: PolicyMode,
     pub(super) max_step: Option<Spanned<u32>>,
     pub(super) up: Option<Spanned<bool>>,
     pub(super) down: Option<Spanned<bool>>,
@@ -272,8 +272,8 @@ pub(super) struct ThenText {
     pub(super) changing_at_once: Option<Spanned<Decimal>>,
     pub(super) up_per_hour: Option<Spanned<u32>>,
     pub(super) down_per_hour: Option<Spanned<u32>>,
-    pub(super) up_after_down: Option<Spanned<SpanText>>,
-    pub(super) down_after_up: Option<Spanned<SpanText>>,
+    pub(super) up_after_down: Option<Spanned<DurationText>>,
+    pub(super) down_after_up: Option<Spanned<DurationText>>,
     pub(super) judged: Option<bool>,
     #[serde(default)]
     pub(super) if_worse: IfWorse,
@@ -290,7 +290,7 @@ pub(super) struct FallbackText {
     pub(super) choose: Option<ShortName>,
     pub(super) pause: Option<bool>,
     pub(super) resume: Option<bool>,
-    pub(super) after: Spanned<SpanText>,
+    pub(super) after: Spanned<DurationText>,
 }
 
 /// One name, or a list of names.
@@ -314,7 +314,7 @@ impl From<NamesText> for Vec<String> {
 #[serde(deny_unknown_fields)]
 pub(super) struct ApprovalsText {
     pub(super) needed: Option<u32>,
-    pub(super) within: Option<SpanText>,
+    pub(super) within: Option<DurationText>,
     #[serde(default)]
     pub(super) owner: bool,
 }

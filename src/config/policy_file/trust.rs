@@ -14,16 +14,16 @@ use quorate_documents::{
     genesis::{MAX_OPERATORS, MAX_WITNESSES, check_witness},
     policy::{Approvals, BoundSource, OwnersApproval, Policy},
 };
-use quorate_runtime::config_file::{ConfigError, Source, SpanText, did_you_mean};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText, did_you_mean};
 use quorate_types::Millis;
 
 /// The default time limit for approvals: about the time that an operator may need to notice a plan.
-const DEFAULT_TIME: Millis = Millis::from_secs(15 * 60);
+const DEFAULT_APPROVAL_TIMEOUT: Millis = Millis::from_secs(15 * 60);
 
 /// Validates the `[[source]]` tables, which assign owners to sources, and returns them sorted by ID.
 pub(super) fn check_sources(
     written: Vec<BoundSourceText>,
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<Vec<BoundSource>, ConfigError> {
     let mut sources: Vec<BoundSource> = Vec::new();
     for BoundSourceText { name, owner } in written {
@@ -44,7 +44,7 @@ pub(super) fn check_witnesses(
     policy: &Policy,
     written: &Range<usize>,
     policies: &[Policy],
-    source: Source<'_>,
+    source: ConfigText<'_>,
 ) -> Result<(), ConfigError> {
     let refused = |message: String| source.error(written.clone(), message);
     let names = policy.action.as_ref().map(|action| action.witnesses.as_slice()).unwrap_or_default();
@@ -65,17 +65,19 @@ pub(super) fn check_witnesses(
 }
 
 /// Validates the approvals that the policy's plans require.
-pub(super) fn check_approvals(then: &ThenText, source: Source<'_>) -> Result<Approvals, ConfigError> {
+pub(super) fn check_approvals(then: &ThenText, source: ConfigText<'_>) -> Result<Approvals, ConfigError> {
     let fewest = then.risk.fewest_approvals();
     let Some(written) = &then.approvals else {
         return Ok(match fewest {
             0 => Approvals::NONE,
-            needed => Approvals { needed, within: DEFAULT_TIME, of_owner: OwnersApproval::Optional },
+            needed => {
+                Approvals { needed, within: DEFAULT_APPROVAL_TIMEOUT, of_owner: OwnersApproval::Optional }
+            }
         });
     };
     let ApprovalsText { needed, within, owner } = *written.get_ref();
     let needed = needed.unwrap_or_else(|| fewest.max(1));
-    let within = within.map_or(DEFAULT_TIME, |SpanText(within)| within);
+    let within = within.map_or(DEFAULT_APPROVAL_TIMEOUT, |DurationText(within)| within);
     let most = u32::try_from(MAX_OPERATORS).unwrap_or(u32::MAX);
     if !(fewest.max(1)..=most).contains(&needed) || within == Millis::ZERO {
         let message = format!(
@@ -124,14 +126,14 @@ statistic = "increase"
 when = { above = 1, until = 0 }
 "#;
 
-    fn about_failing(text: &str) -> Vec<String> {
+    fn notes_for_failing_policy(text: &str) -> Vec<String> {
         let file = PolicyFile::parse("good.toml", text).expect("it is valid");
         file.notes().into_iter().filter(|note| note.starts_with("policy failing")).collect()
     }
 
     #[test]
-    fn a_policy_above_low_risk_is_told_what_keeps_it_in_shadow() {
-        assert_eq!(about_failing(GOOD), [""; 0]);
+    fn a_note_explains_why_a_policy_above_low_risk_stays_in_shadow() {
+        assert_eq!(notes_for_failing_policy(GOOD), [""; 0]);
         let rows = [
             (", witness = \"complaints\"", "", "it names no `witness`"),
             ("source = \"desk\", ", "", "a series of policy complaints names no `source`"),
@@ -140,14 +142,14 @@ when = { above = 1, until = 0 }
             ("\"owner-1\"", "\"owner-0\"", "sources of one owner, owner-0"),
         ];
         for (part, instead, words) in rows {
-            let notes = about_failing(&GOOD.replacen(part, instead, 1));
+            let notes = notes_for_failing_policy(&GOOD.replacen(part, instead, 1));
             assert!(notes.len() == 1 && notes[0].contains("stays in shadow"), "{instead}: {notes:?}");
             assert!(notes[0].contains(words), "{instead}: {notes:?}");
         }
     }
 
     #[test]
-    fn a_policy_asks_for_as_many_approvals_as_its_risk_needs_unless_it_asks_for_more() {
+    fn approvals_default_to_the_minimum_for_the_risk_level() {
         let quarter = Millis::from_secs(900);
         let asks = |needed, within, of_owner| Approvals { needed, within, of_owner };
         let rows = [
@@ -173,7 +175,7 @@ when = { above = 1, until = 0 }
     }
 
     #[test]
-    fn what_is_wrong_with_witnesses_approvals_and_sources_is_said_where_it_stands() {
+    fn errors_in_witnesses_approvals_and_sources_are_reported_at_their_line() {
         let then = "risk = \"high\", witness = \"complaints\"";
         let rows = [
             (then, "risk = \"high\", witness = \"complaint\"", 21, "did you mean complaints?"),
@@ -194,7 +196,7 @@ when = { above = 1, until = 0 }
         ];
         for (part, instead, line, words) in rows {
             let error = PolicyFile::parse("bad.toml", &GOOD.replacen(part, instead, 1)).expect_err(instead);
-            let place = error.place().map(|place| place.line);
+            let place = error.position().map(|place| place.line);
             assert!(place == Some(line) && error.message().contains(words), "{instead}: {error}");
         }
     }

@@ -10,40 +10,40 @@ use std::{
 use super::{ReplicaConfig, ReplicaFlags};
 use crate::REPLICA_EXAMPLE;
 use quorate_runtime::{
-    config_file::{ConfigError, Place},
+    config_file::{ConfigError, FilePosition},
     telemetry::LogFormat,
 };
 
 #[derive(clap::Parser)]
-struct Line {
+struct ReplicaTestCli {
     #[command(flatten)]
     flags: ReplicaFlags,
 }
 
 fn flags(line: &[&str]) -> ReplicaFlags {
     let line = std::iter::once("run").chain(line.iter().copied());
-    Line::try_parse_from(line).expect("the flags are right").flags
+    ReplicaTestCli::try_parse_from(line).expect("the flags are right").flags
 }
 
 /// Resolves the flags together with a replica file that contains `text`. The file's directory also contains a
 /// database URL with a password.
 fn resolve(text: &str, line: &[&str]) -> (PathBuf, Result<ReplicaConfig, ConfigError>) {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("replica.toml");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("replica.toml");
     fs::write(&file, text).expect("the directory is writable");
-    fs::write(folder.path().join("database.url"), "postgres://user:secret@/one\n")
+    fs::write(directory.path().join("database.url"), "postgres://user:secret@/one\n")
         .expect("the directory is writable");
     let mut flags = flags(line);
     flags.config = Some(file);
-    (folder.path().to_owned(), ReplicaConfig::resolve(flags))
+    (directory.path().to_owned(), ReplicaConfig::resolve(flags))
 }
 
 #[test]
 fn the_example_is_complete_and_states_the_defaults() {
-    let (folder, config) = resolve(REPLICA_EXAMPLE, &[]);
+    let (directory, config) = resolve(REPLICA_EXAMPLE, &[]);
     let config = config.expect("it is valid");
-    assert_eq!(config.data_dir, folder.join("data"));
-    assert_eq!(config.genesis_file, folder.join("genesis.toml"));
+    assert_eq!(config.data_dir, directory.join("data"));
+    assert_eq!(config.genesis_file, directory.join("genesis.toml"));
     assert_eq!((config.peers.len(), config.log), (4, LogFormat::Text));
     let database = config.database.as_ref().expect("a database is named");
     assert_eq!(database.reveal(), "postgres://user:secret@/one");
@@ -51,7 +51,7 @@ fn the_example_is_complete_and_states_the_defaults() {
 }
 
 #[test]
-fn a_flag_goes_before_the_file() {
+fn a_flag_overrides_the_file() {
     let line = [
         "--data-dir",
         "elsewhere",
@@ -62,16 +62,16 @@ fn a_flag_goes_before_the_file() {
         "--database-url",
         "postgres:///other",
     ];
-    let (folder, config) = resolve(REPLICA_EXAMPLE, &line);
+    let (directory, config) = resolve(REPLICA_EXAMPLE, &line);
     let config = config.expect("it is valid");
     assert_eq!(config.data_dir, Path::new("elsewhere"), "relative to the working directory");
-    assert_eq!(config.key_file, folder.join("replica.key"), "relative to the file's directory");
+    assert_eq!(config.key_file, directory.join("replica.key"), "relative to the file's directory");
     assert_eq!((config.peers, config.log), (vec!["a:1".to_owned(), "b:2".to_owned()], LogFormat::Json));
     assert_eq!(config.database.as_ref().map(super::DatabaseUrl::reveal), Some("postgres:///other"));
 }
 
 #[test]
-fn what_is_missing_is_named_with_all_three_ways_to_give_it() {
+fn the_error_for_a_missing_setting_lists_all_three_ways_to_set_it() {
     let without = REPLICA_EXAMPLE.replace("key_file = ", "# key_file = ");
     let (_, config) = resolve(&without, &[]);
     let error = config.expect_err("the key is missing");
@@ -85,7 +85,7 @@ fn what_is_missing_is_named_with_all_three_ways_to_give_it() {
 
 /// Each row has a part of the example, its replacement, and a substring of the expected error message.
 #[test]
-fn what_is_wrong_is_said_with_its_place() {
+fn errors_are_reported_with_their_location() {
     let rows = [
         ("listen = ", "lisen = ", "`lisen` is not known here; did you mean `listen`?"),
         ("\"127.0.0.1:8100\"", "\"8100\"", "invalid socket address"),
@@ -102,16 +102,16 @@ fn what_is_wrong_is_said_with_its_place() {
         assert!(error.message().contains(words), "{instead}: {error}");
         let line =
             REPLICA_EXAMPLE[..REPLICA_EXAMPLE.find(part).expect("it is there")].matches('\n').count() + 1;
-        assert_eq!(error.place().map(|Place { line, .. }| line), Some(line), "{instead}: {error}");
+        assert_eq!(error.position().map(|FilePosition { line, .. }| line), Some(line), "{instead}: {error}");
         assert_eq!(
-            ReplicaConfig::check_text("replica.toml", &text).map_err(|e| e.place()),
-            Err(error.place())
+            ReplicaConfig::check_text("replica.toml", &text).map_err(|e| e.position()),
+            Err(error.position())
         );
     }
 }
 
 #[test]
-fn a_database_that_is_not_postgres_is_refused_without_repeating_it() {
+fn a_non_postgres_url_is_rejected_without_being_printed() {
     let (_, config) = resolve(REPLICA_EXAMPLE, &["--database-url", "mysql://user:secret@host"]);
     let error = config.expect_err("it is not Postgres").to_string();
     assert_eq!(error, "database_url: must begin with postgres:// or postgresql://");
@@ -119,7 +119,7 @@ fn a_database_that_is_not_postgres_is_refused_without_repeating_it() {
 
 /// Each row has the listener's keys, the flags, and a substring of the expected error message, if any.
 #[test]
-fn an_address_beyond_this_machine_needs_a_certificate_and_tokens() {
+fn a_non_loopback_address_needs_a_certificate_and_tokens() {
     let tls = "tls = { certificate = \"tls.pem\", key = \"tls.key\" }\n";
     let tokens = "tokens = \"tokens.json\"\n";
     let both = format!("{tls}{tokens}");
@@ -138,19 +138,22 @@ fn an_address_beyond_this_machine_needs_a_certificate_and_tokens() {
             "{keys}{}",
             REPLICA_EXAMPLE.replace("http = \"127.0.0.1:8100\"", "http = \"0.0.0.0:8100\"")
         );
-        let (folder, config) = resolve(&text, line);
+        let (directory, config) = resolve(&text, line);
         match (config, words) {
             (Ok(config), None) if line.is_empty() => {
                 let tls = config.entrance.tls.expect("it is configured");
-                assert_eq!((tls.certificate, tls.key), (folder.join("tls.pem"), folder.join("tls.key")));
-                assert_eq!(config.entrance.tokens, Some(folder.join("tokens.json")));
+                assert_eq!(
+                    (tls.certificate, tls.key),
+                    (directory.join("tls.pem"), directory.join("tls.key"))
+                );
+                assert_eq!(config.entrance.tokens, Some(directory.join("tokens.json")));
             }
             (Ok(_), None) => {}
             (Err(error), Some(words)) => {
                 assert!(error.message().contains(words), "{keys} {line:?}: {error}");
                 let place = text.find("\"0.0.0.0:8100\"").expect("it is there");
                 let expected = line.is_empty().then(|| text[..place].matches('\n').count() + 1);
-                assert_eq!(error.place().map(|Place { line, .. }| line), expected, "{error}");
+                assert_eq!(error.position().map(|FilePosition { line, .. }| line), expected, "{error}");
             }
             (config, words) => panic!("{keys} {line:?}: {config:?}, not {words:?}"),
         }
@@ -163,20 +166,20 @@ fn an_address_beyond_this_machine_needs_a_certificate_and_tokens() {
         let (_, config) = resolve(&format!("{keys}{REPLICA_EXAMPLE}"), &[]);
         let error = config.expect_err(keys);
         assert!(error.message().contains(words), "{error}");
-        assert_eq!(error.place().map(|Place { line, .. }| line), Some(1), "{error}");
+        assert_eq!(error.position().map(|FilePosition { line, .. }| line), Some(1), "{error}");
     }
 }
 
 #[test]
 fn a_url_file_that_others_can_read_is_accepted_with_a_warning() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let [config, url] = ["replica.toml", "database.url"].map(|name| folder.path().join(name));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let [config, url] = ["replica.toml", "database.url"].map(|name| directory.path().join(name));
     fs::write(&config, REPLICA_EXAMPLE).expect("the directory is writable");
     fs::write(&url, "postgres:///one\n").expect("the directory is writable");
     let set_mode = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the path");
     };
-    set_mode(folder.path(), 0o755);
+    set_mode(directory.path(), 0o755);
     for (mode, warned) in [(0o644, 1), (0o640, 0)] {
         set_mode(&url, mode);
         let flags = ReplicaFlags { config: Some(config.clone()), ..ReplicaFlags::default() };
@@ -184,7 +187,7 @@ fn a_url_file_that_others_can_read_is_accepted_with_a_warning() {
         assert!(config.database.is_some());
         let warnings = config.warnings();
         assert!(
-            warnings.len() == warned && warnings.iter().all(|told| told.contains("chmod 600")),
+            warnings.len() == warned && warnings.iter().all(|reported| reported.contains("chmod 600")),
             "{warnings:?}"
         );
     }

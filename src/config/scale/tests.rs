@@ -1,14 +1,14 @@
 //! Tests which durations a replay speed scales, and what it leaves unchanged.
 
-use super::{Speed, scaled};
-use crate::{Completion, POLICY_EXAMPLE, PolicyFile, policy_text};
+use super::{ReplaySpeed, scaled};
+use crate::{GenesisDefaults, POLICY_EXAMPLE, PolicyFile, policy_text};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::{Millis, SecretKey};
 
 fn genesis() -> Genesis {
     let file = PolicyFile::parse("example", POLICY_EXAMPLE).expect("it is valid");
     let key = SecretKey::from_seed(&[3; 32]).public();
-    let completion = Completion {
+    let completion = GenesisDefaults {
         rules: Rules::NEWEST,
         agents: file.targets().map(|target| (target.clone(), key)).collect(),
         owner: Some("owner-0".to_owned()),
@@ -16,22 +16,22 @@ fn genesis() -> Genesis {
     file.genesis(&completion).expect("every target is complete")
 }
 
-fn speed(text: &str) -> Speed {
+fn speed(text: &str) -> ReplaySpeed {
     text.parse().expect("a speed")
 }
 
 #[test]
 fn a_speed_is_a_number_from_one_to_a_thousand() {
     for (text, thousandths) in [("1", Some(1000)), ("2.5", Some(2500)), ("1000", Some(1_000_000))] {
-        assert_eq!(text.parse().ok().map(|Speed(thousandths)| thousandths), thousandths, "{text}");
+        assert_eq!(text.parse().ok().map(|ReplaySpeed(thousandths)| thousandths), thousandths, "{text}");
     }
     for text in ["0", "0.999", "1000.001", "1.0005", "-1", "", "fast", "99999999999999999999999999999"] {
-        assert!(text.parse::<Speed>().is_err(), "{text}");
+        assert!(text.parse::<ReplaySpeed>().is_err(), "{text}");
     }
 }
 
 #[test]
-fn spans_are_divided_and_never_become_nothing() {
+fn durations_are_divided_and_never_become_zero() {
     let rows = [
         ("30", 10_000, 333),
         ("30", 1, 1),
@@ -47,11 +47,11 @@ fn spans_are_divided_and_never_become_nothing() {
 
 #[test]
 fn real_time_changes_nothing() {
-    assert_eq!(scaled(&genesis(), Speed::REAL_TIME), genesis());
+    assert_eq!(scaled(&genesis(), ReplaySpeed::REAL_TIME), genesis());
 }
 
 #[test]
-fn what_machines_and_networks_need_keeps_a_floor() {
+fn timeouts_for_machines_and_networks_keep_a_minimum() {
     let genesis = scaled(&genesis(), speed("50"));
     let parameters = genesis.parameters;
     assert_eq!(parameters.window, Millis::new(200));
@@ -68,10 +68,10 @@ fn what_machines_and_networks_need_keeps_a_floor() {
 }
 
 #[test]
-fn a_scaled_genesis_is_still_allowed() {
+fn a_scaled_genesis_is_still_valid() {
     for at in ["1", "1.001", "3", "10", "30", "60", "100", "333.333", "1000"] {
         let genesis = scaled(&genesis(), speed(at));
         let read = PolicyFile::parse("scaled", &policy_text(&genesis)).expect("it is valid");
-        assert_eq!(read.genesis(&Completion::default()), Ok(genesis), "at speed {at}");
+        assert_eq!(read.genesis(&GenesisDefaults::default()), Ok(genesis), "at speed {at}");
     }
 }

@@ -34,28 +34,28 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::{
     chain::{block::Block, command::Command},
     limits::{MAX_BLOCK_BYTES, MAX_COMMAND_BYTES, PBFT_WINDOW},
-    machine::Rejected,
+    machine::InputRejection,
     message::Message,
     pbft::PbftMessage,
     voting::slot::Slot,
 };
-use outline::proposed;
+use outline::proposed_block;
 pub use outline::{BatchMessage, Outline};
 use quorate_types::{Digest, Height, Millis, ReplicaIndex};
-pub use store::Run;
-use store::Store;
+use store::BatchStore;
+pub use store::CommandRun;
 
 /// The minimum size of a batch that is referenced by digest. A smaller batch fits into the same packet as the
 /// proposal.
-pub const LEAST_NAMED_BYTES: usize = 1024;
+pub const MIN_REFERENCED_BATCH_BYTES: usize = 1024;
 
 /// How long an outline waits for a missing batch (BATCH-4). The batch comes directly from its submitter while
 /// the reference goes through the leader, so only scheduling or queueing delays can make the batch late.
-const WAIT: Millis = Millis::new(20);
+const BATCH_TIMEOUT: Millis = Millis::new(20);
 
 /// The maximum number of queued messages per peer. This is several times the number that a primary sends
 /// within its watermarks.
-const MAX_HELD: usize = 32;
+const MAX_QUEUED_MESSAGES: usize = 32;
 
 /// How long a submitter's commands are sent inline after its first missing batch (BATCH-5). It is short,
 /// because one miss may be an accident. The penalty doubles up to `LONGEST_PENALTY`.
@@ -75,21 +75,21 @@ pub enum BatchOutput {
     /// Send this peer the full proposal.
     Answer(ReplicaIndex, Message),
     /// Record a rejected message from this peer.
-    Refuse(ReplicaIndex, Rejected),
+    Refuse(ReplicaIndex, InputRejection),
 }
 
 /// A replica's stored batches, and the proposals that are waiting for a missing batch.
 #[derive(Debug)]
 pub struct Batches {
     me: ReplicaIndex,
-    store: Store,
+    store: BatchStore,
     committed: Height,
-    peers: BTreeMap<ReplicaIndex, Peer>,
+    peers: BTreeMap<ReplicaIndex, PeerBatchState>,
     outputs: VecDeque<BatchOutput>,
 }
 
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerBatchState {
     /// The peer's queued messages, each with its deadline (BATCH-4). A full message is stored as an outline
     /// without runs.
     held: VecDeque<(Millis, Outline)>,
@@ -103,40 +103,41 @@ struct Peer {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Penalty {
-    span: Millis,
+    duration: Millis,
     until: Millis,
 }
 
 impl Penalty {
     fn renew(&mut self, now: Millis) {
         if self.until <= now {
-            let doubled = if now < self.until.plus(PROBATION) { self.span.times(2) } else { Millis::ZERO };
-            self.span = doubled.clamp(FIRST_PENALTY, LONGEST_PENALTY);
-            self.until = now.plus(self.span);
+            let doubled =
+                if now < self.until.plus(PROBATION) { self.duration.times(2) } else { Millis::ZERO };
+            self.duration = doubled.clamp(FIRST_PENALTY, LONGEST_PENALTY);
+            self.until = now.plus(self.duration);
         }
     }
 }
 
 impl Batches {
     /// Creates an instance that references batches of at least `least_bytes` bytes, usually
-    /// [`LEAST_NAMED_BYTES`]. All replicas of a committee should use the same value.
+    /// [`MIN_REFERENCED_BATCH_BYTES`]. All replicas of a committee should use the same value.
     #[must_use]
     pub fn new(me: ReplicaIndex, least_bytes: usize) -> Self {
-        let store = Store::new(least_bytes);
+        let store = BatchStore::new(least_bytes);
         Self { me, store, committed: Height::ZERO, peers: BTreeMap::new(), outputs: VecDeque::new() }
     }
 
     /// Records a message that the core sends to one peer or to all.
     pub fn sent(&mut self, now: Millis, message: &Message) {
         if let Message::Commands(commands) = message {
-            self.store.keep(now, self.me, commands); // BATCH-1
+            self.store.insert(now, self.me, commands); // BATCH-1
         }
     }
 
     /// Returns the outline to send to a peer instead of `message`, or `None` if the message must be sent in
     /// full (rule BATCH-2).
     pub fn outline(&mut self, now: Millis, to: ReplicaIndex, message: &Message) -> Option<BatchMessage> {
-        let block = proposed(message)?;
+        let block = proposed_block(message)?;
         let (slot, peer) = (slot_of(block), self.peers.entry(to).or_default());
         if peer.newest >= Some(slot) {
             return None;
@@ -164,28 +165,28 @@ impl Batches {
             message,
             Message::Vote(_) | Message::Pbft(PbftMessage::Prepare(_) | PbftMessage::Commit(_))
         );
-        if is_vote || proposed(&message).is_some() {
-            return self.hold(now, from, Outline { message, runs: Vec::new() });
+        if is_vote || proposed_block(&message).is_some() {
+            return self.enqueue(now, from, Outline { message, runs: Vec::new() });
         }
         if let Message::Commands(commands) = &message {
             // BATCH-1
             if commands.iter().map(Command::size_bytes).sum::<usize>() > MAX_COMMAND_BYTES {
-                return self.outputs.push_back(BatchOutput::Refuse(from, Rejected::BatchOutOfBounds));
+                return self.outputs.push_back(BatchOutput::Refuse(from, InputRejection::BatchOutOfBounds));
             }
-            self.store.keep(now, from, commands);
+            self.store.insert(now, from, commands);
         }
         self.outputs.push_back(BatchOutput::Deliver(from, message));
-        self.release(None);
+        self.drain_queues(None);
     }
 
     /// Handles an outline or a missing-batch request from a peer.
     pub fn handle(&mut self, now: Millis, from: ReplicaIndex, message: BatchMessage) {
         match message {
-            BatchMessage::Outline(outline) if proposed(&outline.message).is_some() => {
-                self.hold(now, from, *outline);
+            BatchMessage::Outline(outline) if proposed_block(&outline.message).is_some() => {
+                self.enqueue(now, from, *outline);
             }
             BatchMessage::Outline(_) => {
-                self.outputs.push_back(BatchOutput::Refuse(from, Rejected::BatchOutOfBounds));
+                self.outputs.push_back(BatchOutput::Refuse(from, InputRejection::BatchOutOfBounds));
             }
             // BATCH-5
             BatchMessage::Missing { slot, batches } => {
@@ -202,7 +203,7 @@ impl Batches {
     /// Drops the batches and proposals that are no longer needed now that the core has committed `block`.
     pub fn committed(&mut self, now: Millis, block: &Block) {
         self.committed = block.height();
-        self.store.forget(now, block.payload().commands());
+        self.store.remove_committed(now, block.payload().commands());
         // A peer that is further behind fetches committed blocks instead.
         let is_recent =
             |slot: &Slot| slot.height.number().saturating_add(2 * PBFT_WINDOW) > block.height().number();
@@ -218,7 +219,7 @@ impl Batches {
     /// Drops the outlines that have timed out. Pass in all received messages first, because they may contain
     /// the missing batches.
     pub fn handle_timer(&mut self, now: Millis) {
-        self.release(Some(now));
+        self.drain_queues(Some(now));
     }
 
     /// Returns the next action for the driver, or `None` if there is none.
@@ -226,33 +227,36 @@ impl Batches {
         self.outputs.pop_front()
     }
 
-    fn hold(&mut self, now: Millis, from: ReplicaIndex, outline: Outline) {
-        self.peers.entry(from).or_default().held.push_back((now.plus(WAIT), outline));
-        self.release(None);
+    fn enqueue(&mut self, now: Millis, from: ReplicaIndex, outline: Outline) {
+        self.peers.entry(from).or_default().held.push_back((now.plus(BATCH_TIMEOUT), outline));
+        self.drain_queues(None);
     }
 
     /// Delivers queued messages whose batches are available, and drops outlines that cannot wait any longer
     /// (rules BATCH-3 and BATCH-4).
-    fn release(&mut self, timer: Option<Millis>) {
-        for (from, Peer { held, .. }) in &mut self.peers {
+    fn drain_queues(&mut self, timer: Option<Millis>) {
+        for (from, PeerBatchState { held, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = held.pop_front() {
                 if outline.missing(&self.store).next().is_none() {
-                    self.outputs.push_back(match outline.fill(&self.store) {
+                    self.outputs.push_back(match outline.reassemble(&self.store) {
                         Some(message) => BatchOutput::Deliver(*from, message),
-                        None => BatchOutput::Refuse(*from, Rejected::BatchOutOfBounds),
+                        None => BatchOutput::Refuse(*from, InputRejection::BatchOutOfBounds),
                     });
                     continue;
                 }
-                let open = proposed(&outline.message).filter(|block| block.height() > self.committed);
+                let open = proposed_block(&outline.message).filter(|block| block.height() > self.committed);
                 let Some(slot) = open.map(slot_of) else { continue };
-                let bytes: usize =
-                    held.iter().filter_map(|(_, it)| proposed(&it.message)).map(Block::size_bytes).sum();
-                if timer < Some(deadline) && held.len() < MAX_HELD && bytes < MAX_BLOCK_BYTES {
+                let bytes: usize = held
+                    .iter()
+                    .filter_map(|(_, it)| proposed_block(&it.message))
+                    .map(Block::size_bytes)
+                    .sum();
+                if timer < Some(deadline) && held.len() < MAX_QUEUED_MESSAGES && bytes < MAX_BLOCK_BYTES {
                     held.push_front((deadline, outline));
                     break;
                 }
                 let batches = outline.missing(&self.store).collect();
-                self.outputs.push_back(BatchOutput::Refuse(*from, Rejected::BatchMissing));
+                self.outputs.push_back(BatchOutput::Refuse(*from, InputRejection::BatchMissing));
                 self.outputs.push_back(BatchOutput::Ask(*from, BatchMessage::Missing { slot, batches }));
             }
         }

@@ -6,7 +6,7 @@
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
 
-use super::store::{Run, Store};
+use super::store::{BatchStore, CommandRun};
 use crate::{
     chain::{
         block::{Block, Payload, bounded_list},
@@ -29,7 +29,7 @@ pub enum BatchMessage {
         /// The view and height of the proposed block.
         slot: Slot,
         /// The digests of the batches that did not arrive.
-        #[borsh(deserialize_with = "one_a_command")]
+        #[borsh(deserialize_with = "read_command_bounded_list")]
         batches: Vec<Digest>,
     },
 }
@@ -40,13 +40,13 @@ pub struct Outline {
     /// The proposal. Its block contains only the commands that no run covers.
     pub message: Message,
     /// The referenced runs of commands, in block order.
-    #[borsh(deserialize_with = "one_a_command")]
-    pub runs: Vec<Run>,
+    #[borsh(deserialize_with = "read_command_bounded_list")]
+    pub runs: Vec<CommandRun>,
 }
 
 impl Outline {
     /// Builds an outline by removing the commands in `runs` from a full proposal.
-    pub(super) fn of(whole: &Message, runs: Vec<Run>) -> Self {
+    pub(super) fn of(whole: &Message, runs: Vec<CommandRun>) -> Self {
         let (commands, mut carried, mut next) = (commands_of(whole), Vec::new(), 0);
         for run in &runs {
             carried.extend_from_slice(&commands[next..usize::from(run.at)]);
@@ -56,12 +56,12 @@ impl Outline {
         Self { message: with_payload(whole.clone(), Payload::new(carried)), runs }
     }
 
-    pub(super) fn missing(&self, store: &Store) -> impl Iterator<Item = Digest> {
+    pub(super) fn missing(&self, store: &BatchStore) -> impl Iterator<Item = Digest> {
         self.runs.iter().map(|run| run.batch).filter(|batch| store.get(batch).is_none())
     }
 
     /// Reassembles the full proposal. Returns `None` if a run is out of order or out of bounds.
-    pub(super) fn fill(self, store: &Store) -> Option<Message> {
+    pub(super) fn reassemble(self, store: &BatchStore) -> Option<Message> {
         if self.runs.is_empty() {
             return Some(self.message);
         }
@@ -80,7 +80,7 @@ impl Outline {
 }
 
 /// Returns the block that a message proposes, for any protocol.
-pub(super) fn proposed(message: &Message) -> Option<&Block> {
+pub(super) fn proposed_block(message: &Message) -> Option<&Block> {
     let (Message::Proposal(Proposal { block, .. })
     | Message::Pbft(PbftMessage::PrePrepare(PrePrepare { block, .. }))) = message
     else {
@@ -90,7 +90,7 @@ pub(super) fn proposed(message: &Message) -> Option<&Block> {
 }
 
 fn commands_of(message: &Message) -> &[Command] {
-    proposed(message).map_or(&[], |block| block.payload().commands())
+    proposed_block(message).map_or(&[], |block| block.payload().commands())
 }
 
 fn with_payload(mut message: Message, payload: Payload) -> Message {
@@ -102,6 +102,6 @@ fn with_payload(mut message: Message, payload: Payload) -> Message {
     message
 }
 
-fn one_a_command<T: BorshDeserialize, R: io::Read>(reader: &mut R) -> io::Result<Vec<T>> {
+fn read_command_bounded_list<T: BorshDeserialize, R: io::Read>(reader: &mut R) -> io::Result<Vec<T>> {
     bounded_list(reader, MAX_BLOCK_COMMANDS)
 }

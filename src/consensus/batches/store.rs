@@ -26,7 +26,7 @@ const LIFETIME: Millis = Millis::from_secs(10);
 
 /// A sequence of commands that are consecutive both in a batch and in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Run {
+pub struct CommandRun {
     /// The index of the run's first command in the block.
     pub at: u16,
     /// The digest of the batch that contains the commands.
@@ -37,14 +37,14 @@ pub struct Run {
     pub count: u16,
 }
 
-impl Run {
+impl CommandRun {
     pub(super) fn in_batch(&self) -> Range<usize> {
         usize::from(self.first)..usize::from(self.first) + usize::from(self.count)
     }
 }
 
 #[derive(Debug)]
-struct Batch {
+struct StoredBatch {
     submitter: ReplicaIndex,
     commands: Vec<Command>,
     bytes: usize,
@@ -53,7 +53,7 @@ struct Batch {
 
 /// The batches stored for one submitter, and their total size.
 #[derive(Debug, Default)]
-struct Account {
+struct SubmitterUsage {
     /// The expiry time and digest of each batch, oldest first.
     batches: VecDeque<(Millis, Digest)>,
     commands: usize,
@@ -61,26 +61,31 @@ struct Account {
 }
 
 #[derive(Debug)]
-pub(super) struct Store {
-    least_bytes: usize,
-    batches: BTreeMap<Digest, Batch>,
+pub(super) struct BatchStore {
+    min_batch_bytes: usize,
+    batches: BTreeMap<Digest, StoredBatch>,
     /// Maps an anchor command's digest to the first batch that contained it and its index in that batch.
     anchors: BTreeMap<Digest, (Digest, usize)>,
-    accounts: BTreeMap<ReplicaIndex, Account>,
+    accounts: BTreeMap<ReplicaIndex, SubmitterUsage>,
 }
 
-impl Store {
-    pub(super) const fn new(least_bytes: usize) -> Self {
-        Self { least_bytes, batches: BTreeMap::new(), anchors: BTreeMap::new(), accounts: BTreeMap::new() }
+impl BatchStore {
+    pub(super) const fn new(min_batch_bytes: usize) -> Self {
+        Self {
+            min_batch_bytes,
+            batches: BTreeMap::new(),
+            anchors: BTreeMap::new(),
+            accounts: BTreeMap::new(),
+        }
     }
 
     pub(super) fn get(&self, batch: &Digest) -> Option<&[Command]> {
         self.batches.get(batch).map(|batch| batch.commands.as_slice())
     }
 
-    pub(super) fn keep(&mut self, now: Millis, submitter: ReplicaIndex, commands: &[Command]) {
+    pub(super) fn insert(&mut self, now: Millis, submitter: ReplicaIndex, commands: &[Command]) {
         let bytes = commands.iter().map(Command::size_bytes).sum();
-        let digest = (bytes >= self.least_bytes.max(1)).then(|| digest_of_all(commands));
+        let digest = (bytes >= self.min_batch_bytes.max(1)).then(|| digest_of_all(commands));
         let Some(digest) = digest.filter(|digest| !self.batches.contains_key(digest)) else { return };
         let (mut anchors, mut distance) = (Vec::new(), ANCHOR_BYTES);
         for (place, command) in commands.iter().enumerate() {
@@ -93,7 +98,7 @@ impl Store {
                 distance = 0;
             }
         }
-        self.batches.insert(digest, Batch { submitter, commands: commands.to_vec(), bytes, anchors });
+        self.batches.insert(digest, StoredBatch { submitter, commands: commands.to_vec(), bytes, anchors });
         let account = self.accounts.entry(submitter).or_default();
         account.batches.push_back((now.plus(LIFETIME), digest));
         account.commands += commands.len();
@@ -103,7 +108,7 @@ impl Store {
 
     /// Finds the runs of a block's commands that match stored batches. Returns them in block order, each with
     /// the batch's submitter.
-    pub(super) fn runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, Run)> {
+    pub(super) fn runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, CommandRun)> {
         let commands = &commands[..commands.len().min(u16::MAX.into())];
         let short = |number| u16::try_from(number).expect("block and batch lengths fit in a u16");
         let is_same = |(one, other): &(&Command, &Command)| one == other;
@@ -119,7 +124,7 @@ impl Store {
                 commands[covered..next].iter().rev().zip(earlier.iter().rev()).take_while(is_same).count();
             let forth = commands[next..].iter().zip(later).take_while(is_same).count();
             let (at, first, count) = (short(next - back), short(place - back), short(back + forth));
-            runs.push((batch.submitter, Run { at, batch: *digest, first, count }));
+            runs.push((batch.submitter, CommandRun { at, batch: *digest, first, count }));
             next += forth;
             covered = next;
         }
@@ -127,7 +132,7 @@ impl Store {
     }
 
     /// Drops the batches whose last command is among these committed commands.
-    pub(super) fn forget(&mut self, now: Millis, committed: &[Command]) {
+    pub(super) fn remove_committed(&mut self, now: Millis, committed: &[Command]) {
         for (_, run) in self.runs(committed) {
             if self.get(&run.batch).is_some_and(|batch| batch.len() == run.in_batch().end) {
                 self.remove(&run.batch);
@@ -137,7 +142,7 @@ impl Store {
     }
 
     fn trim(&mut self, now: Millis) {
-        let surplus = |account: &Account| {
+        let surplus = |account: &SubmitterUsage| {
             let is_full = account.commands > MAX_PENDING_COMMANDS || account.bytes > MAX_PENDING_BYTES;
             account.batches.front().filter(|(ends, _)| is_full || *ends <= now).map(|(_, oldest)| *oldest)
         };

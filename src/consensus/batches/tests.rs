@@ -4,12 +4,13 @@ use proptest::{collection::vec, prelude::*};
 use std::{ops::Range, sync::Arc};
 
 use super::{
-    BatchMessage,
+    BATCH_TIMEOUT, BatchMessage,
     BatchOutput::{self, Answer, Ask, Deliver, Refuse},
-    Batches, FIRST_PENALTY, LEAST_NAMED_BYTES, MAX_HELD, Outline, Run, WAIT, proposed,
+    Batches, CommandRun, FIRST_PENALTY, MAX_QUEUED_MESSAGES, MIN_REFERENCED_BATCH_BYTES, Outline,
+    proposed_block,
 };
 use crate::{
-    Block, Command, Message, Payload, Proposal, QuorumCertificate, Rejected,
+    Block, Command, InputRejection, Message, Payload, Proposal, QuorumCertificate,
     limits::{MAX_COMMAND_BYTES, MAX_PENDING_COMMANDS},
 };
 use quorate_types::{Digest, Height, Millis, ReplicaIndex, Signature, View};
@@ -34,8 +35,8 @@ fn proposal(view: u64, commands: Vec<Command>) -> Message {
     Message::Proposal(Proposal { block, entry: None, signature: Signature::from_bytes([0; 64]) })
 }
 
-fn holding(me: ReplicaIndex, batches: &[Vec<Command>]) -> Batches {
-    let mut replica = Batches::new(me, LEAST_NAMED_BYTES);
+fn replica_with_batches(me: ReplicaIndex, batches: &[Vec<Command>]) -> Batches {
+    let mut replica = Batches::new(me, MIN_REFERENCED_BATCH_BYTES);
     batches.iter().for_each(|batch| replica.receive(START, SUBMITTER, Message::Commands(batch.clone())));
     outputs(&mut replica);
     replica
@@ -47,12 +48,12 @@ fn outputs(replica: &mut Batches) -> Vec<BatchOutput> {
 
 proptest! {
     #[test]
-    fn any_block_comes_out_as_it_went_in(batches in vec((0..200_usize, 0..90_usize), 0..5), pieces in vec((0..200_usize, 0..90_usize), 0..5)) {
+    fn any_block_round_trips_through_an_outline(batches in vec((0..200_usize, 0..90_usize), 0..5), pieces in vec((0..200_usize, 0..90_usize), 0..5)) {
         let of = |(first, count): (usize, usize)| commands(first..first + count);
         let batches: Vec<_> = batches.into_iter().map(of).collect();
         let whole = proposal(1, pieces.into_iter().flat_map(of).collect());
-        if let Some(outline) = holding(LEADER, &batches).outline(START, PEER, &whole) {
-            let mut peer = holding(PEER, &batches);
+        if let Some(outline) = replica_with_batches(LEADER, &batches).outline(START, PEER, &whole) {
+            let mut peer = replica_with_batches(PEER, &batches);
             peer.handle(START, LEADER, borsh::from_slice(&borsh::to_vec(&outline).unwrap()).unwrap());
             prop_assert_eq!(outputs(&mut peer), [Deliver(LEADER, whole)]);
         }
@@ -60,8 +61,9 @@ proptest! {
 }
 
 #[test]
-fn large_batches_are_named_once_and_a_lone_command_is_carried() {
-    let mut leader = holding(LEADER, &[commands(0..500), commands(500..1000), commands(1000..1001)]);
+fn large_batches_are_referenced_once_and_a_single_command_is_sent_inline() {
+    let mut leader =
+        replica_with_batches(LEADER, &[commands(0..500), commands(500..1000), commands(1000..1001)]);
     let whole = proposal(1, commands(7..993));
     assert!(borsh::to_vec(&leader.outline(START, PEER, &whole).unwrap()).unwrap().len() < 250);
     assert_eq!(leader.outline(START, PEER, &whole), None);
@@ -69,19 +71,24 @@ fn large_batches_are_named_once_and_a_lone_command_is_carried() {
 }
 
 #[test]
-fn an_outline_waits_for_its_batch_and_keeps_its_place() {
+fn an_outline_waits_for_its_batch_and_message_order_is_preserved() {
     let (first, second, mut peer) =
-        (proposal(1, commands(0..9)), proposal(2, Vec::new()), holding(PEER, &[]));
-    peer.handle(START, LEADER, holding(LEADER, &[commands(0..9)]).outline(START, PEER, &first).unwrap());
+        (proposal(1, commands(0..9)), proposal(2, Vec::new()), replica_with_batches(PEER, &[]));
+    peer.handle(
+        START,
+        LEADER,
+        replica_with_batches(LEADER, &[commands(0..9)]).outline(START, PEER, &first).unwrap(),
+    );
     peer.receive(START, LEADER, second.clone());
-    assert_eq!((outputs(&mut peer), peer.next_timeout()), (Vec::new(), Some(WAIT)));
-    peer.receive(WAIT, SUBMITTER, Message::Commands(commands(0..9)));
+    assert_eq!((outputs(&mut peer), peer.next_timeout()), (Vec::new(), Some(BATCH_TIMEOUT)));
+    peer.receive(BATCH_TIMEOUT, SUBMITTER, Message::Commands(commands(0..9)));
     assert_eq!(outputs(&mut peer)[1..], [Deliver(LEADER, first), Deliver(LEADER, second)]);
 }
 
 #[test]
-fn a_submitter_of_two_forms_has_its_commands_carried_for_longer_each_time() {
-    let (mut leader, mut peer) = (holding(LEADER, &[commands(0..9)]), holding(PEER, &[commands(0..8)]));
+fn the_penalty_doubles_for_a_submitter_that_sends_conflicting_batches() {
+    let (mut leader, mut peer) =
+        (replica_with_batches(LEADER, &[commands(0..9)]), replica_with_batches(PEER, &[commands(0..8)]));
     let mut named_at = Vec::new();
     for view in 0..20 {
         let (now, whole) = (FIRST_PENALTY.times(view), proposal(view, commands(0..9)));
@@ -92,8 +99,9 @@ fn a_submitter_of_two_forms_has_its_commands_carried_for_longer_each_time() {
         let Some(outline) = leader.outline(now, PEER, &whole) else { continue };
         named_at.push(view);
         peer.handle(now, LEADER, outline);
-        peer.handle_timer(now.plus(WAIT));
-        let [Refuse(LEADER, Rejected::BatchMissing), Ask(LEADER, missing)] = &outputs(&mut peer)[..] else {
+        peer.handle_timer(now.plus(BATCH_TIMEOUT));
+        let [Refuse(LEADER, InputRejection::BatchMissing), Ask(LEADER, missing)] = &outputs(&mut peer)[..]
+        else {
             panic!("the peer should request the missing batch")
         };
         (0..3).for_each(|_| leader.handle(now, PEER, missing.clone()));
@@ -103,11 +111,11 @@ fn a_submitter_of_two_forms_has_its_commands_carried_for_longer_each_time() {
 }
 
 #[test]
-fn what_is_out_of_bounds_is_refused() {
+fn out_of_bounds_outlines_and_batches_are_rejected() {
     let large = |number| Command::new([], vec![number; MAX_COMMAND_BYTES]).unwrap();
     let batches = [commands(0..500), vec![large(1)], vec![large(2)]];
-    let mut peer = holding(PEER, &batches);
-    let run = |at, batch: usize, first, count| Run {
+    let mut peer = replica_with_batches(PEER, &batches);
+    let run = |at, batch: usize, first, count| CommandRun {
         at,
         batch: Payload::new(batches[batch].clone()).digest(),
         first,
@@ -125,24 +133,24 @@ fn what_is_out_of_bounds_is_refused() {
             LEADER,
             BatchMessage::Outline(Box::new(Outline { message: proposal(1, Vec::new()), runs })),
         );
-        assert_eq!(outputs(&mut peer), [Refuse(LEADER, Rejected::BatchOutOfBounds)], "{what}");
+        assert_eq!(outputs(&mut peer), [Refuse(LEADER, InputRejection::BatchOutOfBounds)], "{what}");
     }
     peer.receive(START, SUBMITTER, Message::Commands(batches.concat()));
-    assert_eq!(outputs(&mut peer), [Refuse(SUBMITTER, Rejected::BatchOutOfBounds)]);
+    assert_eq!(outputs(&mut peer), [Refuse(SUBMITTER, InputRejection::BatchOutOfBounds)]);
 }
 
 #[test]
-fn batches_go_when_they_are_committed_old_or_too_many_and_few_outlines_wait() {
+fn committed_expired_and_excess_batches_are_evicted_and_the_outline_queue_is_bounded() {
     let flood: Vec<_> = commands(0..MAX_PENDING_COMMANDS + 512).chunks(512).map(Vec::from).collect();
-    let mut leader = holding(LEADER, &flood);
+    let mut leader = replica_with_batches(LEADER, &flood);
     let kept = |leader: &Batches| [0, 1, 2].map(|batch: usize| leader.store.runs(&flood[batch]).len());
     assert_eq!(kept(&leader), [0, 1, 1]);
     let whole = proposal(1, commands(512..1100));
-    let (outline, mut peer) = (leader.outline(START, PEER, &whole).unwrap(), holding(PEER, &[]));
+    let (outline, mut peer) = (leader.outline(START, PEER, &whole).unwrap(), replica_with_batches(PEER, &[]));
     (0..100).for_each(|_| peer.handle(START, LEADER, outline.clone()));
-    assert_eq!(peer.peers[&LEADER].held.len(), MAX_HELD);
-    leader.committed(START, proposed(&whole).unwrap());
+    assert_eq!(peer.peers[&LEADER].held.len(), MAX_QUEUED_MESSAGES);
+    leader.committed(START, proposed_block(&whole).unwrap());
     assert_eq!(kept(&leader), [0, 0, 1]);
-    leader.committed(Millis::from_secs(60), proposed(&whole).unwrap());
+    leader.committed(Millis::from_secs(60), proposed_block(&whole).unwrap());
     assert_eq!(kept(&leader), [0, 0, 0]);
 }

@@ -147,7 +147,7 @@ pub struct Block {
 
 /// The fields that a block's ID covers. The header is enough to locate the block in the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Header {
+pub struct ConsensusBlockHeader {
     /// The block's height.
     pub height: Height,
     /// The view in which the block was proposed.
@@ -162,7 +162,7 @@ pub struct Header {
     pub payload: Digest,
 }
 
-impl Header {
+impl ConsensusBlockHeader {
     /// Returns the ID of the block with this header.
     #[must_use]
     pub fn id(&self) -> BlockId {
@@ -183,8 +183,8 @@ impl Block {
 
     /// Returns the header, which holds the fields that the block's ID covers.
     #[must_use]
-    pub fn header(&self) -> Header {
-        Header {
+    pub fn header(&self) -> ConsensusBlockHeader {
+        ConsensusBlockHeader {
             height: self.height,
             view: self.view,
             proposer: self.proposer,

@@ -17,54 +17,54 @@ const LENGTH_BYTES: usize = 4;
 /// A command to be ordered. It has a head and a body, both opaque to consensus. Identical bodies are sent
 /// once per block.
 #[derive(Clone)]
-pub struct Command(Stored);
+pub struct Command(CommandStorage);
 
 #[derive(Clone)]
-enum Stored {
-    Alone(Arc<Parts>),
-    InPage(Arc<Page>, usize),
+enum CommandStorage {
+    Alone(Arc<StandaloneCommand>),
+    InPage(Arc<CommandPage>, usize),
 }
 
-struct Parts {
+struct StandaloneCommand {
     head: Arc<[u8]>,
     body: Arc<[u8]>,
-    digests: Digests,
+    digests: CommandDigests,
 }
 
-struct Page {
+struct CommandPage {
     bytes: Bytes,
-    rows: Box<[Row]>,
+    rows: Box<[CommandPageEntry]>,
 }
 
-struct Row {
+struct CommandPageEntry {
     head: Range<usize>,
     body: Range<usize>,
-    digests: Digests,
+    digests: CommandDigests,
 }
 
-struct Digests {
+struct CommandDigests {
     body: Digest,
     command: Digest,
 }
 
-impl Page {
+impl CommandPage {
     /// Creates commands whose heads and bodies are the given ranges of `bytes`.
     fn commands(
         bytes: Bytes,
         places: Vec<(Range<usize>, Range<usize>)>,
     ) -> Result<Vec<Command>, CommandError> {
         places.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
-        let rows = places.into_iter().map(|(head, body)| Row {
-            digests: Digests::of(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
+        let rows = places.into_iter().map(|(head, body)| CommandPageEntry {
+            digests: CommandDigests::of(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
             head,
             body,
         });
         let page = Arc::new(Self { rows: rows.collect(), bytes });
-        Ok((0..page.rows.len()).map(|row| Command(Stored::InPage(Arc::clone(&page), row))).collect())
+        Ok((0..page.rows.len()).map(|row| Command(CommandStorage::InPage(Arc::clone(&page), row))).collect())
     }
 }
 
-impl Digests {
+impl CommandDigests {
     fn of(head: &[u8], body: Digest) -> Self {
         let mut hasher = Hasher::default();
         hasher.update(body.as_bytes());
@@ -109,17 +109,21 @@ impl Command {
             bytes.len() - part.len()..bytes.len()
         };
         let rows: Vec<_> = parts().map(|(head, body)| (append(head), append(body))).collect();
-        Page::commands(bytes.into(), rows)
+        CommandPage::commands(bytes.into(), rows)
     }
 
     pub(crate) fn with_body_digest(head: Arc<[u8]>, body: Arc<[u8]>, body_digest: Digest) -> Self {
-        Self(Stored::Alone(Arc::new(Parts { digests: Digests::of(&head, body_digest), head, body })))
+        Self(CommandStorage::Alone(Arc::new(StandaloneCommand {
+            digests: CommandDigests::of(&head, body_digest),
+            head,
+            body,
+        })))
     }
 
-    fn digests(&self) -> &Digests {
+    fn digests(&self) -> &CommandDigests {
         match &self.0 {
-            Stored::Alone(parts) => &parts.digests,
-            Stored::InPage(page, row) => &page.rows[*row].digests,
+            CommandStorage::Alone(parts) => &parts.digests,
+            CommandStorage::InPage(page, row) => &page.rows[*row].digests,
         }
     }
 
@@ -127,8 +131,8 @@ impl Command {
     #[must_use]
     pub fn head(&self) -> &[u8] {
         match &self.0 {
-            Stored::Alone(parts) => &parts.head,
-            Stored::InPage(page, row) => &page.bytes[page.rows[*row].head.clone()],
+            CommandStorage::Alone(parts) => &parts.head,
+            CommandStorage::InPage(page, row) => &page.bytes[page.rows[*row].head.clone()],
         }
     }
 
@@ -136,8 +140,8 @@ impl Command {
     #[must_use]
     pub fn body(&self) -> &[u8] {
         match &self.0 {
-            Stored::Alone(parts) => &parts.body,
-            Stored::InPage(page, row) => &page.bytes[page.rows[*row].body.clone()],
+            CommandStorage::Alone(parts) => &parts.body,
+            CommandStorage::InPage(page, row) => &page.bytes[page.rows[*row].body.clone()],
         }
     }
 
@@ -209,18 +213,20 @@ pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
         end = body.end;
         places.push((head, body));
     }
-    (end == bytes.len()).then(|| Page::commands(bytes, places))?.ok()
+    (end == bytes.len()).then(|| CommandPage::commands(bytes, places))?.ok()
 }
 
 /// Copies commands out of any page of which they use less than half. Otherwise a peer could keep a whole page
 /// alive with a one-byte command.
 pub(crate) fn compact(commands: &mut [Command]) {
     let follows = |one: &Command, next: &Command| match (&one.0, &next.0) {
-        (Stored::InPage(page, row), Stored::InPage(same, later)) => Arc::ptr_eq(page, same) && row < later,
-        (Stored::Alone(_), _) | (_, Stored::Alone(_)) => false,
+        (CommandStorage::InPage(page, row), CommandStorage::InPage(same, later)) => {
+            Arc::ptr_eq(page, same) && row < later
+        }
+        (CommandStorage::Alone(_), _) | (_, CommandStorage::Alone(_)) => false,
     };
     for neighbours in commands.chunk_by_mut(follows) {
-        let Stored::InPage(page, _) = &neighbours[0].0 else { continue };
+        let CommandStorage::InPage(page, _) = &neighbours[0].0 else { continue };
         let used = weight(neighbours.iter().map(Command::size_bytes).sum(), neighbours.len());
         if 2 * used < weight(page.bytes.len(), page.rows.len()) {
             for command in neighbours {
@@ -238,16 +244,16 @@ pub(crate) fn compact(commands: &mut [Command]) {
 pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usize {
     let mut pages = BTreeSet::new();
     let held = |command: &Command| match &command.0 {
-        Stored::Alone(_) => command.size_bytes(),
-        Stored::InPage(page, _) if pages.insert(Arc::as_ptr(page)) => page.bytes.len(),
-        Stored::InPage(..) => 0,
+        CommandStorage::Alone(_) => command.size_bytes(),
+        CommandStorage::InPage(page, _) if pages.insert(Arc::as_ptr(page)) => page.bytes.len(),
+        CommandStorage::InPage(..) => 0,
     };
     commands.map(held).sum()
 }
 
 /// Returns the memory used by a page with `bytes` bytes of data and `commands` commands.
 pub const fn weight(bytes: usize, commands: usize) -> usize {
-    bytes + commands * size_of::<Row>()
+    bytes + commands * size_of::<CommandPageEntry>()
 }
 
 const fn check_size(got: usize) -> Result<(), CommandError> {
@@ -263,10 +269,10 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::{any, prop, proptest};
 
-    use super::{Command, MAX_COMMAND_BYTES, Stored, compact, read_batch};
+    use super::{Command, CommandStorage, MAX_COMMAND_BYTES, compact, read_batch};
 
     #[test]
-    fn a_batch_reads_back_whole_and_a_few_of_its_commands_keep_no_page_alive() {
+    fn a_batch_round_trips_and_compaction_releases_a_mostly_unused_page() {
         let sizes = [0, 1, 512, 4096, 4097, 20_000].repeat(5);
         let sent: Vec<_> = (0..)
             .zip(sizes)
@@ -280,14 +286,14 @@ mod tests {
             compact(&mut read);
             assert_eq!(read, sent[..kept]);
             assert_eq!(
-                read.iter().filter(|command| matches!(command.0, Stored::InPage(..))).count(),
+                read.iter().filter(|command| matches!(command.0, CommandStorage::InPage(..))).count(),
                 in_pages
             );
         }
     }
 
     #[test]
-    fn many_commands_are_those_that_are_made_one_by_one() {
+    fn bulk_creation_matches_creating_commands_one_by_one() {
         let parts = [(vec![], vec![1]), (vec![2, 3], vec![]), (vec![4], vec![0; MAX_COMMAND_BYTES])];
         let each = parts.clone().map(|(head, body)| Command::new(head, body));
         for count in 0..=parts.len() {
@@ -299,7 +305,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_is_read_as_borsh_reads_it(
+        fn read_batch_matches_borsh_decoding(
             parts in prop::collection::vec((0..3_usize, 0..9_usize), 0..4),
             changes in prop::collection::vec((any::<prop::sample::Index>(), 0..12_u8), 0..2),
             length in -2..=2_isize,

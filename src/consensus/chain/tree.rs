@@ -124,7 +124,7 @@ impl BlockTree {
     }
 
     /// Moves the tip to a committed block that is not stored locally, skipping all blocks up to it.
-    pub(crate) fn begin_at(&mut self, height: Height, view: View, id: BlockId) {
+    pub(crate) fn jump_to(&mut self, height: Height, view: View, id: BlockId) {
         assert!(height > self.committed_height, "the committed chain only grows");
         (self.committed_height, self.committed_view, self.committed_id) = (height, view, id);
         self.recent.clear();
@@ -193,7 +193,7 @@ impl BlockTree {
     }
 
     /// Drops the uncommitted blocks that are not in `open`.
-    pub(crate) fn keep(&mut self, open: &BTreeSet<BlockId>) {
+    pub(crate) fn retain_uncommitted(&mut self, open: &BTreeSet<BlockId>) {
         let height = self.committed_height;
         self.uncommitted.retain(|id, block| block.height() > height && open.contains(id));
     }
@@ -222,7 +222,7 @@ mod tests {
     use std::sync::Arc;
 
     /// Commits `blocks` blocks of `block_bytes` bytes each, and returns how many stay in memory.
-    fn kept_of(blocks: u64, block_bytes: usize) -> usize {
+    fn blocks_kept_in_memory(blocks: u64, block_bytes: usize) -> usize {
         let key = SecretKey::from_seed(&[1; 32]).public();
         let committee = Committee::new(Digest::of(b"test"), Epoch::new(1), vec![key]).expect("one key");
         let mut tree = BlockTree::new(&committee);
@@ -251,10 +251,10 @@ mod tests {
     #[test]
     fn committed_blocks_in_memory_are_bounded_in_number_and_in_bytes_and_the_newest_stays() {
         let small = COMMITTED_BLOCKS_IN_MEMORY as u64;
-        assert_eq!(kept_of(small - 1, 8), COMMITTED_BLOCKS_IN_MEMORY - 1);
-        assert_eq!(kept_of(2 * small, 8), COMMITTED_BLOCKS_IN_MEMORY);
-        assert_eq!(kept_of(9, COMMITTED_BYTES_IN_MEMORY / 3), 3);
-        assert_eq!(kept_of(9, COMMITTED_BYTES_IN_MEMORY / 2), 2);
-        assert_eq!(kept_of(9, COMMITTED_BYTES_IN_MEMORY / 2 + 2), 1);
+        assert_eq!(blocks_kept_in_memory(small - 1, 8), COMMITTED_BLOCKS_IN_MEMORY - 1);
+        assert_eq!(blocks_kept_in_memory(2 * small, 8), COMMITTED_BLOCKS_IN_MEMORY);
+        assert_eq!(blocks_kept_in_memory(9, COMMITTED_BYTES_IN_MEMORY / 3), 3);
+        assert_eq!(blocks_kept_in_memory(9, COMMITTED_BYTES_IN_MEMORY / 2), 2);
+        assert_eq!(blocks_kept_in_memory(9, COMMITTED_BYTES_IN_MEMORY / 2 + 2), 1);
     }
 }

@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::snapshot::SnapshotId;
 use crate::voting::certificate::{
-    BlockId, CertificateError, QuorumCertificate, Verified, check_signature, check_signers, statement,
+    BlockId, ConsensusVerifyError, QuorumCertificate, Verified, check_signature, check_signers, statement,
 };
 use quorate_types::{Committee, Height, Protocol, ReplicaIndex, Signature, StatementKind, View};
 
@@ -28,7 +28,7 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Returns whether `qc` certifies this checkpoint's block. In PBFT, a block may be decided in a later
     /// view than it was proposed in.
-    pub(crate) fn is_on(&self, qc: &QuorumCertificate, committee: &Committee) -> bool {
+    pub(crate) fn matches_qc(&self, qc: &QuorumCertificate, committee: &Committee) -> bool {
         let same_view = qc.view == self.view || committee.protocol() == Protocol::Pbft && qc.view > self.view;
         same_view && (qc.height, qc.block) == (self.height, self.block)
     }
@@ -53,11 +53,11 @@ impl CheckpointVote {
     /// Checks the voter's signature.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if the vote is not signed by a committee member.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    /// Returns [`ConsensusVerifyError`] if the vote is not signed by a committee member.
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let statement = checkpoint_statement(committee, &self.checkpoint);
         check_signature(committee, self.voter, &statement, &self.signature)?;
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }
 
@@ -76,15 +76,15 @@ impl CheckpointCertificate {
     /// signatures, because it is part of the committee's definition.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if the signers or a signature are invalid.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    /// Returns [`ConsensusVerifyError`] if the signers or a signature are invalid.
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         if self.checkpoint.view == View::ZERO {
             let genesis =
                 StableCheckpoint::genesis(committee).map(|genesis| genesis.into_inner().certificate);
             return if genesis.as_ref() == Some(&self) {
-                Ok(Verified::vouch(self))
+                Ok(Verified::new_unchecked(self))
             } else {
-                Err(CertificateError::NotGenesis)
+                Err(ConsensusVerifyError::NotGenesis)
             };
         }
         check_signers(committee, self.signatures.iter().map(|(signer, _)| *signer))?;
@@ -92,7 +92,7 @@ impl CheckpointCertificate {
         for (signer, signature) in &self.signatures {
             check_signature(committee, *signer, &statement, signature)?;
         }
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }
 
@@ -115,7 +115,7 @@ impl StableCheckpoint {
         let qc = QuorumCertificate::genesis(committee);
         let checkpoint = Checkpoint { height: qc.height, view: qc.view, block: qc.block, state };
         let certificate = CheckpointCertificate { checkpoint, signatures: Vec::new() };
-        Some(Verified::vouch(Self { certificate, qc }))
+        Some(Verified::new_unchecked(Self { certificate, qc }))
     }
 
     /// Returns the certified checkpoint.
@@ -133,14 +133,14 @@ impl StableCheckpoint {
     /// Checks that both certificates are valid and refer to the same block.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if a certificate is invalid or the blocks differ.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
-        if !self.checkpoint().is_on(&self.qc, committee) {
-            return Err(CertificateError::AnotherBlock);
+    /// Returns [`ConsensusVerifyError`] if a certificate is invalid or the blocks differ.
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
+        if !self.checkpoint().matches_qc(&self.qc, committee) {
+            return Err(ConsensusVerifyError::AnotherBlock);
         }
         self.certificate.clone().verify(committee)?;
         self.qc.clone().verify(committee)?;
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }
 
@@ -164,7 +164,9 @@ impl StableCheckpoint {
 #[cfg(test)]
 mod tests {
     use super::{Checkpoint, CheckpointCertificate, CheckpointVote, StableCheckpoint, checkpoint_statement};
-    use crate::{CertificateError, QuorumCertificate, Snapshot, voting::certificate::vote_statement};
+    use crate::{
+        ConsensusVerifyError, QuorumCertificate, StateSnapshot, voting::certificate::vote_statement,
+    };
     use quorate_types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, View};
 
     fn key(place: u16) -> SecretKey {
@@ -181,7 +183,7 @@ mod tests {
             height: Height::new(256),
             view: View::new(300),
             block: Digest::of(b"block"),
-            state: Snapshot::of(b"state").expect("small").id(),
+            state: StateSnapshot::of(b"state").expect("small").id(),
         }
     }
 
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_of_a_statement_is_signed_and_so_is_where_it_belongs() {
+    fn a_checkpoint_signature_covers_every_field_the_cluster_and_the_epoch() {
         let committee_of = committee;
         let committee = committee(b"cluster", 1);
         let signature = key(2).sign(&checkpoint_statement(&committee, &checkpoint()));
@@ -207,8 +209,8 @@ mod tests {
             Checkpoint { height: honest.height.next(), ..honest },
             Checkpoint { view: honest.view.next(), ..honest },
             Checkpoint { block: Digest::ZERO, ..honest },
-            Checkpoint { state: Snapshot::of(b"other").expect("small").id(), ..honest },
-            Checkpoint { state: Snapshot::cut(b"state", 1).expect("small").id(), ..honest },
+            Checkpoint { state: StateSnapshot::of(b"other").expect("small").id(), ..honest },
+            Checkpoint { state: StateSnapshot::cut(b"state", 1).expect("small").id(), ..honest },
         ] {
             assert!(CheckpointVote { checkpoint: changed, ..vote.clone() }.verify(&committee).is_err());
         }
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_needs_a_quorum_of_distinct_members_and_no_more_than_all() {
+    fn a_certificate_needs_a_sorted_quorum_of_distinct_committee_members() {
         let committee = committee(b"cluster", 1);
         for (signers, verifies) in [
             (vec![0, 1, 2], true),
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stable_checkpoint_comes_with_the_certificate_of_its_own_block() {
+    fn a_stable_checkpoint_requires_a_certificate_for_the_same_block() {
         let committee = committee(b"cluster", 1);
         let qc = |view: u64, height: u64, block: &[u8]| {
             let (view, height, block) = (View::new(view), Height::new(height), Digest::of(block));
@@ -248,7 +250,7 @@ mod tests {
         let stable = |qc| StableCheckpoint { certificate: certificate(&[0, 1, 2]), qc }.verify(&committee);
         assert!(stable(qc(300, 256, b"block")).is_ok());
         for other in [qc(301, 256, b"block"), qc(300, 257, b"block"), qc(300, 256, b"other")] {
-            assert_eq!(stable(other), Err(CertificateError::AnotherBlock));
+            assert_eq!(stable(other), Err(ConsensusVerifyError::AnotherBlock));
         }
         let unsigned = QuorumCertificate { signatures: Vec::new(), ..qc(300, 256, b"block") };
         assert!(stable(unsigned).is_err());

@@ -6,7 +6,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::checkpoint::CheckpointVote;
-use crate::voting::certificate::{CertificateError, QuorumCertificate, Verified};
+use crate::voting::certificate::{ConsensusVerifyError, QuorumCertificate, Verified};
 use quorate_types::{Committee, View};
 
 /// The view up to which a replica signs nothing once it has closed an epoch. It covers all views.
@@ -15,24 +15,24 @@ pub const CLOSED: View = View::new(u64::MAX);
 /// A replica's final statement when it closes an epoch: its newest committed block and the state after that
 /// block.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Closing {
+pub struct ClosingStatement {
     /// The replica's signed vote for the state.
     pub vote: CheckpointVote,
     /// The quorum's votes for the block.
     pub qc: QuorumCertificate,
 }
 
-impl Closing {
+impl ClosingStatement {
     /// Checks the replica's signature and the block's certificate.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if either is invalid, or if they refer to different blocks.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
-        if !self.vote.checkpoint.is_on(&self.qc, committee) {
-            return Err(CertificateError::AnotherBlock);
+    /// Returns [`ConsensusVerifyError`] if either is invalid, or if they refer to different blocks.
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
+        if !self.vote.checkpoint.matches_qc(&self.qc, committee) {
+            return Err(ConsensusVerifyError::AnotherBlock);
         }
         self.vote.clone().verify(committee)?;
         self.qc.clone().verify(committee)?;
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }

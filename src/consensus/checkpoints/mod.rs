@@ -2,6 +2,6 @@
 
 pub(super) mod checkpoint;
 pub(super) mod closing;
-pub(super) mod heirs;
+pub(super) mod continuing_members;
 pub(super) mod snapshot;
 pub(super) mod tracker;

@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
 
 use crate::limits::{MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_CHUNKS, SNAPSHOT_CHUNK_BYTES};
-use quorate_types::{Digest, Height, InclusionProof, MerkleTree, Origin, leaf_hash};
+use quorate_types::{Digest, EpochOrigin, Height, InclusionProof, MerkleTree, leaf_hash};
 
 /// Identifies a snapshot by its Merkle root and size. Checkpoints sign this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
@@ -39,15 +39,15 @@ impl SnapshotId {
 
     /// Returns the ID of an epoch's initial state.
     #[must_use]
-    pub const fn of_origin(origin: &Origin) -> Self {
+    pub const fn of_origin(origin: &EpochOrigin) -> Self {
         Self { root: origin.root, chunks: origin.chunks, bytes: origin.bytes }
     }
 
     /// Returns the origin of the next epoch, given that this is the state at `height`, the last height of the
     /// current epoch.
     #[must_use]
-    pub const fn ends_at(self, height: Height) -> Origin {
-        Origin { height, leap: 0, root: self.root, chunks: self.chunks, bytes: self.bytes }
+    pub const fn ends_at(self, height: Height) -> EpochOrigin {
+        EpochOrigin { height, leap: 0, root: self.root, chunks: self.chunks, bytes: self.bytes }
     }
 }
 
@@ -77,12 +77,12 @@ pub struct SnapshotTooLarge {
 
 /// Application state split into chunks. Clones share the chunks.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct StateSnapshot {
     chunks: Vec<Arc<[u8]>>,
     id: SnapshotId,
 }
 
-impl Snapshot {
+impl StateSnapshot {
     /// Creates a snapshot by splitting a state's canonical bytes into chunks of [`SNAPSHOT_CHUNK_BYTES`].
     ///
     /// # Errors
@@ -135,7 +135,7 @@ impl Snapshot {
     }
 }
 
-impl std::fmt::Debug for Snapshot {
+impl std::fmt::Debug for StateSnapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Snapshot").field(&self.id).finish()
     }
@@ -174,29 +174,29 @@ impl BorshDeserialize for ProvenChunk {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arc, ProvenChunk, Snapshot, SnapshotId};
+    use super::{Arc, ProvenChunk, SnapshotId, StateSnapshot};
     use crate::limits::{MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_CHUNKS, SNAPSHOT_CHUNK_BYTES};
     use quorate_types::{Digest, InclusionProof, leaf_hash};
 
     #[test]
-    fn a_state_is_cut_into_chunks_and_put_together_again() {
+    fn a_state_round_trips_through_chunks() {
         for bytes in [0, 1, 99, 100, 101, 1_000] {
             let state: Vec<u8> =
                 (0..bytes).map(|number| u8::try_from(number % 251).expect("small")).collect();
-            let snapshot = Snapshot::cut(&state, 100).expect("small");
+            let snapshot = StateSnapshot::cut(&state, 100).expect("small");
             assert_eq!(snapshot.to_bytes(), state);
             assert_eq!(snapshot.id().chunks() as usize, state.len().div_ceil(100));
             assert_eq!(snapshot.id().bytes(), state.len() as u64);
-            let again = Snapshot::of_chunks(snapshot.chunks().to_vec()).expect("small");
+            let again = StateSnapshot::of_chunks(snapshot.chunks().to_vec()).expect("small");
             assert_eq!(again.id(), snapshot.id());
         }
-        let whole = Snapshot::of(&vec![7; SNAPSHOT_CHUNK_BYTES + 1]).expect("small");
+        let whole = StateSnapshot::of(&vec![7; SNAPSHOT_CHUNK_BYTES + 1]).expect("small");
         assert_eq!(whole.id().chunks(), 2);
     }
 
     #[test]
-    fn a_chunk_is_taken_at_its_place_of_its_snapshot_only() {
-        let snapshot = Snapshot::cut(&[3; 450], 100).expect("small");
+    fn a_chunk_verifies_only_at_its_own_index() {
+        let snapshot = StateSnapshot::cut(&[3; 450], 100).expect("small");
         let leaves: Vec<Digest> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
         let proof = InclusionProof::of(&leaves, 4).expect("the index is in range");
         let chunk = ProvenChunk { bytes: Arc::clone(&snapshot.chunks()[4]), proof };
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_beyond_the_limits_and_a_chunk_beyond_its_bytes_are_not_read() {
+    fn oversized_snapshot_ids_and_chunks_fail_to_decode() {
         let read = |chunks: u32, bytes: u64| {
             let encoded = borsh::to_vec(&(Digest::ZERO, chunks, bytes)).expect("in memory");
             borsh::from_slice::<SnapshotId>(&encoded)

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     checkpoint::{Checkpoint, CheckpointCertificate, CheckpointVote, StableCheckpoint},
-    heirs::{EpochEnd, Heirs},
+    continuing_members::{ContinuingMembers, EpochEnd},
     snapshot::SnapshotId,
 };
 use crate::{
@@ -17,52 +17,52 @@ use crate::{
     limits::{
         CHECKPOINT_RESEND_INTERVAL, KEPT_CHECKPOINT_VOTES, MAX_CHECKPOINT_RESENDS, MAX_OPEN_CHECKPOINTS,
     },
-    voting::certificate::{Counted, QuorumCertificate, Verified},
+    voting::certificate::{QuorumCertificate, TallyOutcome, Verified},
 };
 use quorate_types::{CommitteeSize, Height, Millis, ReplicaIndex, View};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Checkpoints {
+pub(crate) struct CheckpointTracker {
     size: CommitteeSize,
     interval: u64,
     /// The committed heights at which a checkpoint is due but not yet stable.
-    due: BTreeMap<Height, Due>,
+    due: BTreeMap<Height, PendingCheckpoint>,
     /// The newest checkpoint votes of each replica, including this one.
     votes: BTreeMap<ReplicaIndex, BTreeMap<Height, Verified<CheckpointVote>>>,
     /// Certificates that have not yet been compared with the local state.
     certified: BTreeMap<Height, Verified<CheckpointCertificate>>,
     stable: Option<Verified<StableCheckpoint>>,
     /// The replicas whose vote for the stable height has been received.
-    heard: BTreeSet<ReplicaIndex>,
+    stable_voters: BTreeSet<ReplicaIndex>,
     /// The height at which the application last replaced its state with a snapshot.
     installed: Height,
     /// The highest height at which the certified state differed from the local state. Cleared once a snapshot
     /// at or above that height is installed.
     diverged: Option<Height>,
-    resend: Option<Resend>,
+    resend: Option<VoteRetransmission>,
 }
 
 /// The retransmission state of this replica's newest vote, while its height has no certificate.
 #[derive(Clone, Copy, Debug)]
-struct Resend {
+struct VoteRetransmission {
     height: Height,
     sent: u32,
     due: Millis,
 }
 
 #[derive(Clone, Debug)]
-struct Due {
+struct PendingCheckpoint {
     /// The view of the checkpoint's block.
     view: View,
     qc: QuorumCertificate,
     state: Option<SnapshotId>,
     /// At the end of an epoch, the replicas of which enough must sign the certificate.
-    heirs: Option<Heirs>,
+    continuing_members: Option<ContinuingMembers>,
 }
 
 /// The result of comparing a checkpoint certificate with the local state.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Settled {
+pub(crate) enum CheckpointOutcome {
     /// The states match. The flag is set if the application must still install this checkpoint, because an
     /// earlier one diverged.
     Stable(Verified<StableCheckpoint>, bool),
@@ -70,7 +70,7 @@ pub(crate) enum Settled {
     Diverged(Verified<StableCheckpoint>, SnapshotId),
 }
 
-impl Checkpoints {
+impl CheckpointTracker {
     pub(crate) const fn new(size: CommitteeSize, interval: u64) -> Self {
         Self {
             size,
@@ -79,7 +79,7 @@ impl Checkpoints {
             votes: BTreeMap::new(),
             certified: BTreeMap::new(),
             stable: None,
-            heard: BTreeSet::new(),
+            stable_voters: BTreeSet::new(),
             installed: Height::ZERO,
             diverged: None,
             resend: None,
@@ -93,7 +93,7 @@ impl Checkpoints {
 
     /// Returns the numbers of stored heights, votes and certificates.
     #[cfg(test)]
-    pub(crate) fn kept(&self) -> (usize, usize, usize) {
+    pub(crate) fn stored_counts(&self) -> (usize, usize, usize) {
         (self.due.len(), self.votes.values().map(BTreeMap::len).sum(), self.certified.len())
     }
 
@@ -119,7 +119,12 @@ impl Checkpoints {
         let (height, view) = (committed.block.height(), committed.block.view());
         if self.is_open(height) {
             let qc = committed.certificate.clone();
-            self.due.entry(height).or_insert_with(|| Due { view, qc, state: None, heirs: None });
+            self.due.entry(height).or_insert_with(|| PendingCheckpoint {
+                view,
+                qc,
+                state: None,
+                continuing_members: None,
+            });
             keep_newest(&mut self.due, MAX_OPEN_CHECKPOINTS);
         }
     }
@@ -129,22 +134,22 @@ impl Checkpoints {
         let height = end.last.block.height();
         self.await_state(&end.last);
         if let Some(due) = self.due.get_mut(&height) {
-            due.heirs = Some(end.heirs);
+            due.continuing_members = Some(end.heirs);
             self.certify(height);
         }
     }
 
     /// Returns whether a certificate has the signers required at its height. This only restricts the final
     /// checkpoint of an epoch.
-    fn is_enough(&self, certificate: &CheckpointCertificate) -> bool {
+    fn has_required_signers(&self, certificate: &CheckpointCertificate) -> bool {
         let due = self.due.get(&certificate.checkpoint.height);
-        due.and_then(|due| due.heirs.as_ref()).is_none_or(|heirs| heirs.have_signed(certificate))
+        due.and_then(|due| due.continuing_members.as_ref()).is_none_or(|heirs| heirs.have_signed(certificate))
     }
 
     /// Records the application state after a committed block, and returns the checkpoint to sign. Returns
     /// `None` if no checkpoint is due at `height`, its state is already recorded, or the application has not
     /// yet installed the latest snapshot.
-    pub(crate) fn state_at(
+    pub(crate) fn record_state(
         &mut self,
         height: Height,
         state: SnapshotId,
@@ -171,18 +176,18 @@ impl Checkpoints {
     }
 
     /// Counts a vote for which `wants` returned `true`.
-    pub(crate) fn count(&mut self, vote: Verified<CheckpointVote>) -> Counted {
+    pub(crate) fn count(&mut self, vote: Verified<CheckpointVote>) -> TallyOutcome {
         let height = vote.get().checkpoint.height;
         let kept = self.votes.entry(vote.get().voter).or_default();
         match kept.get(&height) {
-            Some(known) if known.get().checkpoint == vote.get().checkpoint => return Counted::Again,
-            Some(_) => return Counted::Contradiction,
+            Some(known) if known.get().checkpoint == vote.get().checkpoint => return TallyOutcome::Duplicate,
+            Some(_) => return TallyOutcome::Contradiction,
             None => {}
         }
         kept.insert(height, vote);
         keep_newest(kept, KEPT_CHECKPOINT_VOTES);
         self.certify(height);
-        Counted::Yes
+        TallyOutcome::Added
     }
 
     /// Returns a replica's stored vote for a height.
@@ -201,17 +206,20 @@ impl Checkpoints {
             return;
         };
         // At the end of an epoch it matters which replicas signed, so include all signatures.
-        let most =
-            if self.due.get(&height).is_some_and(|due| due.heirs.is_some()) { votes.len() } else { quorum };
+        let most = if self.due.get(&height).is_some_and(|due| due.continuing_members.is_some()) {
+            votes.len()
+        } else {
+            quorum
+        };
         let signatures = votes.iter().take(most).map(|vote| (vote.voter, vote.signature)).collect();
         let certificate = CheckpointCertificate { checkpoint: *checkpoint, signatures };
-        self.keep_certificate(Verified::vouch(certificate));
+        self.keep_certificate(Verified::new_unchecked(certificate));
     }
 
     /// Returns whether a certificate for this height is still needed.
     pub(crate) fn wants_certificate(&self, height: Height) -> bool {
         let known = self.certified.get(&height);
-        self.is_open(height) && known.is_none_or(|known| !self.is_enough(known.get()))
+        self.is_open(height) && known.is_none_or(|known| !self.has_required_signers(known.get()))
     }
 
     pub(crate) fn keep_certificate(&mut self, certificate: Verified<CheckpointCertificate>) {
@@ -229,7 +237,7 @@ impl Checkpoints {
 
     /// Records that the application installs the snapshot at `height`, and discards the states that it
     /// reported earlier.
-    pub(crate) fn begin_at(&mut self, height: Height) {
+    pub(crate) fn record_install(&mut self, height: Height) {
         self.installed = height;
         self.diverged = self.diverged.filter(|diverged| *diverged > height);
         self.due.values_mut().for_each(|due| due.state = None);
@@ -237,7 +245,7 @@ impl Checkpoints {
 
     /// Returns whether to resend this replica's vote for `height` now. The vote is resent a limited number of
     /// times while there is no certificate.
-    pub(crate) fn resends(&mut self, height: Height, now: Millis) -> bool {
+    pub(crate) fn should_resend(&mut self, height: Height, now: Millis) -> bool {
         if self.due.get(&height).is_none_or(|due| due.state.is_none()) {
             self.resend = None;
             return false;
@@ -247,12 +255,12 @@ impl Checkpoints {
             Some(resend) if resend.height == height => {
                 let resends = now >= resend.due && resend.sent < MAX_CHECKPOINT_RESENDS;
                 if resends {
-                    *resend = Resend { height, sent: resend.sent + 1, due };
+                    *resend = VoteRetransmission { height, sent: resend.sent + 1, due };
                 }
                 resends
             }
             Some(_) | None => {
-                self.resend = Some(Resend { height, sent: 0, due });
+                self.resend = Some(VoteRetransmission { height, sent: 0, due });
                 false
             }
         }
@@ -267,37 +275,38 @@ impl Checkpoints {
     /// repeating its vote.
     pub(crate) fn lacks_stable(&mut self, from: ReplicaIndex, height: Height) -> bool {
         let stable = self.stable_height();
-        height < stable || height == stable && stable > Height::ZERO && !self.heard.insert(from)
+        height < stable || height == stable && stable > Height::ZERO && !self.stable_voters.insert(from)
     }
 
     /// Compares the lowest certificate for which the local state is known with that state.
-    pub(crate) fn settle(&mut self) -> Option<Settled> {
+    pub(crate) fn settle(&mut self) -> Option<CheckpointOutcome> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
-            let due = self.due.get(height).filter(|_| self.is_enough(certificate.get()))?;
+            let due = self.due.get(height).filter(|_| self.has_required_signers(certificate.get()))?;
             Some((*height, certificate.get().clone(), due.qc.clone(), due.state?))
         });
         let (height, certificate, qc, own) = comparable?;
         self.due.remove(&height);
         self.certified.remove(&height);
         let certified = certificate.checkpoint.state;
-        let stable = Verified::vouch(StableCheckpoint { certificate, qc });
+        let stable = Verified::new_unchecked(StableCheckpoint { certificate, qc });
         if certified != own {
             self.diverged = self.diverged.max(Some(height));
-            return Some(Settled::Diverged(stable, own));
+            return Some(CheckpointOutcome::Diverged(stable, own));
         }
-        self.settle_at(stable.clone());
-        Some(Settled::Stable(stable, self.diverged.is_some()))
+        self.set_stable(stable.clone());
+        Some(CheckpointOutcome::Stable(stable, self.diverged.is_some()))
     }
 
     /// Makes this the newest stable checkpoint, and drops everything at or below its height.
-    pub(crate) fn settle_at(&mut self, stable: Verified<StableCheckpoint>) {
+    pub(crate) fn set_stable(&mut self, stable: Verified<StableCheckpoint>) {
         let height = stable.get().height();
         if height <= self.stable_height() {
             return;
         }
         self.stable = Some(stable);
         let says = |kept: &BTreeMap<Height, _>| kept.contains_key(&height);
-        self.heard = self.votes.iter().filter(|(_, kept)| says(kept)).map(|(voter, _)| *voter).collect();
+        self.stable_voters =
+            self.votes.iter().filter(|(_, kept)| says(kept)).map(|(voter, _)| *voter).collect();
         self.due.retain(|of, _| *of > height);
         self.certified.retain(|of, _| *of > height);
         for kept in self.votes.values_mut() {

@@ -13,14 +13,14 @@ const NOT_VOTING_AFTER: Millis = Millis::from_secs(5);
 const VOTE_DELAY: Millis = Millis::from_secs(1);
 
 #[derive(Clone)]
-pub(crate) struct Attendance {
+pub(crate) struct VoteAttendance {
     /// The missed votes of each replica, by replica index.
-    missed: Vec<Option<Missed>>,
+    missed: Vec<Option<MissedVotes>>,
 }
 
 /// The votes that a peer has not sent.
 #[derive(Clone, Copy)]
-struct Missed {
+struct MissedVotes {
     first: Slot,
     first_at: Millis,
     /// When the peer also missed a later slot. A single miss proves nothing, because a replica that receives
@@ -31,15 +31,15 @@ struct Missed {
     has_view_failed: bool,
 }
 
-impl Attendance {
+impl VoteAttendance {
     pub(crate) fn new(replicas: usize) -> Self {
         Self { missed: vec![None; replicas] }
     }
 
     /// Records that this replica has voted in a slot, and the peer has not yet.
-    pub(crate) fn expect(&mut self, peer: ReplicaIndex, slot: Slot, now: Millis) {
+    pub(crate) fn expect_vote(&mut self, peer: ReplicaIndex, slot: Slot, now: Millis) {
         let Some(missed) = self.missed.get_mut(peer.as_usize()) else { return };
-        let missed = missed.get_or_insert(Missed {
+        let missed = missed.get_or_insert(MissedVotes {
             first: slot,
             first_at: now,
             second_at: None,
@@ -62,7 +62,7 @@ impl Attendance {
 
     /// Records that a peer has abandoned a view. This excuses one missed vote, because the proposal may not
     /// have reached the peer.
-    pub(crate) fn gave_up(&mut self, peer: ReplicaIndex) {
+    pub(crate) fn peer_abandoned_view(&mut self, peer: ReplicaIndex) {
         self.missed
             .get_mut(peer.as_usize())
             .and_then(|missed| missed.take_if(|missed| missed.second_at.is_none()));
@@ -75,7 +75,7 @@ impl Attendance {
     }
 
     pub(crate) fn not_voting(&self, now: Millis) -> Vec<ReplicaIndex> {
-        let is_overdue = |missed: &Missed| {
+        let is_overdue = |missed: &MissedVotes| {
             missed.first_at.plus(NOT_VOTING_AFTER) <= now
                 && missed.second_at.map_or(missed.has_view_failed, |at| at.plus(VOTE_DELAY) <= now)
         };
@@ -86,26 +86,26 @@ impl Attendance {
 
 #[cfg(test)]
 mod tests {
-    use super::{Attendance, Millis, ReplicaIndex, Slot};
+    use super::{Millis, ReplicaIndex, Slot, VoteAttendance};
     use quorate_types::View;
 
     #[test]
     fn a_peer_is_not_voting_five_seconds_after_the_first_of_two_missed_slots() {
-        let (mut attendance, peer) = (Attendance::new(4), ReplicaIndex::new(3));
+        let (mut attendance, peer) = (VoteAttendance::new(4), ReplicaIndex::new(3));
         let (slot, at) = (|view| Slot::view(View::new(view)), Millis::from_secs);
-        attendance.expect(peer, slot(7), at(0));
+        attendance.expect_vote(peer, slot(7), at(0));
         assert_eq!(attendance.not_voting(at(60)), [], "one slot may be skipped");
-        attendance.expect(peer, slot(8), at(1));
+        attendance.expect_vote(peer, slot(8), at(1));
         assert_eq!([4, 5].map(|second| attendance.not_voting(at(second)).len()), [0, 1]);
         attendance.voted(peer, slot(6));
         assert_eq!(attendance.not_voting(at(5)), [peer], "an old vote does not clear the missed votes");
         attendance.voted(peer, slot(7));
         assert_eq!(attendance.not_voting(at(5)), []);
 
-        attendance.expect(peer, slot(9), at(10));
+        attendance.expect_vote(peer, slot(9), at(10));
         attendance.view_failed();
         assert_eq!(attendance.not_voting(at(15)), [peer], "without a quorum there is no second slot");
-        attendance.gave_up(peer);
+        attendance.peer_abandoned_view(peer);
         assert_eq!(attendance.not_voting(at(15)), []);
     }
 }

@@ -33,18 +33,18 @@ use quorate_types::{
 /// How many views before the current one statements are kept for. In PBFT, also how many heights on either
 /// side of the newest decided height. Conflicting statements arrive with the certificates of the next views,
 /// within a few round trips.
-const WITNESSED: u64 = 8;
+const RETAINED_SLOTS: u64 = 8;
 
 /// The maximum number of offences reported per replica and kind. The first report already proves the
 /// misbehaviour.
-pub(crate) const MAX_TOLD: usize = 4;
+pub(crate) const MAX_REPORTED_OFFENCES: usize = 4;
 
 /// The interval after which the limit on reported offences resets (rule CONS-Y4).
-const TOLD_AGAIN_AFTER: Millis = Millis::from_secs(60);
+const REPORT_LIMIT_RESET_INTERVAL: Millis = Millis::from_secs(60);
 
 /// A kind of provable misbehaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Offence {
+enum ConsensusOffence {
     /// Two different statements of this kind for one slot.
     Contradiction(StatementKind),
     /// A proposal that contains an invalid certificate.
@@ -53,7 +53,7 @@ enum Offence {
 
 /// A replica's signed statement about a slot. An honest replica signs at most one of each kind per slot.
 #[derive(Clone, Debug)]
-pub(crate) struct Spoken {
+pub(crate) struct SlotStatement {
     kind: StatementKind,
     slot: Slot,
     signer: ReplicaIndex,
@@ -63,14 +63,14 @@ pub(crate) struct Spoken {
 
 /// Whether a statement's signature has already been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Checked {
+pub(crate) enum SignatureVerified {
     /// The signature is valid.
     Yes,
     /// The signature is only verified if the statement would become evidence.
     No,
 }
 
-impl Spoken {
+impl SlotStatement {
     pub(crate) fn new(
         kind: StatementKind,
         slot: Slot,
@@ -90,9 +90,9 @@ impl Spoken {
 
     pub(crate) fn proposal(proposal: &Proposal) -> Self {
         let block = &proposal.block;
-        let said = (block.view(), block.id(), proposal.certificates_digest());
+        let output = (block.view(), block.id(), proposal.certificates_digest());
         let slot = Slot::view(block.view());
-        Self::new(StatementKind::Proposal, slot, block.proposer(), &said, proposal.signature)
+        Self::new(StatementKind::Proposal, slot, block.proposer(), &output, proposal.signature)
     }
 
     pub(crate) fn timeout(timeout: &Timeout) -> Self {
@@ -111,8 +111,8 @@ impl Spoken {
     /// Returns a statement for each timeout in a timeout certificate.
     pub(crate) fn timeouts(tc: &TimeoutCertificate) -> impl Iterator<Item = Self> {
         tc.timeouts.iter().map(|timeout| {
-            let said = (tc.view, timeout.high_qc_view);
-            Self::new(StatementKind::Timeout, Slot::view(tc.view), timeout.signer, &said, timeout.signature)
+            let output = (tc.view, timeout.high_qc_view);
+            Self::new(StatementKind::Timeout, Slot::view(tc.view), timeout.signer, &output, timeout.signature)
         })
     }
 
@@ -124,81 +124,86 @@ impl Spoken {
 
 /// Stores the statements that replicas have recently signed, and detects conflicts between them.
 #[derive(Clone)]
-pub(crate) struct Witness {
+pub(crate) struct EquivocationDetector {
     committee: Arc<Committee>,
     /// The first statement received for each slot, replica and kind.
-    heard: BTreeMap<Slot, BTreeMap<(ReplicaIndex, StatementKind), Spoken>>,
+    statements: BTreeMap<Slot, BTreeMap<(ReplicaIndex, StatementKind), SlotStatement>>,
     /// The slots for which each offence of each replica has been reported.
-    told: BTreeMap<(ReplicaIndex, Offence), BTreeSet<Slot>>,
+    reported: BTreeMap<(ReplicaIndex, ConsensusOffence), BTreeSet<Slot>>,
     /// When the record of reported offences is cleared.
-    renews: Option<Millis>,
+    reset_at: Option<Millis>,
 }
 
 /// Omits the stored statements, because they do not affect what a replica signs or commits.
-impl fmt::Debug for Witness {
+impl fmt::Debug for EquivocationDetector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EquivocationDetector").finish_non_exhaustive()
     }
 }
 
-impl Witness {
+impl EquivocationDetector {
     pub(crate) const fn new(committee: Arc<Committee>) -> Self {
-        Self { committee, heard: BTreeMap::new(), told: BTreeMap::new(), renews: None }
+        Self { committee, statements: BTreeMap::new(), reported: BTreeMap::new(), reset_at: None }
     }
 
     /// Resets the limit on reported offences once a minute.
-    pub(crate) fn renew(&mut self, now: Millis) {
-        if self.renews.take_if(|renews| *renews <= now).is_some() {
-            self.told.clear();
-        } else if !self.told.is_empty() {
-            self.renews.get_or_insert(now.plus(TOLD_AGAIN_AFTER));
+    pub(crate) fn reset_report_limit_if_due(&mut self, now: Millis) {
+        if self.reset_at.take_if(|renews| *renews <= now).is_some() {
+            self.reported.clear();
+        } else if !self.reported.is_empty() {
+            self.reset_at.get_or_insert(now.plus(REPORT_LIMIT_RESET_INTERVAL));
         }
     }
 
     /// Returns the number of stored statements. There are at most three per replica for each of a few slots.
     pub(crate) fn len(&self) -> usize {
-        self.heard.values().map(BTreeMap::len).sum()
+        self.statements.values().map(BTreeMap::len).sum()
     }
 
     /// Drops the statements for slots that are far from `current`.
     pub(crate) fn enter(&mut self, current: Slot) {
-        self.heard.retain(|slot, _| is_near(*slot, current));
+        self.statements.retain(|slot, _| is_near(*slot, current));
     }
 
     /// Records a statement, and returns evidence if it conflicts with an earlier one from the same replica.
     /// Unverified statements are never stored.
-    pub(crate) fn hear(&mut self, current: Slot, spoken: Spoken, checked: Checked) -> Option<Evidence> {
+    pub(crate) fn record_statement(
+        &mut self,
+        current: Slot,
+        spoken: SlotStatement,
+        checked: SignatureVerified,
+    ) -> Option<Evidence> {
         if !is_near(spoken.slot, current) {
             return None;
         }
         let (signer, slot) = (spoken.signer, spoken.slot);
         let key = (signer, spoken.kind);
-        let Some(known) = self.heard.get(&slot).and_then(|heard| heard.get(&key)) else {
-            if checked == Checked::Yes {
-                self.heard.entry(slot).or_default().insert(key, spoken);
+        let Some(known) = self.statements.get(&slot).and_then(|received| received.get(&key)) else {
+            if checked == SignatureVerified::Yes {
+                self.statements.entry(slot).or_default().insert(key, spoken);
             }
             return None;
         };
-        let offence = Offence::Contradiction(spoken.kind);
-        if known.body == spoken.body || self.is_told(signer, offence, slot) {
+        let offence = ConsensusOffence::Contradiction(spoken.kind);
+        if known.body == spoken.body || self.is_report_suppressed(signer, offence, slot) {
             return None;
         }
         let [first, second] = [known, &spoken].map(|spoken| spoken.statement(&self.committee));
-        if checked == Checked::No
+        if checked == SignatureVerified::No
             && check_signature(&self.committee, signer, &second.bytes, &second.signature).is_err()
         {
             return None;
         }
-        self.told.entry((signer, offence)).or_default().insert(slot);
+        self.reported.entry((signer, offence)).or_default().insert(slot);
         Some(Evidence::contradiction(signer, first, second))
     }
 
     /// Returns evidence for a validly signed proposal whose certificates are invalid or do not entitle the
     /// signer to propose.
     pub(crate) fn invalid_certificate(&mut self, proposal: &Proposal) -> Option<Evidence> {
-        let spoken = Spoken::proposal(proposal);
+        let spoken = SlotStatement::proposal(proposal);
         let (offender, slot) = (spoken.signer, spoken.slot);
-        if self.is_told(offender, Offence::InvalidCertificate, slot) {
+        if self.is_report_suppressed(offender, ConsensusOffence::InvalidCertificate, slot) {
             return None;
         }
         let certificates = proposal.certificates_bytes();
@@ -207,7 +212,7 @@ impl Witness {
             // that can be reported.
             return None;
         }
-        self.told.entry((offender, Offence::InvalidCertificate)).or_default().insert(slot);
+        self.reported.entry((offender, ConsensusOffence::InvalidCertificate)).or_default().insert(slot);
         let proposal = spoken.statement(&self.committee);
         Some(Evidence::InvalidCertificate { offender, proposal, certificates })
     }
@@ -218,22 +223,22 @@ impl Witness {
         first: &CheckpointVote,
         second: &CheckpointVote,
     ) -> Option<Evidence> {
-        let offence = Offence::Contradiction(StatementKind::Checkpoint);
+        let offence = ConsensusOffence::Contradiction(StatementKind::Checkpoint);
         let slot = Slot { view: View::ZERO, height: first.checkpoint.height };
-        if self.is_told(first.voter, offence, slot) {
+        if self.is_report_suppressed(first.voter, offence, slot) {
             return None;
         }
-        self.told.entry((first.voter, offence)).or_default().insert(slot);
-        let [first_said, second_said] = [first, second].map(|vote| SignedStatement {
+        self.reported.entry((first.voter, offence)).or_default().insert(slot);
+        let [first_output, second_output] = [first, second].map(|vote| SignedStatement {
             bytes: checkpoint_statement(&self.committee, &vote.checkpoint),
             signature: vote.signature,
         });
-        Some(Evidence::contradiction(first.voter, first_said, second_said))
+        Some(Evidence::contradiction(first.voter, first_output, second_output))
     }
 
-    fn is_told(&self, offender: ReplicaIndex, offence: Offence, about: Slot) -> bool {
-        let told = self.told.get(&(offender, offence));
-        told.is_some_and(|told| told.len() >= MAX_TOLD || told.contains(&about))
+    fn is_report_suppressed(&self, offender: ReplicaIndex, offence: ConsensusOffence, about: Slot) -> bool {
+        let reported = self.reported.get(&(offender, offence));
+        reported.is_some_and(|reported| reported.len() >= MAX_REPORTED_OFFENCES || reported.contains(&about))
     }
 }
 
@@ -241,6 +246,6 @@ impl Witness {
 fn is_near(slot: Slot, current: Slot) -> bool {
     let (view, height) = (slot.view.number(), slot.height.number());
     slot.view <= current.view.next()
-        && current.view.number() <= view.saturating_add(WITNESSED)
-        && (height == 0 || height.abs_diff(current.height.number()) <= WITNESSED)
+        && current.view.number() <= view.saturating_add(RETAINED_SLOTS)
+        && (height == 0 || height.abs_diff(current.height.number()) <= RETAINED_SLOTS)
 }

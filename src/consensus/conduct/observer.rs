@@ -6,8 +6,8 @@
 
 use std::{collections::VecDeque, fmt};
 
-use super::attendance::Attendance;
-use crate::{machine::Rejected, message::Message, pbft::PbftMessage, voting::slot::Slot};
+use super::attendance::VoteAttendance;
+use crate::{machine::InputRejection, message::Message, pbft::PbftMessage, voting::slot::Slot};
 use quorate_types::{
     CommitteeSize, ConductCounter, ConductCounts, Millis, ReplicaIndex, StatementKind, View,
 };
@@ -21,21 +21,21 @@ const MAX_ROUNDS: usize = 32;
 const REMEMBERED_VOTES: usize = 8;
 
 /// The phase and slot that a vote is cast for.
-pub(crate) type Ballot = (StatementKind, Slot);
+pub(crate) type VoteKey = (StatementKind, Slot);
 
 /// The behaviour of peers that this replica has observed since it started.
 #[derive(Clone)]
 pub(crate) struct Observer {
     me: ReplicaIndex,
     /// How long after the local vote a peer's missing vote counts as withheld.
-    patience: Millis,
+    vote_timeout: Millis,
     counts: ConductCounts,
-    turn: Turn,
+    turn: ProposalWait,
     /// The voting rounds that are being timed, oldest first.
-    rounds: VecDeque<Round>,
+    rounds: VecDeque<VoteRound>,
     /// Each replica's newest votes, by replica index.
-    votes: Vec<VecDeque<Ballot>>,
-    pub(crate) attendance: Attendance,
+    votes: Vec<VecDeque<VoteKey>>,
+    pub(crate) attendance: VoteAttendance,
 }
 
 /// Omits the counts, because model checkers would otherwise treat equivalent replicas as different states.
@@ -46,7 +46,7 @@ impl fmt::Debug for Observer {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum ProposalWait {
     /// The replica is not waiting for a proposal.
     Idle,
     /// The replica has been waiting for this view's proposal since the given time.
@@ -57,24 +57,24 @@ enum Turn {
 
 /// A vote cast by this replica, and the peers whose matching votes are still outstanding.
 #[derive(Clone)]
-struct Round {
-    ballot: Ballot,
+struct VoteRound {
+    ballot: VoteKey,
     since: Millis,
     awaited: Vec<ReplicaIndex>,
 }
 
 /// A received message, reduced to what the observer needs.
 #[derive(Clone, Copy)]
-pub(crate) enum Heard {
+pub(crate) enum ObservedMessage {
     Batch,
     /// A vote cast by the message's sender.
-    Vote(Ballot),
+    Vote(VoteKey),
     /// The sender wants to move to the next view.
     GaveUp,
     Other,
 }
 
-impl Heard {
+impl ObservedMessage {
     pub(crate) fn of(from: ReplicaIndex, message: &Message) -> Self {
         let (kind, vote) = match message {
             Message::Commands(_) => return Self::Batch,
@@ -106,16 +106,16 @@ impl Heard {
 }
 
 impl Observer {
-    pub(crate) fn new(me: ReplicaIndex, size: CommitteeSize, patience: Millis) -> Self {
+    pub(crate) fn new(me: ReplicaIndex, size: CommitteeSize, vote_timeout: Millis) -> Self {
         let (counts, votes) = (ConductCounts::default(), vec![VecDeque::new(); size.replicas()]);
         Self {
             me,
-            patience,
+            vote_timeout,
             counts,
-            turn: Turn::Idle,
+            turn: ProposalWait::Idle,
             rounds: VecDeque::new(),
             votes,
-            attendance: Attendance::new(size.replicas()),
+            attendance: VoteAttendance::new(size.replicas()),
         }
     }
 
@@ -124,25 +124,28 @@ impl Observer {
     }
 
     /// Counts a handled message from a peer (rule CONS-O1). `timer` is the current view timeout.
-    pub(crate) fn hear(
+    pub(crate) fn record_message(
         &mut self,
         (now, timer): (Millis, Millis),
         from: ReplicaIndex,
-        heard: Heard,
-        refused: Option<Rejected>,
+        received: ObservedMessage,
+        refused: Option<InputRejection>,
     ) {
         if from == self.me || from.as_usize() >= self.votes.len() {
             return;
         }
-        let counter =
-            if matches!(heard, Heard::Batch) { ConductCounter::Batches } else { ConductCounter::Messages };
+        let counter = if matches!(received, ObservedMessage::Batch) {
+            ConductCounter::Batches
+        } else {
+            ConductCounter::Messages
+        };
         self.counts.add(from, counter, 1);
         self.counts.extend(refused.map(|refused| (from, refused.counter(), 1)));
-        if matches!(heard, Heard::GaveUp) {
-            self.attendance.gave_up(from);
+        if matches!(received, ObservedMessage::GaveUp) {
+            self.attendance.peer_abandoned_view(from);
         }
-        if let Heard::Vote(ballot) = heard
-            && !refused.is_some_and(Rejected::is_unsound)
+        if let ObservedMessage::Vote(ballot) = received
+            && !refused.is_some_and(InputRejection::is_unsound)
         {
             self.close_rounds(now);
             self.remember(from, ballot);
@@ -160,11 +163,11 @@ impl Observer {
     }
 
     /// Starts timing the peers' votes after this replica has voted (rule CONS-O2).
-    pub(crate) fn await_votes(&mut self, now: Millis, ballot: Ballot) {
+    pub(crate) fn await_votes(&mut self, now: Millis, ballot: VoteKey) {
         self.close_rounds(now);
         for (peer, votes) in (0..).map(ReplicaIndex::new).zip(&self.votes) {
             if peer != self.me && votes.iter().all(|(_, slot)| *slot < ballot.1) {
-                self.attendance.expect(peer, ballot.1, now);
+                self.attendance.expect_vote(peer, ballot.1, now);
             }
         }
         if self.rounds.len() < MAX_ROUNDS {
@@ -177,11 +180,11 @@ impl Observer {
                     awaited.push(peer);
                 }
             }
-            self.rounds.push_back(Round { ballot, since: now, awaited });
+            self.rounds.push_back(VoteRound { ballot, since: now, awaited });
         }
     }
 
-    fn remember(&mut self, peer: ReplicaIndex, ballot: Ballot) {
+    fn remember(&mut self, peer: ReplicaIndex, ballot: VoteKey) {
         let votes = &mut self.votes[peer.as_usize()];
         if votes.len() == REMEMBERED_VOTES {
             votes.pop_front();
@@ -192,7 +195,9 @@ impl Observer {
     /// Closes the rounds that have timed out, and counts their missing votes as withheld. Every round stays
     /// open for the full timeout, so that fast and slow rounds are sampled equally.
     fn close_rounds(&mut self, now: Millis) {
-        while let Some(round) = self.rounds.pop_front_if(|round| elapsed(round.since, now) >= self.patience) {
+        while let Some(round) =
+            self.rounds.pop_front_if(|round| elapsed(round.since, now) >= self.vote_timeout)
+        {
             for peer in round.awaited {
                 self.counts.add(peer, ConductCounter::VotesAwaited, 1);
                 self.counts.add(peer, ConductCounter::VotesWithheld, 1);
@@ -203,34 +208,41 @@ impl Observer {
     /// Records whether the replica is now waiting for a proposal in `view` (rule CONS-O3).
     pub(crate) fn await_proposal(&mut self, now: Millis, view: View, is_waiting: bool) {
         self.turn = match self.turn {
-            Turn::Missed(missed) if missed == view => return,
-            Turn::Awaited(awaited, _) if awaited == view && is_waiting => return,
-            Turn::Idle | Turn::Awaited(..) | Turn::Missed(_) if is_waiting => Turn::Awaited(view, now),
-            Turn::Idle | Turn::Awaited(..) | Turn::Missed(_) => Turn::Idle,
+            ProposalWait::Missed(missed) if missed == view => return,
+            ProposalWait::Awaited(awaited, _) if awaited == view && is_waiting => return,
+            ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) if is_waiting => {
+                ProposalWait::Awaited(view, now)
+            }
+            ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) => ProposalWait::Idle,
         };
     }
 
     /// Records a valid new proposal (rule CONS-O3). `timer` is the current view timeout.
-    pub(crate) fn take_proposal(&mut self, (now, timer): (Millis, Millis), view: View, leader: ReplicaIndex) {
+    pub(crate) fn record_proposal(
+        &mut self,
+        (now, timer): (Millis, Millis),
+        view: View,
+        leader: ReplicaIndex,
+    ) {
         let waited = match self.turn {
-            Turn::Missed(missed) if missed == view => return,
-            Turn::Awaited(awaited, since) if awaited == view => elapsed(since, now),
-            Turn::Idle | Turn::Awaited(..) | Turn::Missed(_) => Millis::ZERO,
+            ProposalWait::Missed(missed) if missed == view => return,
+            ProposalWait::Awaited(awaited, since) if awaited == view => elapsed(since, now),
+            ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) => Millis::ZERO,
         };
-        self.turn = Turn::Idle;
-        self.count_turn(leader, is_late(waited, timer).then_some(ConductCounter::ProposalsLate));
+        self.turn = ProposalWait::Idle;
+        self.count_leader_turn(leader, is_late(waited, timer).then_some(ConductCounter::ProposalsLate));
     }
 
     /// Records that the replica has abandoned `view` (rule CONS-O3).
-    pub(crate) fn give_up(&mut self, view: View, leader: ReplicaIndex) {
+    pub(crate) fn abandon_view(&mut self, view: View, leader: ReplicaIndex) {
         self.attendance.view_failed();
-        if matches!(self.turn, Turn::Awaited(awaited, _) if awaited == view) {
-            self.turn = Turn::Missed(view);
-            self.count_turn(leader, Some(ConductCounter::ProposalsWithheld));
+        if matches!(self.turn, ProposalWait::Awaited(awaited, _) if awaited == view) {
+            self.turn = ProposalWait::Missed(view);
+            self.count_leader_turn(leader, Some(ConductCounter::ProposalsWithheld));
         }
     }
 
-    fn count_turn(&mut self, leader: ReplicaIndex, fault: Option<ConductCounter>) {
+    fn count_leader_turn(&mut self, leader: ReplicaIndex, fault: Option<ConductCounter>) {
         if leader != self.me {
             let counters = fault.into_iter().chain([ConductCounter::ProposalsAwaited]);
             self.counts.extend(counters.map(|counter| (leader, counter, 1)));
@@ -248,8 +260,8 @@ fn is_late(waited: Millis, timer: Millis) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Heard, Observer};
-    use crate::{Rejected, Slot};
+    use super::{ObservedMessage, Observer};
+    use crate::{InputRejection, Slot};
     use quorate_types::{CommitteeSize, ConductCounter, Millis, ReplicaIndex, StatementKind, View};
 
     const PEER: ReplicaIndex = ReplicaIndex::new(1);
@@ -265,7 +277,7 @@ mod tests {
 
     /// Tests CONS-O2. Each step is a time, a view, and whether the vote is this replica's.
     #[test]
-    fn a_vote_is_timed_against_the_own_one_for_the_same_slot() {
+    fn a_peer_vote_is_timed_against_the_local_vote_for_the_same_slot() {
         type Steps = &'static [(u64, u64, bool)];
         let cases: [(&str, Steps, [u64; 4]); 8] = [
             ("before the local vote", &[(0, 1, false), (5, 1, true)], [1, 0, 0, 0]),
@@ -284,7 +296,7 @@ mod tests {
                 if *is_own {
                     observer.await_votes(now, slot);
                 } else {
-                    observer.hear((now, TIMER), PEER, Heard::Vote(slot), None);
+                    observer.record_message((now, TIMER), PEER, ObservedMessage::Vote(slot), None);
                 }
             }
             use ConductCounter::{VoteDelayMs, VotesAwaited, VotesLate, VotesWithheld};
@@ -295,18 +307,18 @@ mod tests {
 
     /// Tests CONS-O3.
     #[test]
-    fn a_turn_counts_once_as_timely_late_or_withheld() {
+    fn a_proposal_counts_once_as_timely_late_or_withheld() {
         let mut observer = observer();
         for (view, gives_up, waited) in [(1, false, 500), (5, false, 501), (9, true, 1_200)] {
             let (view, began) = (View::new(view), Millis::from_secs(view));
             observer.await_proposal(began, view, true);
             observer.await_proposal(began.plus(Millis::new(400)), view, true);
             if gives_up {
-                observer.give_up(view, PEER);
+                observer.abandon_view(view, PEER);
                 observer.await_proposal(began.plus(TIMER), view, true);
             }
-            observer.take_proposal((began.plus(Millis::new(waited)), TIMER), view, PEER);
-            observer.give_up(view, PEER);
+            observer.record_proposal((began.plus(Millis::new(waited)), TIMER), view, PEER);
+            observer.abandon_view(view, PEER);
         }
         use ConductCounter::{ProposalsAwaited, ProposalsLate, ProposalsWithheld};
         let counted = [ProposalsAwaited, ProposalsLate, ProposalsWithheld];
@@ -315,10 +327,15 @@ mod tests {
 
     /// Tests CONS-O1.
     #[test]
-    fn an_unsound_vote_counts_as_refused_and_not_as_a_vote() {
+    fn an_invalid_vote_counts_as_rejected_and_not_as_a_vote() {
         let (mut observer, slot) = (observer(), (StatementKind::Vote, Slot::view(View::new(1))));
         observer.await_votes(Millis::ZERO, slot);
-        observer.hear((Millis::ZERO, TIMER), PEER, Heard::Vote(slot), Some(Rejected::SecondVote));
+        observer.record_message(
+            (Millis::ZERO, TIMER),
+            PEER,
+            ObservedMessage::Vote(slot),
+            Some(InputRejection::SecondVote),
+        );
         let counted: Vec<_> = observer.counts().iter().map(|(_, counter, _)| counter).collect();
         assert_eq!(counted, [ConductCounter::Messages, ConductCounter::RefusedContradictions]);
     }

@@ -3,16 +3,30 @@
 //! It only dispatches calls to the state machine of the committee's protocol. Invariant: a core always runs
 //! its committee's protocol, regardless of what peers send.
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Core {
+    #[must_use]
+    pub fn forgotten(&self) -> Option<View> {
+        self.lost_journal_view()
+    }
+
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.is_signing_disabled()
+    }
+}
+
 #[cfg(test)]
 mod tests;
 
 use crate::{
     chain::tree::CommittedBlock,
-    checkpoints::{checkpoint::StableCheckpoint, closing::Closing, snapshot::SnapshotId},
+    checkpoints::{checkpoint::StableCheckpoint, closing::ClosingStatement, snapshot::SnapshotId},
     hotstuff::HotStuff,
-    machine::{Agreement, Buffered, Config, Input, Machine, Output, RecoveryError, Rejected},
+    machine::{Agreement, BufferUsage, Config, Input, InputRejection, Machine, Output, RecoveryError},
     pbft::Pbft,
-    storage::{base::ReadBase, record::Record},
+    storage::{checkpoint_record::RecoveredCheckpointRecord, record::ConsensusRecord},
     sync::transfer::TransferProgress,
     voting::{
         certificate::{QuorumCertificate, Verified},
@@ -26,10 +40,10 @@ use quorate_types::{ConductCounts, Height, Millis, Protocol, ReplicaIndex, View}
 /// Clone it only in test models that explore possible next steps. A driver must run a single instance,
 /// because two cores with the same key would equivocate.
 #[derive(Clone, Debug)]
-pub struct Core(ByProtocol);
+pub struct Core(ProtocolMachine);
 
 #[derive(Clone, Debug)]
-enum ByProtocol {
+enum ProtocolMachine {
     HotStuff(Box<Machine<HotStuff>>),
     Pbft(Box<Machine<Pbft>>),
 }
@@ -38,8 +52,8 @@ enum ByProtocol {
 macro_rules! with {
     ($core:expr, $machine:ident => $do:expr) => {
         match $core {
-            ByProtocol::HotStuff($machine) => $do,
-            ByProtocol::Pbft($machine) => $do,
+            ProtocolMachine::HotStuff($machine) => $do,
+            ProtocolMachine::Pbft($machine) => $do,
         }
     };
 }
@@ -49,18 +63,18 @@ impl Core {
         Self(match config.committee.protocol() {
             Protocol::HotStuff2 | Protocol::ChainedHotStuff => {
                 let hotstuff = HotStuff::new(&config);
-                ByProtocol::HotStuff(Box::new(Machine::new(config, hotstuff)))
+                ProtocolMachine::HotStuff(Box::new(Machine::new(config, hotstuff)))
             }
             Protocol::Pbft => {
                 let pbft = Pbft::new(&config);
-                ByProtocol::Pbft(Box::new(Machine::new(config, pbft)))
+                ProtocolMachine::Pbft(Box::new(Machine::new(config, pbft)))
             }
         })
     }
 
     /// Makes PBFT send suspicions before view changes (rule PBFT-V7). Call it after each start, at all replicas of an epoch or at none.
     pub fn enable_suspicions(&mut self) {
-        if let ByProtocol::Pbft(machine) = &mut self.0 {
+        if let ProtocolMachine::Pbft(machine) = &mut self.0 {
             machine.enable_suspicions();
         }
     }
@@ -68,10 +82,10 @@ impl Core {
     /// Processes one input. `now` is the time on the driver's monotonic clock.
     ///
     /// # Errors
-    /// Returns [`Rejected`] if the input is an invalid peer message, or a command that does not fit in the
+    /// Returns [`InputRejection`] if the input is an invalid peer message, or a command that does not fit in the
     /// pending queue. The state is then unchanged, except that valid certificates in the message are still
     /// applied.
-    pub fn handle(&mut self, now: Millis, input: Input) -> Result<(), Rejected> {
+    pub fn handle(&mut self, now: Millis, input: Input) -> Result<(), InputRejection> {
         with!(&mut self.0, machine => machine.handle(now, input))
     }
 
@@ -123,7 +137,7 @@ impl Core {
     /// to CONS-O3).
     #[must_use]
     pub fn observed(&self) -> &ConductCounts {
-        with!(&self.0, machine => machine.observed())
+        with!(&self.0, machine => machine.conduct_counts())
     }
 
     /// Returns the peers whose votes have been missing for five seconds and in more than one slot.
@@ -134,8 +148,8 @@ impl Core {
 
     /// Returns how many votes, blocks and commands from peers and submitters are held in memory.
     #[must_use]
-    pub fn buffered(&self) -> Buffered {
-        with!(&self.0, machine => machine.buffered())
+    pub fn buffered(&self) -> BufferUsage {
+        with!(&self.0, machine => machine.buffer_usage())
     }
 
     /// Returns whether the replica has work to agree on, as opposed to being idle (rules HS-I1 and PBFT-I1).
@@ -148,7 +162,7 @@ impl Core {
     /// progress.
     #[must_use]
     pub fn fetching(&self) -> Option<Height> {
-        with!(&self.0, machine => machine.fetching())
+        with!(&self.0, machine => machine.fetch_target_height())
     }
 
     /// Returns the view of a message that this replica signed but that is missing from its journal, if one
@@ -157,15 +171,15 @@ impl Core {
     /// Such a message proves that the journal was lost or restored from an older copy, so the replica stops
     /// signing (rule CONS-R2).
     #[must_use]
-    pub fn forgotten(&self) -> Option<View> {
-        with!(&self.0, machine => machine.forgotten())
+    pub fn lost_journal_view(&self) -> Option<View> {
+        with!(&self.0, machine => machine.lost_journal_view())
     }
 
     /// Returns whether this replica has stopped signing, because its journal was lost or another process uses
     /// its key (rules CONS-R2, CONS-R3).
     #[must_use]
-    pub fn is_silent(&self) -> bool {
-        with!(&self.0, machine => machine.is_silent())
+    pub fn is_signing_disabled(&self) -> bool {
+        with!(&self.0, machine => machine.is_signing_disabled())
     }
 
     /// Returns the progress of the current state transfer, if there is one.
@@ -186,7 +200,7 @@ impl Core {
     /// Any state that the application reports before loading that checkpoint is stale.
     #[must_use]
     pub fn installed(&self) -> Height {
-        with!(&self.0, machine => machine.installed())
+        with!(&self.0, machine => machine.installed_height())
     }
 
     /// Returns the newest view in which this replica signed anything.
@@ -205,32 +219,32 @@ impl Core {
     ///
     /// The result may be sent only after all outputs so far are durable. Returns `None` if the journal was
     /// lost earlier, because the replica then has no record of what it signed.
-    pub fn close(&mut self, state: SnapshotId) -> Option<Closing> {
+    pub fn close(&mut self, state: SnapshotId) -> Option<ClosingStatement> {
         with!(&mut self.0, machine => machine.close(state))
     }
 
     #[cfg(test)]
     fn hotstuff(&self) -> &Machine<HotStuff> {
         match &self.0 {
-            ByProtocol::HotStuff(machine) => machine,
-            ByProtocol::Pbft(_) => panic!("the core runs PBFT, not HotStuff"),
+            ProtocolMachine::HotStuff(machine) => machine,
+            ProtocolMachine::Pbft(_) => panic!("the core runs PBFT, not HotStuff"),
         }
     }
 
     #[cfg(test)]
     fn hotstuff_mut(&mut self) -> &mut Machine<HotStuff> {
         match &mut self.0 {
-            ByProtocol::HotStuff(machine) => machine,
-            ByProtocol::Pbft(_) => panic!("the core runs PBFT, not HotStuff"),
+            ProtocolMachine::HotStuff(machine) => machine,
+            ProtocolMachine::Pbft(_) => panic!("the core runs PBFT, not HotStuff"),
         }
     }
 }
 
 /// A builder that restores a [`Core`] by replaying its journal.
 #[derive(Debug)]
-pub struct Recovery(Core);
+pub struct CoreRecovery(Core);
 
-impl Recovery {
+impl CoreRecovery {
     /// Starts recovery from an empty state.
     #[must_use]
     pub fn new(config: Config) -> Self {
@@ -242,8 +256,8 @@ impl Recovery {
     ///
     /// # Errors
     /// Returns [`RecoveryError`] if the record contradicts earlier records.
-    pub fn record(&mut self, record: Record) -> Result<Option<CommittedBlock>, RecoveryError> {
-        with!(&mut self.0.0, machine => machine.record(record))
+    pub fn record(&mut self, record: ConsensusRecord) -> Result<Option<CommittedBlock>, RecoveryError> {
+        with!(&mut self.0.0, machine => machine.replay_record(record))
     }
 
     /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it only advances the
@@ -251,15 +265,18 @@ impl Recovery {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::record`].
-    pub(crate) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
-        with!(&mut self.0.0, machine => machine.base(base))
+    pub(crate) fn replay_checkpoint_record(
+        &mut self,
+        base: RecoveredCheckpointRecord,
+    ) -> Result<(), RecoveryError> {
+        with!(&mut self.0.0, machine => machine.replay_checkpoint_record(base))
     }
 
     /// Returns the recovered core. It resumes in the journal's last view, and resends its own messages from
     /// that view.
     #[must_use]
     pub fn finish(mut self) -> Core {
-        with!(&mut self.0.0, machine => machine.finish());
+        with!(&mut self.0.0, machine => machine.finish_recovery());
         self.0
     }
 }

@@ -12,12 +12,12 @@ mod transfer;
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{Config, Core, Input, Output, Recovery, Rejected};
+use super::{Config, Core, CoreRecovery, Input, InputRejection, Output};
 use crate::{
-    Asked, Block, BlockRequest, BlockResponse, Certificates, ChunkRequest, Chunks, Command, CommittedBlock,
-    Gone, Message, Proposal, ProvenChunk, QuorumCertificate, Record, SignedTimeoutView, Snapshot,
-    StableCheckpoint, Timeout, TimeoutCertificate, ViewTimes, Vote,
-    limits::{LEAST_BLOCK_ROOM, MAX_BLOCK_BYTES, MAX_GOSSIP_BYTES},
+    Block, BlockRequest, BlockResponse, CatchUpRequest, Certificates, ChunkRequest, Chunks, Command,
+    CommittedBlock, ConsensusRecord, GoneResponse, Message, Proposal, ProvenChunk, QuorumCertificate,
+    SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate, ViewTimes, Vote,
+    limits::{MAX_BLOCK_BYTES, MAX_GOSSIP_BYTES, MIN_BLOCK_SIZE_LIMIT},
     message::certificates_bytes,
     voting::certificate::{proposal_statement, statement, timeout_statement, vote_statement},
 };
@@ -31,23 +31,23 @@ fn key(place: u16) -> SecretKey {
 }
 
 fn committee(replicas: u16) -> Arc<Committee> {
-    committee_by(Protocol::HotStuff2, replicas)
+    committee_with_protocol(Protocol::HotStuff2, replicas)
 }
 
-fn committee_by(protocol: Protocol, replicas: u16) -> Arc<Committee> {
+fn committee_with_protocol(protocol: Protocol, replicas: u16) -> Arc<Committee> {
     let members = (0..replicas).map(|place| key(place).public()).collect();
     let committee =
         Committee::new(Digest::of(b"test"), Epoch::new(1), members).expect("the keys are distinct");
-    Arc::new(committee.agreeing_by(protocol))
+    Arc::new(committee.with_protocol(protocol))
 }
 
 fn config(replicas: u16, place: u16) -> Config {
-    config_by(Protocol::HotStuff2, replicas, place)
+    config_with_protocol(Protocol::HotStuff2, replicas, place)
 }
 
-fn config_by(protocol: Protocol, replicas: u16, place: u16) -> Config {
+fn config_with_protocol(protocol: Protocol, replicas: u16, place: u16) -> Config {
     Config {
-        committee: committee_by(protocol, replicas),
+        committee: committee_with_protocol(protocol, replicas),
         me: ReplicaIndex::new(place),
         key: key(place),
         times: ViewTimes::default(),
@@ -67,11 +67,11 @@ fn command(text: &str) -> Command {
 
 /// An in-memory cluster that delivers messages instantly and in order, except to or from disconnected
 /// replicas.
-struct Cluster {
+struct InMemoryCoreCluster {
     protocol: Protocol,
     now: Millis,
     cores: Vec<Core>,
-    journals: Vec<Vec<Record>>,
+    journals: Vec<Vec<ConsensusRecord>>,
     /// The evidence emitted so far, with the index of the replica that emitted it.
     evidence: Vec<(u16, Evidence)>,
     commits: Vec<Vec<Digest>>,
@@ -82,23 +82,23 @@ struct Cluster {
     /// For each replica, the checkpoint heights at which its application was asked to reload.
     reloads: Vec<Vec<Height>>,
     /// The snapshot from which all replicas serve chunks.
-    served: Option<Snapshot>,
-    cut: Vec<u16>,
-    wires: VecDeque<(ReplicaIndex, ReplicaIndex, Message)>,
+    served_snapshot: Option<StateSnapshot>,
+    disconnected: Vec<u16>,
+    in_flight: VecDeque<(ReplicaIndex, ReplicaIndex, Message)>,
 }
 
-impl Cluster {
+impl InMemoryCoreCluster {
     fn new(replicas: u16) -> Self {
-        Self::by(Protocol::HotStuff2, replicas)
+        Self::with_protocol(Protocol::HotStuff2, replicas)
     }
 
-    fn by(protocol: Protocol, replicas: u16) -> Self {
-        let config = |place| config_by(protocol, replicas, place);
-        let cores = (0..replicas).map(|place| Recovery::new(config(place)).finish()).collect();
-        Self { protocol, ..Self::of(cores) }
+    fn with_protocol(protocol: Protocol, replicas: u16) -> Self {
+        let config = |place| config_with_protocol(protocol, replicas, place);
+        let cores = (0..replicas).map(|place| CoreRecovery::new(config(place)).finish()).collect();
+        Self { protocol, ..Self::from_cores(cores) }
     }
 
-    fn of(cores: Vec<Core>) -> Self {
+    fn from_cores(cores: Vec<Core>) -> Self {
         let replicas = cores.len();
         Self {
             protocol: Protocol::HotStuff2,
@@ -111,31 +111,31 @@ impl Cluster {
             diverged: vec![Vec::new(); replicas],
             installed: vec![Vec::new(); replicas],
             reloads: vec![Vec::new(); replicas],
-            served: None,
-            cut: Vec::new(),
-            wires: VecDeque::new(),
+            served_snapshot: None,
+            disconnected: Vec::new(),
+            in_flight: VecDeque::new(),
             evidence: Vec::new(),
         }
     }
 
-    fn give(&mut self, to: u16, input: Input) -> Result<(), Rejected> {
+    fn handle_input(&mut self, to: u16, input: Input) -> Result<(), InputRejection> {
         let result = self.cores[usize::from(to)].handle(self.now, input);
-        self.collect(to);
+        self.drain_outputs(to);
         result
     }
 
-    fn collect(&mut self, from: u16) {
+    fn drain_outputs(&mut self, from: u16) {
         let me = ReplicaIndex::new(from);
         while let Some(output) = self.cores[usize::from(from)].poll_output() {
             match output {
                 Output::Persist(record) | Output::Append(record) => {
                     self.journals[usize::from(from)].push(record);
                 }
-                Output::Send { to, message } => self.wires.push_back((me, to, message)),
+                Output::Send { to, message } => self.in_flight.push_back((me, to, message)),
                 Output::Broadcast(message) => {
                     let replicas = u16::try_from(self.cores.len()).expect("the committee is small");
                     for to in (0..replicas).filter(|to| *to != from) {
-                        self.wires.push_back((me, ReplicaIndex::new(to), message.clone()));
+                        self.in_flight.push_back((me, ReplicaIndex::new(to), message.clone()));
                     }
                 }
                 Output::Commit(committed) => {
@@ -154,34 +154,35 @@ impl Cluster {
                 }
                 Output::ServeFromJournal { to, request } => {
                     // The journal no longer has the blocks below a stable checkpoint.
-                    let said = match self.stable[usize::from(from)].last().cloned() {
-                        Some(checkpoint) => {
-                            Some(Message::Gone(Gone { asked: Asked::Blocks(request), checkpoint }))
-                        }
-                        None => served_from(&self.journals[usize::from(from)], &request),
+                    let text = match self.stable[usize::from(from)].last().cloned() {
+                        Some(checkpoint) => Some(Message::Gone(GoneResponse {
+                            asked: CatchUpRequest::Blocks(request),
+                            checkpoint,
+                        })),
+                        None => response_from_journal(&self.journals[usize::from(from)], &request),
                     };
-                    self.wires.extend(said.map(|said| (me, to, said)));
+                    self.in_flight.extend(text.map(|text| (me, to, text)));
                 }
                 Output::ServeChunks { to, request } => {
-                    let chunks = self.served.as_ref().map(|snapshot| chunks_of(snapshot, request));
-                    self.wires.extend(chunks.map(|chunks| (me, to, Message::Chunks(chunks))));
+                    let chunks = self.served_snapshot.as_ref().map(|snapshot| chunks_of(snapshot, request));
+                    self.in_flight.extend(chunks.map(|chunks| (me, to, Message::Chunks(chunks))));
                 }
                 Output::Evidence(evidence) => self.evidence.push((from, *evidence)),
             }
         }
     }
 
-    fn settle(&mut self) {
-        while let Some((from, to, message)) = self.wires.pop_front() {
-            if !self.cut.contains(&from.place()) && !self.cut.contains(&to.place()) {
-                self.give(to.place(), Input::Message { from, message })
+    fn deliver_all(&mut self) {
+        while let Some((from, to, message)) = self.in_flight.pop_front() {
+            if !self.disconnected.contains(&from.as_u16()) && !self.disconnected.contains(&to.as_u16()) {
+                self.handle_input(to.as_u16(), Input::Message { from, message })
                     .expect("an honest message is accepted");
             }
         }
     }
 
     fn run_timers(&mut self) {
-        let is_cut = |place: usize| self.cut.iter().any(|cut| usize::from(*cut) == place);
+        let is_cut = |place: usize| self.disconnected.iter().any(|cut| usize::from(*cut) == place);
         let up = self.cores.iter().enumerate().filter(|(place, _)| !is_cut(*place));
         let due = up
             .filter_map(|(_, core)| core.next_timeout())
@@ -189,22 +190,22 @@ impl Cluster {
             .expect("at least one replica has a timer running");
         self.now = self.now.max(due);
         for place in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
-            if !self.cut.contains(&place) {
-                self.give(place, Input::Timer).expect("a timer input never fails");
+            if !self.disconnected.contains(&place) {
+                self.handle_input(place, Input::Timer).expect("a timer input never fails");
             }
         }
-        self.settle();
+        self.deliver_all();
     }
 
     /// Runs the cluster for `millis` milliseconds, and drops the messages for which
     /// `is_lost(from, to, message)` is true.
-    fn run_losing(&mut self, millis: u64, is_lost: impl Fn(u16, u16, &Message) -> bool) {
+    fn run_with_message_loss(&mut self, millis: u64, is_lost: impl Fn(u16, u16, &Message) -> bool) {
         let end = self.now.plus(Millis::new(millis));
         loop {
-            while let Some((from, to, message)) = self.wires.pop_front() {
-                if !is_lost(from.place(), to.place(), &message) {
+            while let Some((from, to, message)) = self.in_flight.pop_front() {
+                if !is_lost(from.as_u16(), to.as_u16(), &message) {
                     // A replica that has missed messages may reject later ones.
-                    let _ = self.give(to.place(), Input::Message { from, message });
+                    let _ = self.handle_input(to.as_u16(), Input::Message { from, message });
                 }
             }
             let due = self.cores.iter().filter_map(Core::next_timeout).min().filter(|due| *due <= end);
@@ -213,14 +214,14 @@ impl Cluster {
                 return;
             }
             for place in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
-                self.give(place, Input::Timer).expect("a timer input never fails");
+                self.handle_input(place, Input::Timer).expect("a timer input never fails");
             }
         }
     }
 
     fn restart(&mut self, place: u16) {
         let replicas = u16::try_from(self.cores.len()).expect("the committee is small");
-        let mut recovery = Recovery::new(config_by(self.protocol, replicas, place));
+        let mut recovery = CoreRecovery::new(config_with_protocol(self.protocol, replicas, place));
         let mut commits = Vec::new();
         for record in self.journals[usize::from(place)].clone() {
             let committed = recovery.record(record).expect("the replica's own journal is consistent");
@@ -228,12 +229,12 @@ impl Cluster {
         }
         self.commits[usize::from(place)] = commits;
         self.cores[usize::from(place)] = recovery.finish();
-        self.collect(place);
+        self.drain_outputs(place);
     }
 }
 
 /// Returns up to two chunks of `snapshot`, starting at the requested index.
-fn chunks_of(snapshot: &Snapshot, request: ChunkRequest) -> Chunks {
+fn chunks_of(snapshot: &StateSnapshot, request: ChunkRequest) -> Chunks {
     let ChunkRequest { height, root, first } = request;
     let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
     let chunks = snapshot.chunks().iter().enumerate().skip(first as usize).take(2);
@@ -246,14 +247,14 @@ fn chunks_of(snapshot: &Snapshot, request: ChunkRequest) -> Chunks {
 
 /// Builds a fetch response with the first committed block above the requested height. The next block's
 /// justification certifies it.
-fn served_from(journal: &[Record], request: &BlockRequest) -> Option<Message> {
+fn response_from_journal(journal: &[ConsensusRecord], request: &BlockRequest) -> Option<Message> {
     let committed = |height: Height| {
         let id = journal.iter().find_map(|record| {
-            let Record::Committed { height: of, block, .. } = record else { return None };
+            let ConsensusRecord::Committed { height: of, block, .. } = record else { return None };
             (*of == height).then_some(*block)
         })?;
         journal.iter().find_map(|record| {
-            let Record::Block(block) = record else { return None };
+            let ConsensusRecord::Block(block) = record else { return None };
             (block.id() == id).then(|| Arc::clone(block))
         })
     };
@@ -263,13 +264,13 @@ fn served_from(journal: &[Record], request: &BlockRequest) -> Option<Message> {
 }
 
 #[test]
-fn a_lone_command_commits_at_every_replica_and_then_all_rest() {
+fn a_single_command_commits_at_every_replica_and_then_all_go_idle() {
     for (replicas, protocol) in
         [1, 2, 3, 4, 5, 6, 7].into_iter().flat_map(|size| Protocol::ALL.map(|by| (size, by)))
     {
-        let mut cluster = Cluster::by(protocol, replicas);
-        cluster.give(0, Input::Submit(command("one"))).expect("the command queue has capacity");
-        cluster.settle();
+        let mut cluster = InMemoryCoreCluster::with_protocol(protocol, replicas);
+        cluster.handle_input(0, Input::Submit(command("one"))).expect("the command queue has capacity");
+        cluster.deliver_all();
         for core in &cluster.cores {
             assert_eq!(core.committed_height().number(), 1, "n={replicas} {protocol:?}");
             assert_eq!(core.next_timeout(), None, "an idle replica has no timer, n={replicas} {protocol:?}");
@@ -279,9 +280,9 @@ fn a_lone_command_commits_at_every_replica_and_then_all_rest() {
 }
 
 #[test]
-fn commands_that_are_submitted_together_travel_together() {
+fn commands_submitted_together_are_sent_in_one_batch() {
     // Replica 0 does not lead view 1, so it only broadcasts the submitted commands.
-    let mut core = Recovery::new(config(4, 0)).finish();
+    let mut core = CoreRecovery::new(config(4, 0)).finish();
     let large =
         Command::new(vec![7; MAX_GOSSIP_BYTES], Vec::new()).expect("the command is within the size limit");
     for command in [command("one"), command("two"), large, command("three")] {
@@ -296,27 +297,27 @@ fn commands_that_are_submitted_together_travel_together() {
 
 #[test]
 fn commands_commit_one_after_the_other_in_the_same_order_everywhere() {
-    let mut cluster = Cluster::new(4);
+    let mut cluster = InMemoryCoreCluster::new(4);
     for number in 0..20u16 {
         cluster
-            .give(number % 4, Input::Submit(command(&number.to_string())))
+            .handle_input(number % 4, Input::Submit(command(&number.to_string())))
             .expect("the command queue has capacity");
-        cluster.settle();
+        cluster.deliver_all();
     }
     assert!(cluster.commits.iter().all(|commits| *commits == cluster.commits[0] && commits.len() >= 20));
 }
 
 #[test]
-fn a_dead_leader_is_passed_by_a_timeout_certificate() {
+fn a_timeout_certificate_skips_a_dead_leader() {
     for dead in 0..4 {
-        let mut cluster = Cluster::new(4);
-        cluster.cut = vec![dead];
+        let mut cluster = InMemoryCoreCluster::new(4);
+        cluster.disconnected = vec![dead];
         let submitter = (dead + 1) % 4;
         for number in 0..4 {
             cluster
-                .give(submitter, Input::Submit(command(&number.to_string())))
+                .handle_input(submitter, Input::Submit(command(&number.to_string())))
                 .expect("the command queue has capacity");
-            cluster.settle();
+            cluster.deliver_all();
             let mut rounds = 0;
             while cluster.cores[usize::from(submitter)].is_awake() {
                 cluster.run_timers();
@@ -330,8 +331,8 @@ fn a_dead_leader_is_passed_by_a_timeout_certificate() {
 }
 
 #[test]
-fn a_proposal_of_a_view_that_is_over_still_teaches_its_certificate() {
-    let mut cluster = Cluster::new(4);
+fn the_certificate_in_a_proposal_for_a_past_view_is_still_applied() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
     let payload = || crate::Payload::default();
@@ -346,19 +347,21 @@ fn a_proposal_of_a_view_that_is_over_still_teaches_its_certificate() {
     let from = ReplicaIndex::new(2);
     let over = Certificates { high_qc: genesis, high_tc: Some(tc) };
     cluster
-        .give(3, Input::Message { from, message: Message::Certificates(over) })
+        .handle_input(3, Input::Message { from, message: Message::Certificates(over) })
         .expect("the message is valid");
     assert_eq!((cluster.cores[3].view(), cluster.cores[3].high_qc().get().view), (View::new(3), View::ZERO));
     let signature = key(2).sign(&proposal_bytes(&committee, &second));
     let late = Message::Proposal(Proposal { block: second, entry: None, signature });
-    cluster.give(3, Input::Message { from, message: late }).expect("a late but valid proposal is accepted");
+    cluster
+        .handle_input(3, Input::Message { from, message: late })
+        .expect("a late but valid proposal is accepted");
     assert_eq!(cluster.cores[3].high_qc().get().view, View::new(1));
 }
 
 /// Tests how the block size limit adapts (rule CONS-D3).
 #[test]
-fn blocks_shrink_once_the_longest_views_fail_and_grow_with_commits() {
-    let mut cluster = Cluster::new(4);
+fn blocks_shrink_when_views_fail_at_the_maximum_timeout_and_grow_with_commits() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let high_qc = QuorumCertificate::genesis(&committee);
     let mut rooms = Vec::new();
@@ -372,26 +375,28 @@ fn blocks_shrink_once_the_longest_views_fail_and_grow_with_commits() {
             Some(TimeoutCertificate { view, timeouts: timeouts.to_vec(), high_qc: high_qc.clone() });
         let message = Message::Certificates(Certificates { high_qc: high_qc.clone(), high_tc });
         cluster
-            .give(0, Input::Message { from: ReplicaIndex::new(1), message })
+            .handle_input(0, Input::Message { from: ReplicaIndex::new(1), message })
             .expect("the message is valid");
-        rooms.push(cluster.cores[0].hotstuff().room.bytes());
+        rooms.push(cluster.cores[0].hotstuff().block_size_limit.bytes());
     }
     assert_eq!(rooms[..9], [MAX_BLOCK_BYTES; 9], "blocks keep their size while the timeout can still grow");
     assert_eq!(rooms[9..12], [MAX_BLOCK_BYTES / 2, MAX_BLOCK_BYTES / 4, MAX_BLOCK_BYTES / 8]);
-    assert_eq!(rooms[17], LEAST_BLOCK_ROOM);
+    assert_eq!(rooms[17], MIN_BLOCK_SIZE_LIMIT);
 
-    let mut cluster = Cluster::new(4);
-    cluster.cores[0].hotstuff_mut().room.view_failed();
-    for number in 0..MAX_BLOCK_BYTES / LEAST_BLOCK_ROOM {
-        cluster.give(0, Input::Submit(command(&number.to_string()))).expect("the command queue has capacity");
-        cluster.settle();
+    let mut cluster = InMemoryCoreCluster::new(4);
+    cluster.cores[0].hotstuff_mut().block_size_limit.view_failed();
+    for number in 0..MAX_BLOCK_BYTES / MIN_BLOCK_SIZE_LIMIT {
+        cluster
+            .handle_input(0, Input::Submit(command(&number.to_string())))
+            .expect("the command queue has capacity");
+        cluster.deliver_all();
     }
-    assert_eq!(cluster.cores[0].hotstuff().room.bytes(), MAX_BLOCK_BYTES);
+    assert_eq!(cluster.cores[0].hotstuff().block_size_limit.bytes(), MAX_BLOCK_BYTES);
 }
 
 #[test]
 fn a_second_proposal_for_one_view_gets_no_vote() {
-    let mut cluster = Cluster::new(4);
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let proposal = |text: &str| {
         let payload = crate::Payload::new(vec![command(text)]);
@@ -402,29 +407,31 @@ fn a_second_proposal_for_one_view_gets_no_vote() {
         Message::Proposal(Proposal { block, entry: None, signature })
     };
     let from = ReplicaIndex::new(1);
-    cluster.give(0, Input::Message { from, message: proposal("a") }).expect("the first proposal is valid");
-    let second = cluster.give(0, Input::Message { from, message: proposal("b") });
-    assert_eq!(second, Err(Rejected::SecondProposal));
-    let votes = cluster.journals[0].iter().filter(|record| matches!(record, Record::Vote { .. }));
+    cluster
+        .handle_input(0, Input::Message { from, message: proposal("a") })
+        .expect("the first proposal is valid");
+    let second = cluster.handle_input(0, Input::Message { from, message: proposal("b") });
+    assert_eq!(second, Err(InputRejection::SecondProposal));
+    let votes = cluster.journals[0].iter().filter(|record| matches!(record, ConsensusRecord::Vote { .. }));
     assert_eq!(votes.count(), 1);
 }
 
 #[test]
-fn a_proposal_by_another_than_the_leader_is_refused() {
-    let mut cluster = Cluster::new(4);
+fn a_proposal_from_a_non_leader_is_rejected() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let me = ReplicaIndex::new(2);
     let justify = QuorumCertificate::genesis(&committee);
     let block = Arc::new(Block::new(View::new(1), me, justify, crate::Payload::default()));
     let signature = key(2).sign(&proposal_bytes(&committee, &block));
     let message = Message::Proposal(Proposal { block, entry: None, signature });
-    let refused = cluster.give(0, Input::Message { from: me, message });
-    assert!(matches!(refused, Err(Rejected::Proposal(_))), "{refused:?}");
+    let refused = cluster.handle_input(0, Input::Message { from: me, message });
+    assert!(matches!(refused, Err(InputRejection::Proposal(_))), "{refused:?}");
 }
 
 #[test]
-fn a_vote_that_names_another_height_for_the_block_spoils_no_certificate() {
-    let mut cluster = Cluster::new(4);
+fn a_vote_with_the_wrong_height_does_not_corrupt_the_certificate() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let payload = crate::Payload::new(vec![command("a")]);
     let leader = ReplicaIndex::new(1);
@@ -440,13 +447,15 @@ fn a_vote_that_names_another_height_for_the_block_spoils_no_certificate() {
     let proposal = Message::Proposal(Proposal { block: Arc::clone(&block), entry: None, signature });
     // The bad vote comes from the voter with the lowest index, so it would be first in the certificate.
     cluster
-        .give(3, Input::Message { from: ReplicaIndex::new(0), message: vote(0, Height::new(9)) })
+        .handle_input(3, Input::Message { from: ReplicaIndex::new(0), message: vote(0, Height::new(9)) })
         .expect("the vote is signed by a committee member");
-    cluster.give(3, Input::Message { from: leader, message: proposal }).expect("the message is valid");
+    cluster
+        .handle_input(3, Input::Message { from: leader, message: proposal })
+        .expect("the message is valid");
     for voter in [1, 2] {
         let message = vote(voter, block.height());
         cluster
-            .give(3, Input::Message { from: ReplicaIndex::new(voter), message })
+            .handle_input(3, Input::Message { from: ReplicaIndex::new(voter), message })
             .expect("the message is valid");
     }
     let high_qc = cluster.cores[3].high_qc().get().clone();
@@ -472,8 +481,8 @@ fn signed_by(
 }
 
 #[test]
-fn replicas_at_rest_help_one_that_is_awake_to_a_commit_and_rest_again() {
-    let mut cluster = Cluster::new(4);
+fn idle_replicas_help_an_active_one_to_commit_and_then_go_idle_again() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let view = View::new(1);
     for sender in [0, 3] {
@@ -485,10 +494,10 @@ fn replicas_at_rest_help_one_that_is_awake_to_a_commit_and_rest_again() {
             signature: key(sender).sign(&timeout_statement(&committee, view, View::ZERO)),
         };
         // These replicas timed out before they crashed, and their journals record it.
-        cluster.journals[usize::from(sender)].push(Record::Timeout(timeout));
+        cluster.journals[usize::from(sender)].push(ConsensusRecord::Timeout(timeout));
         cluster.restart(sender);
     }
-    cluster.settle();
+    cluster.deliver_all();
     for core in &cluster.cores {
         assert!(
             core.committed_height() > Height::ZERO,
@@ -499,8 +508,8 @@ fn replicas_at_rest_help_one_that_is_awake_to_a_commit_and_rest_again() {
 }
 
 #[test]
-fn a_timeout_of_the_current_view_counts_whatever_old_certificate_comes_with_it() {
-    let mut cluster = Cluster::new(4);
+fn a_timeout_for_the_current_view_counts_even_with_an_invalid_old_certificate() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
     let view = View::new(1);
@@ -516,9 +525,10 @@ fn a_timeout_of_the_current_view_counts_whatever_old_certificate_comes_with_it()
         };
         let from = ReplicaIndex::new(sender);
         cluster
-            .give(2, Input::Message { from, message: Message::Timeout(timeout) })
+            .handle_input(2, Input::Message { from, message: Message::Timeout(timeout) })
             .expect("the message is valid");
-        let own = cluster.journals[2].iter().filter(|record| matches!(record, Record::Timeout(_))).count();
+        let own =
+            cluster.journals[2].iter().filter(|record| matches!(record, ConsensusRecord::Timeout(_))).count();
         assert_eq!(
             own,
             usize::from(sender > 0),
@@ -530,7 +540,7 @@ fn a_timeout_of_the_current_view_counts_whatever_old_certificate_comes_with_it()
 
 #[test]
 fn a_timeout_of_a_later_view_needs_its_certificate() {
-    let mut cluster = Cluster::new(4);
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
     let forged = TimeoutCertificate { view: View::new(7), timeouts: Vec::new(), high_qc: genesis.clone() };
@@ -544,18 +554,18 @@ fn a_timeout_of_a_later_view_needs_its_certificate() {
             signature: key(0).sign(&timeout_statement(&committee, view, View::ZERO)),
         };
         let from = ReplicaIndex::new(0);
-        let refused = cluster.give(2, Input::Message { from, message: Message::Timeout(timeout) });
+        let refused = cluster.handle_input(2, Input::Message { from, message: Message::Timeout(timeout) });
         match refused {
-            Err(Rejected::Certificate(_)) => assert!(is_forged),
-            other => assert_eq!((other, is_forged), (Err(Rejected::ViewAhead), false)),
+            Err(InputRejection::Certificate(_)) => assert!(is_forged),
+            other => assert_eq!((other, is_forged), (Err(InputRejection::ViewAhead), false)),
         }
         assert_eq!(cluster.cores[2].view(), View::new(1));
     }
 }
 
 #[test]
-fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
-    let mut cluster = Cluster::new(4);
+fn commands_of_a_proposal_that_got_no_vote_are_eventually_broadcast() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let block_in = |view: u64, justify: QuorumCertificate| {
         let payload = crate::Payload::new(vec![command(&view.to_string())]);
         let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("the remainder is below 4"));
@@ -566,12 +576,17 @@ fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
     let block = block_in(2, certificate(4, &parent));
     let signature = key(2).sign(&proposal_bytes(&committee(4), &block));
     let message = Message::Proposal(Proposal { block: Arc::clone(&block), entry: None, signature });
-    cluster.give(3, Input::Message { from: ReplicaIndex::new(2), message }).expect("the message is valid");
-    assert!(!cluster.journals[3].iter().any(|record| matches!(record, Record::Vote { .. })), "HS-V1");
-    cluster.wires.clear();
+    cluster
+        .handle_input(3, Input::Message { from: ReplicaIndex::new(2), message })
+        .expect("the message is valid");
+    assert!(
+        !cluster.journals[3].iter().any(|record| matches!(record, ConsensusRecord::Vote { .. })),
+        "HS-V1"
+    );
+    cluster.in_flight.clear();
     cluster.now = Millis::from_secs(20);
-    cluster.give(3, Input::Timer).expect("a timer input never fails");
-    let told = cluster.wires.iter().any(|(_, _, message)| match message {
+    cluster.handle_input(3, Input::Timer).expect("a timer input never fails");
+    let reported = cluster.in_flight.iter().any(|(_, _, message)| match message {
         Message::Commands(commands) => *commands == block.payload().commands(),
         Message::Proposal(_)
         | Message::Vote(_)
@@ -587,11 +602,11 @@ fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
         | Message::Committed(_)
         | Message::Pbft(_) => false,
     });
-    assert!(told, "the commands must be broadcast, or only this replica stays active");
+    assert!(reported, "the commands must be broadcast, or only this replica stays active");
 }
 
 #[test]
-fn a_replica_with_both_certificates_of_a_view_rests_without_waiting_for_anybody() {
+fn a_replica_with_both_the_qc_and_the_tc_of_a_view_goes_idle() {
     let committee = committee(4);
     let view = View::new(1);
     let block = Arc::new(Block::new(
@@ -615,7 +630,7 @@ fn a_replica_with_both_certificates_of_a_view_rests_without_waiting_for_anybody(
         Message::Certificates(Certificates { high_qc, high_tc: None }),
     ];
     for order in [[0, 1], [1, 0]] {
-        let mut core = Recovery::new(config(4, 0)).finish();
+        let mut core = CoreRecovery::new(config(4, 0)).finish();
         let proposal = Proposal { block: Arc::clone(&block), entry: None, signature };
         let messages =
             [Message::Proposal(proposal)].into_iter().chain(order.map(|which| both[which].clone()));
@@ -633,8 +648,8 @@ fn a_replica_with_both_certificates_of_a_view_rests_without_waiting_for_anybody(
 }
 
 #[test]
-fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
-    let mut cluster = Cluster::new(4);
+fn a_replica_that_entered_the_view_without_the_newest_certificate_is_sent_it() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     // All replicas vote in view 1, but replica 0 receives no votes and advances with the timeout certificate
     // instead.
     let committee = committee(4);
@@ -644,7 +659,7 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     let high_qc = certificate(4, &block);
     let certificates = Message::Certificates(Certificates { high_qc: high_qc.clone(), high_tc: None });
     cluster
-        .give(3, Input::Message { from: ReplicaIndex::new(1), message: certificates })
+        .handle_input(3, Input::Message { from: ReplicaIndex::new(1), message: certificates })
         .expect("the message is valid");
     let signed = |sender: u16, view: View, high_qc: &QuorumCertificate| Timeout {
         view,
@@ -660,29 +675,29 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     let entry =
         TimeoutCertificate { view: View::new(1), timeouts: timeouts.to_vec(), high_qc: genesis.clone() };
     let behind = Timeout { entry: Some(entry), ..signed(0, View::new(2), &genesis) };
-    cluster.wires.clear();
+    cluster.in_flight.clear();
     let from = ReplicaIndex::new(0);
     cluster
-        .give(3, Input::Message { from, message: Message::Timeout(behind) })
+        .handle_input(3, Input::Message { from, message: Message::Timeout(behind) })
         .expect("the message is valid");
     let answer = Message::Certificates(Certificates { high_qc, high_tc: None });
-    assert!(cluster.wires.contains(&(ReplicaIndex::new(3), from, answer)), "{:?}", cluster.wires);
+    assert!(cluster.in_flight.contains(&(ReplicaIndex::new(3), from, answer)), "{:?}", cluster.in_flight);
 }
 
 /// Tests rule CONS-D3. Every third proposal is lost, so blocks are certified, but never three in a row.
 #[test]
-fn blocks_that_pile_up_without_a_commit_become_empty() {
-    let mut cluster = Cluster::by(Protocol::ChainedHotStuff, 4);
+fn leaders_propose_empty_blocks_when_uncommitted_blocks_pile_up() {
+    let mut cluster = InMemoryCoreCluster::with_protocol(Protocol::ChainedHotStuff, 4);
     let is_lost = |_, _, message: &Message| matches!(message, Message::Proposal(proposal) if proposal.block.view().number().is_multiple_of(3));
     let large = |number: u8| {
         Command::new([number], vec![number; 2 << 20]).expect("the command is within the size limit")
     };
     (0..24).for_each(|number| {
         cluster
-            .give(u16::from(number % 4), Input::Submit(large(number)))
-            .expect("the command queue has capacity")
+            .handle_input(u16::from(number % 4), Input::Submit(large(number)))
+            .expect("the command queue has capacity");
     });
-    cluster.run_losing(120_000, is_lost);
+    cluster.run_with_message_loss(120_000, is_lost);
     let machine = cluster.cores[0].hotstuff();
     let path = machine
         .tree
@@ -691,6 +706,6 @@ fn blocks_that_pile_up_without_a_commit_become_empty() {
     let bytes: usize = path.iter().map(|block| block.size_bytes()).sum();
     let most = crate::limits::MAX_UNCOMMITTED_BYTES;
     assert!((most..most + MAX_BLOCK_BYTES).contains(&bytes), "{bytes} bytes in {} blocks", path.len());
-    cluster.run_losing(60_000, |_, _, _| false);
+    cluster.run_with_message_loss(60_000, |_, _, _| false);
     assert_eq!(cluster.cores[0].pending_commands(), 0);
 }

@@ -8,23 +8,23 @@ use std::sync::Arc;
 use super::{pacemaker::Pacemaker, phases::phases, safety::SafetyRecord};
 use crate::{
     chain::block::Block,
-    conduct::misbehaviour::{Checked, Spoken},
-    machine::{Agreement, Caution, Config, Machine, Output, RecoveryError, Rejected},
+    conduct::misbehaviour::{SignatureVerified, SlotStatement},
+    machine::{Agreement, Config, InputRejection, Machine, Output, RecoveryError, TimerAdjustment},
     message::{Message, Proposal},
     storage::{
-        base::{HotStuffSafety, RestatedSafety},
-        record::{Record, StoredProposal},
+        checkpoint_record::{HotStuffSafety, ProtocolSafetyState},
+        record::{ConsensusRecord, StoredProposal},
     },
     voting::{
-        certificate::{CertificateError, QuorumCertificate, TimeoutCertificate, Verified, check_signers},
-        votes::Votes,
+        certificate::{ConsensusVerifyError, QuorumCertificate, TimeoutCertificate, Verified, check_signers},
+        votes::VoteCollector,
     },
 };
 use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
 /// The first valid proposal of the current view, kept until its parent block arrives.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
+pub(super) struct CandidateProposal {
     pub(super) block: Arc<Block>,
     pub(super) justify: Verified<QuorumCertificate>,
     pub(super) entry: Option<Verified<TimeoutCertificate>>,
@@ -35,8 +35,8 @@ pub(super) struct Candidate {
 pub(crate) struct HotStuff {
     pub(super) safety: SafetyRecord,
     pub(super) pacemaker: Pacemaker,
-    pub(super) votes: Votes,
-    pub(super) candidate: Option<Candidate>,
+    pub(super) votes: VoteCollector,
+    pub(super) candidate: Option<CandidateProposal>,
     /// This replica's proposal for the current view, kept for resending.
     pub(super) own_proposal: Option<Proposal>,
 }
@@ -47,7 +47,7 @@ impl HotStuff {
         Self {
             safety: SafetyRecord::new(committee),
             pacemaker: Pacemaker::new(size, config.times, phases(committee.protocol())),
-            votes: Votes::new(StatementKind::Vote, size),
+            votes: VoteCollector::new(StatementKind::Vote, size),
             candidate: None,
             own_proposal: None,
         }
@@ -57,7 +57,7 @@ impl HotStuff {
 impl Machine<HotStuff> {
     /// Returns whether the certificates show unfinished work. The leader sees the same certificates, so it is
     /// active too (rule HS-I1).
-    fn are_all_awake(&self) -> bool {
+    fn certificates_show_pending_work(&self) -> bool {
         // A replica that has the previous view's QC has nothing to wait for, even if it also has that view's
         // TC.
         let entered_by_tc = self.high_qc().get().view.next() != self.view();
@@ -68,7 +68,7 @@ impl Machine<HotStuff> {
 #[cfg(test)]
 impl Machine<HotStuff> {
     /// Returns whether `leader` is marked as silent (rule HS-P5).
-    pub(crate) fn misses(&self, leader: ReplicaIndex) -> bool {
+    pub(crate) fn is_leader_silent(&self, leader: ReplicaIndex) -> bool {
         self.protocol.pacemaker.is_silent(leader)
     }
 }
@@ -79,8 +79,8 @@ impl Agreement for Machine<HotStuff> {
         now: Millis,
         from: ReplicaIndex,
         message: Message,
-    ) -> Result<(), Rejected> {
-        self.protocol.pacemaker.saw(now, from); // HS-P7
+    ) -> Result<(), InputRejection> {
+        self.protocol.pacemaker.record_peer_activity(now, from); // HS-P7
         match message {
             Message::Proposal(proposal) => self.handle_proposal(now, from, proposal),
             Message::Vote(vote) => self.handle_vote(now, from, vote),
@@ -95,12 +95,12 @@ impl Agreement for Machine<HotStuff> {
             | Message::Gone(_)
             | Message::ChunkRequest(_)
             | Message::Chunks(_)
-            | Message::Committed(_) => Err(Rejected::OtherProtocol),
+            | Message::Committed(_) => Err(InputRejection::OtherProtocol),
         }
     }
 
     fn handle_timer(&mut self, now: Millis) {
-        if !self.protocol.pacemaker.timer_ended(now) {
+        if !self.protocol.pacemaker.timer_expired(now) {
             return;
         }
         // A silent leader's turn is expected to time out, so this is no sign that peers lack commands.
@@ -115,13 +115,13 @@ impl Agreement for Machine<HotStuff> {
             self.outputs.extend(vote.map(|vote| Output::Broadcast(Message::Vote(vote))));
             self.outputs.push_back(Output::Broadcast(Message::Timeout(timeout)));
         }
-        self.spread_oldest();
+        self.rebroadcast_oldest_commands();
     }
 
     fn advance(&mut self, now: Millis) {
-        while self.try_vote() || self.try_certify() || self.try_give_up() || self.try_propose() {}
-        let is_owed =
-            self.protocol.candidate.is_none() && (self.pending.has_one_of(self.me) || self.are_all_awake());
+        while self.try_vote() || self.try_certify() || self.try_join_timeout() || self.try_propose() {}
+        let is_owed = self.protocol.candidate.is_none()
+            && (self.pending.has_pending_from(self.me) || self.certificates_show_pending_work());
         self.observer.await_proposal(now, self.view(), is_owed); // CONS-O3
         if self.is_awake() {
             self.protocol.pacemaker.start_timer(now);
@@ -135,11 +135,11 @@ impl Agreement for Machine<HotStuff> {
     }
 
     fn usual_timer(&self) -> Millis {
-        self.protocol.pacemaker.base()
+        self.protocol.pacemaker.base_timeout()
     }
 
-    fn heed(&mut self, caution: Caution) {
-        self.protocol.pacemaker.heed(caution);
+    fn heed(&mut self, caution: TimerAdjustment) {
+        self.protocol.pacemaker.set_timer_adjustment(caution);
     }
 
     fn own_statements(&self) -> Vec<Message> {
@@ -164,11 +164,11 @@ impl Agreement for Machine<HotStuff> {
 
     /// Returns whether there is a pending command or an unfinished chain (rule HS-I1).
     fn is_awake(&self) -> bool {
-        !self.pending.is_empty() || self.are_all_awake()
+        !self.pending.is_empty() || self.certificates_show_pending_work()
     }
 
     fn kept_statements(&self) -> (usize, usize) {
-        (self.protocol.votes.len(), self.protocol.pacemaker.kept_timeouts())
+        (self.protocol.votes.len(), self.protocol.pacemaker.timeout_count())
     }
 
     fn high_qc(&self) -> &Verified<QuorumCertificate> {
@@ -177,39 +177,45 @@ impl Agreement for Machine<HotStuff> {
 
     /// Verifies `qc`. If it certifies the same block as the highest QC, returns the local copy of that QC
     /// instead.
-    fn verify_qc(&mut self, qc: &QuorumCertificate) -> Result<Verified<QuorumCertificate>, CertificateError> {
+    fn verify_qc(
+        &mut self,
+        qc: &QuorumCertificate,
+    ) -> Result<Verified<QuorumCertificate>, ConsensusVerifyError> {
         let known = self.high_qc();
         if qc.same_statement(known.get()) {
             let known = known.clone();
             // These signatures are unverified, so search them for evidence only if the signer list has a
             // valid size and order.
             if check_signers(&self.committee, qc.signatures.iter().map(|(signer, _)| *signer)).is_ok() {
-                self.hear(Spoken::votes(StatementKind::Vote, qc), Checked::No);
+                self.record_statements(SlotStatement::votes(StatementKind::Vote, qc), SignatureVerified::No);
             }
             return Ok(known);
         }
         let verified = qc.clone().verify(&self.committee)?;
-        self.look_for_own_vote(StatementKind::Vote, verified.get());
-        self.hear(Spoken::votes(StatementKind::Vote, verified.get()), Checked::Yes);
+        self.detect_lost_journal_in_qc(StatementKind::Vote, verified.get());
+        self.record_statements(
+            SlotStatement::votes(StatementKind::Vote, verified.get()),
+            SignatureVerified::Yes,
+        );
         Ok(verified)
     }
 
     /// Raises the highest QC, advances the view, and commits any blocks that `qc` completes (rules HS-V2,
     /// HS-P1, HS-C1).
     fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>) {
-        if !self.protocol.safety.raise(qc) {
+        if !self.protocol.safety.raise_high_qc(qc) {
             return;
         }
         if self.enter_after(qc.get().view) {
             // HS-P5: a quorum received the leader's proposal in time, even if it arrives here late.
             let leader = self.protocol.pacemaker.leader(qc.get().view);
-            self.protocol.pacemaker.heard(leader);
+            self.protocol.pacemaker.mark_responsive(leader);
             self.protocol.pacemaker.view_succeeded();
         }
         if self.tree.path(qc.get().block).is_some() {
-            self.commit_by(qc.get());
+            self.commit_with_qc(qc.get());
         } else {
-            self.fetch.want(qc);
+            self.fetch.set_target(qc);
         }
     }
 
@@ -222,45 +228,45 @@ impl Agreement for Machine<HotStuff> {
     }
 
     fn tip_moved(&mut self) {
-        self.protocol.pacemaker.committed(self.tree.committed_view());
+        self.protocol.pacemaker.record_commit(self.tree.committed_view());
     }
 
     fn go_on(&mut self) {
         let high_qc = self.high_qc().clone();
         if self.tree.path(high_qc.get().block).is_some() {
-            self.commit_by(high_qc.get());
+            self.commit_with_qc(high_qc.get());
         } else {
             self.fetch.done();
-            self.fetch.want(&high_qc);
+            self.fetch.set_target(&high_qc);
         }
     }
 
-    fn restate(&self) -> RestatedSafety {
+    fn restate(&self) -> ProtocolSafetyState {
         let HotStuff { safety, pacemaker, own_proposal, .. } = &self.protocol;
-        RestatedSafety::HotStuff(Box::new(HotStuffSafety {
+        ProtocolSafetyState::HotStuff(Box::new(HotStuffSafety {
             vote: safety.last_vote().cloned(),
             timeout: safety.last_timeout().cloned(),
             proposal: own_proposal.as_ref().map(|own| (own.block.id(), StoredProposal::of(own))),
-            proposed: self.signer.newest(StatementKind::Proposal).view,
+            proposed: self.signer.last_signed_slot(StatementKind::Proposal).view,
             checkpoints: self.signer.checkpoint_votes().cloned().collect(),
             high_qc: safety.high_qc().get().clone(),
             high_tc: pacemaker.high_tc().map(|tc| tc.get().clone()),
-            forgotten: self.forgotten,
+            forgotten: self.lost_journal_view,
         }))
     }
 
     fn recover_certificate(&mut self, qc: &Verified<QuorumCertificate>) {
-        self.protocol.safety.raise(qc);
+        self.protocol.safety.raise_high_qc(qc);
     }
 
-    fn recover(&mut self, record: Record) -> Result<(), RecoveryError> {
+    fn recover(&mut self, record: ConsensusRecord) -> Result<(), RecoveryError> {
         self.recover_statement(record)
     }
 
-    fn recover_safety(&mut self, safety: RestatedSafety) -> Result<(), RecoveryError> {
+    fn recover_safety(&mut self, safety: ProtocolSafetyState) -> Result<(), RecoveryError> {
         match safety {
-            RestatedSafety::HotStuff(safety) => self.recover_restated(*safety),
-            RestatedSafety::Pbft(_) => Err(RecoveryError::AnotherProtocol),
+            ProtocolSafetyState::HotStuff(safety) => self.recover_safety_state(*safety),
+            ProtocolSafetyState::Pbft(_) => Err(RecoveryError::AnotherProtocol),
         }
     }
 

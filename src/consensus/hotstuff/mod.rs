@@ -87,7 +87,7 @@
 //!   checkpoint votes. It resends the stored bytes and never signs new ones.
 
 mod agreement;
-mod fetched;
+mod fetch_response;
 mod handlers;
 mod pacemaker;
 mod phases;

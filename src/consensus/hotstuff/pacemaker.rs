@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    machine::{Caution, ViewTimes},
+    machine::{TimerAdjustment, ViewTimes},
     message::Timeout,
     voting::certificate::{SignedTimeoutView, TimeoutCertificate, Verified},
 };
@@ -14,11 +14,11 @@ use quorate_types::{CommitteeSize, Millis, ReplicaIndex, View};
 
 /// The divisor that shortens a silent leader's timeout. The result still lets a recovered leader deliver a
 /// proposal.
-const SILENT_LEADER_FRACTION: u64 = 8;
+const SILENT_LEADER_TIMEOUT_DIVISOR: u64 = 8;
 
 /// The number of turns between full timeouts for a silent leader, which let a high-latency leader recover
 /// (rule HS-P5). The interval doubles after each full timeout that the leader misses.
-const TURNS_TO_A_WHOLE_TIMER: u64 = 8;
+const TURNS_PER_FULL_TIMEOUT: u64 = 8;
 
 /// The timeout for a silent leader that sends no messages at all. It is presumed down, so replicas do not
 /// wait for it.
@@ -26,25 +26,25 @@ const ABSENT_LEADER_TIMER: Millis = Millis::ZERO;
 
 /// The number of views without a commit after which turns are no longer shortened. More than f leaders are
 /// failing by then, and short turns would only pile up uncommitted blocks.
-const HOPELESS_VIEWS: u64 = 256;
+const MAX_VIEWS_WITH_SHORT_TURNS: u64 = 256;
 
 /// How many times the interval between a silent leader's full timeouts can double. At the limit, a dead
 /// leader costs less than 1% of the time.
-const MOST_DOUBLINGS: u32 = 9;
+const MAX_INTERVAL_DOUBLINGS: u32 = 9;
 
 /// The view timeout as a multiple of the slowest recent view. The margin is wide because view durations vary
 /// with block size, disk speed and load.
-const TIMES_THE_SLOWEST: u64 = 16;
+const SLOWEST_VIEW_MULTIPLIER: u64 = 16;
 
 /// The divisor of the initial timeout that gives the minimum timeout. A disk or scheduler may stall for
 /// longer than any recent view took.
-const LEAST_PART: u64 = 5;
+const MIN_TIMEOUT_DIVISOR: u64 = 5;
 
 #[derive(Clone, Debug)]
 pub(super) struct Pacemaker {
     size: CommitteeSize,
     times: ViewTimes,
-    caution: Caution,
+    timer_adjustment: TimerAdjustment,
     /// The number of consecutive successful views that a commit needs.
     pipeline: u64,
     view: View,
@@ -53,28 +53,28 @@ pub(super) struct Pacemaker {
     last_commit_view: View,
     deadline: Option<Millis>,
     /// When the current view's timer started.
-    began: Option<Millis>,
+    timer_started_at: Option<Millis>,
     /// Whether the previous view ended with a QC for its block.
-    succeeded: bool,
+    previous_view_succeeded: bool,
     /// The duration of the slowest successful view in the current leader rotation, and in the previous one.
     slowest: [Millis; 2],
     round: u64,
     timeouts: BTreeMap<ReplicaIndex, Verified<Timeout>>,
     /// The leaders that missed their last turn.
-    silent: BTreeMap<ReplicaIndex, Silence>,
+    silent: BTreeMap<ReplicaIndex, SilentLeader>,
     /// Whether the current leader was absent when the timer started.
-    skips: bool,
+    skips_leader: bool,
 }
 
 /// The record of a silent leader's missed turns.
 #[derive(Clone, Copy, Debug, Default)]
-struct Silence {
+struct SilentLeader {
     /// The longest timeout that the leader has missed.
-    longest: Millis,
+    longest_missed: Millis,
     /// The number of full timeouts that the leader has missed since it became silent.
-    whole_timers: u32,
+    missed_full_timeouts: u32,
     /// When the last message from the leader arrived or, if none has, when its first short turn started.
-    last_sign: Option<Millis>,
+    last_seen: Option<Millis>,
 }
 
 impl Pacemaker {
@@ -82,19 +82,19 @@ impl Pacemaker {
         Self {
             size,
             times,
-            caution: Caution::default(),
+            timer_adjustment: TimerAdjustment::default(),
             pipeline,
             view: View::new(1),
             high_tc: None,
             last_commit_view: View::ZERO,
             deadline: None,
-            began: None,
-            succeeded: false,
+            timer_started_at: None,
+            previous_view_succeeded: false,
             slowest: [Millis::ZERO; 2],
             round: 0,
             timeouts: BTreeMap::new(),
             silent: BTreeMap::new(),
-            skips: false,
+            skips_leader: false,
         }
     }
 
@@ -124,7 +124,7 @@ impl Pacemaker {
         let rises = next > self.view;
         if rises {
             self.view = next;
-            (self.deadline, self.skips) = (None, false);
+            (self.deadline, self.skips_leader) = (None, false);
             self.timeouts.retain(|_, timeout| timeout.get().view >= next);
         }
         rises
@@ -136,39 +136,41 @@ impl Pacemaker {
         }
     }
 
-    pub(super) fn committed(&mut self, view: View) {
+    pub(super) fn record_commit(&mut self, view: View) {
         self.last_commit_view = self.last_commit_view.max(view);
     }
 
     /// Starts the view timer unless it is already running.
     pub(super) fn start_timer(&mut self, now: Millis) {
         if self.deadline.is_none() {
-            self.measure(now);
+            self.record_view_duration(now);
             let silence = self.silent.get_mut(&self.size.leader(self.view));
-            let last_sign = silence.map_or(now, |silence| *silence.last_sign.get_or_insert(now));
-            self.skips = self.is_short_turn() && last_sign.plus(self.times.base) <= now;
-            self.deadline = Some(now.plus(if self.skips { ABSENT_LEADER_TIMER } else { self.duration() }));
+            let last_sign = silence.map_or(now, |silence| *silence.last_seen.get_or_insert(now));
+            self.skips_leader = self.is_short_turn() && last_sign.plus(self.times.base) <= now;
+            self.deadline =
+                Some(now.plus(if self.skips_leader { ABSENT_LEADER_TIMER } else { self.duration() }));
         }
     }
 
     /// Records that a message arrived from `peer`.
-    pub(super) fn saw(&mut self, now: Millis, peer: ReplicaIndex) {
-        self.silent.entry(peer).and_modify(|silence| silence.last_sign = Some(now));
+    pub(super) fn record_peer_activity(&mut self, now: Millis, peer: ReplicaIndex) {
+        self.silent.entry(peer).and_modify(|silence| silence.last_seen = Some(now));
     }
 
     /// Returns whether the current view is expected to fail because its leader is silent.
     pub(super) fn is_short_turn(&self) -> bool {
-        self.short_turn_of().is_some()
+        self.silent_leader_record().is_some()
     }
 
     /// Records that the previous view ended with a QC for its block.
     pub(super) const fn view_succeeded(&mut self) {
-        self.succeeded = true;
+        self.previous_view_succeeded = true;
     }
 
     /// Records the duration of the previous view, if it succeeded, at the start of a new view.
-    fn measure(&mut self, now: Millis) {
-        let began = self.began.replace(now).filter(|_| std::mem::take(&mut self.succeeded));
+    fn record_view_duration(&mut self, now: Millis) {
+        let began =
+            self.timer_started_at.replace(now).filter(|_| std::mem::take(&mut self.previous_view_succeeded));
         let Some(took) =
             began.map(|began| Millis::new(now.as_millis().saturating_sub(began.as_millis()).max(1)))
         else {
@@ -183,21 +185,22 @@ impl Pacemaker {
 
     /// Returns the view timeout right after a commit. It adapts to recent view durations, and never exceeds
     /// the initial timeout.
-    pub(super) fn base(&self) -> Millis {
-        let (slowest, most) = (self.slowest[0].max(self.slowest[1]), self.caution.base(self.times));
+    pub(super) fn base_timeout(&self) -> Millis {
+        let (slowest, most) =
+            (self.slowest[0].max(self.slowest[1]), self.timer_adjustment.max_base_timeout(self.times));
         if slowest == Millis::ZERO {
             return most;
         }
-        let least = Millis::new(self.times.base.as_millis() / LEAST_PART);
-        slowest.times(TIMES_THE_SLOWEST).clamp(least, most)
+        let least = Millis::new(self.times.base.as_millis() / MIN_TIMEOUT_DIVISOR);
+        slowest.times(SLOWEST_VIEW_MULTIPLIER).clamp(least, most)
     }
 
-    pub(super) fn heed(&mut self, caution: Caution) {
-        self.caution = caution;
+    pub(super) fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
+        self.timer_adjustment = caution;
     }
 
     pub(super) const fn stop_timer(&mut self) {
-        (self.deadline, self.began, self.succeeded) = (None, None, false);
+        (self.deadline, self.timer_started_at, self.previous_view_succeeded) = (None, None, false);
     }
 
     pub(super) const fn deadline(&self) -> Option<Millis> {
@@ -206,7 +209,7 @@ impl Pacemaker {
 
     /// Returns whether the timer has expired. If so, restarts it, so that the timeout message is resent
     /// later.
-    pub(super) fn timer_ended(&mut self, now: Millis) -> bool {
+    pub(super) fn timer_expired(&mut self, now: Millis) -> bool {
         let ended = self.deadline.is_some_and(|deadline| deadline <= now);
         if ended {
             self.deadline = Some(now.plus(self.duration()));
@@ -216,56 +219,58 @@ impl Pacemaker {
 
     /// Returns whether the timeout has grown to its maximum because many views passed without a commit.
     pub(super) fn has_longest_timer(&self) -> bool {
-        self.grown() >= self.times.most
+        self.timeout_with_backoff() >= self.times.most
     }
 
     /// Returns the timeout of the current view (rule HS-P5).
     pub(super) fn duration(&self) -> Millis {
-        let grown = self.grown();
-        match self.short_turn_of() {
+        let grown = self.timeout_with_backoff();
+        match self.silent_leader_record() {
             None => grown,
-            Some(silence) if self.has_whole_timer(silence) => grown.max(self.times.base),
-            Some(_) => Millis::new((grown.as_millis() / SILENT_LEADER_FRACTION).max(1)),
+            Some(silence) if self.gets_full_timeout(silence) => grown.max(self.times.base),
+            Some(_) => Millis::new((grown.as_millis() / SILENT_LEADER_TIMEOUT_DIVISOR).max(1)),
         }
     }
 
     /// Returns the current leader's record if its turn is to be shortened: it is silent, and has already
     /// missed a timeout at least as long as this view's.
-    fn short_turn_of(&self) -> Option<Silence> {
+    fn silent_leader_record(&self) -> Option<SilentLeader> {
         let silence = self.silent.get(&self.leader(self.view)).copied();
-        let has_hope = self.view.number() < self.last_commit_view.number().saturating_add(HOPELESS_VIEWS);
-        silence.filter(|silence| has_hope && self.grown() <= silence.longest)
+        let has_hope =
+            self.view.number() < self.last_commit_view.number().saturating_add(MAX_VIEWS_WITH_SHORT_TURNS);
+        silence.filter(|silence| has_hope && self.timeout_with_backoff() <= silence.longest_missed)
     }
 
     /// Returns whether the current view gets a full timeout although its leader is silent.
     ///
     /// The view number decides, so that all replicas wait in the same view, even those that have counted one
     /// more missed turn. Each rotation has few such views, so it does not wait for every dead leader.
-    fn has_whole_timer(&self, silence: Silence) -> bool {
+    fn gets_full_timeout(&self, silence: SilentLeader) -> bool {
         let (view, replicas) = (self.view.number(), self.size.replicas() as u64);
-        let turns = TURNS_TO_A_WHOLE_TIMER << silence.whole_timers.min(MOST_DOUBLINGS);
-        !self.skips && (view / replicas + view % replicas).is_multiple_of(turns)
+        let turns = TURNS_PER_FULL_TIMEOUT << silence.missed_full_timeouts.min(MAX_INTERVAL_DOUBLINGS);
+        !self.skips_leader && (view / replicas + view % replicas).is_multiple_of(turns)
     }
 
     /// Returns the timeout after exponential backoff, up to the cap.
     ///
     /// It grows by 50% for each view since the last commit, beyond the views that dead leaders explain. Each
     /// of f dead leaders can cause at most one pipeline of views to fail.
-    fn grown(&self) -> Millis {
+    fn timeout_with_backoff(&self) -> Millis {
         let explained = self.pipeline * (self.size.faults() as u64 + 1);
         let usual = self.last_commit_view.number().saturating_add(explained);
-        let times = ViewTimes { base: self.base(), ..self.times };
-        let grown = times.after(self.view.number().saturating_sub(usual));
-        self.caution.share_of(self.leader(self.view), grown) // CONS-O4
+        let times = ViewTimes { base: self.base_timeout(), ..self.times };
+        let grown = times.timeout_after_failures(self.view.number().saturating_sub(usual));
+        self.timer_adjustment.timeout_for_leader(self.leader(self.view), grown) // CONS-O4
     }
 
     /// Marks the current leader as silent, because it sent no proposal in its view.
     pub(super) fn mark_silent(&mut self) {
         let (leader, given) = (self.leader(self.view), self.duration());
-        let had_whole_timer = self.short_turn_of().is_some_and(|silence| self.has_whole_timer(silence));
+        let had_whole_timer =
+            self.silent_leader_record().is_some_and(|silence| self.gets_full_timeout(silence));
         let silence = self.silent.entry(leader).or_default();
-        silence.longest = given.max(silence.longest);
-        silence.whole_timers += u32::from(had_whole_timer);
+        silence.longest_missed = given.max(silence.longest_missed);
+        silence.missed_full_timeouts += u32::from(had_whole_timer);
     }
 
     #[cfg(test)]
@@ -275,7 +280,7 @@ impl Pacemaker {
 
     /// Clears a leader's silent mark. Call it when the leader's proposal for the current view arrives, or the
     /// QC that ends that view.
-    pub(super) fn heard(&mut self, leader: ReplicaIndex) {
+    pub(super) fn mark_responsive(&mut self, leader: ReplicaIndex) {
         self.silent.remove(&leader);
     }
 
@@ -288,7 +293,7 @@ impl Pacemaker {
         }
     }
 
-    pub(super) fn kept_timeouts(&self) -> usize {
+    pub(super) fn timeout_count(&self) -> usize {
         self.timeouts.len()
     }
 
@@ -317,13 +322,17 @@ impl Pacemaker {
                 signature: timeout.signature,
             })
             .collect();
-        Some(Verified::vouch(TimeoutCertificate { view: self.view, timeouts, high_qc: high_qc.clone() }))
+        Some(Verified::new_unchecked(TimeoutCertificate {
+            view: self.view,
+            timeouts,
+            high_qc: high_qc.clone(),
+        }))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Caution, Pacemaker, ViewTimes};
+    use super::{Pacemaker, TimerAdjustment, ViewTimes};
     use quorate_types::{CommitteeSize, Millis, View};
 
     fn pacemaker() -> Pacemaker {
@@ -340,25 +349,25 @@ mod tests {
             pacemaker.enter(View::new(view));
         }
         assert_eq!(durations, [1000, 1000, 1000, 1000, 1500, 2250, 3375, 5062, 7593, 8000, 8000]);
-        pacemaker.committed(View::new(8));
+        pacemaker.record_commit(View::new(8));
         assert_eq!(pacemaker.duration(), Millis::from_secs(1));
     }
 
     /// Tests the short timeout for silent leaders (rule HS-P5).
     #[test]
-    fn a_leader_that_missed_its_turn_gets_a_short_one_until_it_is_heard() {
+    fn a_leader_that_missed_its_turn_gets_a_short_timeout_until_it_responds() {
         let mut pacemaker = pacemaker();
         let leader = pacemaker.leader(pacemaker.view());
         pacemaker.mark_silent();
         assert_eq!(pacemaker.duration(), Millis::new(125));
-        pacemaker.heard(leader);
+        pacemaker.mark_responsive(leader);
         assert_eq!(pacemaker.duration(), Millis::from_secs(1));
     }
 
     /// Tests rule HS-P5. A large block on a slow network needs the longer timeouts that backoff provides, and
     /// by then every leader has missed a turn.
     #[test]
-    fn a_silent_leader_has_the_whole_timer_while_that_is_longer_than_any_it_missed() {
+    fn a_silent_leader_gets_the_full_timeout_while_it_exceeds_any_that_it_missed() {
         let mut pacemaker = pacemaker();
         let mut durations = Vec::new();
         for view in 1..=15 {
@@ -368,7 +377,7 @@ mod tests {
         }
         let growing = [1000, 1000, 1000, 1000, 1500, 2250, 3375, 5062, 7593, 8000, 8000, 8000, 8000];
         assert_eq!(durations, [&growing[..], &[1000, 1000]].concat());
-        pacemaker.enter(View::new(super::HOPELESS_VIEWS));
+        pacemaker.enter(View::new(super::MAX_VIEWS_WITH_SHORT_TURNS));
         assert_eq!(
             pacemaker.duration().as_millis(),
             8000,
@@ -379,13 +388,13 @@ mod tests {
     /// Tests rule HS-P5. Two round trips of a high-latency leader take more than an eighth of the timeout, so
     /// it can never succeed in a short turn.
     #[test]
-    fn a_silent_leader_has_the_whole_timer_soon_and_then_ever_more_seldom() {
+    fn a_silent_leader_gets_a_full_timeout_soon_and_then_at_growing_intervals() {
         for replicas in [4, 7, 10] {
             let size = CommitteeSize::new(replicas).expect("the committee size is valid");
             let mut pacemaker = Pacemaker::new(size, ViewTimes::default(), 2);
             let mut whole = vec![Vec::new(); replicas];
             for view in 1..=2_000 * replicas as u64 {
-                pacemaker.committed(pacemaker.view());
+                pacemaker.record_commit(pacemaker.view());
                 if pacemaker.duration() == Millis::from_secs(1) {
                     whole[pacemaker.leader(pacemaker.view()).as_usize()].push(view / replicas as u64);
                 }
@@ -401,14 +410,14 @@ mod tests {
 
     /// Tests the adaptive timeout (rule HS-P5).
     #[test]
-    fn the_timer_follows_the_slowest_of_the_last_views_within_its_bounds() {
+    fn the_timeout_tracks_the_slowest_recent_view_within_its_bounds() {
         let mut pacemaker = pacemaker();
         let mut now = Millis::new(5_000);
         let mut after = |views: u64, took: u64| {
             for _ in 0..views {
                 pacemaker.start_timer(now);
                 now = now.plus(Millis::new(took));
-                pacemaker.committed(pacemaker.view());
+                pacemaker.record_commit(pacemaker.view());
                 pacemaker.enter(pacemaker.view());
                 pacemaker.view_succeeded();
             }
@@ -423,10 +432,10 @@ mod tests {
 
     /// Tests the shorter timeouts that the application can request (rule CONS-O4).
     #[test]
-    fn caution_shortens_timers_that_still_grow() {
+    fn timeouts_shortened_by_the_application_still_back_off() {
         let mut pacemaker = pacemaker();
         let distrusted = [pacemaker.leader(View::new(2))].into();
-        pacemaker.heed(Caution { distrusted, halves_timer: true });
+        pacemaker.set_timer_adjustment(TimerAdjustment { distrusted, halves_timer: true });
         let mut durations = Vec::new();
         for view in 1..=14 {
             durations.push(pacemaker.duration().as_millis());
@@ -438,7 +447,7 @@ mod tests {
 
     /// Tests that absent leaders are skipped (rule HS-P7).
     #[test]
-    fn nobody_waits_for_a_silent_leader_until_it_sends_something_again() {
+    fn an_absent_leader_is_skipped_until_it_sends_a_message() {
         let mut pacemaker = pacemaker();
         let leader = pacemaker.leader(pacemaker.view());
         pacemaker.mark_silent();
@@ -447,7 +456,7 @@ mod tests {
         {
             let now = Millis::new(now);
             if is_seen {
-                pacemaker.saw(now, leader);
+                pacemaker.record_peer_activity(now, leader);
             }
             pacemaker.stop_timer();
             pacemaker.start_timer(now);
@@ -456,13 +465,16 @@ mod tests {
     }
 
     #[test]
-    fn every_view_has_a_timer_of_its_own() {
+    fn the_timer_restarts_in_each_view() {
         let mut pacemaker = pacemaker();
         pacemaker.start_timer(Millis::new(700));
-        assert!(!pacemaker.timer_ended(Millis::new(1_699)));
+        assert!(!pacemaker.timer_expired(Millis::new(1_699)));
         pacemaker.enter(View::new(1));
         pacemaker.start_timer(Millis::new(1_600));
         assert_eq!(pacemaker.deadline(), Some(Millis::new(2_600)));
-        assert!(!pacemaker.timer_ended(Millis::new(1_700)), "the previous view's deadline no longer applies");
+        assert!(
+            !pacemaker.timer_expired(Millis::new(1_700)),
+            "the previous view's deadline no longer applies"
+        );
     }
 }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::agreement::{Candidate, HotStuff};
+use super::agreement::{CandidateProposal, HotStuff};
 use crate::{
     machine::{Agreement, Machine, RecoveryError},
     message::Message,
     storage::{
-        base::HotStuffSafety,
-        record::{Record, VoteEntry},
+        checkpoint_record::HotStuffSafety,
+        record::{ConsensusRecord, VoteEntry},
     },
     voting::{
         certificate::{QuorumCertificate, TimeoutCertificate, Verified},
@@ -18,24 +18,24 @@ use crate::{
 use quorate_types::{StatementKind, View};
 
 impl Machine<HotStuff> {
-    pub(super) fn recover_statement(&mut self, record: Record) -> Result<(), RecoveryError> {
+    pub(super) fn recover_statement(&mut self, record: ConsensusRecord) -> Result<(), RecoveryError> {
         match record {
-            Record::Block(block) => {
+            ConsensusRecord::Block(block) => {
                 // Only blocks with verified justifications are stored.
-                self.recover_certificate(&Verified::vouch(block.justify().clone()));
+                self.recover_certificate(&Verified::new_unchecked(block.justify().clone()));
                 self.tree.insert(block);
             }
-            Record::Proposal { block, proposal } => {
+            ConsensusRecord::Proposal { block, proposal } => {
                 let block = self.tree.get(block).ok_or(RecoveryError::MissingBlock(block))?;
                 self.signer.recover(StatementKind::Proposal, Slot::view(block.view()));
                 let proposal = proposal.with_block(Arc::clone(block));
                 self.recover_certificates([], proposal.entry.clone());
                 self.protocol.own_proposal = Some(proposal);
             }
-            Record::Vote { vote, entry, high_qc } => {
-                self.is_mine(vote.voter)?;
+            ConsensusRecord::Vote { vote, entry, high_qc } => {
+                self.check_own_signer(vote.voter)?;
                 let block = self.tree.get(vote.block).ok_or(RecoveryError::MissingBlock(vote.block))?;
-                let (justify, locks) = (block.justify().clone(), self.locked_by(block));
+                let (justify, locks) = (block.justify().clone(), self.view_locked_by(block));
                 self.signer.recover(StatementKind::Vote, Slot::view(vote.view));
                 self.protocol.safety.recover_vote(vote);
                 self.protocol.safety.lock(self.committee.protocol(), locks);
@@ -45,35 +45,35 @@ impl Machine<HotStuff> {
                 };
                 self.recover_certificates(high_qc.into_iter().chain([justify]), entry);
             }
-            Record::Timeout(timeout) => {
-                self.is_mine(timeout.sender)?;
+            ConsensusRecord::Timeout(timeout) => {
+                self.check_own_signer(timeout.sender)?;
                 self.signer.recover(StatementKind::Timeout, Slot::view(timeout.view));
                 self.protocol.safety.recover_timeout(timeout.clone());
                 self.recover_certificates([timeout.high_qc], timeout.entry);
             }
-            Record::Pbft(_) => return Err(RecoveryError::AnotherProtocol),
-            Record::CheckpointVote(vote) => self.recover_checkpoint(vote)?,
-            Record::Forgotten(_) | Record::Committed { .. } => {}
+            ConsensusRecord::Pbft(_) => return Err(RecoveryError::AnotherProtocol),
+            ConsensusRecord::CheckpointVote(vote) => self.recover_checkpoint(vote)?,
+            ConsensusRecord::Forgotten(_) | ConsensusRecord::Committed { .. } => {}
         }
         Ok(())
     }
 
-    pub(super) fn recover_restated(&mut self, safety: HotStuffSafety) -> Result<(), RecoveryError> {
+    pub(super) fn recover_safety_state(&mut self, safety: HotStuffSafety) -> Result<(), RecoveryError> {
         let HotStuffSafety { vote, timeout, proposal, proposed, checkpoints, high_qc, high_tc, forgotten } =
             safety;
         if let Some(vote) = vote {
-            self.is_mine(vote.voter)?;
+            self.check_own_signer(vote.voter)?;
             self.signer.recover(StatementKind::Vote, Slot::view(vote.view));
             self.protocol.safety.recover_vote(vote);
         }
         if let Some(timeout) = timeout {
-            self.is_mine(timeout.sender)?;
+            self.check_own_signer(timeout.sender)?;
             self.signer.recover(StatementKind::Timeout, Slot::view(timeout.view));
             self.protocol.safety.recover_timeout(timeout);
         }
         self.signer.recover(StatementKind::Proposal, Slot::view(proposed));
         checkpoints.into_iter().try_for_each(|vote| self.recover_checkpoint(vote))?;
-        self.forgotten = self.forgotten.max(forgotten);
+        self.lost_journal_view = self.lost_journal_view.max(forgotten);
         if let Some((block, proposal)) = proposal
             && let Some(block) = self.tree.get(block)
         {
@@ -92,10 +92,10 @@ impl Machine<HotStuff> {
         tc: Option<TimeoutCertificate>,
     ) {
         for qc in qcs {
-            self.recover_certificate(&Verified::vouch(qc));
+            self.recover_certificate(&Verified::new_unchecked(qc));
         }
         if let Some(tc) = tc {
-            self.protocol.pacemaker.keep_tc(&Verified::vouch(tc));
+            self.protocol.pacemaker.keep_tc(&Verified::new_unchecked(tc));
         }
     }
 
@@ -107,17 +107,17 @@ impl Machine<HotStuff> {
         pacemaker.enter(safety.high_qc().get().view.max(high_tc_view));
         let view = pacemaker.view();
         own_proposal.take_if(|proposal| proposal.block.view() != view);
-        *candidate = own_proposal.as_ref().map(|proposal| Candidate {
+        *candidate = own_proposal.as_ref().map(|proposal| CandidateProposal {
             block: Arc::clone(&proposal.block),
-            justify: Verified::vouch(proposal.block.justify().clone()),
-            entry: proposal.entry.clone().map(Verified::vouch),
+            justify: Verified::new_unchecked(proposal.block.justify().clone()),
+            entry: proposal.entry.clone().map(Verified::new_unchecked),
         });
         let vote = safety.last_vote().filter(|vote| vote.view == view).cloned();
         if let Some(vote) = vote.clone() {
-            votes.count(Verified::vouch(vote));
+            votes.count(Verified::new_unchecked(vote));
         }
         if let Some(timeout) = safety.last_timeout().cloned() {
-            pacemaker.record_timeout(Verified::vouch(timeout));
+            pacemaker.record_timeout(Verified::new_unchecked(timeout));
         }
         let messages = [
             own_proposal.clone().map(Message::Proposal),
@@ -126,10 +126,10 @@ impl Machine<HotStuff> {
         ];
         let high_qc = safety.high_qc().clone();
         if self.tree.path(high_qc.get().block).is_none() {
-            self.fetch.want(&high_qc);
+            self.fetch.set_target(&high_qc);
         } else {
             // Commit records are written without a sync, so the newest one may be missing.
-            self.commit_by(high_qc.get());
+            self.commit_with_qc(high_qc.get());
         }
         messages.into_iter().flatten().collect()
     }

@@ -13,7 +13,7 @@ use crate::{
     message::{Proposal, Timeout, certificates_bytes},
     voting::{
         certificate::{QuorumCertificate, TimeoutCertificate, Verified},
-        signer::Signer,
+        signer::ConsensusSigner,
         slot::Slot,
         vote::Vote,
     },
@@ -43,7 +43,7 @@ pub(super) struct SafetyRecord {
 
 impl SafetyRecord {
     pub(super) fn new(committee: &Committee) -> Self {
-        let high_qc = Verified::vouch(QuorumCertificate::genesis(committee));
+        let high_qc = Verified::new_unchecked(QuorumCertificate::genesis(committee));
         Self { last_vote: None, last_timeout: None, high_qc, lock: View::ZERO }
     }
 
@@ -67,12 +67,12 @@ impl SafetyRecord {
         self.last_timeout.as_ref().is_some_and(|timeout| timeout.view >= view)
     }
 
-    pub(super) fn may_propose(&self, signer: &Signer, view: View) -> bool {
-        signer.newest(StatementKind::Proposal).view < view && !self.timed_out_at_or_after(view)
+    pub(super) fn may_propose(&self, signer: &ConsensusSigner, view: View) -> bool {
+        signer.last_signed_slot(StatementKind::Proposal).view < view && !self.timed_out_at_or_after(view)
     }
 
     /// Replaces the highest QC if `qc` is higher. Returns whether it did.
-    pub(super) fn raise(&mut self, qc: &Verified<QuorumCertificate>) -> bool {
+    pub(super) fn raise_high_qc(&mut self, qc: &Verified<QuorumCertificate>) -> bool {
         let higher = qc.get().view > self.high_qc.get().view;
         if higher {
             self.high_qc = qc.clone();
@@ -83,7 +83,7 @@ impl SafetyRecord {
     /// Signs this replica's only proposal for `view`, on top of its highest QC (rule HS-B3).
     pub(super) fn propose(
         &self,
-        signer: &mut Signer,
+        signer: &mut ConsensusSigner,
         view: View,
         entry: Option<TimeoutCertificate>,
         payload: Payload,
@@ -95,8 +95,8 @@ impl SafetyRecord {
         let justify = self.high_qc.get().clone();
         let block = Arc::new(Block::new(view, signer.me(), justify, payload));
         let certificates = Digest::of(&certificates_bytes(block.justify(), entry.as_ref()));
-        let said = (view, block.id(), certificates);
-        let signature = signer.sign(StatementKind::Proposal, Slot::view(view), &said);
+        let output = (view, block.id(), certificates);
+        let signature = signer.sign(StatementKind::Proposal, Slot::view(view), &output);
         Proposal { block, entry, signature }
     }
 
@@ -112,7 +112,7 @@ impl SafetyRecord {
     /// HS-V1, HS-V2, HS-V4).
     pub(super) fn vote(
         &mut self,
-        signer: &mut Signer,
+        signer: &mut ConsensusSigner,
         block: &Block,
         justify: &Verified<QuorumCertificate>,
         locks: View,
@@ -127,7 +127,7 @@ impl SafetyRecord {
             return Err(VoteRefusal::Locked);
         }
         self.lock(signer.committee().protocol(), locks);
-        self.raise(justify);
+        self.raise_high_qc(justify);
         let vote = signer.vote(StatementKind::Vote, block.view(), block);
         self.last_vote = Some(vote.clone());
         Ok(vote)
@@ -137,7 +137,7 @@ impl SafetyRecord {
     /// later view.
     pub(super) fn time_out(
         &mut self,
-        signer: &mut Signer,
+        signer: &mut ConsensusSigner,
         view: View,
         entry: Option<TimeoutCertificate>,
     ) -> Option<Timeout> {
@@ -196,7 +196,7 @@ pub(super) fn check_proposal(
 
 #[cfg(test)]
 mod tests {
-    use super::{InvalidProposal, SafetyRecord, Signer, VoteRefusal, check_proposal};
+    use super::{ConsensusSigner, InvalidProposal, SafetyRecord, VoteRefusal, check_proposal};
     use crate::{Block, Payload, QuorumCertificate, TimeoutCertificate, Verified, Vote};
     use quorate_types::{
         Committee, Digest, Epoch, Height, Protocol, ReplicaIndex, SecretKey, StatementKind, View,
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_enters_its_view_by_the_view_before_and_never_below_what_a_timeout_proves() {
+    fn a_proposal_needs_a_certificate_of_the_previous_view_and_a_qc_as_high_as_its_tc() {
         // Columns: the block's view, the justification's view, the TC's view with the view of its highest QC,
         // and the result.
         let cases = [
@@ -235,9 +235,9 @@ mod tests {
             (9, 10, Some((8, 7)), Err(InvalidProposal::FutureJustification)),
         ];
         for (view, justify, entry, expected) in cases {
-            let entry = entry.map(|(view, proven)| Verified::vouch(tc(view, proven)));
+            let entry = entry.map(|(view, proven)| Verified::new_unchecked(tc(view, proven)));
             let check = |protocol| {
-                let justified = Verified::vouch(qc(justify));
+                let justified = Verified::new_unchecked(qc(justify));
                 check_proposal(protocol, &block(view, justify), LEADER, &justified, entry.as_ref())
             };
             let what = format!("view {view}, justification from view {justify}, entry certificate {entry:?}");
@@ -248,27 +248,29 @@ mod tests {
             assert_eq!(check(Protocol::ChainedHotStuff), expected, "{what}");
         }
         let other = ReplicaIndex::new(2);
-        let verdict = check_proposal(Protocol::default(), &block(9, 8), other, &Verified::vouch(qc(8)), None);
+        let verdict =
+            check_proposal(Protocol::default(), &block(9, 8), other, &Verified::new_unchecked(qc(8)), None);
         assert_eq!(verdict, Err(InvalidProposal::NotTheLeader(LEADER)));
     }
 
     /// A test fixture with one replica's safety record and signer.
-    struct Replica {
+    struct SafetyFixture {
         safety: SafetyRecord,
-        signer: Signer,
+        signer: ConsensusSigner,
     }
 
-    impl Replica {
-        fn agreeing_by(protocol: Protocol) -> Self {
+    impl SafetyFixture {
+        fn with_protocol(protocol: Protocol) -> Self {
             let key = SecretKey::from_seed(&[1; 32]);
             let committee = Committee::new(Digest::of(b"safety"), Epoch::new(1), vec![key.public()]);
-            let committee = Arc::new(committee.expect("one key is a valid committee").agreeing_by(protocol));
+            let committee =
+                Arc::new(committee.expect("one key is a valid committee").with_protocol(protocol));
             let safety = SafetyRecord::new(&committee);
-            Self { safety, signer: Signer::new(committee, ReplicaIndex::new(0), key) }
+            Self { safety, signer: ConsensusSigner::new(committee, ReplicaIndex::new(0), key) }
         }
 
         fn vote(&mut self, view: u64, justify: u64, locks: u64) -> Result<Vote, VoteRefusal> {
-            let (block, justify) = (block(view, justify), Verified::vouch(qc(justify)));
+            let (block, justify) = (block(view, justify), Verified::new_unchecked(qc(justify)));
             self.safety.vote(&mut self.signer, &block, &justify, View::new(locks))
         }
 
@@ -283,11 +285,11 @@ mod tests {
 
     /// Tests the lock (rule HS-V4).
     #[test]
-    fn in_chained_hotstuff_a_vote_locks_what_two_certificates_follow() {
-        let vote = |replica: &mut Replica, view, justify, locks| {
+    fn in_chained_hotstuff_a_justification_below_the_lock_gets_no_vote() {
+        let vote = |replica: &mut SafetyFixture, view, justify, locks| {
             replica.vote(view, justify, locks).map(|vote| vote.view)
         };
-        let mut replica = Replica::agreeing_by(Protocol::ChainedHotStuff);
+        let mut replica = SafetyFixture::with_protocol(Protocol::ChainedHotStuff);
         assert_eq!(vote(&mut replica, 7, 6, 5), Ok(View::new(7)));
         assert_eq!(vote(&mut replica, 8, 4, 3), Err(VoteRefusal::Locked));
         assert_eq!(
@@ -298,7 +300,7 @@ mod tests {
         assert_eq!(vote(&mut replica, 9, 4, 3), Err(VoteRefusal::Locked), "the lock never decreases");
         replica.safety.lock(Protocol::ChainedHotStuff, View::new(7));
         assert_eq!(vote(&mut replica, 9, 6, 5), Err(VoteRefusal::Locked));
-        let mut replica = Replica::agreeing_by(Protocol::HotStuff2);
+        let mut replica = SafetyFixture::with_protocol(Protocol::HotStuff2);
         assert_eq!(vote(&mut replica, 7, 6, 5), Ok(View::new(7)));
         assert_eq!(
             vote(&mut replica, 8, 4, 3),
@@ -308,11 +310,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_signed_before_a_restart_is_taken_back_in_any_order() {
+    fn signed_messages_can_be_recovered_in_any_order() {
         let vote = |view| {
-            Replica::agreeing_by(Protocol::HotStuff2).vote(view, view - 1, 0).expect("a new replica can vote")
+            SafetyFixture::with_protocol(Protocol::HotStuff2)
+                .vote(view, view - 1, 0)
+                .expect("a new replica can vote")
         };
-        let mut replica = Replica::agreeing_by(Protocol::HotStuff2);
+        let mut replica = SafetyFixture::with_protocol(Protocol::HotStuff2);
         replica.safety.recover_vote(vote(5));
         replica.safety.recover_vote(vote(4));
         assert!(replica.safety.voted_at_or_after(View::new(5)));
@@ -324,9 +328,9 @@ mod tests {
 
     #[test]
     fn a_view_gets_one_vote_and_none_after_its_timeout() {
-        let mut replica = Replica::agreeing_by(Protocol::HotStuff2);
+        let mut replica = SafetyFixture::with_protocol(Protocol::HotStuff2);
         let vote =
-            |replica: &mut Replica, view, justify| replica.vote(view, justify, 0).map(|vote| vote.view);
+            |replica: &mut SafetyFixture, view, justify| replica.vote(view, justify, 0).map(|vote| vote.view);
         assert_eq!(vote(&mut replica, 5, 4), Ok(View::new(5)));
         assert_eq!(vote(&mut replica, 5, 3), Err(VoteRefusal::AlreadyVoted));
         assert_eq!(vote(&mut replica, 4, 3), Err(VoteRefusal::AlreadyVoted));

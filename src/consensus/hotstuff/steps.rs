@@ -7,16 +7,16 @@
 use std::sync::Arc;
 
 use super::{
-    agreement::{Candidate, HotStuff},
+    agreement::{CandidateProposal, HotStuff},
     phases::phases,
 };
 use crate::{
     chain::block::{Block, Payload},
-    conduct::misbehaviour::{Checked, Spoken},
+    conduct::misbehaviour::{SignatureVerified, SlotStatement},
     limits::MAX_UNCOMMITTED_BYTES,
     machine::{Agreement, Machine, Output},
     message::{Certificates, Message},
-    storage::record::{Record, StoredProposal, VoteEntry},
+    storage::record::{ConsensusRecord, StoredProposal, VoteEntry},
     voting::{
         certificate::{QuorumCertificate, TimeoutCertificate, Verified},
         slot::Slot,
@@ -46,7 +46,7 @@ impl Machine<HotStuff> {
     pub(super) fn try_propose(&mut self) -> bool {
         let view = self.view();
         if self.protocol.pacemaker.leader(view) != self.me
-            || self.is_silent()
+            || self.is_signing_disabled()
             || !self.protocol.safety.may_propose(&self.signer, view)
             || !self.is_awake()
         {
@@ -60,7 +60,7 @@ impl Machine<HotStuff> {
             Some(tc.clone())
         };
         let Some(path) = self.tree.path(justify.get().block) else {
-            self.fetch.want(&justify);
+            self.fetch.set_target(&justify);
             return false;
         };
         let is_piling_up =
@@ -70,19 +70,19 @@ impl Machine<HotStuff> {
         let proposal = self.protocol.safety.propose(&mut self.signer, view, entry_tc, payload);
         let block = Arc::clone(&proposal.block);
         self.store_block(&block);
-        self.outputs.push_back(Output::Persist(Record::Proposal {
+        self.outputs.push_back(Output::Persist(ConsensusRecord::Proposal {
             block: block.id(),
             proposal: StoredProposal::of(&proposal),
         }));
         self.outputs.push_back(Output::Broadcast(Message::Proposal(proposal.clone())));
         self.protocol.own_proposal = Some(proposal);
-        self.protocol.candidate = Some(Candidate { block, justify, entry });
+        self.protocol.candidate = Some(CandidateProposal { block, justify, entry });
         true
     }
 
     /// Votes for the current view's proposal once its parent block is available (rules HS-V1, HS-V2, HS-V3).
     pub(super) fn try_vote(&mut self) -> bool {
-        let Some(candidate) = self.protocol.candidate.as_ref().filter(|_| !self.is_silent()) else {
+        let Some(candidate) = self.protocol.candidate.as_ref().filter(|_| !self.is_signing_disabled()) else {
             return false;
         };
         let block = Arc::clone(&candidate.block);
@@ -93,11 +93,11 @@ impl Machine<HotStuff> {
         }
         if self.tree.path(block.parent()).is_none() {
             let justify = candidate.justify.clone();
-            self.fetch.want(&justify);
+            self.fetch.set_target(&justify);
             return false;
         }
         let (justify, entry) = (candidate.justify.clone(), candidate.entry.clone());
-        let locks = self.locked_by(&block);
+        let locks = self.view_locked_by(&block);
         let Ok(vote) = self.protocol.safety.vote(&mut self.signer, &block, &justify, locks) else {
             return false;
         };
@@ -108,9 +108,9 @@ impl Machine<HotStuff> {
             Some(tc) => VoteEntry::Timeout(tc.into_inner()),
             None => VoteEntry::Justification,
         };
-        self.outputs.push_back(Output::Persist(Record::Vote { vote: vote.clone(), entry, high_qc }));
+        self.outputs.push_back(Output::Persist(ConsensusRecord::Vote { vote: vote.clone(), entry, high_qc }));
         self.outputs.push_back(Output::Broadcast(Message::Vote(vote.clone())));
-        self.protocol.votes.count(Verified::vouch(vote));
+        self.protocol.votes.count(Verified::new_unchecked(vote));
         true
     }
 
@@ -118,7 +118,7 @@ impl Machine<HotStuff> {
     ///
     /// If the parent is not in the tree, it is already committed. No lock is needed then, because every vote
     /// is for a descendant of the committed block.
-    pub(super) fn locked_by(&self, block: &Block) -> View {
+    pub(super) fn view_locked_by(&self, block: &Block) -> View {
         self.tree.get(block.parent()).map_or(View::ZERO, |parent| parent.justify().view)
     }
 
@@ -129,7 +129,7 @@ impl Machine<HotStuff> {
             return true;
         }
         let Some(tc) = self.protocol.pacemaker.timeout_certificate() else { return false };
-        self.absorb_tc(&tc);
+        self.apply_tc(&tc);
         // The next leader may have missed one of these timeouts, and would then wait for this certificate.
         let leader = self.protocol.pacemaker.leader(self.view());
         if leader != self.me {
@@ -140,14 +140,14 @@ impl Machine<HotStuff> {
     }
 
     /// Times out if f + 1 replicas have timed out in the current view (rule HS-P4).
-    pub(super) fn try_give_up(&mut self) -> bool {
+    pub(super) fn try_join_timeout(&mut self) -> bool {
         self.protocol.pacemaker.others_timed_out() && self.time_out()
     }
 
     /// Signs and broadcasts a timeout for the current view (rule HS-P3). Returns `false` if it has already
     /// timed out or may not sign.
     pub(super) fn time_out(&mut self) -> bool {
-        if self.is_silent() {
+        if self.is_signing_disabled() {
             return false;
         }
         let entry = self.protocol.pacemaker.entry_tc().map(|tc| tc.get().clone());
@@ -155,22 +155,22 @@ impl Machine<HotStuff> {
         let Some(timeout) = self.protocol.safety.time_out(&mut self.signer, view, entry) else {
             return false;
         };
-        self.observer.give_up(view, self.protocol.pacemaker.leader(view));
+        self.observer.abandon_view(view, self.protocol.pacemaker.leader(view));
         if self.protocol.candidate.is_none() && self.protocol.pacemaker.leader(self.view()) != self.me {
             self.protocol.pacemaker.mark_silent();
         }
-        self.outputs.push_back(Output::Persist(Record::Timeout(timeout.clone())));
+        self.outputs.push_back(Output::Persist(ConsensusRecord::Timeout(timeout.clone())));
         self.outputs.push_back(Output::Broadcast(Message::Timeout(timeout.clone())));
-        self.protocol.pacemaker.record_timeout(Verified::vouch(timeout));
+        self.protocol.pacemaker.record_timeout(Verified::new_unchecked(timeout));
         true
     }
 
-    pub(super) fn absorb_tc(&mut self, tc: &Verified<TimeoutCertificate>) {
+    pub(super) fn apply_tc(&mut self, tc: &Verified<TimeoutCertificate>) {
         self.absorb_qc(&tc.high_qc());
         self.protocol.pacemaker.keep_tc(tc);
         let had_longest_timer = self.protocol.pacemaker.has_longest_timer();
         if self.enter_after(tc.get().view) && had_longest_timer {
-            self.room.view_failed();
+            self.block_size_limit.view_failed();
         }
     }
 
@@ -180,8 +180,8 @@ impl Machine<HotStuff> {
         let rises = self.protocol.pacemaker.enter(certified);
         if rises {
             let view = self.view();
-            self.protocol.votes.enter(Slot::view(view));
-            self.witness.enter(Slot::view(view));
+            self.protocol.votes.prune_before(Slot::view(view));
+            self.evidence_collector.enter(Slot::view(view));
             self.protocol.candidate = None;
             self.protocol.own_proposal = None;
         }
@@ -190,7 +190,7 @@ impl Machine<HotStuff> {
 
     /// Returns the certificate of the block that `qc` commits, if `qc` completes a long enough chain of
     /// certified blocks in consecutive views (rule HS-C1).
-    fn completed_by(&self, qc: &QuorumCertificate) -> Option<QuorumCertificate> {
+    fn qc_committed_by(&self, qc: &QuorumCertificate) -> Option<QuorumCertificate> {
         let mut first = qc;
         for _ in 1..phases(self.committee.protocol()) {
             let block = self.tree.get(first.block)?;
@@ -203,15 +203,15 @@ impl Machine<HotStuff> {
     }
 
     /// Commits the block whose chain `qc` completes, and that block's uncommitted ancestors.
-    pub(super) fn commit_by(&mut self, qc: &QuorumCertificate) {
-        let Some(justify) = self.completed_by(qc) else { return };
+    pub(super) fn commit_with_qc(&mut self, qc: &QuorumCertificate) {
+        let Some(justify) = self.qc_committed_by(qc) else { return };
         let Some(path) = self.tree.path(justify.block) else { return };
         let mut certificates: Vec<_> = path.iter().skip(1).map(|block| block.justify().clone()).collect();
         certificates.push(justify);
         for (block, certificate) in path.into_iter().zip(certificates) {
             self.commit(block, certificate);
         }
-        self.protocol.pacemaker.committed(self.tree.committed_view());
+        self.protocol.pacemaker.record_commit(self.tree.committed_view());
         self.tree.prune(self.protocol.safety.high_qc().get().block);
     }
 
@@ -223,9 +223,13 @@ impl Machine<HotStuff> {
     }
 
     /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
-    pub(super) fn hear(&mut self, spoken: impl IntoIterator<Item = Spoken>, checked: Checked) {
+    pub(super) fn record_statements(
+        &mut self,
+        spoken: impl IntoIterator<Item = SlotStatement>,
+        checked: SignatureVerified,
+    ) {
         let current = self.view();
-        self.witness(Slot::view(current), spoken, checked);
+        self.check_for_equivocation(Slot::view(current), spoken, checked);
     }
 
     pub(super) fn own_vote_in(&self, view: View) -> Option<&Vote> {

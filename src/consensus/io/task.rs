@@ -5,11 +5,11 @@
 //! replica. Records that are written together share one sync.
 
 mod backlog;
-mod ends;
 mod frame;
-mod hindrance;
-mod opened;
+mod injected_faults;
+mod interface;
 mod overflow;
+mod startup;
 
 use borsh::BorshSerialize as _;
 use bytes::Bytes;
@@ -19,22 +19,24 @@ use tokio::{
     time::Instant,
 };
 
-use backlog::Backlog;
-pub use ends::{ConsensusRequest, ConsensusStatus, Ends, Event, Handles, channels};
-use frame::passes;
-pub use frame::{Frame, batch_in};
-pub use hindrance::Hindrance;
-use hindrance::{Addressed, Held};
-pub use opened::{Opened, StartError, begin, open, read_past};
+use backlog::EventBacklog;
+use frame::is_priority_frame;
+pub use frame::{PeerPayload, decode_batch};
+pub use injected_faults::InjectedFaults;
+use injected_faults::{DelayedFrames, OutgoingFrame};
+pub use interface::{
+    ConsensusEvent, ConsensusHandles, ConsensusRequest, ConsensusStatus, TaskChannels, channels,
+};
+pub use startup::{OpenedConsensus, StartError, init_journal, open, serve_past_epoch_reads};
 
 use crate::{
     task::overflow::Overflow,
-    transport::{Class, Inbound, Inbox, LinkSender},
+    transport::{Inbound, LinkInbox, LinkSender, SendPriority},
 };
 use quorate_consensus::{
-    ArchiveError, Command, Core, History, Input, Message, Output, PeerAnswer, Record, Rejected, Restated,
-    Share, Snapshot, StableCheckpoint,
-    batches::{BatchOutput, Batches, LEAST_NAMED_BYTES},
+    ArchiveError, Command, CommandClass, ConsensusHistory, ConsensusRecord, Core, Input, InputRejection,
+    Message, Output, PeerAnswer, SavedConsensusState, StableCheckpoint, StateSnapshot,
+    batches::{BatchOutput, Batches, MIN_REFERENCED_BATCH_BYTES},
     certify::MAX_SUBJECT_NAME_BYTES,
     journal::JournalError,
     limits::MAX_GOSSIP_COMMANDS,
@@ -49,7 +51,7 @@ const LOG_TARGET: &str = "quorate::consensus::task";
 const ROUND_INPUTS: usize = 256;
 
 /// The interval at which the task checks the links and publishes its status.
-const HOUSEKEEPING: Duration = Duration::from_millis(100);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum time spent on inputs in one round before the outputs are executed. It is too short for a peer
 /// to notice.
@@ -58,38 +60,43 @@ const ROUND_TIME: Duration = Duration::from_millis(5);
 /// The cooldown during which nothing is read from a peer that sent an invalid message (rule CONS-L2). It
 /// limits such a peer to 100 messages per second, each costing at most the signature checks of a few
 /// certificates.
-const UNSOUND_PAUSE: Duration = Duration::from_millis(10);
+const INVALID_MESSAGE_COOLDOWN: Duration = Duration::from_millis(10);
 
 /// Runs consensus until all request senders are dropped or the journal fails.
 ///
 /// # Errors
 /// Returns [`JournalError`] if the journal can no longer be written. The process must then exit.
-pub async fn run(opened: Opened, links: LinkSender, inbox: Inbox, ends: Ends) -> Result<(), JournalError> {
+pub async fn run(
+    opened: OpenedConsensus,
+    links: LinkSender,
+    inbox: LinkInbox,
+    ends: TaskChannels,
+) -> Result<(), JournalError> {
     run_boxed(opened, links, inbox, ends).await
 }
 
 /// Boxes the future so that it is compiled here, fully optimised, and not in the crate that awaits it.
 fn run_boxed(
-    opened: Opened,
+    opened: OpenedConsensus,
     links: LinkSender,
-    inbox: Inbox,
-    ends: Ends,
+    inbox: LinkInbox,
+    ends: TaskChannels,
 ) -> std::pin::Pin<Box<dyn Future<Output = Result<(), JournalError>> + Send>> {
     Box::pin(event_loop(opened, links, inbox, ends))
 }
 
 async fn event_loop(
-    opened: Opened,
+    opened: OpenedConsensus,
     links: LinkSender,
-    mut inbox: Inbox,
-    ends: Ends,
+    mut inbox: LinkInbox,
+    ends: TaskChannels,
 ) -> Result<(), JournalError> {
-    let Ends { mut requests, events, status } = ends;
-    inbox.let_pass(passes);
-    inbox.read_batches(batch_in);
-    let mut task = Task::new(opened, links, events.clone());
-    task.carry_out()?;
-    let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
+    let TaskChannels { mut requests, events, status } = ends;
+    inbox.set_priority_filter(is_priority_frame);
+    inbox.read_batches(decode_batch);
+    let mut task = ConsensusTask::new(opened, links, events.clone());
+    task.flush_outputs()?;
+    let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
     housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let timer = task.next_timer();
@@ -103,14 +110,14 @@ async fn event_loop(
                 None => return Ok(()),
             },
             () = tokio::time::sleep_until(timer), if !task.is_behind() => task.input(None, Input::Timer),
-            _ = housekeeping.tick() => task.keep_house(&status),
+            _ = housekeeping.tick() => task.run_housekeeping(&status),
             permit = events.reserve(), if !task.backlog.is_empty() => match (permit, task.backlog.pop()) {
                 (Ok(permit), Some(event)) => permit.send(event),
                 (Ok(_), None) => {}
                 (Err(_), _) => return Ok(()),
             },
         }
-        task.slow_down(&mut inbox);
+        task.throttle_invalid_sender(&mut inbox);
         let round_began = Instant::now();
         for _ in 0..ROUND_INPUTS {
             // Alternate between peer messages and application requests, so that neither starves the other.
@@ -119,11 +126,11 @@ async fn event_loop(
             let is_idle = inbound.is_none() && request.is_none();
             if let Some(inbound) = inbound {
                 task.receive(inbound);
-                task.slow_down(&mut inbox);
+                task.throttle_invalid_sender(&mut inbox);
             }
             if let Some(request) = request {
                 task.serve_batch(request, &mut requests)?;
-                task.slow_down(&mut inbox);
+                task.throttle_invalid_sender(&mut inbox);
             }
             if is_idle || round_began.elapsed() >= ROUND_TIME {
                 break;
@@ -133,50 +140,50 @@ async fn event_loop(
             task.batches.handle_timer(task.now());
             task.deliver();
         }
-        task.carry_out()?;
+        task.flush_outputs()?;
     }
 }
 
-struct Task<D> {
+struct ConsensusTask<D> {
     core: Core,
-    history: History<D>,
+    history: ConsensusHistory<D>,
     batches: Batches,
     peers: Vec<ReplicaIndex>,
     links: LinkSender,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<ConsensusEvent>,
     /// The smallest number of replicas that must include an honest one (f + 1).
     one_honest: usize,
-    began: Instant,
-    backlog: Backlog,
+    started_at: Instant,
+    backlog: EventBacklog,
     /// This replica's own commands that did not fit in the mempool.
     overflow: Overflow,
     /// Whether commands were queued since the core last received `Input::Seal`, which makes it act on them.
-    is_unsealed: bool,
+    has_new_commands: bool,
     /// Whether the journal has unsynced records that must be durable before any further output is released.
     must_sync: bool,
     /// The outputs to release after the next sync, in order.
-    leaving: Vec<Leaving>,
+    pending_outputs: Vec<PendingOutput>,
     /// The connection count of each peer at the last check.
     connects: Vec<u64>,
     /// The peer that just sent an invalid message, one that no honest replica would send.
-    unsound: Option<ReplicaIndex>,
+    peer_to_throttle: Option<ReplicaIndex>,
     /// Counts of the messages rejected before they reached the core. The core counts all others (rule
     /// CONS-O1).
     refused: ConductCounts,
-    hindrance: Hindrance,
-    held: Held,
+    faults: InjectedFaults,
+    delayed_frames: DelayedFrames,
     status: ConsensusStatus,
 }
 
-enum Leaving {
-    Frame { to: Option<ReplicaIndex>, frame: Frame, class: Class },
-    Answer(oneshot::Sender<Result<(), Rejected>>, Result<(), Rejected>),
+enum PendingOutput {
+    Frame { to: Option<ReplicaIndex>, frame: PeerPayload, class: SendPriority },
+    Answer(oneshot::Sender<Result<(), InputRejection>>, Result<(), InputRejection>),
     Durable(oneshot::Sender<()>),
-    Event(Event),
+    Event(ConsensusEvent),
 }
 
-impl<D: Disk> Task<D> {
-    fn new(mut opened: Opened<D>, links: LinkSender, events: mpsc::Sender<Event>) -> Self {
+impl<D: Disk> ConsensusTask<D> {
+    fn new(mut opened: OpenedConsensus<D>, links: LinkSender, events: mpsc::Sender<ConsensusEvent>) -> Self {
         if !opened.keeps_formats_1 {
             opened.history.use_checksums();
         }
@@ -185,29 +192,29 @@ impl<D: Disk> Task<D> {
             history: opened.history,
             batches: Batches::new(
                 opened.me,
-                if opened.keeps_formats_1 { usize::MAX } else { LEAST_NAMED_BYTES },
+                if opened.keeps_formats_1 { usize::MAX } else { MIN_REFERENCED_BATCH_BYTES },
             ),
             peers: opened.peers,
             links,
             events,
             one_honest: opened.one_honest,
-            began: Instant::now(),
-            backlog: Backlog::default(),
+            started_at: Instant::now(),
+            backlog: EventBacklog::default(),
             overflow: Overflow::default(),
-            is_unsealed: false,
+            has_new_commands: false,
             must_sync: false,
-            leaving: Vec::new(),
+            pending_outputs: Vec::new(),
             connects: Vec::new(),
-            unsound: None,
+            peer_to_throttle: None,
             refused: ConductCounts::default(),
-            hindrance: Hindrance::default(),
-            held: Held::default(),
+            faults: InjectedFaults::default(),
+            delayed_frames: DelayedFrames::default(),
             status: ConsensusStatus::default(),
         }
     }
 
     fn now(&self) -> Millis {
-        Millis::new(u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX))
+        Millis::new(u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     fn next_timer(&self) -> Instant {
@@ -215,8 +222,8 @@ impl<D: Disk> Task<D> {
         let never = Millis::from_secs(3600).plus(self.now());
         let due =
             self.core.next_timeout().into_iter().chain(self.batches.next_timeout()).min().unwrap_or(never);
-        let due = self.began + Duration::from_millis(due.as_millis());
-        self.held.due().map_or(due, |held| held.min(due))
+        let due = self.started_at + Duration::from_millis(due.as_millis());
+        self.delayed_frames.due().map_or(due, |held| held.min(due))
     }
 
     /// Returns whether reading from peers is paused until the application catches up (rule CONS-L1).
@@ -225,21 +232,25 @@ impl<D: Disk> Task<D> {
     }
 
     fn receive(&mut self, Inbound { from, frame: bytes, batch }: Inbound) {
-        if self.hindrance.is_deaf && self.hindrance.cut.contains(&from) {
+        if self.faults.is_deaf && self.faults.cut.contains(&from) {
             return;
         }
-        let batch = batch.map(|commands| Frame::Consensus(Message::Commands(commands)));
+        let batch = batch.map(|commands| PeerPayload::Consensus(Message::Commands(commands)));
         match batch.map_or_else(|| borsh::from_slice(&bytes), Ok) {
-            Ok(Frame::Consensus(message)) => self.batches.receive(self.now(), from, message),
-            Ok(Frame::Batch(message)) => self.batches.handle(self.now(), from, message),
-            Ok(Frame::Endorsement(endorsement)) => {
+            Ok(PeerPayload::Consensus(message)) => self.batches.receive(self.now(), from, message),
+            Ok(PeerPayload::Batch(message)) => self.batches.handle(self.now(), from, message),
+            Ok(PeerPayload::Endorsement(endorsement)) => {
                 if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
-                    self.blame(from, ConductCounter::RefusedMalformed);
-                    return self.refuse(from, "long_name", "the subject name of an endorsement is too long");
+                    self.record_invalid_message(from, ConductCounter::RefusedMalformed);
+                    return self.count_rejection(
+                        from,
+                        "long_name",
+                        "the subject name of an endorsement is too long",
+                    );
                 }
-                if !self.backlog.endorse(from, endorsement) {
+                if !self.backlog.push_endorsement(from, endorsement) {
                     self.refused.add(from, ConductCounter::RefusedUntimely, 1);
-                    self.refuse(
+                    self.count_rejection(
                         from,
                         "endorsements",
                         "too many endorsements from this peer are queued for the application",
@@ -247,9 +258,9 @@ impl<D: Disk> Task<D> {
                 }
             }
             Err(error) => {
-                self.blame(from, ConductCounter::RefusedMalformed);
+                self.record_invalid_message(from, ConductCounter::RefusedMalformed);
                 let why = format!("a frame of {} bytes is malformed: {error}", bytes.len());
-                self.refuse(from, "malformed", &why);
+                self.count_rejection(from, "malformed", &why);
             }
         }
         self.deliver();
@@ -263,13 +274,15 @@ impl<D: Disk> Task<D> {
                 BatchOutput::Deliver(from, message) => {
                     self.input(Some(from), Input::Message { from, message });
                 }
-                BatchOutput::Ask(to, missing) => self.leave(Some(to), Frame::Batch(missing), Class::Urgent),
+                BatchOutput::Ask(to, missing) => {
+                    self.queue_frame(Some(to), PeerPayload::Batch(missing), SendPriority::Urgent)
+                }
                 BatchOutput::Answer(to, whole) => {
-                    self.leave(Some(to), Frame::Consensus(whole), Class::Urgent);
+                    self.queue_frame(Some(to), PeerPayload::Consensus(whole), SendPriority::Urgent);
                 }
                 BatchOutput::Refuse(from, rejected) => {
                     self.refused.add(from, rejected.counter(), 1);
-                    self.reject(from, rejected);
+                    self.handle_rejection(from, rejected);
                 }
             }
         }
@@ -280,24 +293,24 @@ impl<D: Disk> Task<D> {
         if let Err(rejected) = self.core.handle(now, input)
             && let Some(from) = from
         {
-            self.reject(from, rejected);
+            self.handle_rejection(from, rejected);
         }
     }
 
-    fn reject(&mut self, from: ReplicaIndex, rejected: Rejected) {
+    fn handle_rejection(&mut self, from: ReplicaIndex, rejected: InputRejection) {
         if rejected.is_unsound() {
-            self.unsound = Some(from);
+            self.peer_to_throttle = Some(from);
         }
-        self.refuse(from, rejected.as_str(), &rejected.to_string());
+        self.count_rejection(from, rejected.as_str(), &rejected.to_string());
     }
 
     /// Records that the peer sent an invalid message that never reached the core.
-    fn blame(&mut self, peer: ReplicaIndex, counter: ConductCounter) {
-        self.unsound = Some(peer);
+    fn record_invalid_message(&mut self, peer: ReplicaIndex, counter: ConductCounter) {
+        self.peer_to_throttle = Some(peer);
         self.refused.add(peer, counter, 1);
     }
 
-    fn refuse(&mut self, from: ReplicaIndex, kind: &'static str, why: &str) {
+    fn count_rejection(&mut self, from: ReplicaIndex, kind: &'static str, why: &str) {
         let count = self.status.rejected.entry((from, kind)).or_default();
         *count += 1;
         if *count == 1 {
@@ -310,9 +323,9 @@ impl<D: Disk> Task<D> {
     }
 
     /// Starts the cooldown of the peer that just sent an invalid message, if there is one (rule CONS-L2).
-    fn slow_down(&mut self, inbox: &mut Inbox) {
-        if let Some(peer) = self.unsound.take() {
-            inbox.rest(peer, UNSOUND_PAUSE);
+    fn throttle_invalid_sender(&mut self, inbox: &mut LinkInbox) {
+        if let Some(peer) = self.peer_to_throttle.take() {
+            inbox.pause_peer(peer, INVALID_MESSAGE_COOLDOWN);
         }
     }
 
@@ -339,40 +352,40 @@ impl<D: Disk> Task<D> {
             ConsensusRequest::Submit { share, command, answer } => {
                 let result = self.submit(share, command);
                 if let Some(answer) = answer {
-                    self.leaving.push(Leaving::Answer(answer, result));
+                    self.pending_outputs.push(PendingOutput::Answer(answer, result));
                 }
             }
             ConsensusRequest::SubmitAll(commands) => self.submit_own(commands),
             ConsensusRequest::Endorse { notes, then, submit, durable } => {
                 // Collect the core's earlier outputs first, to preserve their order.
-                self.collect()?;
+                self.collect_outputs()?;
                 for note in notes {
                     self.history.note(&note)?;
                     self.must_sync = true;
                 }
-                let frames = then.into_iter().map(|endorsement| Leaving::Frame {
+                let frames = then.into_iter().map(|endorsement| PendingOutput::Frame {
                     to: None,
-                    frame: Frame::Endorsement(endorsement),
-                    class: Class::Expedited,
+                    frame: PeerPayload::Endorsement(endorsement),
+                    class: SendPriority::Expedited,
                 });
-                self.leaving.extend(frames);
-                self.leaving.extend(durable.map(Leaving::Durable));
+                self.pending_outputs.extend(frames);
+                self.pending_outputs.extend(durable.map(PendingOutput::Durable));
                 self.submit_own(submit);
             }
             ConsensusRequest::Remind { to, endorsements } => {
-                let frames = endorsements.into_iter().map(|endorsement| Leaving::Frame {
+                let frames = endorsements.into_iter().map(|endorsement| PendingOutput::Frame {
                     to: Some(to),
-                    frame: Frame::Endorsement(endorsement),
-                    class: Class::Expedited,
+                    frame: PeerPayload::Endorsement(endorsement),
+                    class: SendPriority::Expedited,
                 });
-                self.leaving.extend(frames);
+                self.pending_outputs.extend(frames);
             }
             ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends } => {
                 // Ignore a stale snapshot: an event that resets the application to another state may still be
                 // queued.
                 if installed == self.core.installed() {
                     let state = snapshot.id();
-                    self.history.name_state(height, snapshot, notes);
+                    self.history.stage_snapshot(height, snapshot, notes);
                     let input = match ends {
                         Some(end) => Input::Ends { end, snapshot: state, installed },
                         None => Input::StateAt { height, snapshot: state, installed },
@@ -380,17 +393,19 @@ impl<D: Disk> Task<D> {
                     self.input(None, input);
                 }
             }
-            ConsensusRequest::Unsound(peer) => self.blame(peer, ConductCounter::RefusedSignatures),
+            ConsensusRequest::Unsound(peer) => {
+                self.record_invalid_message(peer, ConductCounter::RefusedSignatures)
+            }
             ConsensusRequest::Heed(caution) => self.input(None, Input::Caution(caution)),
-            ConsensusRequest::Hinder(hindrance) => {
-                for peer in std::mem::replace(&mut self.hindrance, hindrance).cut {
-                    self.reconnected(peer);
+            ConsensusRequest::Hinder(obstacle) => {
+                for peer in std::mem::replace(&mut self.faults, obstacle).cut {
+                    self.handle_reconnect(peer);
                 }
             }
             ConsensusRequest::KeepAbove(height) => self.history.keep_above(height),
             ConsensusRequest::ReadBase { for_height, answer } => {
                 // Ignore the error if the requester has dropped its receiver.
-                drop(answer.send(self.history.base_for(for_height)));
+                drop(answer.send(self.history.checkpoint_record_for(for_height)));
             }
             ConsensusRequest::Read { above, answer } => {
                 // Ignore the error if the requester has dropped its receiver.
@@ -400,10 +415,10 @@ impl<D: Disk> Task<D> {
         Ok(())
     }
 
-    fn submit(&mut self, share: Share, command: Command) -> Result<(), Rejected> {
+    fn submit(&mut self, share: CommandClass, command: Command) -> Result<(), InputRejection> {
         let now = self.now();
         let result = self.core.handle(now, Input::Queue(share, command));
-        self.is_unsealed = true;
+        self.has_new_commands = true;
         if result.is_err() {
             self.status.without_room += 1;
         }
@@ -411,21 +426,21 @@ impl<D: Disk> Task<D> {
     }
 
     fn submit_own(&mut self, commands: Vec<Command>) {
-        self.is_unsealed |= !commands.is_empty();
+        self.has_new_commands |= !commands.is_empty();
         if self.core.handle(self.now(), Input::QueueAll(commands.clone())).is_ok() {
             return;
         }
         for command in commands {
-            if let Err(error) = self.submit(Share::Own, command.clone()) {
+            if let Err(error) = self.submit(CommandClass::Own, command.clone()) {
                 tracing::warn!(target: LOG_TARGET, %error, "the mempool rejected one of this replica's own commands; it will be retried");
-                self.overflow.keep(command);
+                self.overflow.push(command);
             }
         }
     }
 
     /// Drains the core's outputs: appends records to the journal and queues everything else for release.
-    fn collect(&mut self) -> Result<(), JournalError> {
-        if std::mem::take(&mut self.is_unsealed) {
+    fn collect_outputs(&mut self) -> Result<(), JournalError> {
+        if std::mem::take(&mut self.has_new_commands) {
             self.input(None, Input::Seal);
         }
         while let Some(output) = self.core.poll_output() {
@@ -443,31 +458,34 @@ impl<D: Disk> Task<D> {
                 Output::Broadcast(message) => self.send(None, message),
                 Output::Commit(committed) => {
                     self.batches.committed(self.now(), &committed.block);
-                    self.leaving.push(Leaving::Event(Event::Committed(committed)));
+                    self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Committed(committed)));
                 }
                 Output::Stable { checkpoint, restated, reload } => {
-                    self.stable(checkpoint, &restated, reload)?;
+                    self.handle_stable_checkpoint(checkpoint, &restated, reload)?;
                 }
                 Output::Evidence(evidence) => {
-                    self.leaving.push(Leaving::Event(Event::Evidence(evidence)));
+                    self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Evidence(evidence)));
                 }
                 Output::Diverged { certified, own } => {
-                    self.leaving.push(Leaving::Event(Event::Diverged { certified, own }));
+                    self.pending_outputs
+                        .push(PendingOutput::Event(ConsensusEvent::Diverged { certified, own }));
                 }
                 Output::Install { checkpoint, snapshot, restated } => {
                     self.install(checkpoint, snapshot, &restated)?;
                 }
-                Output::ServeFromJournal { to, request } => self.answer(to, self.history.answer(&request)),
+                Output::ServeFromJournal { to, request } => {
+                    self.send_journal_response(to, self.history.answer(&request))
+                }
                 Output::ServeChunks { to, request } => {
                     let answer = self.history.chunks(&request);
-                    self.answer(to, answer);
+                    self.send_journal_response(to, answer);
                 }
             }
         }
         Ok(())
     }
 
-    fn answer(&mut self, to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) {
+    fn send_journal_response(&mut self, to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) {
         match answer {
             Ok(answer) => {
                 if let Some(message) = answer.into_message() {
@@ -480,10 +498,10 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    fn stable(
+    fn handle_stable_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
-        restated: &Restated,
+        restated: &SavedConsensusState,
         reload: bool,
     ) -> Result<(), JournalError> {
         let height = checkpoint.height();
@@ -494,13 +512,13 @@ impl<D: Disk> Task<D> {
                      may write one"
             );
         }
-        self.leaving.push(Leaving::Event(Event::Stable(checkpoint.clone())));
+        self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Stable(checkpoint.clone())));
         if !reload {
             return Ok(());
         }
         match self.history.reload(height) {
             Ok(Some(snapshot)) => {
-                self.begin_at(checkpoint, snapshot);
+                self.reset_application_to(checkpoint, snapshot);
                 self.input(None, Input::Reloaded(height));
             }
             Ok(None) => tracing::warn!(
@@ -518,8 +536,8 @@ impl<D: Disk> Task<D> {
     fn install(
         &mut self,
         checkpoint: StableCheckpoint,
-        snapshot: Snapshot,
-        restated: &Restated,
+        snapshot: StateSnapshot,
+        restated: &SavedConsensusState,
     ) -> Result<(), JournalError> {
         if !self.history.install(checkpoint.clone(), &snapshot, restated)? {
             let height = checkpoint.height().number();
@@ -527,19 +545,21 @@ impl<D: Disk> Task<D> {
                 target: LOG_TARGET, height, "no checkpoint record was written to the journal for the installed checkpoint"
             );
         }
-        self.begin_at(checkpoint, snapshot);
+        self.reset_application_to(checkpoint, snapshot);
         Ok(())
     }
 
     /// Resets the application to a checkpoint, then redelivers the blocks above it that this replica has
     /// already committed.
-    fn begin_at(&mut self, checkpoint: StableCheckpoint, snapshot: Snapshot) {
+    fn reset_application_to(&mut self, checkpoint: StableCheckpoint, snapshot: StateSnapshot) {
         let above = self.history.committed_above(checkpoint.height());
-        self.leaving.push(Leaving::Event(Event::Installed { checkpoint, snapshot }));
+        self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Installed { checkpoint, snapshot }));
         match above {
             Ok(above) => {
-                let again = above.into_iter().map(|committed| Leaving::Event(Event::Committed(committed)));
-                self.leaving.extend(again);
+                let again = above
+                    .into_iter()
+                    .map(|committed| PendingOutput::Event(ConsensusEvent::Committed(committed)));
+                self.pending_outputs.extend(again);
             }
             Err(error) => tracing::error!(
                 target: LOG_TARGET, %error, "committed blocks cannot be read from the journal"
@@ -547,30 +567,30 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    fn append(&mut self, record: &Record) -> Result<(), JournalError> {
+    fn append(&mut self, record: &ConsensusRecord) -> Result<(), JournalError> {
         self.history.append(record)
     }
 
     fn send(&mut self, to: Option<ReplicaIndex>, message: Message) {
-        if self.hindrance.withholds(&message) {
+        if self.faults.withholds(&message) {
             return;
         }
         let class = match &message {
-            Message::Pbft(message) if message.is_bulk() => Class::Bulk,
+            Message::Pbft(message) if message.is_bulk() => SendPriority::Bulk,
             Message::Proposal(_)
             | Message::Vote(_)
             | Message::Timeout(_)
             | Message::Certificates(_)
             | Message::BlockRequest(_)
             | Message::ChunkRequest(_)
-            | Message::Pbft(_) => Class::Urgent,
+            | Message::Pbft(_) => SendPriority::Urgent,
             Message::Commands(_)
             | Message::BlockResponse(_)
             | Message::CheckpointVote(_)
             | Message::Checkpoint(_)
             | Message::Gone(_)
             | Message::Chunks(_)
-            | Message::Committed(_) => Class::Bulk,
+            | Message::Committed(_) => SendPriority::Bulk,
         };
         let now = self.now();
         self.batches.sent(now, &message);
@@ -578,28 +598,28 @@ impl<D: Disk> Task<D> {
         let outlines: Vec<_> =
             receivers.map(|peer| (*peer, self.batches.outline(now, *peer, &message))).collect();
         if outlines.iter().all(|(_, outline)| outline.is_none()) {
-            return self.leave(to, Frame::Consensus(message), class);
+            return self.queue_frame(to, PeerPayload::Consensus(message), class);
         }
         for (peer, outline) in outlines {
-            self.leave(
+            self.queue_frame(
                 Some(peer),
-                outline.map_or_else(|| Frame::Consensus(message.clone()), Frame::Batch),
+                outline.map_or_else(|| PeerPayload::Consensus(message.clone()), PeerPayload::Batch),
                 class,
             );
         }
     }
 
-    fn leave(&mut self, to: Option<ReplicaIndex>, frame: Frame, class: Class) {
-        self.leaving.push(Leaving::Frame { to, frame, class });
+    fn queue_frame(&mut self, to: Option<ReplicaIndex>, frame: PeerPayload, class: SendPriority) {
+        self.pending_outputs.push(PendingOutput::Frame { to, frame, class });
     }
 
     /// Executes the core's outputs: syncs the journal if required, then releases all pending outputs in
     /// order.
-    fn carry_out(&mut self) -> Result<(), JournalError> {
-        self.collect()?;
-        if self.must_sync && !self.leaving.is_empty() {
+    fn flush_outputs(&mut self) -> Result<(), JournalError> {
+        self.collect_outputs()?;
+        if self.must_sync && !self.pending_outputs.is_empty() {
             let began = Instant::now();
-            std::thread::sleep(self.hindrance.sync_delay);
+            std::thread::sleep(self.faults.sync_delay);
             self.history.sync()?;
             self.must_sync = false;
             self.status.syncs += 1;
@@ -613,34 +633,34 @@ impl<D: Disk> Task<D> {
 
     /// Releases all pending outputs in order: frames to the links, responses and events to the application.
     fn release(&mut self) {
-        for leaving in std::mem::take(&mut self.leaving) {
+        for leaving in std::mem::take(&mut self.pending_outputs) {
             match leaving {
-                Leaving::Frame { to, frame, class } => self.transmit(to, &frame, class),
+                PendingOutput::Frame { to, frame, class } => self.transmit(to, &frame, class),
                 // Ignore the error if the requester has dropped its receiver.
-                Leaving::Answer(answer, result) => drop(answer.send(result)),
-                Leaving::Durable(durable) => drop(durable.send(())),
-                Leaving::Event(event) => self.backlog.push(event),
+                PendingOutput::Answer(answer, result) => drop(answer.send(result)),
+                PendingOutput::Durable(durable) => drop(durable.send(())),
+                PendingOutput::Event(event) => self.backlog.push(event),
             }
         }
-        while let Some(frame) = self.held.pop_due(Instant::now()) {
-            self.hand_to_links(frame);
+        while let Some(frame) = self.delayed_frames.pop_due(Instant::now()) {
+            self.send_to_links(frame);
         }
-        self.hand_over();
+        self.forward_events();
     }
 
-    fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &Frame, class: Class) {
+    fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &PeerPayload, class: SendPriority) {
         let mut bytes = Vec::with_capacity(borsh::object_length(frame).unwrap_or(0));
         frame.serialize(&mut bytes).expect("writing to memory does not fail");
         let frame = (to, Bytes::from(bytes), class);
-        if self.hindrance.link_delay.is_zero() && self.held.due().is_none() {
-            self.hand_to_links(frame);
+        if self.faults.link_delay.is_zero() && self.delayed_frames.due().is_none() {
+            self.send_to_links(frame);
         } else {
-            self.held.push(Instant::now() + self.hindrance.link_delay, frame);
+            self.delayed_frames.push(Instant::now() + self.faults.link_delay, frame);
         }
     }
 
-    fn hand_to_links(&self, (to, bytes, class): Addressed) {
-        let cut = &self.hindrance.cut;
+    fn send_to_links(&self, (to, bytes, class): OutgoingFrame) {
+        let cut = &self.faults.cut;
         let sent = match to {
             Some(peer) if cut.contains(&peer) => Ok(()),
             Some(peer) => self.links.send(peer, bytes, class),
@@ -649,7 +669,7 @@ impl<D: Disk> Task<D> {
                 return self
                     .peers
                     .iter()
-                    .for_each(|peer| self.hand_to_links((Some(*peer), bytes.clone(), class)));
+                    .for_each(|peer| self.send_to_links((Some(*peer), bytes.clone(), class)));
             }
         };
         if let Err(error) = sent {
@@ -659,7 +679,7 @@ impl<D: Disk> Task<D> {
 
     /// Moves events from the backlog to the application's channel until it is full. This never blocks, so
     /// consensus continues while the application is slow.
-    fn hand_over(&mut self) {
+    fn forward_events(&mut self) {
         while !self.backlog.is_empty()
             && let Ok(place) = self.events.try_reserve()
             && let Some(event) = self.backlog.pop()
@@ -668,7 +688,7 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    fn tell_failed_removals(&mut self) {
+    fn log_failed_removals(&mut self) {
         if let Some((times, error)) = self.history.failed_removals()
             && *times > self.status.failed_removals
         {
@@ -681,7 +701,7 @@ impl<D: Disk> Task<D> {
 
     /// Handles reports from `tellers` that another process is using this replica's key. Stops signing once f +
     /// 1 peers report it (rule CONS-R3).
-    fn hear_of_own_key(&mut self, tellers: Vec<ReplicaIndex>) {
+    fn handle_key_in_use_reports(&mut self, tellers: Vec<ReplicaIndex>) {
         if tellers.len() < self.one_honest || tellers.len() <= self.status.key_in_use.len() {
             return;
         }
@@ -697,35 +717,35 @@ impl<D: Disk> Task<D> {
 
     /// Notifies the core and the application that a peer has reconnected, so that they resend what it may
     /// have missed.
-    fn reconnected(&mut self, peer: ReplicaIndex) {
+    fn handle_reconnect(&mut self, peer: ReplicaIndex) {
         self.input(None, Input::PeerConnected(peer));
-        self.leaving.push(Leaving::Event(Event::PeerConnected(peer)));
+        self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::PeerConnected(peer)));
     }
 
-    fn keep_house(&mut self, status: &watch::Sender<ConsensusStatus>) {
+    fn run_housekeeping(&mut self, status: &watch::Sender<ConsensusStatus>) {
         let peers = self.links.status().peers;
         self.connects.resize(peers.len(), 0);
         for (peer, seen) in peers.iter().zip(std::mem::take(&mut self.connects)) {
             self.connects.push(peer.connects);
             if peer.connects > seen && peer.sending_since.is_some() {
-                self.reconnected(peer.peer);
+                self.handle_reconnect(peer.peer);
             }
         }
         let tellers = peers.iter().filter(|peer| peer.says_key_in_use).map(|peer| peer.peer);
-        self.hear_of_own_key(tellers.collect());
+        self.handle_key_in_use_reports(tellers.collect());
         let now = self.now();
-        self.overflow.try_again(|command| self.core.handle(now, Input::Submit(command)).is_ok());
+        self.overflow.retry(|command| self.core.handle(now, Input::Submit(command)).is_ok());
         self.status.view = self.core.view();
         self.status.height = self.core.committed_height();
         self.status.pending = self.core.pending_commands();
         self.status.fetching = self.core.fetching();
-        self.status.forgotten = self.core.forgotten();
+        self.status.forgotten = self.core.lost_journal_view();
         self.status.transfer = self.core.transfer();
         self.status.checkpoint = self.core.stable_checkpoint().map(|stable| *stable.checkpoint());
         self.status.backlog = self.backlog.len();
         self.status.observed = self.core.observed().iter().chain(self.refused.iter()).collect();
         self.status.not_voting = self.core.not_voting(now);
-        self.tell_failed_removals();
+        self.log_failed_removals();
         if *status.borrow() != self.status {
             status.send_replace(self.status.clone());
         }

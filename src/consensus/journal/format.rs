@@ -23,7 +23,7 @@ pub(super) const SEGMENT_HEADER_BYTES: usize = 16 + 4 + 32 + 32 + 8 + 8 + 16 + S
 pub(super) const RECORD_HEAD_BYTES: usize = 4 + 4 + 1 + 8 + 8 + 16 + 8;
 
 /// The size of a record checksum.
-pub(super) const SEAL_BYTES: usize = 16;
+pub(super) const RECORD_CHECKSUM_BYTES: usize = 16;
 
 /// The first bytes of every record. Recovery scans for them to find later records.
 pub(super) const RECORD_MAGIC: [u8; 3] = *b"QrJ";
@@ -50,7 +50,7 @@ impl EntryLocation {
 
 /// An entry read back from the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
+pub struct JournalEntry<'a> {
     /// The entry's location in the journal.
     pub location: EntryLocation,
     /// The entry type that the caller passed when appending.
@@ -61,7 +61,7 @@ pub struct Entry<'a> {
 
 /// A record's checksum: 16 bytes of SHA-256 over the salt, header and payload. The next record's header
 /// repeats it.
-pub(super) type Seal = [u8; SEAL_BYTES];
+pub(super) type RecordChecksum = [u8; RECORD_CHECKSUM_BYTES];
 
 /// The cluster and replica that a journal belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -74,18 +74,18 @@ pub struct Identity {
 
 /// The header at the start of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct SegmentHeader {
+pub(super) struct JournalSegmentHeader {
     pub(super) identity: Identity,
     /// The segment number, starting at 1.
     pub(super) segment: u64,
     /// The sequence number of the first record.
     pub(super) first_sequence: u64,
     /// The checksum of the previous segment's last record, or zeros in the first segment.
-    pub(super) previous: Seal,
+    pub(super) previous: RecordChecksum,
     pub(super) salt: Salt,
 }
 
-impl SegmentHeader {
+impl JournalSegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
         encode_header(SEGMENT_MAGIC, VERSION, self)
     }
@@ -103,7 +103,7 @@ impl SegmentHeader {
 /// How a record's checksum covers its payload (JOURNAL-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[borsh(use_discriminant = true)]
-pub(super) enum Sealing {
+pub(super) enum ChecksumMode {
     /// SHA-256 covers the payload directly. Every release can read this.
     Bytes = 1,
     /// SHA-256 covers the payload's XXH3-128, which detects corruption at a tenth of the cost. The salted
@@ -113,8 +113,8 @@ pub(super) enum Sealing {
 
 /// The fixed-size header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct RecordHead {
-    pub(super) sealing: Sealing,
+pub(super) struct JournalRecordHeader {
+    pub(super) sealing: ChecksumMode,
     pub(super) payload_bytes: u32,
     pub(super) kind: u8,
     /// The sequence number, which starts at 1 and continues across segments.
@@ -123,13 +123,13 @@ pub(super) struct RecordHead {
     /// was none.
     pub(super) durable: u64,
     /// The checksum of the previous record, or zeros in the very first record.
-    pub(super) previous: Seal,
+    pub(super) previous: RecordChecksum,
 }
 
-impl RecordHead {
+impl JournalRecordHeader {
     /// Returns the size of the whole record.
     pub(super) const fn record_bytes(&self) -> usize {
-        RECORD_HEAD_BYTES + self.payload_bytes as usize + SEAL_BYTES
+        RECORD_HEAD_BYTES + self.payload_bytes as usize + RECORD_CHECKSUM_BYTES
     }
 
     /// Decodes the header at the start of `bytes`. Returns `None` if there is no header or its checksum does
@@ -137,7 +137,7 @@ impl RecordHead {
     pub(super) fn decode(bytes: &[u8], salt: &Salt) -> Option<Self> {
         let (head, _) = bytes.split_at_checked(RECORD_HEAD_BYTES)?;
         let (covered, check) = head.split_at(RECORD_HEAD_BYTES - 8);
-        if covered[..RECORD_MAGIC.len()] != RECORD_MAGIC || head_check(salt, covered) != *check {
+        if covered[..RECORD_MAGIC.len()] != RECORD_MAGIC || header_checksum(salt, covered) != *check {
             return None;
         }
         let head: Self = borsh::from_slice(&covered[RECORD_MAGIC.len()..]).ok()?;
@@ -145,43 +145,43 @@ impl RecordHead {
     }
 
     /// Writes the header into the space reserved before the payload, and returns the checksum to append.
-    pub(super) fn encode_before(&self, bytes: &mut [u8], salt: &Salt) -> Seal {
+    pub(super) fn encode_before(&self, bytes: &mut [u8], salt: &Salt) -> RecordChecksum {
         let (covered, check) = bytes[..RECORD_HEAD_BYTES].split_at_mut(RECORD_HEAD_BYTES - 8);
         borsh::to_writer(&mut *covered, &(RECORD_MAGIC, self)).expect("a record header has a fixed size");
-        check.copy_from_slice(&head_check(salt, covered));
-        seal(salt, self.sealing, bytes)
+        check.copy_from_slice(&header_checksum(salt, covered));
+        record_checksum(salt, self.sealing, bytes)
     }
 }
 
 /// A record whose header and payload checksums have been verified.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Record<'a> {
-    pub(super) head: RecordHead,
+pub(super) struct JournalRecord<'a> {
+    pub(super) head: JournalRecordHeader,
     pub(super) payload: &'a [u8],
-    pub(super) seal: Seal,
+    pub(super) seal: RecordChecksum,
 }
 
-impl<'a> Record<'a> {
+impl<'a> JournalRecord<'a> {
     /// Decodes the record at the start of `bytes`, ignoring any trailing bytes. Returns `None` if the record
     /// is incomplete or a checksum does not match.
     pub(super) fn decode(bytes: &'a [u8], salt: &Salt) -> Option<Self> {
-        let head = RecordHead::decode(bytes, salt)?;
+        let head = JournalRecordHeader::decode(bytes, salt)?;
         let (record, _) = bytes.split_at_checked(head.record_bytes())?;
-        let (covered, stored) = record.split_at(head.record_bytes() - SEAL_BYTES);
-        let seal = seal(salt, head.sealing, covered);
+        let (covered, stored) = record.split_at(head.record_bytes() - RECORD_CHECKSUM_BYTES);
+        let seal = record_checksum(salt, head.sealing, covered);
         (seal == *stored).then(|| Self { head, payload: &covered[RECORD_HEAD_BYTES..], seal })
     }
 }
 
-fn head_check(salt: &Salt, covered: &[u8]) -> [u8; 8] {
+fn header_checksum(salt: &Salt, covered: &[u8]) -> [u8; 8] {
     let digest = salt.digest(b'h', covered);
     std::array::from_fn(|index| digest.as_bytes()[index])
 }
 
-fn seal(salt: &Salt, sealing: Sealing, covered: &[u8]) -> Seal {
+fn record_checksum(salt: &Salt, sealing: ChecksumMode, covered: &[u8]) -> RecordChecksum {
     let digest = match sealing {
-        Sealing::Bytes => salt.digest(b's', covered),
-        Sealing::Checksum => {
+        ChecksumMode::Bytes => salt.digest(b's', covered),
+        ChecksumMode::Checksum => {
             let (head, payload) = covered.split_at(RECORD_HEAD_BYTES);
             salt.digest(b's', &[head, &XxHash3_128::oneshot(payload).to_le_bytes()].concat())
         }

@@ -7,19 +7,20 @@ use std::collections::BTreeMap;
 
 use super::{
     format::{
-        Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, RECORD_HEAD_BYTES, Record, RecordHead, SEAL_BYTES,
-        SEGMENT_BYTES, SEGMENT_HEADER_BYTES, Seal, Sealing, SegmentHeader,
+        ChecksumMode, EntryLocation, Identity, JournalEntry, JournalRecord, JournalRecordHeader,
+        JournalSegmentHeader, MAX_ENTRY_BYTES, RECORD_CHECKSUM_BYTES, RECORD_HEAD_BYTES, RecordChecksum,
+        SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
     },
-    recovery::{OpenError, Recovery, file_name, read_all},
+    recovery::{JournalOpenError, JournalRecovery, file_name, read_all},
 };
 use quorate_disk::{ALIGNMENT, Disk, DiskError, Salt};
 
 /// The name of the empty marker file that shows that the journal has held durable records (JOURNAL-10).
-pub const BEGUN_FILE: &str = "begun";
+pub const JOURNAL_MARKER_FILE: &str = "begun";
 
 /// The minimum payload size for the fast hash. For smaller payloads the saving is negligible compared with
 /// the flush.
-const LEAST_CHECKSUMMED_BYTES: u32 = 16 * 1024;
+const MIN_FAST_HASH_BYTES: u32 = 16 * 1024;
 
 /// The settings for opening a journal.
 #[derive(Clone, Copy, Debug)]
@@ -78,16 +79,16 @@ pub struct Journal<D> {
     sequence: u64,
     /// The sequence number of the last durable record.
     durable: u64,
-    seal: Seal,
-    /// Whether [`BEGUN_FILE`] exists (JOURNAL-10).
-    has_begun: bool,
+    last_checksum: RecordChecksum,
+    /// Whether [`JOURNAL_MARKER_FILE`] exists (JOURNAL-10).
+    has_marker_file: bool,
     /// Whether the oldest segment's file has been deleted, although the deletion may not be durable yet.
-    oldest_is_gone: bool,
+    oldest_is_deleted: bool,
     failed: Option<DiskError>,
     /// The reusable buffer in which records are assembled.
     buffer: Vec<u8>,
     /// The minimum payload size for which the fast hash is used.
-    checksum_from: u32,
+    fast_hash_threshold: u32,
 }
 
 impl<D: Disk> Journal<D> {
@@ -95,14 +96,14 @@ impl<D: Disk> Journal<D> {
     /// every entry in append order. The visited entries are only valid and durable if the result is `Ok`.
     ///
     /// # Errors
-    /// Returns an [`OpenError`] that describes the problem, its location and the fix. The replica must not
+    /// Returns an [`JournalOpenError`] that describes the problem, its location and the fix. The replica must not
     /// sign anything in that case.
     pub fn open(
         disk: D,
         config: JournalConfig,
-        mut visit: impl FnMut(Entry<'_>),
-    ) -> Result<(Self, Recovery), OpenError> {
-        let mut recovery = Recovery::default();
+        mut visit: impl FnMut(JournalEntry<'_>),
+    ) -> Result<(Self, JournalRecovery), JournalOpenError> {
+        let mut recovery = JournalRecovery::default();
         let end = read_all(&disk, config.identity, &mut |entry| {
             recovery.entries += 1;
             visit(entry);
@@ -111,9 +112,9 @@ impl<D: Disk> Journal<D> {
             end.salts.last_key_value().map_or((0, config.salt), |(segment, salt)| (*segment, *salt));
         recovery.first_segment = end.salts.first_key_value().map_or(1, |(first, _)| *first);
         recovery.segments = end.salts.len() as u64;
-        let has_begun = disk.list()?.iter().any(|name| name == BEGUN_FILE);
-        if recovery.entries == 0 && (has_begun || recovery.first_segment > 1) {
-            return Err(OpenError::Lost);
+        let has_marker_file = disk.list()?.iter().any(|name| name == JOURNAL_MARKER_FILE);
+        if recovery.entries == 0 && (has_marker_file || recovery.first_segment > 1) {
+            return Err(JournalOpenError::Lost);
         }
         let mut journal = Self {
             disk,
@@ -125,14 +126,14 @@ impl<D: Disk> Journal<D> {
             offset: end.offset,
             sequence: end.sequence,
             durable: end.sequence,
-            seal: end.seal,
-            has_begun,
-            oldest_is_gone: false,
+            last_checksum: end.last_checksum,
+            has_marker_file,
+            oldest_is_deleted: false,
             failed: None,
             buffer: Vec::new(),
-            checksum_from: u32::MAX,
+            fast_hash_threshold: u32::MAX,
         };
-        match (end.unborn, &end.torn) {
+        match (end.headerless_segment, &end.torn) {
             (Some(unborn), _) => {
                 journal.disk.remove(&file_name(unborn))?;
                 journal.disk.sync_folder()?;
@@ -142,14 +143,14 @@ impl<D: Disk> Journal<D> {
         }
         recovery.torn = end.torn;
         if segment == 0 {
-            journal.begin_segment()?;
+            journal.create_segment()?;
         } else {
             // JOURNAL-7.
             journal.disk.sync(&journal.file)?;
             journal.disk.sync_folder()?;
         }
         if recovery.entries > 0 {
-            journal.mark_begun()?;
+            journal.create_marker_file()?;
         }
         Ok((journal, recovery))
     }
@@ -157,7 +158,7 @@ impl<D: Disk> Journal<D> {
     /// Enables the fast hash for large entries from now on. Releases that only support format 1 cannot read
     /// such entries.
     pub const fn use_checksums(&mut self) {
-        self.checksum_from = LEAST_CHECKSUMMED_BYTES;
+        self.fast_hash_threshold = MIN_FAST_HASH_BYTES;
     }
 
     /// Appends an entry. It is durable after the next [`sync`](Self::sync).
@@ -176,7 +177,7 @@ impl<D: Disk> Journal<D> {
         kind: u8,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<EntryLocation, JournalError> {
-        self.check()?;
+        self.ensure_not_failed()?;
         let mut buffer = std::mem::take(&mut self.buffer);
         // Growing the buffer or starting a new segment breaks the alignment, which costs this record an extra
         // copy.
@@ -190,27 +191,31 @@ impl<D: Disk> Journal<D> {
             Ok(bytes) if payload.len() <= MAX_ENTRY_BYTES => bytes,
             Ok(_) | Err(_) => return Err(too_large),
         };
-        let record_bytes = (RECORD_HEAD_BYTES + payload.len() + SEAL_BYTES) as u64;
+        let record_bytes = (RECORD_HEAD_BYTES + payload.len() + RECORD_CHECKSUM_BYTES) as u64;
         let full = self.offset + record_bytes > self.config.segment_bytes.min(SEGMENT_BYTES);
         if full && self.offset > SEGMENT_HEADER_BYTES as u64 {
             self.sync()?;
-            self.begin_segment().map_err(|error| self.fail(error))?;
+            self.create_segment().map_err(|error| self.fail(error))?;
         }
         let location = EntryLocation { segment: self.segment, offset: self.offset, payload_bytes };
-        let head = RecordHead {
-            sealing: if payload_bytes >= self.checksum_from { Sealing::Checksum } else { Sealing::Bytes },
+        let head = JournalRecordHeader {
+            sealing: if payload_bytes >= self.fast_hash_threshold {
+                ChecksumMode::Checksum
+            } else {
+                ChecksumMode::Bytes
+            },
             payload_bytes,
             kind,
             sequence: self.sequence + 1,
             durable: self.durable,
-            previous: self.seal,
+            previous: self.last_checksum,
         };
         let seal = head.encode_before(&mut buffer[start..], &self.salt);
         buffer.extend_from_slice(&seal);
         self.disk.append(&self.file, &buffer[start..]).map_err(|error| self.fail(error))?;
         self.offset += record_bytes;
         self.sequence = head.sequence;
-        self.seal = seal;
+        self.last_checksum = seal;
         self.buffer = buffer;
         Ok(location)
     }
@@ -221,9 +226,9 @@ impl<D: Disk> Journal<D> {
     /// Returns [`JournalError::Failed`] if this or an earlier write failed. Entries appended since the last
     /// successful sync may be lost.
     pub fn sync(&mut self) -> Result<(), JournalError> {
-        self.check()?;
+        self.ensure_not_failed()?;
         if self.durable < self.sequence {
-            let synced = self.disk.sync(&self.file).and_then(|()| self.mark_begun());
+            let synced = self.disk.sync(&self.file).and_then(|()| self.create_marker_file());
             synced.map_err(|error| self.fail(error))?;
             self.durable = self.sequence;
         }
@@ -244,7 +249,7 @@ impl<D: Disk> Journal<D> {
     pub fn rotate(&mut self) -> Result<u64, JournalError> {
         self.sync()?;
         if self.offset > SEGMENT_HEADER_BYTES as u64 {
-            self.begin_segment().map_err(|error| self.fail(error))?;
+            self.create_segment().map_err(|error| self.fail(error))?;
         }
         Ok(self.segment)
     }
@@ -263,12 +268,12 @@ impl<D: Disk> Journal<D> {
             && *oldest < segment.min(last)
         {
             let oldest = *oldest;
-            if !self.oldest_is_gone {
+            if !self.oldest_is_deleted {
                 self.disk.remove(&file_name(oldest)).map_err(JournalError::NotRemoved)?;
-                self.oldest_is_gone = true;
+                self.oldest_is_deleted = true;
             }
             self.disk.sync_folder().map_err(JournalError::NotRemoved)?;
-            self.oldest_is_gone = false;
+            self.oldest_is_deleted = false;
             self.salts.remove(&oldest);
         }
         Ok(())
@@ -292,20 +297,20 @@ impl<D: Disk> Journal<D> {
     /// Returns [`JournalError`] if the entry is unreadable or corrupt. Only [`JournalError::Failed`] affects
     /// the whole journal.
     pub fn read(&self, location: EntryLocation) -> Result<(u8, Vec<u8>), JournalError> {
-        self.check()?;
+        self.ensure_not_failed()?;
         let file = file_name(location.segment);
         let damaged = Self::damaged(location);
         let Some(salt) = self.salts.get(&location.segment) else {
             return Err(damaged);
         };
-        let record_bytes = RECORD_HEAD_BYTES + location.payload_bytes as usize + SEAL_BYTES;
+        let record_bytes = RECORD_HEAD_BYTES + location.payload_bytes as usize + RECORD_CHECKSUM_BYTES;
         let mut bytes =
             self.disk.read(&file, location.offset, record_bytes).map_err(JournalError::Unreadable)?;
-        let kind = match Record::decode(&bytes, salt) {
+        let kind = match JournalRecord::decode(&bytes, salt) {
             Some(record) if record.head.payload_bytes == location.payload_bytes => record.head.kind,
             Some(_) | None => return Err(damaged),
         };
-        bytes.truncate(record_bytes - SEAL_BYTES);
+        bytes.truncate(record_bytes - RECORD_CHECKSUM_BYTES);
         bytes.drain(..RECORD_HEAD_BYTES);
         Ok((kind, bytes))
     }
@@ -316,24 +321,24 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Creates the marker file that shows that the journal has held durable records (JOURNAL-10).
-    fn mark_begun(&mut self) -> Result<(), DiskError> {
-        if !self.has_begun {
-            self.disk.create(BEGUN_FILE)?;
+    fn create_marker_file(&mut self) -> Result<(), DiskError> {
+        if !self.has_marker_file {
+            self.disk.create(JOURNAL_MARKER_FILE)?;
             self.disk.sync_folder()?;
-            self.has_begun = true;
+            self.has_marker_file = true;
         }
         Ok(())
     }
 
     /// Creates the next segment (JOURNAL-2). The previous segment must already be durable.
-    fn begin_segment(&mut self) -> Result<(), DiskError> {
+    fn create_segment(&mut self) -> Result<(), DiskError> {
         let segment = self.segment + 1;
         let file = file_name(segment);
-        let header = SegmentHeader {
+        let header = JournalSegmentHeader {
             identity: self.config.identity,
             segment,
             first_sequence: self.sequence + 1,
-            previous: self.seal,
+            previous: self.last_checksum,
             salt: self.config.salt,
         };
         self.disk.create(&file)?;
@@ -347,7 +352,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Returns an error if an earlier write failed (JOURNAL-8).
-    fn check(&self) -> Result<(), JournalError> {
+    fn ensure_not_failed(&self) -> Result<(), JournalError> {
         self.failed.as_ref().map_or(Ok(()), |error| Err(JournalError::Failed(error.clone())))
     }
 

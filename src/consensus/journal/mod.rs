@@ -39,7 +39,7 @@
 //!   must check that nothing it needs is missing. The last segment that contains records is never removed. A
 //!   failed removal loses nothing: it is reported, the next call retries it, and no newer segment is removed
 //!   until the removal is durable.
-//! - **JOURNAL-10** *Marker file.* The file [`BEGUN_FILE`] is made durable after the first sync of records,
+//! - **JOURNAL-10** *Marker file.* The file [`JOURNAL_MARKER_FILE`] is made durable after the first sync of records,
 //!   before that sync returns. So a directory without records is a new journal only if it has neither this
 //!   file nor a segment after the first. Otherwise all records have been lost, and opening fails.
 //!
@@ -53,6 +53,6 @@ mod recovery;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use format::{Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, SEGMENT_BYTES};
-pub use log::{BEGUN_FILE, Journal, JournalConfig, JournalError};
-pub use recovery::{Damage, OpenError, Recovery, TornTail};
+pub use format::{EntryLocation, Identity, JournalEntry, MAX_ENTRY_BYTES, SEGMENT_BYTES};
+pub use log::{JOURNAL_MARKER_FILE, Journal, JournalConfig, JournalError};
+pub use recovery::{JournalDamage, JournalOpenError, JournalRecovery, TornTail};

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use super::format::{
-    Entry, EntryLocation, Identity, RECORD_MAGIC, Record, RecordHead, SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
-    Seal, SegmentHeader,
+    EntryLocation, Identity, JournalEntry, JournalRecord, JournalRecordHeader, JournalSegmentHeader,
+    RECORD_MAGIC, RecordChecksum, SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
 };
 use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 
 /// A summary of what was found when a journal was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovery {
+pub struct JournalRecovery {
     /// The number of entries that were read.
     pub entries: u64,
     /// The number of segments, or 0 for a new journal.
@@ -39,7 +39,7 @@ pub struct TornTail {
 
 /// The reason why a journal cannot be opened. In every case the replica must not sign anything.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OpenError {
+pub enum JournalOpenError {
     /// A disk operation failed. Retry once the disk works again.
     #[error("the journal cannot be read: {0}")]
     Disk(#[from] DiskError),
@@ -77,7 +77,7 @@ pub enum OpenError {
         /// The byte offset at which the damage starts.
         offset: u64,
         /// The kind of damage.
-        damage: Damage,
+        damage: JournalDamage,
     },
     /// The directory has held records but now has none, so this replica's key must not sign again.
     #[error(
@@ -90,7 +90,7 @@ pub enum OpenError {
 
 /// A kind of damage to a journal segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Damage {
+pub enum JournalDamage {
     /// A segment file is missing.
     #[error("segment {segment} is missing")]
     MissingSegment {
@@ -116,17 +116,17 @@ pub enum Damage {
 
 /// The state of a journal after its last valid record.
 #[derive(Clone, Debug, Default)]
-pub(super) struct End {
+pub(super) struct JournalEnd {
     /// The salt of each segment, by segment number.
     pub(super) salts: BTreeMap<u64, Salt>,
     /// The last record's sequence number.
     pub(super) sequence: u64,
     /// The last record's checksum.
-    pub(super) seal: Seal,
+    pub(super) last_checksum: RecordChecksum,
     /// The offset in the last segment at which the valid records end.
     pub(super) offset: u64,
     /// The number of a final segment that has no valid header yet and must be removed.
-    pub(super) unborn: Option<u64>,
+    pub(super) headerless_segment: Option<u64>,
     /// The data after the last valid record, which must be truncated.
     pub(super) torn: Option<TornTail>,
 }
@@ -140,9 +140,9 @@ pub(super) fn file_name(segment: u64) -> String {
 pub(super) fn read_all<D: Disk>(
     disk: &D,
     identity: Identity,
-    visit: &mut impl FnMut(Entry<'_>),
-) -> Result<End, OpenError> {
-    let mut end = End::default();
+    visit: &mut impl FnMut(JournalEntry<'_>),
+) -> Result<JournalEnd, JournalOpenError> {
+    let mut end = JournalEnd::default();
     let segments = segments(disk)?;
     let (Some(first), Some(last)) = (segments.first().copied(), segments.last().copied()) else {
         return Ok(end);
@@ -151,29 +151,29 @@ pub(super) fn read_all<D: Disk>(
         // A file name may contain `u64::MAX`, so avoid overflow.
         let (expected, file) = (first.saturating_add(place), file_name(segment));
         if segment != expected {
-            let damage = Damage::MissingSegment { segment: expected };
-            return Err(OpenError::Damaged { file: file_name(expected), offset: 0, damage });
+            let damage = JournalDamage::MissingSegment { segment: expected };
+            return Err(JournalOpenError::Damaged { file: file_name(expected), offset: 0, damage });
         }
         let bytes = read_whole(disk, &file)?;
         let is_last = segment == last;
-        let header = match SegmentHeader::decode(&bytes) {
+        let header = match JournalSegmentHeader::decode(&bytes) {
             Ok(header) => header,
             // This segment was never used. JOURNAL-2: no record is appended before the header is durable.
             // JOURNAL-9: older segments are only removed once a later one has records.
             Err(HeaderError::Malformed)
                 if is_last && bytes.len() <= SEGMENT_HEADER_BYTES && (segment > first || segment == 1) =>
             {
-                end.unborn = Some(segment);
+                end.headerless_segment = Some(segment);
                 end.torn = Some(TornTail { file, offset: 0, bytes: bytes.len() as u64 });
                 break;
             }
             Err(HeaderError::Malformed) => {
-                return Err(OpenError::Damaged { file, offset: 0, damage: Damage::Header });
+                return Err(JournalOpenError::Damaged { file, offset: 0, damage: JournalDamage::Header });
             }
-            Err(HeaderError::Version(version)) => return Err(OpenError::Version { file, version }),
+            Err(HeaderError::Version(version)) => return Err(JournalOpenError::Version { file, version }),
         };
         if header.identity != identity {
-            return Err(OpenError::Foreign {
+            return Err(JournalOpenError::Foreign {
                 file,
                 found: Box::new(header.identity),
                 expected: Box::new(identity),
@@ -181,50 +181,58 @@ pub(super) fn read_all<D: Disk>(
         }
         if segment == first && segment > 1 {
             // JOURNAL-9: earlier records were removed with their segments.
-            (end.sequence, end.seal) = (header.first_sequence.saturating_sub(1), header.previous);
+            (end.sequence, end.last_checksum) = (header.first_sequence.saturating_sub(1), header.previous);
         }
-        if (header.segment, header.first_sequence, header.previous) != (segment, end.sequence + 1, end.seal) {
-            return Err(OpenError::Damaged { file, offset: 0, damage: Damage::Discontinuous });
+        if (header.segment, header.first_sequence, header.previous)
+            != (segment, end.sequence + 1, end.last_checksum)
+        {
+            return Err(JournalOpenError::Damaged { file, offset: 0, damage: JournalDamage::Discontinuous });
         }
         end.salts.insert(segment, header.salt);
         read_records(&mut end, &bytes, segment, &header.salt, visit);
-        settle_end(&mut end, &bytes, file, &header.salt, is_last)?;
+        classify_tail(&mut end, &bytes, file, &header.salt, is_last)?;
     }
     Ok(end)
 }
 
 /// Reads records until the next bytes are not the expected record (JOURNAL-5).
-fn read_records(end: &mut End, bytes: &[u8], segment: u64, salt: &Salt, visit: &mut impl FnMut(Entry<'_>)) {
+fn read_records(
+    end: &mut JournalEnd,
+    bytes: &[u8],
+    segment: u64,
+    salt: &Salt,
+    visit: &mut impl FnMut(JournalEntry<'_>),
+) {
     let mut at = SEGMENT_HEADER_BYTES;
-    while let Some(record) = Record::decode(&bytes[at..], salt) {
-        if (record.head.sequence, record.head.previous) != (end.sequence + 1, end.seal) {
+    while let Some(record) = JournalRecord::decode(&bytes[at..], salt) {
+        if (record.head.sequence, record.head.previous) != (end.sequence + 1, end.last_checksum) {
             break;
         }
         let offset = at as u64;
-        (end.sequence, end.seal) = (record.head.sequence, record.seal);
+        (end.sequence, end.last_checksum) = (record.head.sequence, record.seal);
         let location = EntryLocation { segment, offset, payload_bytes: record.head.payload_bytes };
-        visit(Entry { location, kind: record.head.kind, payload: record.payload });
+        visit(JournalEntry { location, kind: record.head.kind, payload: record.payload });
         at += record.head.record_bytes();
     }
     end.offset = at as u64;
 }
 
 /// Classifies any data after the last valid record as a torn write or as corruption (JOURNAL-6).
-fn settle_end(
-    end: &mut End,
+fn classify_tail(
+    end: &mut JournalEnd,
     bytes: &[u8],
     file: String,
     salt: &Salt,
     is_last: bool,
-) -> Result<(), OpenError> {
+) -> Result<(), JournalOpenError> {
     let at = usize::try_from(end.offset).expect("the offset is inside a segment that is in memory");
     if at == bytes.len() {
         return Ok(());
     }
     let missing = end.sequence + 1;
     if !is_last || was_durable(&bytes[at..], salt, missing) {
-        let damage = Damage::Record { sequence: missing };
-        return Err(OpenError::Damaged { file, offset: end.offset, damage });
+        let damage = JournalDamage::Record { sequence: missing };
+        return Err(JournalOpenError::Damaged { file, offset: end.offset, damage });
     }
     end.torn = Some(TornTail { file, offset: end.offset, bytes: (bytes.len() - at) as u64 });
     Ok(())
@@ -234,22 +242,24 @@ fn settle_end(
 fn was_durable(bytes: &[u8], salt: &Salt, sequence: u64) -> bool {
     (0..bytes.len()).any(|at| {
         bytes[at..].starts_with(&RECORD_MAGIC)
-            && RecordHead::decode(&bytes[at..], salt).is_some_and(|head| head.durable >= sequence)
+            && JournalRecordHeader::decode(&bytes[at..], salt).is_some_and(|head| head.durable >= sequence)
     })
 }
 
-fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Vec<u8>, OpenError> {
+fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Vec<u8>, JournalOpenError> {
     let bytes = disk.len(file)?;
     match usize::try_from(bytes) {
         Ok(whole) if bytes <= SEGMENT_BYTES => Ok(disk.read(file, 0, whole)?),
-        Ok(_) | Err(_) => {
-            Err(OpenError::Damaged { file: file.to_owned(), offset: SEGMENT_BYTES, damage: Damage::TooLong })
-        }
+        Ok(_) | Err(_) => Err(JournalOpenError::Damaged {
+            file: file.to_owned(),
+            offset: SEGMENT_BYTES,
+            damage: JournalDamage::TooLong,
+        }),
     }
 }
 
 /// Returns the numbers of the segments in the directory, in order. Ignores all other files.
-fn segments<D: Disk>(disk: &D) -> Result<Vec<u64>, OpenError> {
+fn segments<D: Disk>(disk: &D) -> Result<Vec<u64>, JournalOpenError> {
     let mut numbers: Vec<u64> = disk
         .list()?
         .iter()

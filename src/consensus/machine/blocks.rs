@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use super::{Agreement, Machine, Output, Rejected};
+use super::{Agreement, InputRejection, Machine, Output};
 use crate::{
     chain::block::Block,
     limits::{MAX_FETCHED_BLOCKS, MAX_FETCHED_BYTES},
     message::{BlockRequest, Message},
-    storage::record::Record,
-    sync::{fetch::CertifiedBlock, rate_limiter::Answer},
+    storage::record::ConsensusRecord,
+    sync::{fetch::CertifiedBlock, rate_limiter::ResponseKind},
     voting::certificate::QuorumCertificate,
 };
 use quorate_types::{Height, Millis, ReplicaIndex};
@@ -23,10 +23,10 @@ where
     /// Commits the next block of the chain.
     pub(crate) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) {
         self.pending.commit_block(block.payload());
-        self.room.committed();
+        self.block_size_limit.committed();
         let committed = self.tree.commit(block, certificate);
         self.checkpoints.committed(&committed);
-        self.outputs.push_back(Output::Append(Record::Committed {
+        self.outputs.push_back(Output::Append(ConsensusRecord::Committed {
             height: committed.block.height(),
             block: committed.block.id(),
             certificate: committed.certificate.clone(),
@@ -51,11 +51,11 @@ where
     /// Serves a block request from memory, or asks the driver to serve it from the journal if the blocks are
     /// older.
     pub(super) fn answer_block_request(&mut self, now: Millis, to: ReplicaIndex, request: BlockRequest) {
-        if !self.rate_limiter.allows(now, to, Answer::Blocks) {
+        if !self.rate_limiter.allows(now, to, ResponseKind::Blocks) {
             return;
         }
         if request.above.next() < self.tree.lowest_in_memory() {
-            self.rate_limiter.charge(now, to, Answer::Blocks, MAX_FETCHED_BYTES);
+            self.rate_limiter.charge(now, to, ResponseKind::Blocks, MAX_FETCHED_BYTES);
             self.outputs.push_back(Output::ServeFromJournal { to, request });
             return;
         }
@@ -68,34 +68,34 @@ where
             None => chain.retain(|block| block.height() <= request.target_height),
         }
         chain.retain(|block| block.height() > request.above);
-        let chain = fitting(chain);
+        let chain = truncate_to_response_limit(chain);
         let bytes = chain.iter().map(|block| block.size_bytes()).sum();
         if let Some(message) = self.certify_answer(chain) {
-            self.rate_limiter.charge(now, to, Answer::Blocks, bytes);
+            self.rate_limiter.charge(now, to, ResponseKind::Blocks, bytes);
             self.outputs.push_back(Output::Send { to, message });
         }
     }
 
     /// Records whether a peer's fetch response was useful, given the result of verifying it, and returns that
     /// result.
-    pub(crate) fn weigh_answer(
+    pub(crate) fn record_fetch_outcome(
         &mut self,
         from: ReplicaIndex,
-        chain: Result<Vec<CertifiedBlock>, Rejected>,
+        chain: Result<Vec<CertifiedBlock>, InputRejection>,
         is_new: impl Fn(&Self, &Block) -> bool,
-    ) -> Result<Vec<CertifiedBlock>, Rejected> {
-        let chain = chain.inspect_err(|_| self.fetch.is_broken(from))?;
+    ) -> Result<Vec<CertifiedBlock>, InputRejection> {
+        let chain = chain.inspect_err(|_| self.fetch.record_invalid_chain(from))?;
         let reached: Option<Height> = chain.last().map(|(block, _)| block.height());
         match reached.filter(|_| chain.iter().any(|(block, _)| is_new(self, block))) {
-            Some(reached) => self.fetch.helped(from, reached),
-            None => self.fetch.brought_nothing(from, reached),
+            Some(reached) => self.fetch.record_progress(from, reached),
+            None => self.fetch.record_no_new_blocks(from, reached),
         }
         Ok(chain)
     }
 }
 
 /// Truncates `chain` to the blocks that fit in one fetch response.
-fn fitting(mut chain: Vec<Arc<Block>>) -> Vec<Arc<Block>> {
+fn truncate_to_response_limit(mut chain: Vec<Arc<Block>>) -> Vec<Arc<Block>> {
     let mut bytes = 0;
     let fit = chain.iter().take(MAX_FETCHED_BLOCKS).take_while(|block| {
         let fits = bytes == 0 || bytes + block.size_bytes() <= MAX_FETCHED_BYTES;

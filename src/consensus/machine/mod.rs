@@ -5,9 +5,9 @@
 //! [`Output::Persist`] is durable before any later output leaves the replica.
 
 mod blocks;
-mod boundary;
 mod checkpoints;
 mod commands;
+mod interface;
 mod recovery;
 
 use std::{
@@ -17,40 +17,40 @@ use std::{
 
 use crate::{
     chain::{block::Block, tree::BlockTree},
-    checkpoints::{checkpoint::StableCheckpoint, tracker::Checkpoints},
+    checkpoints::{checkpoint::StableCheckpoint, tracker::CheckpointTracker},
     conduct::{
-        misbehaviour::{Checked, Spoken, Witness},
-        observer::{Heard, Observer},
+        misbehaviour::{EquivocationDetector, SignatureVerified, SlotStatement},
+        observer::{ObservedMessage, Observer},
     },
     mempool::{
+        block_size_limit::BlockSizeLimit,
         digest_map::HashKey,
-        pending::{Pending, Share},
-        room::Room,
+        pending::{CommandClass, Mempool},
     },
     message::Message,
-    storage::{base::RestatedSafety, record::Record},
+    storage::{checkpoint_record::ProtocolSafetyState, record::ConsensusRecord},
     sync::{
-        fetch::Fetch,
-        rate_limiter::{Answer, RateLimiter},
-        transfer::{Transfer, TransferProgress},
+        fetch::BlockFetcher,
+        rate_limiter::{RateLimiter, ResponseKind},
+        transfer::{StateTransfer, TransferProgress},
     },
     voting::{
-        certificate::{BlockId, CertificateError, QuorumCertificate, Verified},
-        signer::Signer,
+        certificate::{BlockId, ConsensusVerifyError, QuorumCertificate, Verified},
+        signer::ConsensusSigner,
         slot::Slot,
     },
 };
 use quorate_types::{Committee, ConductCounts, Height, Millis, ReplicaIndex, StatementKind, View};
 
-pub use boundary::{Caution, Config, Input, InvalidProposal, Output, Rejected, ViewTimes};
+pub use interface::{Config, Input, InputRejection, InvalidProposal, Output, TimerAdjustment, ViewTimes};
 pub use recovery::RecoveryError;
 
 /// The statement kinds that are votes, across all protocols.
-const VOTES: [StatementKind; 3] = [StatementKind::Vote, StatementKind::Prepare, StatementKind::Commit];
+const VOTE_KINDS: [StatementKind; 3] = [StatementKind::Vote, StatementKind::Prepare, StatementKind::Commit];
 
 /// The number of items from peers and submitters that a replica holds in memory. Each count is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Buffered {
+pub struct BufferUsage {
     /// The number of votes: at most one per peer in each of two views. In PBFT, at most two per peer for each
     /// height between the watermarks.
     pub votes: usize,
@@ -74,8 +74,12 @@ pub struct Buffered {
 pub(crate) trait Agreement {
     /// Handles a protocol-specific message, such as a proposal or a vote. The shared state machine handles
     /// all other messages.
-    fn handle_statement(&mut self, now: Millis, from: ReplicaIndex, message: Message)
-    -> Result<(), Rejected>;
+    fn handle_statement(
+        &mut self,
+        now: Millis,
+        from: ReplicaIndex,
+        message: Message,
+    ) -> Result<(), InputRejection>;
     /// Handles a timer input. The time returned by [`Self::deadline`] may or may not have passed.
     fn handle_timer(&mut self, now: Millis);
     /// Takes every protocol step that the last input made possible.
@@ -85,7 +89,7 @@ pub(crate) trait Agreement {
     /// Returns the view timeout that applies right after a commit.
     fn usual_timer(&self) -> Millis;
     /// Applies the shorter leader timeouts that the application requests (rule CONS-O4).
-    fn heed(&mut self, caution: Caution);
+    fn heed(&mut self, caution: TimerAdjustment);
     /// Returns this replica's signed messages for the current view and the proof of entering it, for a peer
     /// that may have missed them.
     fn own_statements(&self) -> Vec<Message>;
@@ -105,7 +109,10 @@ pub(crate) trait Agreement {
     fn high_qc(&self) -> &Verified<QuorumCertificate>;
     /// Verifies a quorum certificate. It skips the signature checks if the highest QC already certifies the
     /// same block in the same view.
-    fn verify_qc(&mut self, qc: &QuorumCertificate) -> Result<Verified<QuorumCertificate>, CertificateError>;
+    fn verify_qc(
+        &mut self,
+        qc: &QuorumCertificate,
+    ) -> Result<Verified<QuorumCertificate>, ConsensusVerifyError>;
     /// Applies a verified certificate: outputs the blocks that it commits, and fetches any that are missing.
     fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>);
     /// Returns whether the replica has all the blocks that `qc` will eventually commit.
@@ -122,13 +129,13 @@ pub(crate) trait Agreement {
     fn go_on(&mut self);
 
     /// Returns the safety state to store in a checkpoint record (rule CONS-K3).
-    fn restate(&self) -> RestatedSafety;
+    fn restate(&self) -> ProtocolSafetyState;
     /// Restores a quorum certificate from the journal.
     fn recover_certificate(&mut self, qc: &Verified<QuorumCertificate>);
     /// Replays a protocol-specific journal record.
-    fn recover(&mut self, record: Record) -> Result<(), RecoveryError>;
+    fn recover(&mut self, record: ConsensusRecord) -> Result<(), RecoveryError>;
     /// Restores the safety state from a checkpoint record.
-    fn recover_safety(&mut self, safety: RestatedSafety) -> Result<(), RecoveryError>;
+    fn recover_safety(&mut self, safety: ProtocolSafetyState) -> Result<(), RecoveryError>;
     /// Resumes from the end of the journal, and returns the messages to resend.
     fn resume(&mut self) -> Vec<Message>;
 }
@@ -138,29 +145,29 @@ pub(crate) trait Agreement {
 pub(crate) struct Machine<P> {
     pub(crate) committee: Arc<Committee>,
     pub(crate) me: ReplicaIndex,
-    pub(crate) signer: Signer,
+    pub(crate) signer: ConsensusSigner,
     pub(crate) tree: BlockTree,
     /// During replay, the blocks that are stored only in segments before the newest checkpoint record. Those
     /// segments will be deleted, so the blocks are persisted again.
-    unrestated: BTreeSet<BlockId>,
-    pub(crate) witness: Witness,
+    blocks_to_rewrite: BTreeSet<BlockId>,
+    pub(crate) evidence_collector: EquivocationDetector,
     pub(crate) observer: Observer,
-    pub(crate) pending: Pending,
+    pub(crate) pending: Mempool,
     /// The bytes that still fit in the most recently queued batch.
-    batch_room: usize,
-    pub(crate) room: Room,
-    pub(crate) fetch: Fetch,
-    pub(crate) checkpoints: Checkpoints,
-    pub(crate) transfer: Transfer,
+    batch_bytes_left: usize,
+    pub(crate) block_size_limit: BlockSizeLimit,
+    pub(crate) fetch: BlockFetcher,
+    pub(crate) checkpoints: CheckpointTracker,
+    pub(crate) transfer: StateTransfer,
     pub(crate) rate_limiter: RateLimiter,
     /// The view of a message that this replica signed but that is missing from its journal. Once it is set,
     /// the replica stops signing.
-    pub(crate) forgotten: Option<View>,
+    pub(crate) lost_journal_view: Option<View>,
     /// Whether another process is signing with this replica's key. If so, the replica stops signing until it
     /// is restarted.
     key_in_use: bool,
     /// Whether no input has been handled since startup, so that no timer has been set yet.
-    fresh: bool,
+    is_just_started: bool,
     pub(crate) outputs: VecDeque<Output>,
     /// The protocol-specific state.
     pub(crate) protocol: P,
@@ -171,21 +178,21 @@ impl<P> Machine<P> {
         let Config { committee, me, key, times, checkpoint_interval } = config;
         let size = committee.size();
         Self {
-            pending: Pending::new(HashKey::of(&key)),
-            batch_room: 0,
-            signer: Signer::new(Arc::clone(&committee), me, key),
+            pending: Mempool::new(HashKey::of(&key)),
+            batch_bytes_left: 0,
+            signer: ConsensusSigner::new(Arc::clone(&committee), me, key),
             tree: BlockTree::new(&committee),
-            unrestated: BTreeSet::new(),
-            witness: Witness::new(Arc::clone(&committee)),
+            blocks_to_rewrite: BTreeSet::new(),
+            evidence_collector: EquivocationDetector::new(Arc::clone(&committee)),
             observer: Observer::new(me, size, times.base),
-            room: Room::whole(),
-            fetch: Fetch::default(),
-            checkpoints: Checkpoints::new(size, checkpoint_interval),
-            transfer: Transfer::new(me, size),
+            block_size_limit: BlockSizeLimit::at_maximum(),
+            fetch: BlockFetcher::default(),
+            checkpoints: CheckpointTracker::new(size, checkpoint_interval),
+            transfer: StateTransfer::new(me, size),
             rate_limiter: RateLimiter::default(),
-            forgotten: None,
+            lost_journal_view: None,
             key_in_use: false,
-            fresh: true,
+            is_just_started: true,
             outputs: VecDeque::new(),
             committee,
             me,
@@ -195,16 +202,16 @@ impl<P> Machine<P> {
 
     /// Returns whether this replica has stopped signing, because its journal was lost or another process uses
     /// its key (rules CONS-R2, CONS-R3).
-    pub(crate) const fn is_silent(&self) -> bool {
-        self.forgotten.is_some() || self.key_in_use
+    pub(crate) const fn is_signing_disabled(&self) -> bool {
+        self.lost_journal_view.is_some() || self.key_in_use
     }
 
-    pub(crate) const fn forgotten(&self) -> Option<View> {
-        self.forgotten
+    pub(crate) const fn lost_journal_view(&self) -> Option<View> {
+        self.lost_journal_view
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<Output> {
-        self.batch_room = 0;
+        self.batch_bytes_left = 0;
         self.outputs.pop_front()
     }
 
@@ -212,7 +219,7 @@ impl<P> Machine<P> {
         self.signer.signed_slot()
     }
 
-    pub(crate) const fn observed(&self) -> &ConductCounts {
+    pub(crate) const fn conduct_counts(&self) -> &ConductCounts {
         self.observer.counts()
     }
 
@@ -224,7 +231,7 @@ impl<P> Machine<P> {
         self.tree.committed_height()
     }
 
-    pub(crate) fn fetching(&self) -> Option<Height> {
+    pub(crate) fn fetch_target_height(&self) -> Option<Height> {
         self.fetch.target().map(|target| target.get().height)
     }
 
@@ -236,47 +243,47 @@ impl<P> Machine<P> {
         self.checkpoints.stable().map(Verified::get)
     }
 
-    pub(crate) const fn installed(&self) -> Height {
+    pub(crate) const fn installed_height(&self) -> Height {
         self.checkpoints.installed()
     }
 
     /// Records that a message which this replica signed in `view` is missing from its journal. This disables
     /// signing (rule CONS-R2).
-    pub(crate) fn remember_forgotten(&mut self, view: View) {
-        if self.forgotten < Some(view) {
-            self.forgotten = Some(view);
-            self.outputs.push_back(Output::Persist(Record::Forgotten(view)));
+    pub(crate) fn mark_journal_lost(&mut self, view: View) {
+        if self.lost_journal_view < Some(view) {
+            self.lost_journal_view = Some(view);
+            self.outputs.push_back(Output::Persist(ConsensusRecord::Forgotten(view)));
         }
     }
 
     /// Searches a verified QC for a vote of this replica that is missing from its journal (rule CONS-R2).
-    pub(crate) fn look_for_own_vote(&mut self, kind: StatementKind, qc: &QuorumCertificate) {
-        if self.signer.has_forgotten(kind, qc) {
-            self.remember_forgotten(qc.view);
+    pub(crate) fn detect_lost_journal_in_qc(&mut self, kind: StatementKind, qc: &QuorumCertificate) {
+        if self.signer.has_unrecorded_vote_in(kind, qc) {
+            self.mark_journal_lost(qc.view);
         }
     }
 
     /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
-    pub(crate) fn witness(
+    pub(crate) fn check_for_equivocation(
         &mut self,
         current: Slot,
-        spoken: impl IntoIterator<Item = Spoken>,
-        checked: Checked,
+        spoken: impl IntoIterator<Item = SlotStatement>,
+        checked: SignatureVerified,
     ) {
         for spoken in spoken {
-            let evidence = self.witness.hear(current, spoken, checked);
+            let evidence = self.evidence_collector.record_statement(current, spoken, checked);
             self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
         }
     }
 
     /// Sends `messages` to a lagging peer, subject to the rate limit.
-    pub(crate) fn answer_stale(
+    pub(crate) fn reply_to_lagging_peer(
         &mut self,
         now: Millis,
         to: ReplicaIndex,
         messages: impl IntoIterator<Item = Message>,
     ) {
-        if self.rate_limiter.admit(now, to, Answer::Certificates, 0) {
+        if self.rate_limiter.admit(now, to, ResponseKind::Certificates, 0) {
             self.outputs.extend(messages.into_iter().map(|message| Output::Send { to, message }));
         }
     }
@@ -286,17 +293,17 @@ impl<P> Machine<P>
 where
     Self: Agreement,
 {
-    pub(crate) fn handle(&mut self, now: Millis, input: Input) -> Result<(), Rejected> {
-        self.witness.renew(now);
-        let voted = VOTES.map(|kind| self.signer.newest(kind));
+    pub(crate) fn handle(&mut self, now: Millis, input: Input) -> Result<(), InputRejection> {
+        self.evidence_collector.reset_report_limit_if_due(now);
+        let voted = VOTE_KINDS.map(|kind| self.signer.last_signed_slot(kind));
         let result = match input {
             Input::Message { from, message } => {
-                let heard = Heard::of(from, &message);
+                let received = ObservedMessage::of(from, &message);
                 let result = self.handle_message(now, from, message);
-                self.observer.hear((now, self.usual_timer()), from, heard, result.err());
+                self.observer.record_message((now, self.usual_timer()), from, received, result.err());
                 result
             }
-            Input::Submit(command) => self.handle_submission(Share::Own, command),
+            Input::Submit(command) => self.handle_submission(CommandClass::Own, command),
             Input::SubmitFor(share, command) => self.handle_submission(share, command),
             Input::Queue(share, command) => return self.handle_submission(share, command),
             Input::QueueAll(commands) => return self.handle_submissions(commands),
@@ -311,15 +318,15 @@ where
                 Ok(())
             }
             Input::Ends { end, snapshot, installed } => {
-                self.handle_end(end, snapshot, installed);
+                self.handle_epoch_end(end, snapshot, installed);
                 Ok(())
             }
             Input::Begin(snapshot) => {
-                self.handle_beginning(snapshot);
+                self.handle_initial_state(snapshot);
                 Ok(())
             }
             Input::Reloaded(height) => {
-                self.checkpoints.begin_at(height);
+                self.checkpoints.record_install(height);
                 Ok(())
             }
             Input::KeyInUse => {
@@ -335,10 +342,10 @@ where
                 Ok(())
             }
         };
-        self.fresh = false;
+        self.is_just_started = false;
         self.advance(now);
-        for (kind, before) in VOTES.into_iter().zip(voted) {
-            let slot = self.signer.newest(kind);
+        for (kind, before) in VOTE_KINDS.into_iter().zip(voted) {
+            let slot = self.signer.last_signed_slot(kind);
             if slot != before {
                 self.observer.await_votes(now, (kind, slot));
             }
@@ -349,7 +356,12 @@ where
         result
     }
 
-    fn handle_message(&mut self, now: Millis, from: ReplicaIndex, message: Message) -> Result<(), Rejected> {
+    fn handle_message(
+        &mut self,
+        now: Millis,
+        from: ReplicaIndex,
+        message: Message,
+    ) -> Result<(), InputRejection> {
         match message {
             Message::Proposal(_)
             | Message::Vote(_)
@@ -359,7 +371,7 @@ where
             | Message::Pbft(_) => self.handle_statement(now, from, message),
             Message::Commands(commands) => self.handle_commands(now, from, commands),
             Message::Committed(digests) => {
-                self.said_committed(from, digests);
+                self.handle_commit_notice(from, digests);
                 Ok(())
             }
             Message::BlockRequest(request) => {
@@ -380,7 +392,7 @@ where
     /// Returns the earliest timer deadline. Right after startup it is immediate, because unfinished work in
     /// the journal needs timers even if no peer sends anything.
     pub(crate) fn next_timeout(&self) -> Option<Millis> {
-        if self.fresh {
+        if self.is_just_started {
             return Some(Millis::ZERO);
         }
         let deadlines = [
@@ -392,16 +404,16 @@ where
         deadlines.into_iter().flatten().min()
     }
 
-    pub(crate) fn buffered(&self) -> Buffered {
+    pub(crate) fn buffer_usage(&self) -> BufferUsage {
         let (votes, timeouts) = self.kept_statements();
-        Buffered {
+        BufferUsage {
             votes,
             timeouts,
             uncommitted_blocks: self.tree.uncommitted_blocks(),
             committed_blocks: self.tree.recent_above(Height::ZERO).count(),
-            commands_of_one: self.pending.most_of_one(),
+            commands_of_one: self.pending.longest_queue_len(),
             answers_noted: self.rate_limiter.peers(),
-            statements: self.witness.len(),
+            statements: self.evidence_collector.len(),
         }
     }
 

@@ -9,9 +9,9 @@ use super::{Agreement, Machine, Output};
 use crate::{
     chain::tree::CommittedBlock,
     checkpoints::checkpoint::{Checkpoint, CheckpointVote, StableCheckpoint},
-    mempool::pending::Share,
+    mempool::pending::CommandClass,
     message::Message,
-    storage::{base::ReadBase, record::Record},
+    storage::{checkpoint_record::RecoveredCheckpointRecord, record::ConsensusRecord},
     voting::certificate::{BlockId, QuorumCertificate, Verified},
 };
 use quorate_types::ReplicaIndex;
@@ -39,20 +39,25 @@ where
 {
     /// Replays the next journal record. If it commits a block, returns that block for the application to
     /// apply again.
-    pub(crate) fn record(&mut self, record: Record) -> Result<Option<CommittedBlock>, RecoveryError> {
-        if let Record::Block(block) = &record {
-            self.unrestated.remove(&block.id());
+    pub(crate) fn replay_record(
+        &mut self,
+        record: ConsensusRecord,
+    ) -> Result<Option<CommittedBlock>, RecoveryError> {
+        if let ConsensusRecord::Block(block) = &record {
+            self.blocks_to_rewrite.remove(&block.id());
         }
         match record {
-            Record::Block(_)
-            | Record::Proposal { .. }
-            | Record::Vote { .. }
-            | Record::Timeout(_)
-            | Record::Pbft(_) => self.recover(record)?,
-            Record::CheckpointVote(vote) => self.recover_checkpoint(vote)?,
-            Record::Forgotten(view) => self.forgotten = self.forgotten.max(Some(view)),
-            Record::Committed { block, certificate, .. } => {
-                return self.commit_again(block, certificate).map(Some);
+            ConsensusRecord::Block(_)
+            | ConsensusRecord::Proposal { .. }
+            | ConsensusRecord::Vote { .. }
+            | ConsensusRecord::Timeout(_)
+            | ConsensusRecord::Pbft(_) => self.recover(record)?,
+            ConsensusRecord::CheckpointVote(vote) => self.recover_checkpoint(vote)?,
+            ConsensusRecord::Forgotten(view) => {
+                self.lost_journal_view = self.lost_journal_view.max(Some(view))
+            }
+            ConsensusRecord::Committed { block, certificate, .. } => {
+                return self.replay_commit(block, certificate).map(Some);
             }
         }
         Ok(None)
@@ -60,25 +65,28 @@ where
 
     /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it only advances the
     /// state.
-    pub(crate) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
-        let ReadBase { checkpoint, blocks, safety } = base;
+    pub(crate) fn replay_checkpoint_record(
+        &mut self,
+        base: RecoveredCheckpointRecord,
+    ) -> Result<(), RecoveryError> {
+        let RecoveredCheckpointRecord { checkpoint, blocks, safety } = base;
         let Checkpoint { height, view, block, .. } = *checkpoint.checkpoint();
         if height > self.tree.committed_height() {
-            self.tree.begin_at(height, view, block);
+            self.tree.jump_to(height, view, block);
             self.tip_moved();
         }
-        self.recover_certificate(&Verified::vouch(checkpoint.qc.clone()));
-        self.checkpoints.settle_at(Verified::vouch(checkpoint));
-        self.unrestated = self.tree.uncommitted().iter().map(|block| block.id()).collect();
+        self.recover_certificate(&Verified::new_unchecked(checkpoint.qc.clone()));
+        self.checkpoints.set_stable(Verified::new_unchecked(checkpoint));
+        self.blocks_to_rewrite = self.tree.uncommitted().iter().map(|block| block.id()).collect();
         for (block, certificate) in blocks {
             if block.height() <= self.tree.committed_height() {
                 continue;
             }
             let id = block.id();
-            self.unrestated.remove(&id);
-            self.recover(Record::Block(block))?;
+            self.blocks_to_rewrite.remove(&id);
+            self.recover(ConsensusRecord::Block(block))?;
             if let Some(certificate) = certificate {
-                self.commit_again(id, certificate)?;
+                self.replay_commit(id, certificate)?;
             }
         }
         self.recover_safety(safety)
@@ -86,17 +94,17 @@ where
 
     /// Restores one of this replica's checkpoint votes from the journal.
     pub(crate) fn recover_checkpoint(&mut self, vote: CheckpointVote) -> Result<(), RecoveryError> {
-        self.is_mine(vote.voter)?;
+        self.check_own_signer(vote.voter)?;
         self.signer.recover_checkpoint(vote);
         Ok(())
     }
 
     /// Checks that a statement in the journal was signed by this replica.
-    pub(crate) fn is_mine(&self, signer: ReplicaIndex) -> Result<(), RecoveryError> {
+    pub(crate) fn check_own_signer(&self, signer: ReplicaIndex) -> Result<(), RecoveryError> {
         if signer == self.me { Ok(()) } else { Err(RecoveryError::AnotherReplica(signer)) }
     }
 
-    fn commit_again(
+    fn replay_commit(
         &mut self,
         id: BlockId,
         certificate: QuorumCertificate,
@@ -107,7 +115,7 @@ where
             return Err(RecoveryError::OutOfOrder(id));
         }
         self.pending.commit_block(block.payload());
-        self.recover_certificate(&Verified::vouch(certificate.clone()));
+        self.recover_certificate(&Verified::new_unchecked(certificate.clone()));
         let committed = self.tree.commit(block, certificate);
         self.checkpoints.committed(&committed);
         self.tip_moved();
@@ -116,22 +124,22 @@ where
     }
 
     /// Resumes from the end of the journal, and queues this replica's messages from that view for resending.
-    pub(crate) fn finish(&mut self) {
-        let unrestated = std::mem::take(&mut self.unrestated);
+    pub(crate) fn finish_recovery(&mut self) {
+        let unrestated = std::mem::take(&mut self.blocks_to_rewrite);
         let unstored = self.tree.uncommitted().into_iter().filter(|block| unrestated.contains(&block.id()));
-        self.outputs.extend(unstored.map(|block| Output::Persist(Record::Block(block))));
+        self.outputs.extend(unstored.map(|block| Output::Persist(ConsensusRecord::Block(block))));
         if let Some(genesis) = StableCheckpoint::genesis(&self.committee)
             && self.checkpoints.stable().is_none()
         {
-            self.transfer.want(genesis, true); // CONS-E3
+            self.transfer.start_if_idle(genesis, true); // CONS-E3
         }
         for (submitter, command) in self.tree.uncommitted_commands() {
-            self.pending.insert(submitter, Share::Own, command);
+            self.pending.insert(submitter, CommandClass::Own, command);
         }
         let messages = self.resume();
         for vote in self.signer.checkpoint_votes().cloned().collect::<Vec<_>>() {
             if self.checkpoints.wants(&vote) {
-                self.checkpoints.count(Verified::vouch(vote));
+                self.checkpoints.count(Verified::new_unchecked(vote));
             }
         }
         // Send the lowest height first, so that a vote that was unsent at the crash does not follow a higher

@@ -38,7 +38,7 @@ impl Default for HashKey {
 #[derive(Clone)]
 pub(crate) struct DigestMap<V> {
     key: HashKey,
-    places: HashTable<u32>,
+    indexes: HashTable<u32>,
     entries: Vec<(Digest, V)>,
 }
 
@@ -50,7 +50,7 @@ impl<V: fmt::Debug> fmt::Debug for DigestMap<V> {
 
 impl<V> DigestMap<V> {
     pub(crate) fn new(key: HashKey, capacity: usize) -> Self {
-        Self { key, places: HashTable::with_capacity(capacity), entries: Vec::with_capacity(capacity) }
+        Self { key, indexes: HashTable::with_capacity(capacity), entries: Vec::with_capacity(capacity) }
     }
 
     pub(crate) const fn key(&self) -> HashKey {
@@ -59,17 +59,17 @@ impl<V> DigestMap<V> {
 
     pub(crate) fn get(&self, digest: &Digest) -> Option<&V> {
         let entry = |place: &u32| &self.entries[*place as usize];
-        self.places
+        self.indexes
             .find(self.key.hash(digest), |place| entry(place).0 == *digest)
             .map(|place| &entry(place).1)
     }
 
     /// Adds an entry unless the digest is already present.
     pub(crate) fn insert(&mut self, digest: Digest, value: V) {
-        let Self { key, places, entries } = self;
+        let Self { key, indexes, entries } = self;
         let at = |place: &u32| &entries[*place as usize].0;
         let entry =
-            places.entry(key.hash(&digest), |place| *at(place) == digest, |place| key.hash(at(place)));
+            indexes.entry(key.hash(&digest), |place| *at(place) == digest, |place| key.hash(at(place)));
         if let Entry::Vacant(vacant) = entry {
             vacant.insert(
                 u32::try_from(entries.len()).expect("every table's size limit is far below u32::MAX"),
@@ -81,7 +81,7 @@ impl<V> DigestMap<V> {
     /// Removes all entries, and keeps enough capacity for the same number.
     pub(crate) fn clear(&mut self) {
         self.entries.shrink_to(2 * self.entries.len());
-        self.places = HashTable::with_capacity(self.entries.len());
+        self.indexes = HashTable::with_capacity(self.entries.len());
         self.entries.clear();
     }
 }
@@ -92,7 +92,7 @@ mod tests {
     use quorate_types::Digest;
 
     #[test]
-    fn what_goes_in_is_there_until_the_table_is_cleared() {
+    fn inserted_entries_remain_until_the_table_is_cleared() {
         let digests = || (0..20_000_u32).map(|number| Digest::of_value(&number));
         let mut map = DigestMap::new(HashKey::default(), 0);
         digests().chain(digests()).enumerate().for_each(|(place, digest)| map.insert(digest, place));

@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     digest_map::{DigestMap, HashKey},
-    remembered::{Remembered, Ticket},
+    recent_commands::{RecentCommands, Ticket},
 };
 use crate::{
     chain::{
@@ -28,7 +28,7 @@ use quorate_types::{Digest, ReplicaIndex};
 
 /// The minimum size that a command is charged in fair scheduling. However small it is, it uses one of the
 /// block's command slots.
-const LEAST_TURN_BYTES: usize = MAX_BLOCK_BYTES / MAX_BLOCK_COMMANDS;
+const MIN_CHARGED_BYTES: usize = MAX_BLOCK_BYTES / MAX_BLOCK_COMMANDS;
 
 /// The number of committed bytes after which pending commands are copied out of batches that are mostly
 /// committed.
@@ -37,7 +37,7 @@ const MAX_RELEASED_BYTES: usize = MAX_PENDING_BYTES / 4;
 /// The quota class of a command at the replica that submits it, as chosen by the application. Peers treat
 /// every command that a replica forwards as that replica's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Share {
+pub enum CommandClass {
     /// A command created by the replica itself.
     Own,
     /// A client's command that must not queue behind a flood of ordinary commands.
@@ -46,20 +46,20 @@ pub enum Share {
     Ordinary,
 }
 
-impl Share {
+impl CommandClass {
     /// Returns the per-submitter limit on pending commands and bytes for this class.
-    const fn most(self) -> Waiting {
+    const fn quota(self) -> QuotaUsage {
         match self {
-            Self::Own => Waiting { commands: MAX_PENDING_COMMANDS, bytes: MAX_PENDING_BYTES },
-            Self::Urgent => Waiting { commands: MAX_URGENT_COMMANDS, bytes: MAX_URGENT_BYTES },
-            Self::Ordinary => Waiting { commands: MAX_ORDINARY_COMMANDS, bytes: MAX_ORDINARY_BYTES },
+            Self::Own => QuotaUsage { commands: MAX_PENDING_COMMANDS, bytes: MAX_PENDING_BYTES },
+            Self::Urgent => QuotaUsage { commands: MAX_URGENT_COMMANDS, bytes: MAX_URGENT_BYTES },
+            Self::Ordinary => QuotaUsage { commands: MAX_ORDINARY_COMMANDS, bytes: MAX_ORDINARY_BYTES },
         }
     }
 }
 
 /// The result of adding a command to the mempool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub(crate) enum MempoolAdmission {
     /// The command was queued.
     Waits,
     /// The command is already queued or committed.
@@ -70,7 +70,7 @@ pub(crate) enum Admission {
 
 /// The result of adding a batch of commands to the mempool.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Admissions {
+pub(crate) struct BatchAdmission {
     /// The number of newly queued commands.
     pub(crate) new: usize,
     /// The digests of the commands that are already committed.
@@ -80,58 +80,58 @@ pub(crate) struct Admissions {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Waiting {
+struct QuotaUsage {
     commands: usize,
     bytes: usize,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Queue {
+struct SubmitterQueue {
     /// The pending commands, in ticket order.
-    entries: VecDeque<Entry>,
-    /// The quota usage of each [`Share`].
-    shares: [Waiting; 3],
+    entries: VecDeque<PendingCommand>,
+    /// The quota usage of each [`CommandClass`].
+    usage: [QuotaUsage; 3],
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct PendingCommand {
     ticket: Ticket,
-    share: Share,
+    class: CommandClass,
     bytes: usize,
     command: Command,
 }
 
 /// The position of a pending command in the submitters' queues.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct QueuePosition {
     submitter: ReplicaIndex,
     index: usize,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Pending {
-    queues: BTreeMap<ReplicaIndex, Queue>,
+pub(crate) struct Mempool {
+    queues: BTreeMap<ReplicaIndex, SubmitterQueue>,
     /// The submitter that is served first in the next block. It rotates, so that no submitter is always last.
     turn: usize,
     /// The submitter that is served first in the next gossip message.
     gossip_turn: usize,
     /// The tickets of recently seen commands. A command that has a ticket but is in no queue is committed.
-    remembered: Remembered,
+    recent: RecentCommands,
     /// For each pending command, the peers that have reported it as committed.
-    said_committed: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
+    commit_reports: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
     /// The memory of the commands removed since the last compaction. Pending commands from the same batches
     /// may keep it alive.
     released: usize,
 }
 
-impl Pending {
+impl Mempool {
     pub(crate) fn new(key: HashKey) -> Self {
         Self {
             queues: BTreeMap::new(),
             turn: 0,
             gossip_turn: 0,
-            remembered: Remembered::new(key),
-            said_committed: BTreeMap::new(),
+            recent: RecentCommands::new(key),
+            commit_reports: BTreeMap::new(),
             released: 0,
         }
     }
@@ -154,12 +154,12 @@ impl Pending {
     }
 
     /// Returns the length of the longest submitter queue.
-    pub(crate) fn most_of_one(&self) -> usize {
+    pub(crate) fn longest_queue_len(&self) -> usize {
         self.queues.values().map(|queue| queue.entries.len()).max().unwrap_or(0)
     }
 
     /// Returns whether the submitter has a pending command.
-    pub(crate) fn has_one_of(&self, submitter: ReplicaIndex) -> bool {
+    pub(crate) fn has_pending_from(&self, submitter: ReplicaIndex) -> bool {
         self.queues.get(&submitter).is_some_and(|queue| !queue.entries.is_empty())
     }
 
@@ -181,43 +181,49 @@ impl Pending {
         let entries = self.queues.get(&submitter).into_iter().flat_map(|queue| &queue.entries);
         entries
             .take_while(|entry| entry.ticket <= through)
-            .map(|entry| entry.bytes.max(LEAST_TURN_BYTES) as u64)
+            .map(|entry| entry.bytes.max(MIN_CHARGED_BYTES) as u64)
             .sum()
     }
 
     pub(crate) fn ticket(&self, command: &Command) -> Option<Ticket> {
-        self.remembered.ticket(&command.digest())
+        self.recent.ticket(&command.digest())
     }
 
-    pub(crate) fn insert(&mut self, submitter: ReplicaIndex, share: Share, command: Command) -> Admission {
-        match self.remembered.ticket(&command.digest()) {
-            Some(_) => Admission::Known,
+    pub(crate) fn insert(
+        &mut self,
+        submitter: ReplicaIndex,
+        share: CommandClass,
+        command: Command,
+    ) -> MempoolAdmission {
+        match self.recent.ticket(&command.digest()) {
+            Some(_) => MempoolAdmission::Known,
             None => self.push(submitter, share, command),
         }
     }
 
-    fn push(&mut self, submitter: ReplicaIndex, share: Share, command: Command) -> Admission {
+    fn push(&mut self, submitter: ReplicaIndex, class: CommandClass, command: Command) -> MempoolAdmission {
         let (digest, bytes) = (command.digest(), command.size_bytes());
         let queue = self.queues.entry(submitter).or_default();
-        let (waiting, most) = (&mut queue.shares[share as usize], share.most());
+        let (waiting, most) = (&mut queue.usage[class as usize], class.quota());
         if waiting.commands >= most.commands || waiting.bytes + bytes > most.bytes {
-            return Admission::Full;
+            return MempoolAdmission::Full;
         }
-        *waiting = Waiting { commands: waiting.commands + 1, bytes: waiting.bytes + bytes };
-        queue.entries.push_back(Entry { ticket: self.remembered.insert(digest), share, bytes, command });
-        Admission::Waits
+        *waiting = QuotaUsage { commands: waiting.commands + 1, bytes: waiting.bytes + bytes };
+        queue.entries.push_back(PendingCommand { ticket: self.recent.insert(digest), class, bytes, command });
+        MempoolAdmission::Waits
     }
 
     /// Queues commands under the submitter's `Own` quota until that quota is full.
-    pub(crate) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> Admissions {
-        let (count, mut admissions) = (commands.len(), Admissions::default());
+    pub(crate) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> BatchAdmission {
+        let (count, mut admissions) = (commands.len(), BatchAdmission::default());
         // Avoid cloning here. The atomic reference count would stall each command until the previous
         // command's table writes complete.
         for command in commands {
-            if let Some(ticket) = self.remembered.ticket(&command.digest()) {
-                admissions.committed.extend(self.place_of(ticket).is_none().then(|| command.digest()));
+            if let Some(ticket) = self.recent.ticket(&command.digest()) {
+                admissions.committed.extend(self.position_of(ticket).is_none().then(|| command.digest()));
             } else if !admissions.is_full {
-                admissions.is_full = self.push(submitter, Share::Own, command) == Admission::Full;
+                admissions.is_full =
+                    self.push(submitter, CommandClass::Own, command) == MempoolAdmission::Full;
                 admissions.new += usize::from(!admissions.is_full);
             }
         }
@@ -232,52 +238,56 @@ impl Pending {
 
     /// Returns a submitter's newest `count` pending commands, oldest first.
     pub(crate) fn newest(&self, submitter: ReplicaIndex, count: usize) -> Vec<Command> {
-        let Some(Queue { entries, .. }) = self.queues.get(&submitter) else { return Vec::new() };
+        let Some(SubmitterQueue { entries, .. }) = self.queues.get(&submitter) else { return Vec::new() };
         entries.range(entries.len().saturating_sub(count)..).map(|entry| entry.command.clone()).collect()
     }
 
     /// Queues the block's commands that are not yet pending, with the proposer as their submitter.
     pub(crate) fn insert_block(&mut self, proposer: ReplicaIndex, payload: &Payload) {
-        let absent = self.places(payload).filter(|(_, place)| place.is_none());
+        let absent = self.positions(payload).filter(|(_, place)| place.is_none());
         let mut absent = Vec::from_iter(absent.map(|(command, _)| command.clone()));
         compact(&mut absent);
         for command in absent {
-            self.insert(proposer, Share::Own, command);
+            self.insert(proposer, CommandClass::Own, command);
         }
     }
 
-    fn place_of(&self, ticket: Ticket) -> Option<Place> {
+    fn position_of(&self, ticket: Ticket) -> Option<QueuePosition> {
         self.queues.iter().find_map(|(submitter, queue)| {
             let index = queue.entries.binary_search_by_key(&ticket, |entry| entry.ticket).ok()?;
-            Some(Place { submitter: *submitter, index })
+            Some(QueuePosition { submitter: *submitter, index })
         })
     }
 
     /// Finds a pending command. Blocks usually list commands in queue order, so checking the `likely`
     /// position first avoids a table lookup.
-    fn find(&self, command: &Command, likely: Option<Place>) -> Option<Place> {
-        let is_there = |place: &Place| {
+    fn find(&self, command: &Command, likely: Option<QueuePosition>) -> Option<QueuePosition> {
+        let is_there = |place: &QueuePosition| {
             self.queues[&place.submitter].entries.get(place.index).is_some_and(|it| it.command == *command)
         };
-        likely.filter(is_there).or_else(|| self.place_of(self.remembered.ticket(&command.digest())?))
+        likely.filter(is_there).or_else(|| self.position_of(self.recent.ticket(&command.digest())?))
     }
 
-    fn places<'a>(&'a self, payload: &'a Payload) -> impl Iterator<Item = (&'a Command, Option<Place>)> {
-        let mut before: Option<Place> = None;
+    fn positions<'a>(
+        &'a self,
+        payload: &'a Payload,
+    ) -> impl Iterator<Item = (&'a Command, Option<QueuePosition>)> {
+        let mut before: Option<QueuePosition> = None;
         payload.commands().iter().map(move |command| {
-            before = self.find(command, before.map(|place| Place { index: place.index + 1, ..place }));
+            before =
+                self.find(command, before.map(|place| QueuePosition { index: place.index + 1, ..place }));
             (command, before)
         })
     }
 
     /// Records a peer's report that a command is committed. A pending command is removed once `enough` peers
     /// have reported it.
-    pub(crate) fn said_committed(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
-        let Some(ticket) = self.remembered.ticket(&digest) else { return };
-        let Some(place) = self.place_of(ticket) else { return };
-        let said = self.said_committed.entry(ticket).or_default();
-        said.insert(by);
-        if said.len() >= enough {
+    pub(crate) fn record_commit_report(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
+        let Some(ticket) = self.recent.ticket(&digest) else { return };
+        let Some(place) = self.position_of(ticket) else { return };
+        let output = self.commit_reports.entry(ticket).or_default();
+        output.insert(by);
+        if output.len() >= enough {
             self.remove(place);
             self.count_committed(0, 1);
         }
@@ -291,62 +301,73 @@ impl Pending {
             place = self.find(command, place);
             match place {
                 Some(place) => self.remove(place),
-                None => drop(self.remembered.insert(command.digest())),
+                None => drop(self.recent.insert(command.digest())),
             }
         }
         self.count_committed(1, payload.commands().len());
     }
 
-    fn remove(&mut self, Place { submitter, index }: Place) {
-        let Some(Queue { entries, shares }) = self.queues.get_mut(&submitter) else { return };
+    fn remove(&mut self, QueuePosition { submitter, index }: QueuePosition) {
+        let Some(SubmitterQueue { entries, usage }) = self.queues.get_mut(&submitter) else { return };
         let Some(entry) = (if index == 0 { entries.pop_front() } else { entries.remove(index) }) else {
             return;
         };
-        let waiting = &mut shares[entry.share as usize];
-        *waiting = Waiting { commands: waiting.commands - 1, bytes: waiting.bytes - entry.bytes };
-        self.said_committed.remove(&entry.ticket);
+        let waiting = &mut usage[entry.class as usize];
+        *waiting = QuotaUsage { commands: waiting.commands - 1, bytes: waiting.bytes - entry.bytes };
+        self.commit_reports.remove(&entry.ticket);
         self.released += weight(entry.bytes, 1);
     }
 
     fn count_committed(&mut self, blocks: u64, commands: usize) {
         if self.released > MAX_RELEASED_BYTES {
             self.released = 0;
-            for Queue { entries, .. } in self.queues.values_mut() {
+            for SubmitterQueue { entries, .. } in self.queues.values_mut() {
                 let mut commands: Vec<_> = entries.iter().map(|entry| entry.command.clone()).collect();
                 compact(&mut commands);
                 entries.iter_mut().zip(commands).for_each(|(entry, command)| entry.command = command);
             }
         }
         let waiting = self.queues.values().flat_map(|queue| &queue.entries);
-        self.remembered.count(blocks, commands, waiting.map(|entry| (entry.command.digest(), entry.ticket)));
+        self.recent.count(blocks, commands, waiting.map(|entry| (entry.command.digest(), entry.ticket)));
     }
 
-    /// Selects up to `room` bytes of commands for the next block. Submitters take turns, oldest command
-    /// first. Skips commands that are in the `earlier` blocks or are larger than `room`.
-    pub(crate) fn next_payload(&mut self, earlier: &[&Payload], room: usize) -> Payload {
+    /// Selects up to `capacity` bytes of commands for the next block. Submitters take turns, oldest command
+    /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
+    pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
         let first = next_turn(&mut self.turn);
-        let places = earlier.iter().flat_map(|payload| self.places(payload)).filter_map(|(_, place)| place);
+        let places =
+            earlier.iter().flat_map(|payload| self.positions(payload)).filter_map(|(_, place)| place);
         let mut ordered: Vec<_> =
             places.map(|place| self.queues[&place.submitter].entries[place.index].ticket).collect();
         ordered.sort();
-        let mut bodies = DigestMap::new(self.remembered.key(), self.len().min(MAX_BLOCK_COMMANDS));
+        let mut bodies = DigestMap::new(self.recent.key(), self.len().min(MAX_BLOCK_COMMANDS));
         let mut bytes = 0;
-        let chosen = self.in_turns(None, first, MAX_BLOCK_COMMANDS, |Entry { ticket, command, .. }| {
-            if ordered.binary_search(ticket).is_ok() {
-                return Choice::Pass;
-            }
-            // Identical bodies are sent once per block, so they count once.
-            let body = if bodies.get(&command.body_digest()).is_some() { 0 } else { command.body().len() };
-            let with_this = bytes + command.head().len() + body;
-            if with_this > room {
-                // A command larger than the whole block waits for a larger block, without blocking its
-                // submitter's later commands.
-                return if command.size_bytes() > room { Choice::Pass } else { Choice::NoRoom };
-            }
-            bodies.insert(command.body_digest(), ());
-            bytes = with_this;
-            Choice::Take
-        });
+        let chosen = self.select_fairly(
+            None,
+            first,
+            MAX_BLOCK_COMMANDS,
+            |PendingCommand { ticket, command, .. }| {
+                if ordered.binary_search(ticket).is_ok() {
+                    return SelectionDecision::Pass;
+                }
+                // Identical bodies are sent once per block, so they count once.
+                let body =
+                    if bodies.get(&command.body_digest()).is_some() { 0 } else { command.body().len() };
+                let with_this = bytes + command.head().len() + body;
+                if with_this > capacity {
+                    // A command larger than the whole block waits for a larger block, without blocking its
+                    // submitter's later commands.
+                    return if command.size_bytes() > capacity {
+                        SelectionDecision::Pass
+                    } else {
+                        SelectionDecision::DoesNotFit
+                    };
+                }
+                bodies.insert(command.body_digest(), ());
+                bytes = with_this;
+                SelectionDecision::Take
+            },
+        );
         Payload::new(chosen)
     }
 
@@ -355,25 +376,25 @@ impl Pending {
     pub(crate) fn oldest(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
         let first = next_turn(&mut self.gossip_turn);
         let mut bytes = 0;
-        self.in_turns(submitter, first, MAX_GOSSIP_COMMANDS, |entry| {
+        self.select_fairly(submitter, first, MAX_GOSSIP_COMMANDS, |entry| {
             let with_this = bytes + entry.bytes;
             if bytes > 0 && with_this > MAX_GOSSIP_BYTES {
-                return Choice::NoRoom;
+                return SelectionDecision::DoesNotFit;
             }
             bytes = with_this;
-            Choice::Take
+            SelectionDecision::Take
         })
     }
 
     /// Selects commands from one submitter or from all, oldest first. The submitter with the fewest selected
     /// bytes goes next, so none can starve the others. A submitter is finished once its next command does not
     /// fit. Each submitter's commands stay together, as in its batches.
-    fn in_turns(
+    fn select_fairly(
         &self,
         submitter: Option<ReplicaIndex>,
         first: usize,
         most: usize,
-        mut choose: impl FnMut(&Entry) -> Choice,
+        mut choose: impl FnMut(&PendingCommand) -> SelectionDecision,
     ) -> Vec<Command> {
         let queues = self.queues.iter().filter(|(whose, _)| submitter.is_none_or(|only| only == **whose));
         let mut rows: Vec<_> = queues.map(|(_, queue)| (queue.entries.iter(), Vec::new())).collect();
@@ -385,12 +406,13 @@ impl Pending {
             && let Some(Reverse((bytes, row))) = turns.pop()
         {
             let (waiting, chosen) = &mut rows[row];
-            let next =
-                waiting.map(|entry| (choose(entry), entry)).find(|(choice, _)| *choice != Choice::Pass);
-            if let Some((Choice::Take, entry)) = next {
+            let next = waiting
+                .map(|entry| (choose(entry), entry))
+                .find(|(choice, _)| *choice != SelectionDecision::Pass);
+            if let Some((SelectionDecision::Take, entry)) = next {
                 chosen.push(entry.command.clone());
                 count += 1;
-                turns.push(Reverse((bytes + entry.bytes.max(LEAST_TURN_BYTES), row)));
+                turns.push(Reverse((bytes + entry.bytes.max(MIN_CHARGED_BYTES), row)));
             }
         }
         rows.into_iter().flat_map(|(_, chosen)| chosen).collect()
@@ -399,13 +421,13 @@ impl Pending {
 
 /// The decision for one pending command during selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Choice {
+enum SelectionDecision {
     /// Select the command.
     Take,
     /// Skip the command and consider the submitter's next one.
     Pass,
     /// The command does not fit. Consider no more commands from this submitter.
-    NoRoom,
+    DoesNotFit,
 }
 
 fn next_turn(turn: &mut usize) -> usize {
@@ -416,12 +438,12 @@ fn next_turn(turn: &mut usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{Admission, Admissions, HashKey, Pending, Share};
+    use super::{BatchAdmission, CommandClass, HashKey, Mempool, MempoolAdmission};
     use crate::{
         chain::{block::Payload, command::Command},
         limits::{
-            LEAST_BLOCK_ROOM, MAX_BLOCK_BYTES, MAX_COMMAND_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS,
-            MAX_ORDINARY_BYTES, MAX_ORDINARY_COMMANDS, MAX_PENDING_COMMANDS, MAX_URGENT_COMMANDS,
+            MAX_BLOCK_BYTES, MAX_COMMAND_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_ORDINARY_BYTES,
+            MAX_ORDINARY_COMMANDS, MAX_PENDING_COMMANDS, MAX_URGENT_COMMANDS, MIN_BLOCK_SIZE_LIMIT,
             REMEMBERED_BLOCKS,
         },
     };
@@ -434,47 +456,59 @@ mod tests {
     }
 
     /// Submits commands of one class until its quota is full, and returns how many were accepted.
-    fn flood(pending: &mut Pending, share: Share, bytes: usize) -> usize {
+    fn flood(pending: &mut Mempool, share: CommandClass, bytes: usize) -> usize {
         let named = |number| command(&format!("{share:?} {number}"), bytes);
-        (0..).take_while(|number| pending.insert(ME, share, named(*number)) == Admission::Waits).count()
+        (0..)
+            .take_while(|number| pending.insert(ME, share, named(*number)) == MempoolAdmission::Waits)
+            .count()
     }
 
     #[test]
-    fn a_flood_of_one_share_leaves_the_others_their_room() {
+    fn flooding_one_class_does_not_use_the_quota_of_the_others() {
         for (bytes, of_what) in [(0, "commands"), (100_000, "bytes")] {
-            let mut pending = Pending::new(HashKey::default());
-            let ordinary = flood(&mut pending, Share::Ordinary, bytes);
+            let mut pending = Mempool::new(HashKey::default());
+            let ordinary = flood(&mut pending, CommandClass::Ordinary, bytes);
             assert!(ordinary <= MAX_ORDINARY_COMMANDS && ordinary * bytes <= MAX_ORDINARY_BYTES, "{of_what}");
-            assert!(flood(&mut pending, Share::Urgent, bytes) > 8, "a flood of {of_what}");
+            assert!(flood(&mut pending, CommandClass::Urgent, bytes) > 8, "a flood of {of_what}");
             let report = command("report", MAX_COMMAND_BYTES / 2);
-            assert_eq!(pending.insert(ME, Share::Own, report), Admission::Waits, "a flood of {of_what}");
+            assert_eq!(
+                pending.insert(ME, CommandClass::Own, report),
+                MempoolAdmission::Waits,
+                "a flood of {of_what}"
+            );
         }
-        let mut pending = Pending::new(HashKey::default());
-        assert_eq!(flood(&mut pending, Share::Own, 0), MAX_PENDING_COMMANDS);
-        assert_eq!(flood(&mut pending, Share::Urgent, 0), MAX_URGENT_COMMANDS);
+        let mut pending = Mempool::new(HashKey::default());
+        assert_eq!(flood(&mut pending, CommandClass::Own, 0), MAX_PENDING_COMMANDS);
+        assert_eq!(flood(&mut pending, CommandClass::Urgent, 0), MAX_URGENT_COMMANDS);
     }
 
     #[test]
-    fn a_committed_command_gives_its_share_its_room_back() {
-        let mut pending = Pending::new(HashKey::default());
+    fn committing_a_command_frees_its_quota() {
+        let mut pending = Mempool::new(HashKey::default());
         let first = command("first", 0);
-        assert_eq!(pending.insert(ME, Share::Ordinary, first.clone()), Admission::Waits);
-        let others = flood(&mut pending, Share::Ordinary, 0);
+        assert_eq!(pending.insert(ME, CommandClass::Ordinary, first.clone()), MempoolAdmission::Waits);
+        let others = flood(&mut pending, CommandClass::Ordinary, 0);
         pending.commit_block(&Payload::new(vec![first]));
-        assert_eq!(pending.insert(ME, Share::Ordinary, command("one more", 0)), Admission::Waits);
-        assert_eq!(pending.insert(ME, Share::Ordinary, command("too many", 0)), Admission::Full);
+        assert_eq!(
+            pending.insert(ME, CommandClass::Ordinary, command("one more", 0)),
+            MempoolAdmission::Waits
+        );
+        assert_eq!(
+            pending.insert(ME, CommandClass::Ordinary, command("too many", 0)),
+            MempoolAdmission::Full
+        );
         assert_eq!(pending.len(), others + 1);
     }
 
     /// Submits `commands` commands of `bytes` bytes each from one submitter.
-    fn submit(pending: &mut Pending, submitter: u16, commands: usize, bytes: usize) {
+    fn submit(pending: &mut Mempool, submitter: u16, commands: usize, bytes: usize) {
         for number in 0..commands {
             // Vary the bodies, because identical bodies count once in a block.
             let body = vec![u8::try_from(number % 251).expect("a small remainder"); bytes];
             let command =
                 Command::new(format!("{submitter}: {number}").into_bytes(), body).expect("small enough");
-            let admission = pending.insert(ReplicaIndex::new(submitter), Share::Own, command);
-            assert_eq!(admission, Admission::Waits);
+            let admission = pending.insert(ReplicaIndex::new(submitter), CommandClass::Own, command);
+            assert_eq!(admission, MempoolAdmission::Waits);
         }
     }
 
@@ -486,8 +520,8 @@ mod tests {
     }
 
     #[test]
-    fn gossip_holds_the_oldest_of_every_submitter_however_many_one_has() {
-        let mut pending = Pending::new(HashKey::default());
+    fn gossip_includes_every_submitter_even_if_one_has_a_long_queue() {
+        let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, 2 * MAX_GOSSIP_COMMANDS, 0);
         submit(&mut pending, 3, 5, 0);
         let all = pending.oldest(None);
@@ -496,7 +530,7 @@ mod tests {
 
         // A submitter whose commands each fill a whole message must still let the others through in some
         // rounds.
-        let mut pending = Pending::new(HashKey::default());
+        let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, 3, MAX_GOSSIP_BYTES);
         submit(&mut pending, 1, 20, 1_000);
         submit(&mut pending, 2, 20, 1_000);
@@ -505,8 +539,8 @@ mod tests {
     }
 
     #[test]
-    fn a_submitter_of_the_largest_commands_leaves_the_others_room_in_every_block() {
-        let mut pending = Pending::new(HashKey::default());
+    fn a_submitter_of_maximum_size_commands_does_not_starve_the_others() {
+        let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, 8, MAX_COMMAND_BYTES - 100);
         for submitter in 1..4 {
             submit(&mut pending, submitter, 200, 1_000);
@@ -529,8 +563,8 @@ mod tests {
     }
 
     #[test]
-    fn submitters_share_a_full_block_by_bytes_and_each_one_s_commands_stay_together() {
-        let mut pending = Pending::new(HashKey::default());
+    fn a_full_block_is_split_evenly_by_bytes_and_grouped_by_submitter() {
+        let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, 100, 20_000);
         submit(&mut pending, 1, 200, 2_000);
         let payload = pending.next_payload(&[], 402_000);
@@ -540,30 +574,30 @@ mod tests {
 
     #[test]
     fn a_small_block_leaves_a_large_command_waiting_and_takes_the_others() {
-        let mut pending = Pending::new(HashKey::default());
+        let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, 1, MAX_COMMAND_BYTES - 100);
         let after = Command::new(b"0: after it".to_vec(), vec![0; 10]).expect("small enough");
-        assert_eq!(pending.insert(ReplicaIndex::new(0), Share::Own, after), Admission::Waits);
+        assert_eq!(pending.insert(ReplicaIndex::new(0), CommandClass::Own, after), MempoolAdmission::Waits);
         submit(&mut pending, 1, 5, 1_000);
-        let small = pending.next_payload(&[], LEAST_BLOCK_ROOM);
+        let small = pending.next_payload(&[], MIN_BLOCK_SIZE_LIMIT);
         assert_eq!(by_submitter(small.commands()), [1, 5, 0, 0]);
         assert_eq!(pending.next_payload(&[&small], MAX_BLOCK_BYTES).commands().len(), 1);
     }
 
     #[test]
-    fn a_committed_command_is_not_ordered_again_and_of_an_unknown_one_nothing_is_kept() {
-        let mut pending = Pending::new(HashKey::default());
+    fn committed_commands_are_not_requeued_and_reports_of_unknown_commands_are_dropped() {
+        let mut pending = Mempool::new(HashKey::default());
         let first = command("first", 10);
-        assert_eq!(pending.insert(ME, Share::Own, first.clone()), Admission::Waits);
+        assert_eq!(pending.insert(ME, CommandClass::Own, first.clone()), MempoolAdmission::Waits);
         pending.commit_block(&Payload::new(vec![first.clone()]));
-        assert_eq!(pending.insert(ReplicaIndex::new(1), Share::Own, first), Admission::Known);
-        pending.said_committed(command("unknown", 10).digest(), ME, 2);
-        assert!(pending.said_committed.is_empty());
+        assert_eq!(pending.insert(ReplicaIndex::new(1), CommandClass::Own, first), MempoolAdmission::Known);
+        pending.record_commit_report(command("unknown", 10).digest(), ME, 2);
+        assert!(pending.commit_reports.is_empty());
     }
 
     #[test]
-    fn blocks_in_any_order_take_out_their_commands_and_no_others() {
-        let mut pending = Pending::new(HashKey::default());
+    fn a_block_removes_exactly_its_commands_in_any_order() {
+        let mut pending = Mempool::new(HashKey::default());
         (0..2).for_each(|submitter| submit(&mut pending, submitter, 6, 1));
         let all = pending.oldest(None);
         let block = |places: &[usize]| Payload::new(places.iter().map(|place| all[*place].clone()).collect());
@@ -578,23 +612,23 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_waited_for_generations_is_known_before_its_commit_and_after() {
-        let mut pending = Pending::new(HashKey::default());
+    fn a_long_pending_command_is_deduplicated_before_and_after_its_commit() {
+        let mut pending = Mempool::new(HashKey::default());
         let [old, unseen, new] = ["old", "unseen", "new"].map(|name| command(name, 1));
-        assert_eq!(pending.insert(ME, Share::Own, old.clone()), Admission::Waits);
+        assert_eq!(pending.insert(ME, CommandClass::Own, old.clone()), MempoolAdmission::Waits);
         (0..3 * REMEMBERED_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
-        assert_eq!(pending.insert_batch(ME, vec![old.clone()]), Admissions::default());
+        assert_eq!(pending.insert_batch(ME, vec![old.clone()]), BatchAdmission::default());
         pending.commit_block(&Payload::new(vec![unseen.clone(), old.clone()]));
         (0..REMEMBERED_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
         let committed = vec![old.digest(), unseen.digest()];
         let admissions = pending.insert_batch(ME, vec![new.clone(), old, new.clone(), unseen]);
-        assert_eq!(admissions, Admissions { new: 1, committed, is_full: false });
+        assert_eq!(admissions, BatchAdmission { new: 1, committed, is_full: false });
         assert_eq!(pending.oldest(None), [new]);
     }
 
     #[test]
-    fn what_is_taken_of_a_batch_does_not_keep_the_rest_in_memory() {
-        let mut pending = Pending::new(HashKey::default());
+    fn a_partly_accepted_batch_does_not_keep_rejected_commands_in_memory() {
+        let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, MAX_PENDING_COMMANDS - 1, 0);
         let batch =
             Command::many(&[("taken", vec![1]), ("refused", vec![2; 100_000])]).expect("small enough");
@@ -605,16 +639,16 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_in_one_share_is_known_in_all() {
-        let mut pending = Pending::new(HashKey::default());
-        assert_eq!(pending.insert(ME, Share::Ordinary, command("one", 1)), Admission::Waits);
-        assert_eq!(pending.insert(ME, Share::Own, command("one", 1)), Admission::Known);
+    fn duplicates_are_detected_across_classes() {
+        let mut pending = Mempool::new(HashKey::default());
+        assert_eq!(pending.insert(ME, CommandClass::Ordinary, command("one", 1)), MempoolAdmission::Waits);
+        assert_eq!(pending.insert(ME, CommandClass::Own, command("one", 1)), MempoolAdmission::Known);
         assert_eq!(pending.len(), 1);
     }
 
     #[test]
     fn a_small_waiting_command_does_not_keep_its_committed_batch_alive() {
-        let (mut pending, submitter) = (Pending::new(HashKey::default()), ReplicaIndex::new(1));
+        let (mut pending, submitter) = (Mempool::new(HashKey::default()), ReplicaIndex::new(1));
         let mut first = None;
         for number in 0..5_u8 {
             let batch = Command::many(&[([number], Vec::new()), ([number], vec![7; 2_000_000])])

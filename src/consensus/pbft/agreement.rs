@@ -6,22 +6,22 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    fairness::Fairness,
-    message::{NewView, PbftMessage, Prepared, Status, ViewChange},
-    patience::Patience,
+    fairness::FairnessMonitor,
+    message::{NewView, PbftMessage, PbftStatus, PreparedBlock, ViewChange},
     suspicion_table::Suspicions,
+    timers::ProgressTimers,
 };
 use crate::{
     chain::block::Block,
-    conduct::misbehaviour::{Checked, Spoken},
+    conduct::misbehaviour::{SignatureVerified, SlotStatement},
     limits::PBFT_WINDOW,
-    machine::{Agreement, Caution, Config, Machine, RecoveryError, Rejected},
+    machine::{Agreement, Config, InputRejection, Machine, RecoveryError, TimerAdjustment},
     message::Message,
-    storage::{base::RestatedSafety, record::Record},
+    storage::{checkpoint_record::ProtocolSafetyState, record::ConsensusRecord},
     voting::{
-        certificate::{BlockId, CertificateError, QuorumCertificate, Verified},
+        certificate::{BlockId, ConsensusVerifyError, QuorumCertificate, Verified},
         slot::Slot,
-        votes::Votes,
+        votes::VoteCollector,
     },
 };
 use quorate_types::{Height, Millis, ReplicaIndex, StatementKind, View};
@@ -35,25 +35,25 @@ pub(crate) struct Pbft {
     /// The height of the highest decided block when the view started, or `None` in the first view.
     pub(super) started_above: Option<Height>,
     /// The height and ID of the block that the primary must propose again in this view (rule PBFT-V5).
-    pub(super) again: Option<(Height, BlockId)>,
+    pub(super) reproposal: Option<(Height, BlockId)>,
     /// The primary's proposals in this view.
     pub(super) proposals: BTreeMap<Height, Arc<Block>>,
-    pub(super) prepares: Votes,
-    pub(super) commits: Votes,
+    pub(super) prepares: VoteCollector,
+    pub(super) commits: VoteCollector,
     /// The block at the next height that this replica has voted to commit. If there were several, the one
     /// from the latest view.
-    pub(super) prepared: Option<Prepared>,
+    pub(super) prepared: Option<PreparedBlock>,
     /// The certificates of decided blocks that are not committed yet, because the block or one of its
     /// ancestors is missing.
     pub(super) decided: BTreeMap<Height, Verified<QuorumCertificate>>,
     /// The certificate of the highest decided block.
     pub(super) high_qc: Verified<QuorumCertificate>,
     /// This replica's newest view change.
-    pub(super) change: Option<ViewChange>,
+    pub(super) last_view_change: Option<ViewChange>,
     /// Each replica's newest view change for a later view.
-    pub(super) changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
-    pub(super) patience: Patience,
-    pub(super) fairness: Fairness,
+    pub(super) view_changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
+    pub(super) timers: ProgressTimers,
+    pub(super) fairness: FairnessMonitor,
     pub(super) suspicions: Suspicions,
 }
 
@@ -64,24 +64,24 @@ impl Pbft {
             view: View::new(1),
             new_view: None,
             started_above: None,
-            again: None,
+            reproposal: None,
             proposals: BTreeMap::new(),
-            prepares: Votes::new(StatementKind::Prepare, size),
-            commits: Votes::new(StatementKind::Commit, size),
+            prepares: VoteCollector::new(StatementKind::Prepare, size),
+            commits: VoteCollector::new(StatementKind::Commit, size),
             prepared: None,
             decided: BTreeMap::new(),
-            high_qc: Verified::vouch(QuorumCertificate::genesis(&config.committee)),
-            change: None,
-            changes: BTreeMap::new(),
-            patience: Patience::new(size, config.times),
-            fairness: Fairness::default(),
+            high_qc: Verified::new_unchecked(QuorumCertificate::genesis(&config.committee)),
+            last_view_change: None,
+            view_changes: BTreeMap::new(),
+            timers: ProgressTimers::new(size, config.times),
+            fairness: FairnessMonitor::default(),
             suspicions: Suspicions::new(config.times),
         }
     }
 
     /// Returns the highest view that this replica is in or has requested.
-    pub(super) fn target(&self) -> View {
-        self.change.as_ref().map_or(self.view, |change| change.view.max(self.view))
+    pub(super) fn target_view(&self) -> View {
+        self.last_view_change.as_ref().map_or(self.view, |change| change.view.max(self.view))
     }
 }
 
@@ -98,20 +98,24 @@ impl Machine<Pbft> {
 
     /// Returns whether messages for `height` are accepted: it is uncommitted and at most two windows ahead.
     /// The second window allows for peers whose watermarks have already moved.
-    pub(super) fn is_open(&self, height: Height) -> bool {
+    pub(super) fn accepts_height(&self, height: Height) -> bool {
         let committed = self.tree.committed_height().number();
         (committed + 1..=committed.saturating_add(2 * PBFT_WINDOW)).contains(&height.number())
     }
 
     /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
-    pub(super) fn hear(&mut self, spoken: impl IntoIterator<Item = Spoken>, checked: Checked) {
+    pub(super) fn record_statements(
+        &mut self,
+        spoken: impl IntoIterator<Item = SlotStatement>,
+        checked: SignatureVerified,
+    ) {
         let current = self.slot(self.tree.committed_height());
-        self.witness(current, spoken, checked);
+        self.check_for_equivocation(current, spoken, checked);
     }
 
     pub(super) fn status(&self) -> Message {
         let (view, decided) = (self.protocol.view, self.protocol.high_qc.get().clone());
-        Message::Pbft(PbftMessage::Status(Status { view, decided }))
+        Message::Pbft(PbftMessage::Status(PbftStatus { view, decided }))
     }
 }
 
@@ -121,7 +125,7 @@ impl Agreement for Machine<Pbft> {
         now: Millis,
         from: ReplicaIndex,
         message: Message,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), InputRejection> {
         match message {
             Message::Pbft(message) => self.handle_pbft(now, from, message),
             Message::Proposal(_)
@@ -136,28 +140,28 @@ impl Agreement for Machine<Pbft> {
             | Message::Gone(_)
             | Message::ChunkRequest(_)
             | Message::Chunks(_)
-            | Message::Committed(_) => Err(Rejected::OtherProtocol),
+            | Message::Committed(_) => Err(InputRejection::OtherProtocol),
         }
     }
 
     fn handle_timer(&mut self, now: Millis) {
-        let view = self.protocol.target();
+        let view = self.protocol.target_view();
         let fairness = &self.protocol.fairness;
         let oldest = self.pending.oldest_of_each().filter(|(submitter, _)| !fairness.is_queued(*submitter));
-        if let Some(look) = self.protocol.patience.look(now, view, oldest) {
+        if let Some(look) = self.protocol.timers.check_progress(now, view, oldest) {
             if look.is_stuck {
-                self.say_again();
+                self.resend_messages();
             }
-            if look.some_wait {
-                self.spread_oldest();
+            if look.has_delayed_command {
+                self.rebroadcast_oldest_commands();
             }
-            if look.some_are_left_out || !look.is_stuck && self.check_fairness(now) {
-                self.forgive();
-                self.give_up(now);
+            if look.has_censored_submitter || !look.is_stuck && self.check_fairness(now) {
+                self.reset_command_waits();
+                self.give_up_on_view(now);
             }
         }
-        if self.protocol.patience.is_over(now) {
-            self.give_up(now);
+        if self.protocol.timers.view_timer_expired(now) {
+            self.give_up_on_view(now);
         }
     }
 
@@ -166,34 +170,34 @@ impl Agreement for Machine<Pbft> {
             || self.try_prepare()
             || self.try_commit()
             || self.try_decide()
-            || self.try_join()
-            || self.try_begin()
+            || self.try_join_view_change()
+            || self.try_start_view()
         {}
-        let is_owed = self.protocol.proposals.is_empty() && self.pending.has_one_of(self.me);
+        let is_owed = self.protocol.proposals.is_empty() && self.pending.has_pending_from(self.me);
         self.observer.await_proposal(now, self.view(), is_owed); // CONS-O3
         if self.is_awake() {
-            let view = self.protocol.target();
-            self.protocol.patience.start(now, view);
+            let view = self.protocol.target_view();
+            self.protocol.timers.start(now, view);
         } else {
-            self.protocol.patience.stop();
-            self.forgive();
+            self.protocol.timers.stop();
+            self.reset_command_waits();
         }
     }
 
     fn deadline(&self) -> Option<Millis> {
-        self.protocol.patience.deadline()
+        self.protocol.timers.deadline()
     }
 
     fn usual_timer(&self) -> Millis {
-        self.protocol.patience.base()
+        self.protocol.timers.base_timeout()
     }
 
-    fn heed(&mut self, caution: Caution) {
-        self.protocol.patience.heed(caution);
+    fn heed(&mut self, caution: TimerAdjustment) {
+        self.protocol.timers.set_timer_adjustment(caution);
     }
 
     fn own_statements(&self) -> Vec<Message> {
-        let open = self.protocol.proposals.values().flat_map(|block| self.said_of(block));
+        let open = self.protocol.proposals.values().flat_map(|block| self.own_messages_for(block));
         [self.status()].into_iter().chain(open.map(Message::Pbft)).chain(self.own_view_change()).collect()
     }
 
@@ -211,20 +215,26 @@ impl Agreement for Machine<Pbft> {
     }
 
     fn kept_statements(&self) -> (usize, usize) {
-        (self.protocol.prepares.len() + self.protocol.commits.len(), self.protocol.changes.len())
+        (self.protocol.prepares.len() + self.protocol.commits.len(), self.protocol.view_changes.len())
     }
 
     fn high_qc(&self) -> &Verified<QuorumCertificate> {
         &self.protocol.high_qc
     }
 
-    fn verify_qc(&mut self, qc: &QuorumCertificate) -> Result<Verified<QuorumCertificate>, CertificateError> {
+    fn verify_qc(
+        &mut self,
+        qc: &QuorumCertificate,
+    ) -> Result<Verified<QuorumCertificate>, ConsensusVerifyError> {
         if qc.same_statement(self.protocol.high_qc.get()) {
             return Ok(self.protocol.high_qc.clone());
         }
         let verified = qc.clone().verify(&self.committee)?;
-        self.look_for_own_vote(StatementKind::Commit, verified.get());
-        self.hear(Spoken::votes(StatementKind::Commit, verified.get()), Checked::Yes);
+        self.detect_lost_journal_in_qc(StatementKind::Commit, verified.get());
+        self.record_statements(
+            SlotStatement::votes(StatementKind::Commit, verified.get()),
+            SignatureVerified::Yes,
+        );
         Ok(verified)
     }
 
@@ -235,7 +245,7 @@ impl Agreement for Machine<Pbft> {
         if height <= self.tree.committed_height() {
             return;
         }
-        if self.is_open(height) {
+        if self.accepts_height(height) {
             self.protocol.decided.entry(height).or_insert_with(|| qc.clone());
         }
         self.commit_decided();
@@ -257,15 +267,15 @@ impl Agreement for Machine<Pbft> {
     fn tip_moved(&mut self) {
         let committed = self.tree.committed_height();
         let pbft = &mut self.protocol;
-        pbft.patience.committed(pbft.view);
-        pbft.again.take_if(|(height, _)| *height <= committed);
+        pbft.timers.record_commit(pbft.view);
+        pbft.reproposal.take_if(|(height, _)| *height <= committed);
         pbft.proposals.retain(|height, _| *height > committed);
         pbft.prepared.take_if(|prepared| prepared.header.height <= committed);
         pbft.decided.retain(|height, _| *height > committed);
         let next = Slot { view: pbft.view, height: committed.next() };
-        pbft.prepares.enter(next);
-        pbft.commits.enter(next);
-        self.witness.enter(next);
+        pbft.prepares.prune_before(next);
+        pbft.commits.prune_before(next);
+        self.evidence_collector.enter(next);
     }
 
     fn go_on(&mut self) {
@@ -273,8 +283,8 @@ impl Agreement for Machine<Pbft> {
         self.commit_decided();
     }
 
-    fn restate(&self) -> RestatedSafety {
-        RestatedSafety::Pbft(Box::new(self.restate_pbft()))
+    fn restate(&self) -> ProtocolSafetyState {
+        ProtocolSafetyState::Pbft(Box::new(self.safety_state()))
     }
 
     fn recover_certificate(&mut self, qc: &Verified<QuorumCertificate>) {
@@ -283,26 +293,26 @@ impl Agreement for Machine<Pbft> {
         }
     }
 
-    fn recover(&mut self, record: Record) -> Result<(), RecoveryError> {
+    fn recover(&mut self, record: ConsensusRecord) -> Result<(), RecoveryError> {
         match record {
-            Record::Block(block) => {
+            ConsensusRecord::Block(block) => {
                 self.tree.insert(block);
                 Ok(())
             }
-            Record::Pbft(record) => self.recover_record(record),
-            Record::Proposal { .. }
-            | Record::Vote { .. }
-            | Record::Timeout(_)
-            | Record::CheckpointVote(_)
-            | Record::Forgotten(_)
-            | Record::Committed { .. } => Err(RecoveryError::AnotherProtocol),
+            ConsensusRecord::Pbft(record) => self.recover_record(record),
+            ConsensusRecord::Proposal { .. }
+            | ConsensusRecord::Vote { .. }
+            | ConsensusRecord::Timeout(_)
+            | ConsensusRecord::CheckpointVote(_)
+            | ConsensusRecord::Forgotten(_)
+            | ConsensusRecord::Committed { .. } => Err(RecoveryError::AnotherProtocol),
         }
     }
 
-    fn recover_safety(&mut self, safety: RestatedSafety) -> Result<(), RecoveryError> {
+    fn recover_safety(&mut self, safety: ProtocolSafetyState) -> Result<(), RecoveryError> {
         match safety {
-            RestatedSafety::Pbft(safety) => self.recover_restated(*safety),
-            RestatedSafety::HotStuff(_) => Err(RecoveryError::AnotherProtocol),
+            ProtocolSafetyState::Pbft(safety) => self.recover_safety_state(*safety),
+            ProtocolSafetyState::HotStuff(_) => Err(RecoveryError::AnotherProtocol),
         }
     }
 

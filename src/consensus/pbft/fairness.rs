@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::mempool::{pending::Pending, remembered::Ticket};
+use crate::mempool::{pending::Mempool, recent_commands::Ticket};
 use quorate_types::{Height, Millis, ReplicaIndex};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fairness {
-    watches: BTreeMap<ReplicaIndex, Watch>,
+pub(super) struct FairnessMonitor {
+    watches: BTreeMap<ReplicaIndex, BacklogWatch>,
     /// When each submitter's commands were last forwarded. It outlives the submitter's watch, so that no
     /// submitter can take every turn.
     turns: BTreeMap<ReplicaIndex, Millis>,
@@ -19,7 +19,7 @@ pub(super) struct Fairness {
 /// The commands of one submitter that were pending at an earlier check. Newer commands do not count, or the
 /// primary could meet the fair share with junk.
 #[derive(Clone, Copy, Debug)]
-struct Watch {
+struct BacklogWatch {
     /// The ticket of the newest watched command.
     through: Ticket,
     /// The committed height when the watched commands last got a fair share. `weight` is their pending weight
@@ -27,12 +27,12 @@ struct Watch {
     height: Height,
     weight: u64,
     is_underserved: bool,
-    forwarded: Option<Forwarded>,
+    forwarded: Option<ForwardedCommands>,
 }
 
 /// Watched commands that this replica has forwarded, in case their submitter never sent them to the primary.
 #[derive(Clone, Copy, Debug)]
-struct Forwarded {
+struct ForwardedCommands {
     /// When the commands were last forwarded.
     at: Millis,
     /// The ticket of the newest command in the first forwarded message.
@@ -44,13 +44,13 @@ struct Forwarded {
     due_since: Option<Millis>,
 }
 
-impl Fairness {
+impl FairnessMonitor {
     /// Checks that each submitter's watched commands got `share` of weight per block. Returns the earliest
     /// time since which the primary could have ordered forwarded commands that are still pending.
     pub(super) fn check(
         &mut self,
         me: ReplicaIndex,
-        pending: &Pending,
+        pending: &Mempool,
         height: Height,
         share: u64,
         now: Millis,
@@ -58,7 +58,7 @@ impl Fairness {
         let before = std::mem::take(&mut self.watches);
         for (submitter, newest) in pending.newest_of_each() {
             let waiting = |through| pending.weight_through(submitter, through);
-            let fresh = |through| Watch {
+            let fresh = |through| BacklogWatch {
                 through,
                 height,
                 weight: waiting(through),
@@ -70,13 +70,17 @@ impl Fairness {
                 Some((mut watch, weight)) => {
                     let blocks = height.number().saturating_sub(watch.height.number()).max(1);
                     watch.forwarded.take_if(|forwarded| waiting(forwarded.through) == 0);
-                    if let Some(Forwarded { behind, due_since, .. }) = &mut watch.forwarded
+                    if let Some(ForwardedCommands { behind, due_since, .. }) = &mut watch.forwarded
                         && behind.is_none_or(|behind| pending.weight_through(me, behind) == 0)
                     {
                         due_since.get_or_insert(now);
                     }
                     let is_fair = watch.weight - weight >= blocks.saturating_mul(share);
-                    if is_fair { fresh(watch.through) } else { Watch { is_underserved: true, ..watch } }
+                    if is_fair {
+                        fresh(watch.through)
+                    } else {
+                        BacklogWatch { is_underserved: true, ..watch }
+                    }
                 }
             };
             self.watches.insert(submitter, watch);
@@ -93,7 +97,7 @@ impl Fairness {
     /// Returns the underserved submitter that was forwarded least recently. Commands that were forwarded
     /// after `before` are not sent again yet.
     pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
-        let is_due = |watch: &Watch| watch.is_underserved && watch.forwarded.map(|it| it.at) <= before;
+        let is_due = |watch: &BacklogWatch| watch.is_underserved && watch.forwarded.map(|it| it.at) <= before;
         let due = self.watches.iter().filter(|(_, watch)| is_due(watch));
         due.map(|(submitter, _)| *submitter).min_by_key(|submitter| self.turns.get(submitter))
     }
@@ -114,21 +118,21 @@ impl Fairness {
     ) {
         if let Some(watch) = self.watches.get_mut(&submitter) {
             self.turns.insert(submitter, at);
-            watch.forwarded.get_or_insert(Forwarded { at, through, behind, due_since: None }).at = at;
+            watch.forwarded.get_or_insert(ForwardedCommands { at, through, behind, due_since: None }).at = at;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Fairness, Height, Millis, Pending, ReplicaIndex};
+    use super::{FairnessMonitor, Height, Mempool, Millis, ReplicaIndex};
     use crate::{Command, Payload, mempool::digest_map::HashKey};
 
     const ME: ReplicaIndex = ReplicaIndex::new(0);
     const OTHER: ReplicaIndex = ReplicaIndex::new(2);
     const SHARE: u64 = 20_000;
 
-    fn submit(pending: &mut Pending, submitter: ReplicaIndex, numbers: std::ops::Range<u8>) -> Vec<Command> {
+    fn submit(pending: &mut Mempool, submitter: ReplicaIndex, numbers: std::ops::Range<u8>) -> Vec<Command> {
         let command = |number| Command::new([number], vec![0; 9_999]).expect("the size is within the limit");
         let commands: Vec<_> = numbers.map(command).collect();
         pending.insert_batch(submitter, commands.clone());
@@ -137,8 +141,8 @@ mod tests {
 
     /// Commits a block at `height`, and runs the fairness check one second after the previous height's.
     fn commit(
-        fairness: &mut Fairness,
-        pending: &mut Pending,
+        fairness: &mut FairnessMonitor,
+        pending: &mut Mempool,
         commands: &[Command],
         height: u64,
     ) -> Option<Millis> {
@@ -148,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_backlog_counts_against_the_primary_only_without_a_fair_share_of_the_watched_commands() {
-        let (mut fairness, mut pending) = (Fairness::default(), Pending::new(HashKey::default()));
+        let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
         let backlog = submit(&mut pending, OTHER, 0..50);
         for (height, block) in (0..).zip(backlog.chunks(2).take(10)) {
             commit(&mut fairness, &mut pending, block, height);
@@ -165,7 +169,7 @@ mod tests {
 
     #[test]
     fn the_wait_of_forwarded_commands_starts_when_the_forwarders_own_are_committed() {
-        let (mut fairness, mut pending) = (Fairness::default(), Pending::new(HashKey::default()));
+        let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
         let (held, own) = (submit(&mut pending, OTHER, 0..1), submit(&mut pending, ME, 1..9));
         commit(&mut fairness, &mut pending, &own[..2], 0);
         commit(&mut fairness, &mut pending, &own[2..4], 1);
@@ -181,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_submitter_whose_forwarded_commands_commit_at_once_does_not_take_every_turn() {
-        let (mut fairness, mut pending) = (Fairness::default(), Pending::new(HashKey::default()));
+        let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
         let primary = ReplicaIndex::new(1);
         let junk = submit(&mut pending, primary, 0..9);
         submit(&mut pending, OTHER, 10..20);

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use super::{
     agreement::Pbft,
-    message::{PbftMessage, PrePrepare, Status},
+    message::{PbftMessage, PbftStatus, PrePrepare},
 };
 use crate::{
     chain::{block::Block, tree::CommittedBlock},
-    conduct::misbehaviour::{Checked, Spoken},
-    machine::{Agreement, InvalidProposal, Machine, Output, Rejected},
+    conduct::misbehaviour::{SignatureVerified, SlotStatement},
+    machine::{Agreement, InputRejection, InvalidProposal, Machine, Output},
     message::Message,
-    sync::{fetch::CertifiedBlock, rate_limiter::Answer},
+    sync::{fetch::CertifiedBlock, rate_limiter::ResponseKind},
     voting::{
-        certificate::{Counted, Verified, check_signature, statement},
+        certificate::{TallyOutcome, Verified, check_signature, statement},
         vote::Vote,
     },
 };
@@ -25,7 +25,7 @@ impl Machine<Pbft> {
         now: Millis,
         from: ReplicaIndex,
         message: PbftMessage,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), InputRejection> {
         match message {
             PbftMessage::PrePrepare(proposal) => self.handle_pre_prepare(now, from, proposal),
             PbftMessage::Prepare(vote) => self.handle_vote(now, from, StatementKind::Prepare, vote),
@@ -37,7 +37,7 @@ impl Machine<Pbft> {
             PbftMessage::Status(status) => self.handle_status(now, from, status),
             PbftMessage::Wanted(block) => {
                 if let Some(block) = self.tree.get(block).map(Arc::clone)
-                    && self.rate_limiter.admit(now, from, Answer::Blocks, block.size_bytes())
+                    && self.rate_limiter.admit(now, from, ResponseKind::Blocks, block.size_bytes())
                 {
                     let message = Message::Pbft(PbftMessage::Block(block));
                     self.outputs.push_back(Output::Send { to: from, message });
@@ -55,18 +55,18 @@ impl Machine<Pbft> {
         now: Millis,
         from: ReplicaIndex,
         proposal: PrePrepare,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), InputRejection> {
         let PrePrepare { block, prepare } = proposal;
         let (view, height) = (prepare.view, block.height());
         let leader = self.primary(view);
         if prepare.voter != leader {
             return Err(InvalidProposal::NotTheLeader(prepare.voter).into());
         }
-        if (prepare.height, prepare.block) != (height, block.id()) || !is_linked(&block) {
-            return Err(Rejected::BrokenChain);
+        if (prepare.height, prepare.block) != (height, block.id()) || !has_bare_parent_link(&block) {
+            return Err(InputRejection::BrokenChain);
         }
         self.handle_vote(now, from, StatementKind::Prepare, prepare)?;
-        if view != self.protocol.view || !self.is_open(height) {
+        if view != self.protocol.view || !self.accepts_height(height) {
             return Ok(());
         }
         if height <= self.protocol.high_qc.get().height {
@@ -77,7 +77,7 @@ impl Machine<Pbft> {
             }
             return Ok(());
         }
-        match self.protocol.again {
+        match self.protocol.reproposal {
             Some((again, selected)) if again == height => {
                 if selected != block.id() {
                     return Err(InvalidProposal::NotSelected.into());
@@ -91,10 +91,10 @@ impl Machine<Pbft> {
         }
         match self.protocol.proposals.get(&height) {
             Some(known) if known.id() == block.id() => Ok(()),
-            Some(_) => Err(Rejected::SecondProposal),
+            Some(_) => Err(InputRejection::SecondProposal),
             None => {
-                self.observer.take_proposal((now, self.usual_timer()), view, leader);
-                self.wait_for_commands_of(&block);
+                self.observer.record_proposal((now, self.usual_timer()), view, leader);
+                self.add_pending_commands_of(&block);
                 self.protocol.proposals.insert(height, block);
                 Ok(())
             }
@@ -107,47 +107,52 @@ impl Machine<Pbft> {
         from: ReplicaIndex,
         kind: StatementKind,
         vote: Vote,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), InputRejection> {
         if vote.view > self.protocol.view {
             // This replica missed the new-view message for that view.
             let status = self.status();
-            self.answer_stale(now, from, [status]);
-            return Err(Rejected::ViewAhead);
+            self.reply_to_lagging_peer(now, from, [status]);
+            return Err(InputRejection::ViewAhead);
         }
         if vote.view < self.protocol.view || vote.height <= self.tree.committed_height() {
             return Ok(());
         }
-        if self.protocol.suspicions.is_enabled && self.protocol.target() > vote.view {
+        if self.protocol.suspicions.is_enabled && self.protocol.target_view() > vote.view {
             // PBFT-V7: the sender missed the suspicions, and this replica cannot vote until the sender joins
             // the view change.
-            self.answer_stale(now, from, self.own_view_change());
+            self.reply_to_lagging_peer(now, from, self.own_view_change());
         }
-        if !self.is_open(vote.height) {
-            return Err(Rejected::ViewAhead);
+        if !self.accepts_height(vote.height) {
+            return Err(InputRejection::ViewAhead);
         }
         let is_prepare = kind == StatementKind::Prepare;
         let votes = if is_prepare { &self.protocol.prepares } else { &self.protocol.commits };
         if votes.has(&vote) {
             return Ok(());
         }
-        let said = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
-        check_signature(&self.committee, vote.voter, &said, &vote.signature)?;
+        let output = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
+        check_signature(&self.committee, vote.voter, &output, &vote.signature)?;
         if vote.voter == self.me {
-            self.remember_forgotten(vote.view); // CONS-R2: every journaled vote of this view is already counted.
+            self.mark_journal_lost(vote.view); // CONS-R2: every journaled vote of this view is already counted.
             return Ok(());
         }
-        self.hear([Spoken::vote(kind, &vote)], Checked::Yes);
+        self.record_statements([SlotStatement::vote(kind, &vote)], SignatureVerified::Yes);
         let votes = if is_prepare { &mut self.protocol.prepares } else { &mut self.protocol.commits };
-        match votes.count(Verified::vouch(vote)) {
-            Counted::Yes | Counted::Again => Ok(()),
-            Counted::Contradiction => Err(Rejected::SecondVote),
+        match votes.count(Verified::new_unchecked(vote)) {
+            TallyOutcome::Added | TallyOutcome::Duplicate => Ok(()),
+            TallyOutcome::Contradiction => Err(InputRejection::SecondVote),
         }
     }
 
     /// Catches up from a peer's status, or sends this replica's status if the two differ otherwise (rule
     /// PBFT-I2).
-    fn handle_status(&mut self, now: Millis, from: ReplicaIndex, status: Status) -> Result<(), Rejected> {
-        let Status { view, decided } = status;
+    fn handle_status(
+        &mut self,
+        now: Millis,
+        from: ReplicaIndex,
+        status: PbftStatus,
+    ) -> Result<(), InputRejection> {
+        let PbftStatus { view, decided } = status;
         let newest = self.protocol.high_qc.get().height;
         if decided.height > newest {
             let decided = self.verify_qc(&decided)?;
@@ -156,57 +161,62 @@ impl Machine<Pbft> {
             let begun = self.protocol.new_view.clone().filter(|_| view < self.protocol.view);
             let begun = begun.map(|begun| Message::Pbft(PbftMessage::NewView(begun)));
             let status = self.status();
-            self.answer_stale(now, from, [status].into_iter().chain(begun));
+            self.reply_to_lagging_peer(now, from, [status].into_iter().chain(begun));
         }
         Ok(())
     }
 
     /// Stores a missing block that a quorum has decided, or that a new view may have to propose again.
-    fn handle_block(&mut self, from: ReplicaIndex, block: &Arc<Block>) -> Result<(), Rejected> {
+    fn handle_block(&mut self, from: ReplicaIndex, block: &Arc<Block>) -> Result<(), InputRejection> {
         let is_decided = self
             .protocol
             .decided
             .get(&block.height())
             .is_some_and(|decided| decided.get().block == block.id());
-        let mut named = self.protocol.changes.values().filter_map(|change| change.get().prepared.as_ref());
+        let mut named =
+            self.protocol.view_changes.values().filter_map(|change| change.get().prepared.as_ref());
         if !is_decided && !named.any(|prepared| prepared.certificate.block == block.id()) {
-            return Err(Rejected::Unsolicited);
+            return Err(InputRejection::Unsolicited);
         }
-        if !is_linked(block) {
-            return Err(Rejected::BrokenChain);
+        if !has_bare_parent_link(block) {
+            return Err(InputRejection::BrokenChain);
         }
         if block.height() <= self.tree.committed_height() {
             return Ok(());
         }
         self.store_block(block);
         if is_decided && self.fetch.answered(from) {
-            self.fetch.helped(from, block.height());
+            self.fetch.record_progress(from, block.height());
         }
         self.commit_decided();
         Ok(())
     }
 
     /// Commits the blocks in a fetch response, each of which has its own certificate (rule CONS-F1).
-    fn handle_decided(&mut self, from: ReplicaIndex, blocks: Vec<CommittedBlock>) -> Result<(), Rejected> {
+    fn handle_decided(
+        &mut self,
+        from: ReplicaIndex,
+        blocks: Vec<CommittedBlock>,
+    ) -> Result<(), InputRejection> {
         if !self.fetch.answered(from) {
-            return Err(Rejected::Unsolicited);
+            return Err(InputRejection::Unsolicited);
         }
         let chain = self.verify_decided(blocks);
-        let chain = self.weigh_answer(from, chain, |_, _| true)?;
+        let chain = self.record_fetch_outcome(from, chain, |_, _| true)?;
         for (block, certificate) in chain {
             self.store_block(&block);
             self.recover_certificate(&certificate); // It may be above the requested height.
             self.commit(block, certificate.into_inner());
             self.tip_moved();
         }
-        self.keep_open_blocks();
+        self.prune_unneeded_blocks();
         self.commit_decided();
         Ok(())
     }
 
-    fn verify_decided(&mut self, blocks: Vec<CommittedBlock>) -> Result<Vec<CertifiedBlock>, Rejected> {
+    fn verify_decided(&mut self, blocks: Vec<CommittedBlock>) -> Result<Vec<CertifiedBlock>, InputRejection> {
         if blocks.is_empty() {
-            return Err(Rejected::BrokenChain);
+            return Err(InputRejection::BrokenChain);
         }
         let mut parent = self.tree.committed_id();
         let mut chain = Vec::with_capacity(blocks.len());
@@ -217,8 +227,8 @@ impl Machine<Pbft> {
                 continue;
             }
             let certifies = (certificate.block, certificate.height) == (block.id(), block.height());
-            if !certifies || block.parent() != parent || !is_linked(&block) {
-                return Err(Rejected::BrokenChain);
+            if !certifies || block.parent() != parent || !has_bare_parent_link(&block) {
+                return Err(InputRejection::BrokenChain);
             }
             parent = block.id();
             let certificate = self.verify_qc(&certificate)?;
@@ -230,6 +240,6 @@ impl Machine<Pbft> {
 
 /// Returns whether a block refers to its parent without any signatures (rule PBFT-N1). Such signatures would
 /// be neither covered by the block ID nor verified.
-const fn is_linked(block: &Block) -> bool {
+const fn has_bare_parent_link(block: &Block) -> bool {
     block.justify().signatures.is_empty()
 }

@@ -8,14 +8,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     chain::{
-        block::{Block, Header, bounded_list},
+        block::{Block, ConsensusBlockHeader, bounded_list},
         tree::CommittedBlock,
     },
     checkpoints::checkpoint::CheckpointVote,
     limits::MAX_FETCHED_BLOCKS,
     voting::{
         certificate::{
-            BlockId, CertificateError, QuorumCertificate, Verified, check_signature, check_signers, statement,
+            BlockId, ConsensusVerifyError, QuorumCertificate, Verified, check_signature, check_signers,
+            statement,
         },
         slot::Slot,
         vote::Vote,
@@ -37,14 +38,14 @@ pub enum PbftMessage {
     /// The new primary's message that starts a view.
     NewView(NewView),
     /// A replica's current view and newest decided block (rule PBFT-I2).
-    Status(Status),
+    Status(PbftStatus),
     /// A request for the prepared block that a new view may have to propose again.
     Wanted(BlockId),
     /// A single block, in response to a request for a prepared block, or to a fetch that lacks only this
     /// block.
     Block(Arc<Block>),
     /// A fetch response with committed blocks, lowest first (rule CONS-F1).
-    Decided(#[borsh(deserialize_with = "decided")] Vec<CommittedBlock>),
+    Decided(#[borsh(deserialize_with = "read_committed_blocks")] Vec<CommittedBlock>),
     /// A non-binding request for a later view (rule PBFT-V7).
     Suspicion(Suspicion),
     /// A quorum of suspicions. It is sent before each view change that it triggered.
@@ -81,19 +82,19 @@ pub struct PrePrepare {
 
 /// The header of a prepared block, with the certificate that proves it prepared.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Prepared {
+pub struct PreparedBlock {
     /// The block's header.
-    pub header: Header,
+    pub header: ConsensusBlockHeader,
     /// A quorum's prepare votes for the block.
     pub certificate: QuorumCertificate,
 }
 
-impl Prepared {
+impl PreparedBlock {
     /// Verifies the quorum's signatures, and that the header belongs to the certified block.
-    pub(super) fn check(&self, committee: &Committee) -> Result<(), CertificateError> {
+    pub(super) fn check(&self, committee: &Committee) -> Result<(), ConsensusVerifyError> {
         let QuorumCertificate { height, block, .. } = self.certificate;
         if (height, block) != (self.header.height, self.header.id()) {
-            return Err(CertificateError::AnotherBlock);
+            return Err(ConsensusVerifyError::AnotherBlock);
         }
         self.certificate.check_votes(committee, StatementKind::Prepare)
     }
@@ -107,7 +108,7 @@ pub struct ViewChange {
     /// The certificate of the sender's newest decided block.
     pub decided: QuorumCertificate,
     /// The block on top of the decided one that the sender has voted to commit, if any.
-    pub prepared: Option<Prepared>,
+    pub prepared: Option<PreparedBlock>,
     /// The replica that requests the view.
     pub sender: ReplicaIndex,
     /// The sender's signature over the view, the decided certificate and the prepared block.
@@ -115,10 +116,10 @@ pub struct ViewChange {
 }
 
 /// Returns the data that a view change's signature covers.
-pub(super) fn change_body(
+pub(super) fn view_change_body(
     view: View,
     decided: &QuorumCertificate,
-    prepared: Option<&Prepared>,
+    prepared: Option<&PreparedBlock>,
 ) -> (View, Digest) {
     (view, Digest::of_value(&(decided, prepared)))
 }
@@ -127,25 +128,25 @@ impl ViewChange {
     /// Verifies the sender's signature and all certificates.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if a signature or certificate is invalid, or if the certificates do not
+    /// Returns [`ConsensusVerifyError`] if a signature or certificate is invalid, or if the certificates do not
     /// fit the view or each other.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let Self { view, decided, prepared, sender, signature } = &self;
-        let body = change_body(*view, decided, prepared.as_ref());
-        let said = statement(committee, StatementKind::ViewChange, &body);
-        check_signature(committee, *sender, &said, signature)?;
+        let body = view_change_body(*view, decided, prepared.as_ref());
+        let output = statement(committee, StatementKind::ViewChange, &body);
+        check_signature(committee, *sender, &output, signature)?;
         let views = prepared.iter().map(|prepared| prepared.certificate.view);
         if views.chain([decided.view]).any(|of| of >= *view) {
-            return Err(CertificateError::FromTheFuture);
+            return Err(ConsensusVerifyError::FromTheFuture);
         }
         decided.clone().verify(committee)?;
         if let Some(prepared) = prepared {
             if (prepared.header.height, prepared.header.parent) != (decided.height.next(), decided.block) {
-                return Err(CertificateError::AnotherBlock);
+                return Err(ConsensusVerifyError::AnotherBlock);
             }
             prepared.check(committee)?;
         }
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }
 
@@ -164,11 +165,11 @@ pub struct SuspicionCertificate {
     /// The view that the signers request.
     pub view: View,
     /// The signatures by signer, in ascending order.
-    #[borsh(deserialize_with = "signatures")]
+    #[borsh(deserialize_with = "read_signatures")]
     pub signatures: Vec<(ReplicaIndex, Signature)>,
 }
 
-fn signatures<R: io::Read>(reader: &mut R) -> io::Result<Vec<(ReplicaIndex, Signature)>> {
+fn read_signatures<R: io::Read>(reader: &mut R) -> io::Result<Vec<(ReplicaIndex, Signature)>> {
     bounded_list(reader, MAX_REPLICAS)
 }
 
@@ -178,7 +179,7 @@ pub struct NewView {
     /// The view that starts.
     pub view: View,
     /// A quorum's view changes for this view, sorted by sender.
-    #[borsh(deserialize_with = "changes")]
+    #[borsh(deserialize_with = "read_view_changes")]
     pub changes: Vec<ViewChange>,
     /// The primary's signature.
     pub signature: Signature,
@@ -196,27 +197,27 @@ impl NewView {
         committee: &Committee,
         primary: ReplicaIndex,
         known: &BTreeMap<ReplicaIndex, Verified<ViewChange>>,
-    ) -> Result<Verified<Self>, CertificateError> {
+    ) -> Result<Verified<Self>, ConsensusVerifyError> {
         let body = new_view_body(self.view, &self.changes);
-        let said = statement(committee, StatementKind::NewView, &body);
-        check_signature(committee, primary, &said, &self.signature)?;
+        let output = statement(committee, StatementKind::NewView, &body);
+        check_signature(committee, primary, &output, &self.signature)?;
         check_signers(committee, self.changes.iter().map(|change| change.sender))?;
         for change in &self.changes {
             if change.view != self.view {
-                return Err(CertificateError::FromTheFuture);
+                return Err(ConsensusVerifyError::FromTheFuture);
             }
             if known.get(&change.sender).map(Verified::get) != Some(change) {
                 change.clone().verify(committee)?;
             }
         }
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }
 
 /// A replica's current view and newest decided block (rule PBFT-I2). It is unsigned, because the certificate
 /// can be verified on its own.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Status {
+pub struct PbftStatus {
     /// The sender's current view.
     pub view: View,
     /// The certificate of the sender's newest decided block.
@@ -233,14 +234,14 @@ pub enum PbftRecord {
         /// The signed vote.
         vote: Vote,
         /// The prepared block that the vote is for.
-        prepared: Prepared,
+        prepared: PreparedBlock,
     },
     /// This replica's view change.
     ViewChange(ViewChange),
     /// The new-view message of a view that this replica entered.
     NewView(NewView),
     /// A block that this replica voted to commit in an earlier view. It appears only in checkpoint records.
-    Prepared(Prepared),
+    Prepared(PreparedBlock),
     /// The suspicions that made this replica request a view. Its view change record follows.
     Suspected(SuspicionCertificate),
 }
@@ -257,13 +258,13 @@ pub struct PbftSafety {
     /// The certificate of the newest decided block.
     pub(super) decided: QuorumCertificate,
     /// The view of a message that this replica signed but that is missing from its journal (rule CONS-R2).
-    pub(super) forgotten: Option<View>,
+    pub(super) lost_journal_view: Option<View>,
 }
 
-fn changes<R: io::Read>(reader: &mut R) -> io::Result<Vec<ViewChange>> {
+fn read_view_changes<R: io::Read>(reader: &mut R) -> io::Result<Vec<ViewChange>> {
     bounded_list(reader, MAX_REPLICAS)
 }
 
-fn decided<R: io::Read>(reader: &mut R) -> io::Result<Vec<CommittedBlock>> {
+fn read_committed_blocks<R: io::Read>(reader: &mut R) -> io::Result<Vec<CommittedBlock>> {
     bounded_list(reader, MAX_FETCHED_BLOCKS)
 }

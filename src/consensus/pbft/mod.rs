@@ -83,19 +83,19 @@
 //!   its messages from that view. It resends the stored bytes and never signs new ones.
 
 mod agreement;
-mod changes;
 mod fairness;
 mod handlers;
 mod message;
-mod patience;
 mod recovery;
 mod selection;
 mod steps;
 mod suspicion;
 mod suspicion_table;
+mod timers;
+mod view_change;
 
 pub(crate) use agreement::Pbft;
 pub use message::{
-    NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, Suspicion,
+    NewView, PbftMessage, PbftRecord, PbftSafety, PbftStatus, PrePrepare, PreparedBlock, Suspicion,
     SuspicionCertificate, ViewChange,
 };

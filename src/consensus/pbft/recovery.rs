@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::{
     agreement::Pbft,
-    message::{PbftRecord, PbftSafety, Prepared},
+    message::{PbftRecord, PbftSafety, PreparedBlock},
 };
 use crate::{
     machine::{Agreement, Machine, RecoveryError},
-    voting::{certificate::Verified, slot::Slot, vote::Vote, votes::Votes},
+    voting::{certificate::Verified, slot::Slot, vote::Vote, votes::VoteCollector},
 };
 use quorate_types::{Height, StatementKind};
 
@@ -25,11 +25,11 @@ impl Machine<Pbft> {
                 Ok(())
             }
             PbftRecord::ViewChange(change) => {
-                self.is_mine(change.sender)?;
+                self.check_own_signer(change.sender)?;
                 self.signer.recover(StatementKind::ViewChange, Slot::view(change.view));
-                if change.view > self.protocol.target() {
-                    self.protocol.changes.insert(self.me, Verified::vouch(change.clone()));
-                    self.protocol.change = Some(change);
+                if change.view > self.protocol.target_view() {
+                    self.protocol.view_changes.insert(self.me, Verified::new_unchecked(change.clone()));
+                    self.protocol.last_view_change = Some(change);
                 }
                 Ok(())
             }
@@ -39,7 +39,7 @@ impl Machine<Pbft> {
             }
             PbftRecord::NewView(new_view) => {
                 if new_view.view > self.protocol.view
-                    && let Some(decided) = self.begin(new_view)
+                    && let Some(decided) = self.switch_view(new_view)
                 {
                     self.recover_certificate(&decided);
                 }
@@ -48,7 +48,7 @@ impl Machine<Pbft> {
         }
     }
 
-    fn recover_prepared(&mut self, prepared: Prepared) {
+    fn recover_prepared(&mut self, prepared: PreparedBlock) {
         let known = self.protocol.prepared.as_ref();
         let is_later = known.is_none_or(|known| known.certificate.view < prepared.certificate.view);
         if is_later && prepared.header.height > self.tree.committed_height() {
@@ -57,7 +57,7 @@ impl Machine<Pbft> {
     }
 
     fn recover_vote(&mut self, kind: StatementKind, vote: Vote) -> Result<(), RecoveryError> {
-        self.is_mine(vote.voter)?;
+        self.check_own_signer(vote.voter)?;
         self.signer.recover(kind, Slot::of(kind, vote.view, vote.height));
         if vote.view != self.protocol.view || vote.height <= self.tree.committed_height() {
             return Ok(());
@@ -70,18 +70,19 @@ impl Machine<Pbft> {
         };
         self.protocol.proposals.insert(vote.height, Arc::clone(block));
         let votes = if is_prepare { &mut self.protocol.prepares } else { &mut self.protocol.commits };
-        votes.count(Verified::vouch(vote));
+        votes.count(Verified::new_unchecked(vote));
         Ok(())
     }
 
     /// Returns the safety state to store in a checkpoint record: everything that future signatures depend on
     /// (rule CONS-K3).
-    pub(super) fn restate_pbft(&self) -> PbftSafety {
-        let Pbft { new_view, change, proposals, prepares, commits, prepared, .. } = &self.protocol;
-        let own = |votes: &Votes, height: &Height| votes.of(self.slot(*height), self.me).cloned();
+    pub(super) fn safety_state(&self) -> PbftSafety {
+        let Pbft { new_view, last_view_change, proposals, prepares, commits, prepared, .. } = &self.protocol;
+        let own =
+            |votes: &VoteCollector, height: &Height| votes.vote_of(self.slot(*height), self.me).cloned();
         let began = new_view.iter().cloned().map(PbftRecord::NewView);
         let suspected = self.protocol.suspicions.certificate.iter().cloned().map(PbftRecord::Suspected);
-        let asked = suspected.chain(change.iter().cloned().map(PbftRecord::ViewChange));
+        let asked = suspected.chain(last_view_change.iter().cloned().map(PbftRecord::ViewChange));
         let prepares = proposals.keys().filter_map(|height| own(prepares, height)).map(PbftRecord::Prepare);
         let commit = prepared.clone().map(|prepared| match own(commits, &prepared.header.height) {
             Some(vote) => PbftRecord::Commit { vote, prepared },
@@ -89,20 +90,20 @@ impl Machine<Pbft> {
         });
         PbftSafety {
             records: began.chain(asked).chain(prepares).chain(commit).collect(),
-            signed: self.signer.restate(),
+            signed: self.signer.export_signed_slots(),
             checkpoints: self.signer.checkpoint_votes().cloned().collect(),
             decided: self.protocol.high_qc.get().clone(),
-            forgotten: self.forgotten,
+            lost_journal_view: self.lost_journal_view,
         }
     }
 
-    pub(super) fn recover_restated(&mut self, safety: PbftSafety) -> Result<(), RecoveryError> {
-        let PbftSafety { records, signed, checkpoints, decided, forgotten } = safety;
+    pub(super) fn recover_safety_state(&mut self, safety: PbftSafety) -> Result<(), RecoveryError> {
+        let PbftSafety { records, signed, checkpoints, decided, lost_journal_view } = safety;
         records.into_iter().try_for_each(|record| self.recover_record(record))?;
         self.signer.recover_all(signed);
         checkpoints.into_iter().try_for_each(|vote| self.recover_checkpoint(vote))?;
-        self.forgotten = self.forgotten.max(forgotten);
-        self.recover_certificate(&Verified::vouch(decided));
+        self.lost_journal_view = self.lost_journal_view.max(lost_journal_view);
+        self.recover_certificate(&Verified::new_unchecked(decided));
         Ok(())
     }
 }

@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use super::{
     agreement::Pbft,
-    message::{PbftMessage, PbftRecord, PrePrepare, Prepared},
+    message::{PbftMessage, PbftRecord, PrePrepare, PreparedBlock},
 };
 use crate::{
     chain::block::Block,
     limits::PBFT_WINDOW,
     machine::{Agreement, Machine, Output},
     message::Message,
-    storage::record::Record,
+    storage::record::ConsensusRecord,
     voting::{
         certificate::{BlockId, QuorumCertificate, Verified},
         vote::Vote,
-        votes::Votes,
+        votes::VoteCollector,
     },
 };
 use quorate_types::{Height, StatementKind, View};
@@ -27,7 +27,7 @@ use quorate_types::{Height, StatementKind, View};
 impl Machine<Pbft> {
     /// Returns whether this replica may vote in the current view (rule PBFT-N6).
     fn may_vote(&self) -> bool {
-        !self.is_silent() && self.protocol.target() == self.protocol.view
+        !self.is_signing_disabled() && self.protocol.target_view() == self.protocol.view
     }
 
     /// Returns the ID and view of the block at `height`: the newest committed block, or the primary's
@@ -58,16 +58,16 @@ impl Machine<Pbft> {
         }
         let newest = self.protocol.proposals.last_key_value().map_or(committed, |(height, _)| *height);
         let height = newest.next();
-        if self.signer.newest(StatementKind::Prepare) >= self.slot(height) {
+        if self.signer.last_signed_slot(StatementKind::Prepare) >= self.slot(height) {
             return false;
         }
-        let block = match self.protocol.again {
+        let block = match self.protocol.reproposal {
             Some((again, block)) if again == height => self.tree.get(block).cloned(),
             Some(_) | None => self.next_block(newest),
         };
         let Some(block) = block else { return false };
         self.store_block(&block);
-        let prepare = self.say(StatementKind::Prepare, &block, PbftRecord::Prepare);
+        let prepare = self.cast_vote(StatementKind::Prepare, &block, PbftRecord::Prepare);
         let message = PbftMessage::PrePrepare(PrePrepare { block: Arc::clone(&block), prepare });
         self.outputs.push_back(Output::Broadcast(Message::Pbft(message)));
         self.protocol.proposals.insert(height, block);
@@ -92,10 +92,15 @@ impl Machine<Pbft> {
     }
 
     /// Signs a vote, persists it and counts it.
-    fn say(&mut self, kind: StatementKind, block: &Block, record: impl FnOnce(Vote) -> PbftRecord) -> Vote {
+    fn cast_vote(
+        &mut self,
+        kind: StatementKind,
+        block: &Block,
+        record: impl FnOnce(Vote) -> PbftRecord,
+    ) -> Vote {
         let vote = self.signer.vote(kind, self.protocol.view, block);
-        self.outputs.push_back(Output::Persist(Record::Pbft(record(vote.clone()))));
-        let counted = Verified::vouch(vote.clone());
+        self.outputs.push_back(Output::Persist(ConsensusRecord::Pbft(record(vote.clone()))));
+        let counted = Verified::new_unchecked(vote.clone());
         if kind == StatementKind::Prepare {
             self.protocol.prepares.count(counted);
         } else {
@@ -107,7 +112,7 @@ impl Machine<Pbft> {
     /// Returns the lowest proposal that still lacks this replica's vote of `kind` in this view, provided that
     /// its parent is the block below it.
     fn next_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
-        let (newest, decided) = (self.signer.newest(kind), self.protocol.high_qc.get().height);
+        let (newest, decided) = (self.signer.last_signed_slot(kind), self.protocol.high_qc.get().height);
         let is_open = |block: &&Arc<Block>| newest < self.slot(block.height()) && block.height() > decided;
         let block = self.protocol.proposals.values().find(is_open).filter(|_| self.may_vote())?;
         let link = self.link_to(block.height().previous()?)?;
@@ -118,7 +123,7 @@ impl Machine<Pbft> {
     pub(super) fn try_prepare(&mut self) -> bool {
         let Some(block) = self.next_to_vote_for(StatementKind::Prepare) else { return false };
         self.store_block(&block);
-        let vote = self.say(StatementKind::Prepare, &block, PbftRecord::Prepare);
+        let vote = self.cast_vote(StatementKind::Prepare, &block, PbftRecord::Prepare);
         self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::Prepare(vote))));
         true
     }
@@ -136,9 +141,10 @@ impl Machine<Pbft> {
         // The peers' prepares can form a quorum before this replica has prepared the block, so it may not be
         // stored yet.
         self.store_block(&block);
-        let prepared = Prepared { header: block.header(), certificate: certificate.into_inner() };
+        let prepared = PreparedBlock { header: block.header(), certificate: certificate.into_inner() };
         self.protocol.prepared = Some(prepared.clone());
-        let vote = self.say(StatementKind::Commit, &block, |vote| PbftRecord::Commit { vote, prepared });
+        let vote =
+            self.cast_vote(StatementKind::Commit, &block, |vote| PbftRecord::Commit { vote, prepared });
         self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::Commit(vote))));
         true
     }
@@ -169,27 +175,28 @@ impl Machine<Pbft> {
         }
         if self.tree.committed_height() > before {
             self.tip_moved();
-            self.keep_open_blocks();
+            self.prune_unneeded_blocks();
         }
         let high_qc = self.protocol.high_qc.clone();
         if high_qc.get().height > self.tree.committed_height() {
-            self.fetch.want(&high_qc);
+            self.fetch.set_target(&high_qc);
         }
     }
 
     /// Drops the blocks that no later view can need.
-    pub(super) fn keep_open_blocks(&mut self) {
-        let Pbft { again, proposals, prepared, decided, .. } = &self.protocol;
-        let open = again.iter().map(|(_, block)| *block).chain(proposals.values().map(|block| block.id()));
+    pub(super) fn prune_unneeded_blocks(&mut self) {
+        let Pbft { reproposal, proposals, prepared, decided, .. } = &self.protocol;
+        let open =
+            reproposal.iter().map(|(_, block)| *block).chain(proposals.values().map(|block| block.id()));
         let open = open.chain(prepared.iter().map(|prepared| prepared.certificate.block));
         let open = open.chain(decided.values().map(|decided| decided.get().block)).collect();
-        self.tree.keep(&open);
+        self.tree.retain_uncommitted(&open);
     }
 
     /// Returns the messages that this replica has sent for a proposal in the current view.
-    pub(super) fn said_of(&self, block: &Arc<Block>) -> Vec<PbftMessage> {
+    pub(super) fn own_messages_for(&self, block: &Arc<Block>) -> Vec<PbftMessage> {
         let slot = self.slot(block.height());
-        let own = |votes: &Votes| votes.of(slot, self.me).cloned();
+        let own = |votes: &VoteCollector| votes.vote_of(slot, self.me).cloned();
         let prepare = own(&self.protocol.prepares).map(|prepare| {
             if self.primary(slot.view) == self.me {
                 PbftMessage::PrePrepare(PrePrepare { block: Arc::clone(block), prepare })
@@ -202,9 +209,9 @@ impl Machine<Pbft> {
 
     /// Rebroadcasts this replica's status, its messages for the lowest uncommitted height, and its pending
     /// view change (rule PBFT-I2).
-    pub(super) fn say_again(&mut self) {
+    pub(super) fn resend_messages(&mut self) {
         let mut messages = vec![self.status()];
-        let lowest = self.protocol.proposals.first_key_value().map(|(_, block)| self.said_of(block));
+        let lowest = self.protocol.proposals.first_key_value().map(|(_, block)| self.own_messages_for(block));
         messages.extend(lowest.into_iter().flatten().map(Message::Pbft));
         messages.extend(self.own_view_change());
         self.outputs.extend(messages.into_iter().map(Output::Broadcast));

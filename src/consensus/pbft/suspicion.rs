@@ -9,15 +9,15 @@ use super::{
     message::{PbftMessage, PbftRecord, Suspicion, SuspicionCertificate},
 };
 use crate::{
-    machine::{Machine, Output, Rejected},
+    machine::{InputRejection, Machine, Output},
     message::Message,
-    storage::record::Record,
-    voting::certificate::{CertificateError, check_signature, check_signers, suspicion_bytes},
+    storage::record::ConsensusRecord,
+    voting::certificate::{ConsensusVerifyError, check_signature, check_signers, suspicion_bytes},
 };
 use quorate_types::{Committee, Millis, ReplicaIndex, View};
 
 impl SuspicionCertificate {
-    fn check(&self, committee: &Committee) -> Result<(), CertificateError> {
+    fn check(&self, committee: &Committee) -> Result<(), ConsensusVerifyError> {
         check_signers(committee, self.signatures.iter().map(|(signer, _)| *signer))?;
         let bytes = suspicion_bytes(committee, self.view);
         self.signatures
@@ -33,7 +33,7 @@ impl Machine<Pbft> {
 
     /// Broadcasts a suspicion for `view`, and sends a view change if that completes a quorum.
     pub(super) fn suspect(&mut self, now: Millis, view: View) {
-        if self.may_ask_for(view) {
+        if self.may_request_view(view) {
             let suspicion = Suspicion { view, signature: self.signer.sign_suspicion(view) };
             self.protocol.suspicions.newest.insert(self.me, (suspicion, now));
             self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::Suspicion(suspicion))));
@@ -46,15 +46,15 @@ impl Machine<Pbft> {
         now: Millis,
         from: ReplicaIndex,
         suspicion: Suspicion,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), InputRejection> {
         let Suspicion { view, signature } = suspicion;
         if !self.protocol.suspicions.is_enabled {
-            return Err(Rejected::OtherProtocol);
+            return Err(InputRejection::OtherProtocol);
         }
-        if view <= self.protocol.target() {
+        if view <= self.protocol.target_view() {
             // The sender missed the suspicion certificate or the new-view message.
             let answer = self.own_view_change();
-            self.answer_stale(now, from, [self.status()].into_iter().chain(answer));
+            self.reply_to_lagging_peer(now, from, [self.status()].into_iter().chain(answer));
             return Ok(());
         }
         let newest = &mut self.protocol.suspicions.newest;
@@ -62,11 +62,12 @@ impl Machine<Pbft> {
             check_signature(&self.committee, from, &suspicion_bytes(&self.committee, view), &signature)?;
         }
         newest.insert(from, (suspicion, now));
-        let Pbft { suspicions, patience, .. } = &self.protocol;
-        let others = suspicions.of(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
+        let Pbft { suspicions, timers, .. } = &self.protocol;
+        let others =
+            suspicions.signatures_for(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
         // A replica that only joins the others may have no timer running, so it repeats its suspicion when
         // they repeat theirs.
-        let is_due = suspicions.sent_at(self.me, view).is_none_or(|at| at.plus(patience.base()) <= now);
+        let is_due = suspicions.sent_at(self.me, view).is_none_or(|at| at.plus(timers.base_timeout()) <= now);
         if others >= self.committee.size().one_honest() && is_due {
             self.suspect(now, view);
         }
@@ -77,28 +78,29 @@ impl Machine<Pbft> {
     pub(super) fn handle_suspicion_certificate(
         &mut self,
         certificate: SuspicionCertificate,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), InputRejection> {
         if !self.protocol.suspicions.is_enabled {
-            return Err(Rejected::OtherProtocol);
+            return Err(InputRejection::OtherProtocol);
         }
-        if self.may_ask_for(certificate.view) {
+        if self.may_request_view(certificate.view) {
             certificate.check(&self.committee)?;
-            self.follow(certificate);
+            self.apply_suspicion_certificate(certificate);
         }
         Ok(())
     }
 
     fn count_suspicions(&mut self, now: Millis, view: View) {
-        let signatures = self.protocol.suspicions.of(view, now);
-        if signatures.len() >= self.committee.size().quorum() && self.may_ask_for(view) {
-            self.follow(SuspicionCertificate { view, signatures });
+        let signatures = self.protocol.suspicions.signatures_for(view, now);
+        if signatures.len() >= self.committee.size().quorum() && self.may_request_view(view) {
+            self.apply_suspicion_certificate(SuspicionCertificate { view, signatures });
         }
     }
 
-    fn follow(&mut self, certificate: SuspicionCertificate) {
+    fn apply_suspicion_certificate(&mut self, certificate: SuspicionCertificate) {
         let view = certificate.view;
-        self.outputs.push_back(Output::Persist(Record::Pbft(PbftRecord::Suspected(certificate.clone()))));
+        self.outputs
+            .push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::Suspected(certificate.clone()))));
         self.protocol.suspicions.certificate = Some(certificate);
-        self.ask_for(view);
+        self.request_view(view);
     }
 }

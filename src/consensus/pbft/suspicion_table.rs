@@ -8,11 +8,11 @@ use quorate_types::{Millis, ReplicaIndex, Signature, View};
 
 /// The lifetime of a suspicion, in multiples of the maximum view timeout. Its sender repeats it while the
 /// problem lasts, and expiry keeps unrelated outages from adding up to a quorum.
-const LIFETIME_TIMERS: u64 = 2;
+const LIFETIME_IN_MAX_TIMEOUTS: u64 = 2;
 
 /// The minimum lifetime of a suspicion, in multiples of the initial view timeout. A suspicion about held-back
 /// commands is repeated only after more than four such timeouts.
-const LIFETIME_USUAL_TIMERS: u64 = 8;
+const LIFETIME_IN_BASE_TIMEOUTS: u64 = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Suspicions {
@@ -30,13 +30,16 @@ impl Suspicions {
         Self {
             is_enabled: false,
             newest: BTreeMap::new(),
-            lifetime: times.most.times(LIFETIME_TIMERS).max(times.base.times(LIFETIME_USUAL_TIMERS)),
+            lifetime: times
+                .most
+                .times(LIFETIME_IN_MAX_TIMEOUTS)
+                .max(times.base.times(LIFETIME_IN_BASE_TIMEOUTS)),
             certificate: None,
         }
     }
 
     /// Returns the signatures of the unexpired suspicions for `view`.
-    pub(super) fn of(&self, view: View, now: Millis) -> Vec<(ReplicaIndex, Signature)> {
+    pub(super) fn signatures_for(&self, view: View, now: Millis) -> Vec<(ReplicaIndex, Signature)> {
         let current =
             self.newest.iter().filter(|(_, (it, at))| it.view == view && now < at.plus(self.lifetime));
         current.map(|(signer, (suspicion, _))| (*signer, suspicion.signature)).collect()

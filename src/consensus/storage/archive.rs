@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    base::BasePiece,
-    record::{BASE, Record},
+    checkpoint_record::CheckpointRecordPart,
+    record::{CHECKPOINT_RECORD, ConsensusRecord},
 };
 use crate::{
     chain::{block::Block, tree::CommittedBlock},
@@ -28,14 +28,14 @@ use quorate_types::Height;
 pub(crate) struct Archive {
     /// The height just below the first indexed block.
     below: Height,
-    committed: VecDeque<Place>,
+    committed: VecDeque<BlockLocation>,
     /// The locations of stored blocks that may still be committed.
     uncommitted: BTreeMap<BlockId, (Height, EntryLocation)>,
 }
 
 /// The locations of a committed block and of its certificate. In a checkpoint record they are the same entry.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct BlockLocation {
     block: EntryLocation,
     certificate: EntryLocation,
 }
@@ -62,25 +62,25 @@ pub enum ArchiveError {
 
 impl Archive {
     /// Indexes a record that was appended or was read at startup. Records must be passed in journal order.
-    pub(crate) fn note(&mut self, record: &Record, location: EntryLocation) {
+    pub(crate) fn index_record(&mut self, record: &ConsensusRecord, location: EntryLocation) {
         match record {
-            Record::Block(block) => {
+            ConsensusRecord::Block(block) => {
                 self.uncommitted.insert(block.id(), (block.height(), location));
             }
-            Record::Committed { height, block, .. } => self.commit(*height, *block, location),
-            Record::Proposal { .. }
-            | Record::Vote { .. }
-            | Record::Timeout(_)
-            | Record::CheckpointVote(_)
-            | Record::Forgotten(_)
-            | Record::Pbft(_) => {}
+            ConsensusRecord::Committed { height, block, .. } => self.commit(*height, *block, location),
+            ConsensusRecord::Proposal { .. }
+            | ConsensusRecord::Vote { .. }
+            | ConsensusRecord::Timeout(_)
+            | ConsensusRecord::CheckpointVote(_)
+            | ConsensusRecord::Forgotten(_)
+            | ConsensusRecord::Pbft(_) => {}
         }
     }
 
     fn commit(&mut self, height: Height, block: BlockId, certificate: EntryLocation) {
         let block = self.uncommitted.get(&block).map(|(_, location)| *location);
         if let Some(block) = block.filter(|_| height == self.newest().next()) {
-            self.committed.push_back(Place { block, certificate });
+            self.committed.push_back(BlockLocation { block, certificate });
         }
         self.uncommitted.retain(|_, (of, _)| *of > height);
     }
@@ -98,7 +98,7 @@ impl Archive {
     /// Updates a block's location after it was copied into a checkpoint record.
     pub(crate) fn move_block(&mut self, block: &Block, location: EntryLocation) {
         match self.index(block.height()) {
-            Some(index) => self.committed[index] = Place { block: location, certificate: location },
+            Some(index) => self.committed[index] = BlockLocation { block: location, certificate: location },
             None => {
                 self.uncommitted.insert(block.id(), (block.height(), location));
             }
@@ -107,7 +107,7 @@ impl Archive {
 
     /// Indexes a block like [`Self::move_block`], when a checkpoint record is read at startup. That record
     /// may hold the only copy of a committed block.
-    pub(crate) fn restate(&mut self, block: &Block, is_committed: bool, location: EntryLocation) {
+    pub(crate) fn restore_block(&mut self, block: &Block, is_committed: bool, location: EntryLocation) {
         if block.height() > self.below {
             self.move_block(block, location);
             if is_committed && block.height() > self.newest() {
@@ -122,7 +122,7 @@ impl Archive {
     }
 
     /// Continues the index above `height`. If that would leave a gap, the lower blocks are dropped.
-    pub(crate) fn begin_above(&mut self, height: Height) {
+    pub(crate) fn continue_above(&mut self, height: Height) {
         if height > self.newest() {
             self.committed.clear();
             self.below = height;
@@ -228,27 +228,27 @@ impl Archive {
         height: Height,
     ) -> Result<Option<CommittedBlock>, ArchiveError> {
         let Some(index) = self.index(height) else { return Ok(None) };
-        let Place { block, certificate } = self.committed[index];
+        let BlockLocation { block, certificate } = self.committed[index];
         let read = if block == certificate {
             match borsh::from_slice(&journal.read(block)?.1) {
-                Ok(BasePiece::Block { block, certificate }) => {
+                Ok(CheckpointRecordPart::Block { block, certificate }) => {
                     certificate.map(|certificate| CommittedBlock { block, certificate })
                 }
                 Ok(_) | Err(_) => None,
             }
         } else {
             let block = match journal.read(block)? {
-                (BASE, piece) => match borsh::from_slice(&piece) {
-                    Ok(BasePiece::Block { block, .. }) => Some(block),
+                (CHECKPOINT_RECORD, piece) => match borsh::from_slice(&piece) {
+                    Ok(CheckpointRecordPart::Block { block, .. }) => Some(block),
                     Ok(_) | Err(_) => None,
                 },
                 (_, record) => match borsh::from_slice(&record) {
-                    Ok(Record::Block(block)) => Some(block),
+                    Ok(ConsensusRecord::Block(block)) => Some(block),
                     Ok(_) | Err(_) => None,
                 },
             };
             match borsh::from_slice(&journal.read(certificate)?.1) {
-                Ok(Record::Committed { certificate, .. }) => {
+                Ok(ConsensusRecord::Committed { certificate, .. }) => {
                     block.map(|block| CommittedBlock { block, certificate })
                 }
                 Ok(_) | Err(_) => None,
@@ -265,7 +265,7 @@ impl Archive {
 mod tests {
     use super::{Archive, BlockRequest};
     use crate::{
-        Block, Command, Payload, QuorumCertificate, Record,
+        Block, Command, ConsensusRecord, Payload, QuorumCertificate,
         journal::{Journal, tests::config},
         limits::{MAX_FETCHED_BLOCKS, MAX_FETCHED_BYTES, MAX_READ_BLOCKS, MAX_READ_BYTES},
     };
@@ -281,9 +281,9 @@ mod tests {
         let (mut journal, _) =
             Journal::open(MemoryDisk::default(), config(1 << 20), |_| ()).expect("a new journal");
         let mut archive = Archive::default();
-        let mut append = |record: &Record| {
+        let mut append = |record: &ConsensusRecord| {
             let payload = borsh::to_vec(record).expect("in memory");
-            archive.note(record, journal.append(1, &payload).expect("the disk works"));
+            archive.index_record(record, journal.append(1, &payload).expect("the disk works"));
         };
         let mut chain = Vec::new();
         let mut justify = QuorumCertificate::genesis(&committee);
@@ -292,12 +292,12 @@ mod tests {
             let payload = Payload::new(vec![command.expect("small")]);
             let view = View::new(number);
             let block = Arc::new(Block::new(view, ReplicaIndex::new(0), justify, payload));
-            append(&Record::Block(Arc::clone(&block)));
+            append(&ConsensusRecord::Block(Arc::clone(&block)));
             justify =
                 QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
             if number < blocks {
                 let (height, block, certificate) = (block.height(), block.id(), justify.clone());
-                append(&Record::Committed { height, block, certificate });
+                append(&ConsensusRecord::Committed { height, block, certificate });
             }
             chain.push(block);
         }
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn all_committed_blocks_are_read_in_order_piece_by_piece() {
+    fn all_committed_blocks_are_read_in_order_in_pages() {
         let large = MAX_READ_BYTES / 2 - 1;
         for (blocks, command_bytes, expected_piece) in [(200, 0, MAX_READ_BLOCKS), (9, large, 3)] {
             let (archive, journal, chain) = chain(blocks, command_bytes);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_keeps_within_its_bytes_and_always_has_one_block() {
+    fn a_response_respects_the_byte_limit_and_has_at_least_one_block() {
         let command_bytes = MAX_FETCHED_BYTES / 5 * 2;
         let (archive, journal, _) = chain(5, command_bytes);
         let answer = archive.answer(&journal, &request(0, 4)).expect("the disk works");

@@ -5,43 +5,43 @@
 //! always synced before older data is removed. Invariant: recovery always starts at a complete checkpoint
 //! record or at the first block.
 
-mod reading;
+mod replay;
 
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     archive::{Archive, ArchiveError},
-    base::{Base, BasePiece, Restated, RestatedSafety},
-    record::{BASE, NOTE, RECORD, Record},
+    checkpoint_record::{CheckpointRecord, CheckpointRecordPart, ProtocolSafetyState, SavedConsensusState},
+    record::{CHECKPOINT_RECORD, ConsensusRecord, NOTE, RECORD},
 };
 use crate::{
     CommittedBlock, Config, Core,
     chain::block::Block,
     checkpoints::{
         checkpoint::StableCheckpoint,
-        snapshot::{ProvenChunk, Snapshot},
+        snapshot::{ProvenChunk, StateSnapshot},
     },
     journal::{EntryLocation, Journal, JournalConfig, JournalError, TornTail},
     limits::{
-        MAX_CHECKPOINTS_WHILE_SENT, MAX_KEPT_BYTES, MAX_KEPT_CHECKPOINTS, MAX_NAMED_SNAPSHOTS,
-        MAX_SENT_CHUNKS, MAX_SENT_CHUNKS_BYTES,
+        MAX_CHECKPOINTS_WHILE_SENT, MAX_KEPT_BYTES, MAX_KEPT_CHECKPOINTS, MAX_SENT_CHUNKS,
+        MAX_SENT_CHUNKS_BYTES, MAX_UNCERTIFIED_SNAPSHOTS,
     },
-    message::{Asked, BlockRequest, BlockResponse, ChunkRequest, Chunks, Gone, Message},
+    message::{BlockRequest, BlockResponse, CatchUpRequest, ChunkRequest, Chunks, GoneResponse, Message},
     pbft::PbftMessage,
     voting::certificate::QuorumCertificate,
 };
 use quorate_disk::Disk;
 use quorate_types::{Height, ProofTree, Protocol, leaf_hash};
-pub use reading::HistoryError;
-use reading::{Reading, StoredBase};
+pub use replay::HistoryOpenError;
+use replay::{HistoryReplay, StoredCheckpointRecord};
 
 /// The data recovered from the journal at startup.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveredHistory {
     /// The application's notes, in order.
     pub notes: Vec<Vec<u8>>,
     /// The checkpoint to restore the application from, or `None` if the blocks start at height 1.
-    pub base: Option<Base>,
+    pub base: Option<CheckpointRecord>,
     /// The committed blocks above the checkpoint, lowest first.
     pub blocks: Vec<CommittedBlock>,
     /// The torn write that was truncated from the journal, if any.
@@ -56,7 +56,7 @@ pub enum PeerAnswer {
     /// Blocks that each come with their own certificate.
     Decided(Vec<CommittedBlock>),
     /// The requested data has been pruned.
-    Gone(Gone),
+    Gone(GoneResponse),
     /// The requested snapshot chunks.
     Chunks(Chunks),
     /// No response is sent.
@@ -92,51 +92,51 @@ impl PeerAnswer {
 
 /// A replica's consensus history, stored in its journal.
 #[derive(Debug)]
-pub struct History<D> {
+pub struct ConsensusHistory<D> {
     protocol: Protocol,
     journal: Journal<D>,
     archive: Archive,
     /// The checkpoint records in the journal, oldest first.
-    bases: VecDeque<StoredBase>,
+    checkpoint_records: VecDeque<StoredCheckpointRecord>,
     /// Whether the journal still starts at the first block.
     is_complete: bool,
     /// The locations of the notes that recovery would return. They stay on disk, because between two
     /// checkpoint records they can be far larger than the state.
     notes: Vec<EntryLocation>,
     /// The application's snapshots that have no certificate yet.
-    named: VecDeque<Named>,
+    pending_snapshots: VecDeque<PendingSnapshot>,
     /// The height above which the application still needs blocks, or `None` if it needs none.
     keep_above: Option<Height>,
     /// How many recovery points beyond the usual two were kept at the last checkpoint, because peers were
     /// downloading the oldest snapshot.
-    held: usize,
+    retained_for_peers: usize,
     /// The number of failed segment removals since startup, and the most recent error.
     failed_removals: Option<(u64, JournalError)>,
 }
 
 #[derive(Debug)]
-struct Named {
+struct PendingSnapshot {
     height: Height,
-    snapshot: Snapshot,
+    snapshot: StateSnapshot,
     /// The notes that the application wants to keep with this snapshot.
     notes: Vec<Vec<u8>>,
     /// The number of notes in the history when the snapshot was taken.
     notes_before: usize,
 }
 
-impl<D: Disk> History<D> {
+impl<D: Disk> ConsensusHistory<D> {
     /// Opens the journal and recovers the replica's state from it.
     ///
     /// # Errors
-    /// Returns [`HistoryError`] if recovery fails. The replica must not take part in consensus in that case.
+    /// Returns [`HistoryOpenError`] if recovery fails. The replica must not take part in consensus in that case.
     pub fn open(
         disk: D,
         journal: JournalConfig,
         config: Config,
-    ) -> Result<(Self, Core, Recovered), HistoryError> {
+    ) -> Result<(Self, Core, RecoveredHistory), HistoryOpenError> {
         let first = QuorumCertificate::genesis(&config.committee).height;
         let protocol = config.committee.protocol();
-        let mut reading = Reading::new(config);
+        let mut reading = HistoryReplay::new(config);
         let mut failed = None;
         let (journal, read) = Journal::open(disk, journal, |entry| {
             if failed.is_none() {
@@ -146,30 +146,31 @@ impl<D: Disk> History<D> {
         if let Some(failed) = failed {
             return Err(failed);
         }
-        if reading.is_headless {
-            return Err(reading.skipped_for.map_or(HistoryError::NoBeginning, HistoryError::Records));
+        if reading.needs_checkpoint {
+            return Err(reading.skipped_for.map_or(HistoryOpenError::NoBeginning, HistoryOpenError::Records));
         }
-        let Reading { recovery, archive, bases, notes, .. } = reading;
+        let HistoryReplay { recovery, archive, checkpoint_records, notes, .. } = reading;
         let core = recovery.finish();
         let (is_complete, torn) = (read.first_segment == 1, read.torn);
         let history = Self {
             protocol,
             journal,
             archive,
-            bases,
+            checkpoint_records,
             is_complete,
             notes,
-            named: VecDeque::new(),
+            pending_snapshots: VecDeque::new(),
             keep_above: None,
-            held: 0,
+            retained_for_peers: 0,
             failed_removals: None,
         };
-        let base = history.bases.back().map(|base| history.read_base(base)).transpose()?;
+        let base =
+            history.checkpoint_records.back().map(|base| history.read_checkpoint_record(base)).transpose()?;
         let above = base.as_ref().map_or(first, |base| base.checkpoint.height());
         let blocks = history.committed_above(above)?;
         let notes = history.notes.iter().map(|location| history.read_note(*location));
         let notes = notes.collect::<Result<_, _>>().map_err(ArchiveError::from)?;
-        let recovered = Recovered { notes, base, blocks, torn };
+        let recovered = RecoveredHistory { notes, base, blocks, torn };
         Ok((history, core, recovered))
     }
 
@@ -180,11 +181,11 @@ impl<D: Disk> History<D> {
     ///
     /// # Panics
     /// Never panics, because serializing to memory cannot fail.
-    pub fn append(&mut self, record: &Record) -> Result<(), JournalError> {
+    pub fn append(&mut self, record: &ConsensusRecord) -> Result<(), JournalError> {
         let write =
             |bytes: &mut Vec<u8>| borsh::to_writer(bytes, record).expect("writing to memory does not fail");
         let location = self.journal.append_with(RECORD, write)?;
-        self.archive.note(record, location);
+        self.archive.index_record(record, location);
         Ok(())
     }
 
@@ -213,11 +214,16 @@ impl<D: Disk> History<D> {
 
     /// Holds the application's snapshot at `height`, and the notes to keep with it, until the checkpoint is
     /// certified.
-    pub fn name_state(&mut self, height: Height, snapshot: Snapshot, notes: Vec<Vec<u8>>) {
-        self.named.retain(|named| named.height != height);
-        self.named.push_back(Named { height, snapshot, notes, notes_before: self.notes.len() });
-        if self.named.len() > MAX_NAMED_SNAPSHOTS {
-            self.named.pop_front();
+    pub fn stage_snapshot(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
+        self.pending_snapshots.retain(|named| named.height != height);
+        self.pending_snapshots.push_back(PendingSnapshot {
+            height,
+            snapshot,
+            notes,
+            notes_before: self.notes.len(),
+        });
+        if self.pending_snapshots.len() > MAX_UNCERTIFIED_SNAPSHOTS {
+            self.pending_snapshots.pop_front();
         }
     }
 
@@ -235,19 +241,19 @@ impl<D: Disk> History<D> {
     pub fn stable(
         &mut self,
         checkpoint: StableCheckpoint,
-        restated: &Restated,
+        restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
         let height = checkpoint.height();
-        while self.named.front().is_some_and(|named| named.height < height) {
-            self.named.pop_front();
+        while self.pending_snapshots.front().is_some_and(|named| named.height < height) {
+            self.pending_snapshots.pop_front();
         }
-        match self.named.front() {
+        match self.pending_snapshots.front() {
             Some(named) if named.height == height && named.snapshot.id() == checkpoint.checkpoint().state => {
             }
             Some(_) | None => return Ok(false),
         }
-        match self.named.pop_front() {
-            Some(named) => self.write_base(checkpoint, &named, restated),
+        match self.pending_snapshots.pop_front() {
+            Some(named) => self.write_checkpoint_record(checkpoint, &named, restated),
             None => Ok(false),
         }
     }
@@ -257,10 +263,12 @@ impl<D: Disk> History<D> {
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a disk fault.
-    pub fn reload(&mut self, height: Height) -> Result<Option<Snapshot>, ArchiveError> {
-        let base = self.bases.iter().find(|base| base.checkpoint.height() == height);
-        let Some(base) = base.map(|base| self.read_base(base)).transpose()? else { return Ok(None) };
-        self.named.clear();
+    pub fn reload(&mut self, height: Height) -> Result<Option<StateSnapshot>, ArchiveError> {
+        let base = self.checkpoint_records.iter().find(|base| base.checkpoint.height() == height);
+        let Some(base) = base.map(|base| self.read_checkpoint_record(base)).transpose()? else {
+            return Ok(None);
+        };
+        self.pending_snapshots.clear();
         Ok(Some(base.snapshot))
     }
 
@@ -272,25 +280,25 @@ impl<D: Disk> History<D> {
     pub fn install(
         &mut self,
         checkpoint: StableCheckpoint,
-        snapshot: &Snapshot,
-        restated: &Restated,
+        snapshot: &StateSnapshot,
+        restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
-        self.named.clear();
-        self.archive.begin_above(checkpoint.height());
-        let named = Named {
+        self.pending_snapshots.clear();
+        self.archive.continue_above(checkpoint.height());
+        let named = PendingSnapshot {
             height: checkpoint.height(),
             snapshot: snapshot.clone(),
             notes: Vec::new(),
             notes_before: 0,
         };
-        self.write_base(checkpoint, &named, restated)
+        self.write_checkpoint_record(checkpoint, &named, restated)
     }
 
-    fn write_base(
+    fn write_checkpoint_record(
         &mut self,
         checkpoint: StableCheckpoint,
-        named: &Named,
-        restated: &Restated,
+        named: &PendingSnapshot,
+        restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
         let committed = match self.committed_above(checkpoint.height()) {
             Ok(committed) => committed,
@@ -298,29 +306,35 @@ impl<D: Disk> History<D> {
             Err(_) => return Ok(false),
         };
         let segment = self.journal.rotate()?;
-        self.append_piece(&BasePiece::Begin(checkpoint.clone()))?;
+        self.append_piece(&CheckpointRecordPart::Begin(checkpoint.clone()))?;
         let snapshot = &named.snapshot;
         let mut chunks = Vec::with_capacity(snapshot.chunks().len());
         for chunk in snapshot.chunks() {
-            chunks.push(self.append_piece(&BasePiece::Chunk(Arc::clone(chunk)))?);
+            chunks.push(self.append_piece(&CheckpointRecordPart::Chunk(Arc::clone(chunk)))?);
         }
         let proofs = ProofTree::of(snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect());
-        let notes = self.restate_notes(named)?;
+        let notes = self.copy_notes(named)?;
         let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
         let uncommitted = restated.uncommitted.iter().map(|block| (Arc::clone(block), None));
         for (block, certificate) in committed.chain(uncommitted) {
-            let piece = BasePiece::Block { block: Arc::clone(&block), certificate };
+            let piece = CheckpointRecordPart::Block { block: Arc::clone(&block), certificate };
             let location = self.append_piece(&piece)?;
             self.archive.move_block(&block, location);
         }
         self.append_piece(&match restated.safety.clone() {
-            RestatedSafety::HotStuff(safety) => BasePiece::HotStuff(safety),
-            RestatedSafety::Pbft(safety) => BasePiece::Pbft(safety),
+            ProtocolSafetyState::HotStuff(safety) => CheckpointRecordPart::HotStuff(safety),
+            ProtocolSafetyState::Pbft(safety) => CheckpointRecordPart::Pbft(safety),
         })?;
-        self.append_piece(&BasePiece::End)?;
+        self.append_piece(&CheckpointRecordPart::End)?;
         self.journal.sync()?;
-        self.bases.push_back(StoredBase { segment, checkpoint, chunks, proofs, is_sent: false });
-        for waiting in &mut self.named {
+        self.checkpoint_records.push_back(StoredCheckpointRecord {
+            segment,
+            checkpoint,
+            chunks,
+            proofs,
+            is_sent: false,
+        });
+        for waiting in &mut self.pending_snapshots {
             waiting.notes_before =
                 waiting.notes_before.saturating_sub(named.notes_before) + named.notes.len();
         }
@@ -332,14 +346,14 @@ impl<D: Disk> History<D> {
     /// Copies a staged snapshot's notes and all later notes into the checkpoint record, and returns their new
     /// locations. An unreadable note is an error, because the record of what this replica signed would be
     /// lost with the older checkpoint record.
-    fn restate_notes(&mut self, named: &Named) -> Result<Vec<EntryLocation>, JournalError> {
+    fn copy_notes(&mut self, named: &PendingSnapshot) -> Result<Vec<EntryLocation>, JournalError> {
         let mut locations = Vec::with_capacity(named.notes.len() + self.notes.len() - named.notes_before);
         for note in &named.notes {
-            locations.push(self.append_piece(&BasePiece::Note(note.clone()))?);
+            locations.push(self.append_piece(&CheckpointRecordPart::Note(note.clone()))?);
         }
         for place in named.notes_before..self.notes.len() {
             let note = self.read_note(self.notes[place])?;
-            locations.push(self.append_piece(&BasePiece::Note(note))?);
+            locations.push(self.append_piece(&CheckpointRecordPart::Note(note))?);
         }
         Ok(locations)
     }
@@ -350,41 +364,48 @@ impl<D: Disk> History<D> {
             return Ok(payload);
         }
         match borsh::from_slice(&payload) {
-            Ok(BasePiece::Note(note)) => Ok(note),
+            Ok(CheckpointRecordPart::Note(note)) => Ok(note),
             Ok(_) | Err(_) => Err(Journal::<D>::damaged(location)),
         }
     }
 
-    fn append_piece(&mut self, piece: &BasePiece) -> Result<EntryLocation, JournalError> {
+    fn append_piece(&mut self, piece: &CheckpointRecordPart) -> Result<EntryLocation, JournalError> {
         let payload = borsh::to_vec(piece).expect("writing to memory does not fail");
-        self.journal.append(BASE, &payload)
+        self.journal.append(CHECKPOINT_RECORD, &payload)
     }
 
     /// Prunes the journal to two recovery points (checkpoint records or the first block). Keeps more, up to a
     /// limit, while the application needs them or a peer is downloading the oldest snapshot.
     fn remove_old(&mut self) -> Result<(), JournalError> {
-        self.held = 0;
+        self.retained_for_peers = 0;
         loop {
-            let beginnings = self.bases.len() + usize::from(self.is_complete);
-            let second = self.bases.get(usize::from(!self.is_complete));
+            let beginnings = self.checkpoint_records.len() + usize::from(self.is_complete);
+            let second = self.checkpoint_records.get(usize::from(!self.is_complete));
             let Some(second) = second.filter(|_| beginnings > 2) else { break };
             let is_needed = self.keep_above.is_some_and(|above| above < second.checkpoint.height());
-            let is_sent = !self.is_complete && self.bases.front().is_some_and(|oldest| oldest.is_sent);
-            let oldest = if self.is_complete { 0 } else { self.bases.front().map_or(0, |base| base.segment) };
+            let is_sent =
+                !self.is_complete && self.checkpoint_records.front().is_some_and(|oldest| oldest.is_sent);
+            let oldest = if self.is_complete {
+                0
+            } else {
+                self.checkpoint_records.front().map_or(0, |base| base.segment)
+            };
             let is_small = self.journal.bytes_from(oldest) <= MAX_KEPT_BYTES;
             if is_needed && is_small && beginnings <= MAX_KEPT_CHECKPOINTS {
                 break;
             }
             if is_sent && beginnings <= MAX_CHECKPOINTS_WHILE_SENT {
-                self.held = beginnings - 2;
+                self.retained_for_peers = beginnings - 2;
                 break;
             }
             if !std::mem::take(&mut self.is_complete) {
-                self.bases.pop_front();
+                self.checkpoint_records.pop_front();
             }
         }
-        self.bases.iter_mut().for_each(|base| base.is_sent = false);
-        let Some(oldest) = self.bases.front().filter(|_| !self.is_complete) else { return Ok(()) };
+        self.checkpoint_records.iter_mut().for_each(|base| base.is_sent = false);
+        let Some(oldest) = self.checkpoint_records.front().filter(|_| !self.is_complete) else {
+            return Ok(());
+        };
         self.archive.forget_through(oldest.checkpoint.height());
         match self.journal.remove_before(oldest.segment) {
             // Leftover segments only waste disk space. The next checkpoint retries the removal.
@@ -413,9 +434,11 @@ impl<D: Disk> History<D> {
         match self.archive.answer(&self.journal, request) {
             Ok(blocks) => Ok(PeerAnswer::of(self.protocol, blocks)),
             Err(ArchiveError::Pruned { .. }) => {
-                let asked = Asked::Blocks(*request);
-                let newest =
-                    self.bases.back().map(|base| Gone { asked, checkpoint: base.checkpoint.clone() });
+                let asked = CatchUpRequest::Blocks(*request);
+                let newest = self
+                    .checkpoint_records
+                    .back()
+                    .map(|base| GoneResponse { asked, checkpoint: base.checkpoint.clone() });
                 Ok(newest.map_or(PeerAnswer::Nothing, PeerAnswer::Gone))
             }
             Err(error) => Err(error),
@@ -429,13 +452,13 @@ impl<D: Disk> History<D> {
     /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.
     pub fn chunks(&mut self, request: &ChunkRequest) -> Result<PeerAnswer, ArchiveError> {
         let ChunkRequest { height, root, first } = *request;
-        let base = self.bases.iter_mut().find(|base| {
+        let base = self.checkpoint_records.iter_mut().find(|base| {
             base.checkpoint.height() == height && base.checkpoint.checkpoint().state.root() == root
         });
         let Some(base) = base else {
-            let asked = Asked::Chunks(*request);
-            let newer = self.bases.back().filter(|newest| newest.checkpoint.height() > height);
-            let gone = newer.map(|base| Gone { asked, checkpoint: base.checkpoint.clone() });
+            let asked = CatchUpRequest::Chunks(*request);
+            let newer = self.checkpoint_records.back().filter(|newest| newest.checkpoint.height() > height);
+            let gone = newer.map(|base| GoneResponse { asked, checkpoint: base.checkpoint.clone() });
             return Ok(gone.map_or(PeerAnswer::Nothing, PeerAnswer::Gone));
         };
         base.is_sent = true;
@@ -481,35 +504,38 @@ impl<D: Disk> History<D> {
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a disk fault.
-    pub fn base_for(&self, height: Height) -> Result<Option<Base>, ArchiveError> {
+    pub fn checkpoint_record_for(&self, height: Height) -> Result<Option<CheckpointRecord>, ArchiveError> {
         let lowest = self.archive.below();
-        let usable = || self.bases.iter().filter(|base| base.checkpoint.height() >= lowest);
+        let usable = || self.checkpoint_records.iter().filter(|base| base.checkpoint.height() >= lowest);
         let below = usable().rfind(|base| base.checkpoint.height() <= height);
         let oldest = usable().next().filter(|_| lowest > Height::ZERO);
-        below.or(oldest).map(|base| self.read_base(base)).transpose()
+        below.or(oldest).map(|base| self.read_checkpoint_record(base)).transpose()
     }
 
-    fn read_base(&self, base: &StoredBase) -> Result<Base, ArchiveError> {
+    fn read_checkpoint_record(
+        &self,
+        base: &StoredCheckpointRecord,
+    ) -> Result<CheckpointRecord, ArchiveError> {
         let damaged = || ArchiveError::NotTheSnapshot(base.checkpoint.height());
         let mut chunks = Vec::with_capacity(base.chunks.len());
         for location in &base.chunks {
             chunks.push(read_chunk(&self.journal, *location)?.ok_or_else(damaged)?);
         }
-        let snapshot = Snapshot::of_chunks(chunks).map_err(|_| damaged())?;
+        let snapshot = StateSnapshot::of_chunks(chunks).map_err(|_| damaged())?;
         if snapshot.id() != base.checkpoint.checkpoint().state {
             return Err(damaged());
         }
-        Ok(Base { checkpoint: base.checkpoint.clone(), snapshot })
+        Ok(CheckpointRecord { checkpoint: base.checkpoint.clone(), snapshot })
     }
 
     /// Returns the numbers of retained blocks, checkpoint records, notes and segments. All are bounded as
     /// long as checkpoints keep becoming stable.
     #[must_use]
-    pub fn kept(&self) -> Kept {
-        Kept {
+    pub fn kept(&self) -> HistoryStats {
+        HistoryStats {
             blocks: self.archive.len(),
-            bases: self.bases.len(),
-            held: self.held,
+            bases: self.checkpoint_records.len(),
+            held: self.retained_for_peers,
             notes: self.notes.len(),
             segments: self.journal.segments(),
         }
@@ -522,14 +548,14 @@ fn read_chunk<D: Disk>(
 ) -> Result<Option<Arc<[u8]>>, JournalError> {
     let (_, payload) = journal.read(location)?;
     match borsh::from_slice(&payload) {
-        Ok(BasePiece::Chunk(chunk)) => Ok(Some(chunk)),
+        Ok(CheckpointRecordPart::Chunk(chunk)) => Ok(Some(chunk)),
         Ok(_) | Err(_) => Ok(None),
     }
 }
 
 /// The amount of data that a history retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct HistoryStats {
     /// The number of committed blocks that can be read back.
     pub blocks: usize,
     /// The number of checkpoint records.
@@ -541,6 +567,18 @@ pub struct Kept {
     pub notes: usize,
     /// The number of journal segments.
     pub segments: usize,
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<D: Disk> ConsensusHistory<D> {
+    pub fn name_state(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
+        self.stage_snapshot(height, snapshot, notes)
+    }
+
+    pub fn base_for(&self, height: Height) -> Result<Option<CheckpointRecord>, ArchiveError> {
+        self.checkpoint_record_for(height)
+    }
 }
 
 #[cfg(test)]

@@ -22,11 +22,11 @@ pub const RECORD: u8 = 1;
 pub const NOTE: u8 = 2;
 
 /// The journal entry kind for a part of a checkpoint record.
-pub const BASE: u8 = 3;
+pub const CHECKPOINT_RECORD: u8 = 3;
 
 /// A consensus record in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Record {
+pub enum ConsensusRecord {
     /// A block that this replica votes for, proposes, or has fetched as part of a certified chain.
     Block(Arc<Block>),
     /// A proposal by this replica. Its block is stored in an earlier record.

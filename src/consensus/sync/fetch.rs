@@ -1,7 +1,7 @@
 //! Fetches the missing blocks that lead up to a verified certificate (rules CONS-F1, CONS-F2). Decides which
 //! peer to ask, and when to try the next one.
 
-use super::named::Named;
+use super::checkpoint_offers::CheckpointOffers;
 use crate::{
     chain::block::Block,
     checkpoints::checkpoint::StableCheckpoint,
@@ -17,46 +17,46 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// The number of consecutive misses at which a peer's backoff stops growing. The peer is then skipped for 15
 /// turns.
-const MOST_MISSES: u32 = 5;
+const MAX_CONSECUTIVE_MISSES: u32 = 5;
 
 /// A fetched block with its verified certificate.
 pub(crate) type CertifiedBlock = (Arc<Block>, Verified<QuorumCertificate>);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fetch {
-    wanted: Option<Wanted>,
+pub(crate) struct BlockFetcher {
+    wanted: Option<ActiveFetch>,
     /// The peer that was asked last. Like `misses`, which tracks peers whose latest responses were missing or
     /// invalid, it persists across fetch targets.
-    asked: Option<ReplicaIndex>,
-    misses: BTreeMap<ReplicaIndex, Misses>,
+    last_asked: Option<ReplicaIndex>,
+    misses: BTreeMap<ReplicaIndex, FetchBackoff>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Misses {
-    /// The number of consecutive misses, capped at [`MOST_MISSES`].
+struct FetchBackoff {
+    /// The number of consecutive misses, capped at [`MAX_CONSECUTIVE_MISSES`].
     in_a_row: u32,
     /// How many of the peer's next turns are skipped.
-    turns_lost: u32,
+    turns_to_skip: u32,
 }
 
 #[derive(Clone, Debug)]
-struct Wanted {
+struct ActiveFetch {
     target: Verified<QuorumCertificate>,
     /// The most recent request, or `None` if the next request is due.
-    awaited: Option<Awaited>,
-    owed: BTreeMap<ReplicaIndex, Owed>,
+    awaited: Option<PendingBlockRequest>,
+    outstanding: BTreeMap<ReplicaIndex, OutstandingBlockRequests>,
     /// The number of requests since the last useful response.
-    in_vain: usize,
+    requests_without_progress: usize,
     /// The height up to which useful responses have delivered blocks.
     reached: Option<Height>,
     /// The checkpoints offered by peers that have pruned the blocks.
-    named: Named,
+    offers: CheckpointOffers,
 }
 
 /// The most recent block request. The next peer is not asked until the deadline, even if this one has
 /// responded. Otherwise peers with useless responses would be asked again as fast as they respond.
 #[derive(Clone, Copy, Debug)]
-struct Awaited {
+struct PendingBlockRequest {
     peer: ReplicaIndex,
     answered: bool,
     deadline: Millis,
@@ -65,28 +65,28 @@ struct Awaited {
 /// The unanswered requests to one peer. Late responses are always accepted. Otherwise the fetch could never
 /// progress on a link where every response is late.
 #[derive(Clone, Copy, Debug)]
-struct Owed {
+struct OutstandingBlockRequests {
     newest: BlockRequest,
     /// The number of requests that the peer has not answered.
     answers: u32,
 }
 
-impl Fetch {
+impl BlockFetcher {
     /// Sets the fetch target to this certified block, unless the current target is at least as high.
-    pub(crate) fn want(&mut self, target: &Verified<QuorumCertificate>) {
+    pub(crate) fn set_target(&mut self, target: &Verified<QuorumCertificate>) {
         match &mut self.wanted {
             // Keep the pending request and its deadline. Otherwise an unresponsive peer would be asked
             // forever while new certificates keep arriving.
             Some(wanted) if slot(&wanted.target) < slot(target) => wanted.target = target.clone(),
             Some(_) => {}
             None => {
-                self.wanted = Some(Wanted {
+                self.wanted = Some(ActiveFetch {
                     target: target.clone(),
                     awaited: None,
-                    owed: BTreeMap::new(),
-                    in_vain: 0,
+                    outstanding: BTreeMap::new(),
+                    requests_without_progress: 0,
                     reached: None,
-                    named: Named::default(),
+                    offers: CheckpointOffers::default(),
                 });
             }
         }
@@ -113,19 +113,20 @@ impl Fetch {
         let wanted = self.wanted.as_ref()?;
         match wanted.awaited {
             Some(awaited) if awaited.deadline > now => return None,
-            Some(Awaited { peer, answered: false, .. }) => self.missed(peer),
+            Some(PendingBlockRequest { peer, answered: false, .. }) => self.missed(peer),
             Some(_) | None => {}
         }
         let wanted = self.wanted.as_mut()?;
         let target = wanted.target.get();
         let signers: Vec<_> =
             target.signatures.iter().map(|(signer, _)| *signer).filter(|signer| *signer != me).collect();
-        let rounds = u32::try_from(wanted.in_vain / signers.len().max(1)).unwrap_or(u32::MAX);
+        let rounds =
+            u32::try_from(wanted.requests_without_progress / signers.len().max(1)).unwrap_or(u32::MAX);
         let (before, after): (Vec<_>, Vec<_>) =
-            signers.into_iter().partition(|signer| Some(*signer) <= self.asked);
+            signers.into_iter().partition(|signer| Some(*signer) <= self.last_asked);
         let in_turn = || after.iter().chain(&before).copied();
         let may_help = |peer: &ReplicaIndex| match self.misses.get_mut(peer) {
-            Some(Misses { turns_lost: lost @ 1.., .. }) => {
+            Some(FetchBackoff { turns_to_skip: lost @ 1.., .. }) => {
                 *lost -= 1;
                 false
             }
@@ -136,7 +137,7 @@ impl Fetch {
             self.misses.clear();
             in_turn().next()
         })?;
-        self.asked = Some(peer);
+        self.last_asked = Some(peer);
         // Continue above the blocks already received, even if none is committed yet. A block is committed by
         // its certified child, which may not fit into the same response. If the received blocks already reach
         // the target's height, they are on another fork, so start again from the committed height.
@@ -144,27 +145,29 @@ impl Fetch {
         let above = reached.unwrap_or_default().max(committed);
         let request = BlockRequest { target: target.block, target_height: target.height, above };
         let patience = FETCH_DEADLINE.times(1 << rounds.min(MAX_FETCH_DOUBLINGS));
-        wanted.awaited = Some(Awaited { peer, answered: false, deadline: now.plus(patience) });
-        let answers = wanted.owed.get(&peer).map_or(0, |owed| owed.answers).saturating_add(1);
-        wanted.owed.insert(peer, Owed { newest: request, answers });
-        wanted.in_vain += 1;
+        wanted.awaited = Some(PendingBlockRequest { peer, answered: false, deadline: now.plus(patience) });
+        let answers = wanted.outstanding.get(&peer).map_or(0, |owed| owed.answers).saturating_add(1);
+        wanted.outstanding.insert(peer, OutstandingBlockRequests { newest: request, answers });
+        wanted.requests_without_progress += 1;
         Some((peer, request))
     }
 
     /// Records that a peer did not respond in time, or that its response was useless.
     pub(crate) fn missed(&mut self, peer: ReplicaIndex) {
         let misses = self.misses.entry(peer).or_default();
-        misses.in_a_row = MOST_MISSES.min(misses.in_a_row + 1);
+        misses.in_a_row = MAX_CONSECUTIVE_MISSES.min(misses.in_a_row + 1);
         // The first miss has no penalty, because an honest peer rate-limits its responses and ignores
         // requests that come too soon.
-        misses.turns_lost = (1 << (misses.in_a_row - 1)) - 1;
+        misses.turns_to_skip = (1 << (misses.in_a_row - 1)) - 1;
     }
 
     /// Records a response, and returns whether the peer had an outstanding request. Each request admits one
     /// response.
     pub(crate) fn answered(&mut self, from: ReplicaIndex) -> bool {
         let Some(wanted) = &mut self.wanted else { return false };
-        let Some(owed) = wanted.owed.get_mut(&from).filter(|owed| owed.answers > 0) else { return false };
+        let Some(owed) = wanted.outstanding.get_mut(&from).filter(|owed| owed.answers > 0) else {
+            return false;
+        };
         owed.answers -= 1;
         if let Some(awaited) = wanted.awaited.as_mut().filter(|awaited| awaited.peer == from) {
             awaited.answered = true;
@@ -174,25 +177,25 @@ impl Fetch {
 
     /// Returns whether `request` is the latest request to this peer and a response is still outstanding.
     pub(crate) fn awaits(&self, from: ReplicaIndex, request: &BlockRequest) -> bool {
-        let owed = self.wanted.as_ref().and_then(|wanted| wanted.owed.get(&from));
+        let owed = self.wanted.as_ref().and_then(|wanted| wanted.outstanding.get(&from));
         owed.is_some_and(|owed| owed.answers > 0 && owed.newest == *request)
     }
 
     /// Records that a peer delivered missing blocks up to height `reached`, so that the next peer is asked
     /// for the rest immediately. Peers rotate, so a slow one cannot set the pace.
-    pub(crate) fn helped(&mut self, from: ReplicaIndex, reached: Height) {
+    pub(crate) fn record_progress(&mut self, from: ReplicaIndex, reached: Height) {
         self.misses.remove(&from);
         if let Some(wanted) = self.wanted.as_mut() {
             wanted.awaited = None;
-            wanted.in_vain = 0;
+            wanted.requests_without_progress = 0;
             wanted.reached = Some(reached);
-            wanted.named.helped(from);
+            wanted.offers.withdraw_offer(from);
         }
     }
 
     /// Records a response that contained no new blocks. If it still advances the chain to `leads_to`, the
     /// next scheduled request continues from there.
-    pub(crate) fn brought_nothing(&mut self, from: ReplicaIndex, leads_to: Option<Height>) {
+    pub(crate) fn record_no_new_blocks(&mut self, from: ReplicaIndex, leads_to: Option<Height>) {
         let Some(wanted) = self.wanted.as_mut() else { return };
         if leads_to > wanted.reached {
             wanted.reached = leads_to;
@@ -205,7 +208,7 @@ impl Fetch {
 
     /// Records a response that is not a certified extension of the local chain. The blocks received so far
     /// may be on the wrong fork, so the next request starts from the newest committed block again.
-    pub(crate) fn is_broken(&mut self, from: ReplicaIndex) {
+    pub(crate) fn record_invalid_chain(&mut self, from: ReplicaIndex) {
         self.missed(from);
         if let Some(wanted) = self.wanted.as_mut() {
             wanted.reached = None;
@@ -215,16 +218,16 @@ impl Fetch {
     /// Records that a peer has pruned the requested blocks and offers `checkpoint` instead. Returns the
     /// checkpoint to start from once enough peers have made offers that one of them must be honest (rule
     /// CONS-K4).
-    pub(crate) fn gone(
+    pub(crate) fn record_pruned(
         &mut self,
         from: ReplicaIndex,
         checkpoint: Verified<StableCheckpoint>,
         committed: Height,
         one_honest: usize,
     ) -> Option<Verified<StableCheckpoint>> {
-        let named = &mut self.wanted.as_mut()?.named;
-        named.name(from, checkpoint);
-        named.sure(committed, one_honest).cloned()
+        let named = &mut self.wanted.as_mut()?.offers;
+        named.record_offer(from, checkpoint);
+        named.highest_trusted(committed, one_honest).cloned()
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
@@ -240,9 +243,9 @@ fn slot(target: &Verified<QuorumCertificate>) -> Slot {
 
 #[cfg(test)]
 mod tests {
-    use super::Fetch;
+    use super::BlockFetcher;
     use crate::{
-        Checkpoint, CheckpointCertificate, QuorumCertificate, Snapshot, StableCheckpoint, Verified,
+        Checkpoint, CheckpointCertificate, QuorumCertificate, StableCheckpoint, StateSnapshot, Verified,
         limits::FETCH_DEADLINE,
     };
     use quorate_types::{Digest, Height, Millis, ReplicaIndex, SecretKey, View};
@@ -261,18 +264,18 @@ mod tests {
 
     fn checkpoint(height: u64) -> Verified<StableCheckpoint> {
         let QuorumCertificate { view, height, block, .. } = qc(height);
-        let state = Snapshot::of(b"state").expect("small").id();
+        let state = StateSnapshot::of(b"state").expect("small").id();
         let checkpoint = Checkpoint { height, view, block, state };
         let certificate = CheckpointCertificate { checkpoint, signatures: Vec::new() };
-        Verified::vouch(StableCheckpoint { certificate, qc: qc(height.number()) })
+        Verified::new_unchecked(StableCheckpoint { certificate, qc: qc(height.number()) })
     }
 
     /// Returns the checkpoint height that a fetch far behind its target switches to within `asked` requests.
     /// Each peer responds with a checkpoint at its height in `names`, or with the next block if its entry is
     /// `None`.
-    fn begins_at(names: [Option<u64>; 5], asked: usize) -> Option<u64> {
-        let mut fetch = Fetch::default();
-        fetch.want(&Verified::vouch(qc(1_000)));
+    fn chosen_checkpoint_height(names: [Option<u64>; 5], asked: usize) -> Option<u64> {
+        let mut fetch = BlockFetcher::default();
+        fetch.set_target(&Verified::new_unchecked(qc(1_000)));
         let (mut now, mut committed) = (Millis::ZERO, Height::ZERO);
         for _ in 0..asked {
             let (peer, request) = fetch.next_request(ME, committed, now).expect("a request is due");
@@ -283,7 +286,7 @@ mod tests {
             );
             match names[peer.as_usize()] {
                 Some(height) => {
-                    let target = fetch.gone(peer, checkpoint(height), committed, ONE_HONEST);
+                    let target = fetch.record_pruned(peer, checkpoint(height), committed, ONE_HONEST);
                     if let Some(target) = target {
                         return Some(target.get().height().number());
                     }
@@ -291,7 +294,7 @@ mod tests {
                 }
                 None => {
                     committed = committed.next();
-                    fetch.helped(peer, committed);
+                    fetch.record_progress(peer, committed);
                 }
             }
         }
@@ -299,31 +302,31 @@ mod tests {
     }
 
     #[test]
-    fn f_peers_that_give_a_block_each_time_unsay_nothing_that_honest_ones_said() {
+    fn f_peers_that_trickle_blocks_cannot_cancel_honest_checkpoint_offers() {
         // Faulty peers keep delivering single blocks between the honest responses.
-        assert_eq!(begins_at([Some(512), None, Some(512), None, Some(512)], 5), Some(512));
-        assert_eq!(begins_at([None, Some(512), None, Some(512), Some(512)], 5), Some(512));
+        assert_eq!(chosen_checkpoint_height([Some(512), None, Some(512), None, Some(512)], 5), Some(512));
+        assert_eq!(chosen_checkpoint_height([None, Some(512), None, Some(512), Some(512)], 5), Some(512));
         assert_eq!(
-            begins_at([Some(512), None, Some(512), None, None], 500),
+            chosen_checkpoint_height([Some(512), None, Some(512), None, None], 500),
             None,
             "offers from only f peers are not trusted"
         );
     }
 
     #[test]
-    fn who_does_not_answer_is_asked_ever_more_rarely_and_again_as_often_once_it_helps() {
-        let mut fetch = Fetch::default();
+    fn an_unresponsive_peer_is_backed_off_until_it_delivers_blocks_again() {
+        let mut fetch = BlockFetcher::default();
         let silent = ReplicaIndex::new(2);
         let mut now = Millis::ZERO;
         let mut asked = |rounds: usize, answers: bool| {
-            fetch.want(&Verified::vouch(qc(1_000)));
+            fetch.set_target(&Verified::new_unchecked(qc(1_000)));
             let mut asked = 0;
             for _ in 0..rounds * 5 {
                 let (peer, _) = fetch.next_request(ME, Height::ZERO, now).expect("a request is due");
                 asked += usize::from(peer == silent);
                 if peer != silent || answers {
                     assert!(fetch.answered(peer));
-                    fetch.helped(peer, Height::new(1));
+                    fetch.record_progress(peer, Height::new(1));
                 }
                 now = now.plus(FETCH_DEADLINE);
             }
@@ -337,10 +340,10 @@ mod tests {
 
     /// Simulates a link on which every response takes longer than the request timeout.
     #[test]
-    fn answers_that_are_always_late_are_taken_all_the_same() {
+    fn late_responses_are_still_accepted() {
         for delay in [2, 3, 7].map(|deadlines| FETCH_DEADLINE.times(deadlines)) {
-            let mut fetch = Fetch::default();
-            fetch.want(&Verified::vouch(qc(1_000)));
+            let mut fetch = BlockFetcher::default();
+            fetch.set_target(&Verified::new_unchecked(qc(1_000)));
             let (mut now, mut reached) = (Millis::ZERO, Height::ZERO);
             let mut coming = std::collections::VecDeque::new();
             for _ in 0..40 {
@@ -350,7 +353,7 @@ mod tests {
                 while let Some((_, peer, height)) = coming.front().copied().filter(|(at, ..)| *at <= now) {
                     coming.pop_front();
                     if fetch.answered(peer) && height > reached {
-                        fetch.helped(peer, height);
+                        fetch.record_progress(peer, height);
                         reached = height;
                     }
                 }
@@ -361,9 +364,9 @@ mod tests {
     }
 
     #[test]
-    fn while_nothing_helps_requests_become_rarer_with_each_round() {
-        let mut fetch = Fetch::default();
-        fetch.want(&Verified::vouch(qc(1_000)));
+    fn requests_back_off_with_each_round_without_progress() {
+        let mut fetch = BlockFetcher::default();
+        fetch.set_target(&Verified::new_unchecked(qc(1_000)));
         let (mut now, mut asked) = (Millis::ZERO, Vec::new());
         while asked.len() < 25 {
             if fetch.next_request(ME, Height::ZERO, now).is_some() {
@@ -376,7 +379,7 @@ mod tests {
             [0, 4, 5, 10, 15, 20].map(waited),
             [1, 1, 2, 4, 8, 8].map(|times| times * FETCH_DEADLINE.as_millis())
         );
-        fetch.helped(ReplicaIndex::new(0), Height::new(1));
+        fetch.record_progress(ReplicaIndex::new(0), Height::new(1));
         assert!(
             fetch.next_request(ME, Height::ZERO, now).is_some(),
             "progress makes the next request due immediately"
@@ -386,9 +389,9 @@ mod tests {
 
     /// No peer is skipped forever, because it may be the only one that has the blocks.
     #[test]
-    fn where_nobody_answers_all_are_asked() {
-        let mut fetch = Fetch::default();
-        fetch.want(&Verified::vouch(qc(1_000)));
+    fn every_peer_is_asked_if_none_responds() {
+        let mut fetch = BlockFetcher::default();
+        fetch.set_target(&Verified::new_unchecked(qc(1_000)));
         let mut now = Millis::ZERO;
         let mut asked = std::collections::BTreeSet::new();
         for _ in 0..200 {
@@ -400,14 +403,14 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_gives_blocks_again_takes_back_what_it_said() {
-        let mut fetch = Fetch::default();
-        fetch.want(&Verified::vouch(qc(1_000)));
+    fn delivering_blocks_withdraws_a_peers_checkpoint_offer() {
+        let mut fetch = BlockFetcher::default();
+        fetch.set_target(&Verified::new_unchecked(qc(1_000)));
         let mut gone = |place, helped: &[u16]| {
             for by in helped {
-                fetch.helped(ReplicaIndex::new(*by), Height::new(1));
+                fetch.record_progress(ReplicaIndex::new(*by), Height::new(1));
             }
-            fetch.gone(ReplicaIndex::new(place), checkpoint(512), Height::ZERO, ONE_HONEST).is_some()
+            fetch.record_pruned(ReplicaIndex::new(place), checkpoint(512), Height::ZERO, ONE_HONEST).is_some()
         };
         assert!(!gone(0, &[]) && !gone(1, &[]));
         assert!(!gone(2, &[1]), "only two of the three required offers remain");
@@ -415,10 +418,10 @@ mod tests {
     }
 
     #[test]
-    fn the_place_to_begin_is_no_higher_than_what_an_honest_peer_named_and_above_what_is_committed() {
-        assert_eq!(begins_at([Some(768), Some(256), Some(512), None, None], 5), Some(256));
-        assert_eq!(begins_at([Some(768), Some(256), None, None, Some(512)], 5), Some(256));
+    fn the_chosen_checkpoint_is_above_the_committed_height_and_no_higher_than_an_honest_offer() {
+        assert_eq!(chosen_checkpoint_height([Some(768), Some(256), Some(512), None, None], 5), Some(256));
+        assert_eq!(chosen_checkpoint_height([Some(768), Some(256), None, None, Some(512)], 5), Some(256));
         // A checkpoint at or below the committed height is useless.
-        assert_eq!(begins_at([Some(768), Some(1), None, None, Some(512)], 5), None);
+        assert_eq!(chosen_checkpoint_height([Some(768), Some(1), None, None, Some(512)], 5), None);
     }
 }

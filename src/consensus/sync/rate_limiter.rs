@@ -11,7 +11,7 @@ use quorate_types::{Millis, ReplicaIndex};
 
 /// A kind of response that is rate-limited separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Answer {
+pub(crate) enum ResponseKind {
     /// The newest certificates, sent in reply to a stale message (rule HS-P6).
     Certificates,
     /// The list of the peer's commands that are already committed (rule CONS-D1).
@@ -27,7 +27,7 @@ pub(crate) enum Answer {
 /// The earliest time at which each peer may receive its next response of each kind. Every response moves that
 /// time forward.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RateLimiter(BTreeMap<ReplicaIndex, BTreeMap<Answer, Millis>>);
+pub(crate) struct RateLimiter(BTreeMap<ReplicaIndex, BTreeMap<ResponseKind, Millis>>);
 
 impl RateLimiter {
     /// Returns the number of peers that have received a response.
@@ -37,17 +37,19 @@ impl RateLimiter {
 
     /// Returns whether a peer may receive this kind of response now. Chunks have a burst allowance, because
     /// the next chunk request follows each response immediately.
-    pub(crate) fn allows(&self, now: Millis, to: ReplicaIndex, answer: Answer) -> bool {
-        let credit = if answer == Answer::Chunks { CHUNK_CREDIT } else { Millis::ZERO };
+    pub(crate) fn allows(&self, now: Millis, to: ReplicaIndex, answer: ResponseKind) -> bool {
+        let credit = if answer == ResponseKind::Chunks { CHUNK_CREDIT } else { Millis::ZERO };
         let paid = self.0.get(&to).and_then(|answers| answers.get(&answer));
         paid.is_none_or(|paid| *paid <= now.plus(credit))
     }
 
     /// Charges a peer for a response with `bytes` bytes of blocks or chunks.
-    pub(crate) fn charge(&mut self, now: Millis, to: ReplicaIndex, answer: Answer, bytes: usize) {
+    pub(crate) fn charge(&mut self, now: Millis, to: ReplicaIndex, answer: ResponseKind, bytes: usize) {
         let least = match answer {
-            Answer::Certificates | Answer::Committed | Answer::Checkpoint => STALE_ANSWER_INTERVAL,
-            Answer::Blocks | Answer::Chunks => FETCH_ANSWER_INTERVAL,
+            ResponseKind::Certificates | ResponseKind::Committed | ResponseKind::Checkpoint => {
+                STALE_ANSWER_INTERVAL
+            }
+            ResponseKind::Blocks | ResponseKind::Chunks => FETCH_ANSWER_INTERVAL,
         };
         let price = Millis::new(u64::try_from(bytes / FETCH_ANSWER_BYTES_PER_MS).unwrap_or(u64::MAX));
         let paid = self.0.entry(to).or_default().entry(answer).or_default();
@@ -55,7 +57,13 @@ impl RateLimiter {
     }
 
     /// Returns whether a peer may receive this kind of response now, and charges the peer if so.
-    pub(crate) fn admit(&mut self, now: Millis, to: ReplicaIndex, answer: Answer, bytes: usize) -> bool {
+    pub(crate) fn admit(
+        &mut self,
+        now: Millis,
+        to: ReplicaIndex,
+        answer: ResponseKind,
+        bytes: usize,
+    ) -> bool {
         let allowed = self.allows(now, to, answer);
         if allowed {
             self.charge(now, to, answer, bytes);
@@ -66,20 +74,20 @@ impl RateLimiter {
 
 #[cfg(test)]
 mod tests {
-    use super::{Answer, RateLimiter};
+    use super::{RateLimiter, ResponseKind};
     use quorate_types::{Millis, ReplicaIndex};
 
     /// Tests CONS-L3.
     #[test]
-    fn a_peer_that_asks_all_the_time_is_answered_at_the_rate_of_each_kind_and_delays_nobody_else() {
+    fn a_flooding_peer_is_limited_per_response_kind_without_delaying_other_peers() {
         let mebibyte = 1 << 20;
         let cases = [
-            (Answer::Certificates, 0, 10),
-            (Answer::Committed, 0, 10),
-            (Answer::Checkpoint, 0, 10),
-            (Answer::Blocks, 1, 200),
-            (Answer::Blocks, mebibyte, 63),
-            (Answer::Chunks, mebibyte, 63 + 4),
+            (ResponseKind::Certificates, 0, 10),
+            (ResponseKind::Committed, 0, 10),
+            (ResponseKind::Checkpoint, 0, 10),
+            (ResponseKind::Blocks, 1, 200),
+            (ResponseKind::Blocks, mebibyte, 63),
+            (ResponseKind::Chunks, mebibyte, 63 + 4),
         ];
         for (answer, bytes, in_a_second) in cases {
             let mut limiter = RateLimiter::default();

@@ -6,9 +6,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::named::Named;
+use super::checkpoint_offers::CheckpointOffers;
 use crate::{
-    checkpoints::{checkpoint::StableCheckpoint, snapshot::Snapshot},
+    checkpoints::{checkpoint::StableCheckpoint, snapshot::StateSnapshot},
     limits::TRANSFER_DEADLINE,
     message::{ChunkRequest, Chunks},
     voting::certificate::Verified,
@@ -29,32 +29,32 @@ pub struct TransferProgress {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Transfer {
+pub(crate) struct StateTransfer {
     me: ReplicaIndex,
     size: CommitteeSize,
-    target: Option<Target>,
+    target: Option<SnapshotDownload>,
 }
 
 #[derive(Clone, Debug)]
-struct Target {
+struct SnapshotDownload {
     checkpoint: Verified<StableCheckpoint>,
     /// Whether the local state at this height has diverged. If so, the snapshot is needed even though the
     /// height is committed.
-    replaces: bool,
+    replaces_diverged_state: bool,
     chunks: Vec<Option<Arc<[u8]>>>,
-    peers: BTreeMap<ReplicaIndex, Peer>,
+    peers: BTreeMap<ReplicaIndex, TransferPeerStats>,
     /// The most recent request, or `None` if the next request is due.
-    awaited: Option<Awaited>,
+    awaited: Option<PendingChunkRequest>,
     /// The latest request to each peer, until the peer delivers a new chunk.
-    open: BTreeMap<ReplicaIndex, ChunkRequest>,
+    open_requests: BTreeMap<ReplicaIndex, ChunkRequest>,
     asked_last: Option<ReplicaIndex>,
     /// The newer checkpoints offered by peers that have pruned this snapshot.
-    named: Named,
+    offers: CheckpointOffers,
 }
 
 /// The peer that was asked last, and the deadline after which the next peer is asked.
 #[derive(Clone, Copy, Debug)]
-struct Awaited {
+struct PendingChunkRequest {
     peer: ReplicaIndex,
     deadline: Millis,
 }
@@ -62,14 +62,14 @@ struct Awaited {
 /// A peer's record in this transfer. The peer with the fewest failures is asked next, and ties go to the one
 /// asked least often.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Peer {
+struct TransferPeerStats {
     failures: u32,
     asked: u32,
 }
 
 /// The result of processing a response with chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum ChunkResponseOutcome {
     /// At least one missing chunk was stored.
     Yes,
     /// The response contained no new chunks.
@@ -80,23 +80,23 @@ pub(crate) enum Taken {
     False,
 }
 
-impl Transfer {
+impl StateTransfer {
     pub(crate) const fn new(me: ReplicaIndex, size: CommitteeSize) -> Self {
         Self { me, size, target: None }
     }
 
     /// Starts downloading this checkpoint's snapshot, unless a transfer is already in progress.
-    pub(crate) fn want(&mut self, checkpoint: Verified<StableCheckpoint>, replaces: bool) {
+    pub(crate) fn start_if_idle(&mut self, checkpoint: Verified<StableCheckpoint>, replaces: bool) {
         if self.target.is_none() {
-            self.target = Some(Target::new(checkpoint, replaces));
+            self.target = Some(SnapshotDownload::new(checkpoint, replaces));
         }
     }
 
     /// Cancels the transfer if the replica has already passed its checkpoint by other means.
-    pub(crate) fn drop_overtaken(&mut self, committed: Height, stable: Height) {
+    pub(crate) fn cancel_if_obsolete(&mut self, committed: Height, stable: Height) {
         let overtaken = self.target.as_ref().is_some_and(|target| {
             let height = target.checkpoint.get().height();
-            height <= stable || height <= committed && !target.replaces
+            height <= stable || height <= committed && !target.replaces_diverged_state
         });
         if overtaken {
             self.target = None;
@@ -134,8 +134,8 @@ impl Transfer {
         let checkpoint = target.checkpoint.get().checkpoint();
         let first = u32::try_from(first).ok()?;
         let request = ChunkRequest { height: checkpoint.height, root: checkpoint.state.root(), first };
-        target.awaited = Some(Awaited { peer, deadline: now.plus(TRANSFER_DEADLINE) });
-        target.open.insert(peer, request);
+        target.awaited = Some(PendingChunkRequest { peer, deadline: now.plus(TRANSFER_DEADLINE) });
+        target.open_requests.insert(peer, request);
         Some((peer, request))
     }
 
@@ -145,30 +145,30 @@ impl Transfer {
 
     /// Processes a response with chunks. The next request is only sent before the deadline if the response
     /// contained a missing chunk.
-    pub(crate) fn take(&mut self, from: ReplicaIndex, answer: Chunks) -> Taken {
-        let Some(target) = self.target.as_mut() else { return Taken::Unsolicited };
+    pub(crate) fn receive_chunks(&mut self, from: ReplicaIndex, answer: Chunks) -> ChunkResponseOutcome {
+        let Some(target) = self.target.as_mut() else { return ChunkResponseOutcome::Unsolicited };
         let checkpoint = *target.checkpoint.get().checkpoint();
         if (answer.height, answer.root) != (checkpoint.height, checkpoint.state.root())
             || !target.peers.contains_key(&from)
         {
-            return Taken::Unsolicited;
+            return ChunkResponseOutcome::Unsolicited;
         }
-        let mut taken = Taken::Again;
+        let mut taken = ChunkResponseOutcome::Again;
         for (offset, chunk) in (0..).zip(answer.chunks) {
             let Some(place) = answer.first.checked_add(offset) else { break };
             let slot = usize::try_from(place).ok().and_then(|place| target.chunks.get_mut(place));
             let Some(slot) = slot.filter(|slot| slot.is_none()) else { continue };
             if !chunk.is_chunk_of(&checkpoint.state, place) {
                 target.peers.entry(from).or_default().failures += 1;
-                return Taken::False;
+                return ChunkResponseOutcome::False;
             }
             *slot = Some(chunk.bytes);
-            taken = Taken::Yes;
+            taken = ChunkResponseOutcome::Yes;
         }
-        if taken == Taken::Yes {
+        if taken == ChunkResponseOutcome::Yes {
             target.awaited = None;
-            target.open.remove(&from);
-            target.named.helped(from);
+            target.open_requests.remove(&from);
+            target.offers.withdraw_offer(from);
         }
         taken
     }
@@ -177,9 +177,9 @@ impl Transfer {
     /// old that request is.
     pub(crate) fn answered(&mut self, from: ReplicaIndex, request: &ChunkRequest) -> bool {
         let Some(target) = &mut self.target else { return false };
-        let is_open = target.open.get(&from) == Some(request);
+        let is_open = target.open_requests.get(&from) == Some(request);
         if is_open {
-            target.open.remove(&from);
+            target.open_requests.remove(&from);
         }
         is_open
     }
@@ -187,52 +187,53 @@ impl Transfer {
     /// Records that a peer has pruned the snapshot and offers a newer checkpoint. Once an honest peer must be
     /// among those that made offers, the transfer switches to a newer checkpoint. The offers are kept,
     /// because the new target may also have been pruned.
-    pub(crate) fn gone(&mut self, from: ReplicaIndex, newer: &Verified<StableCheckpoint>) {
+    pub(crate) fn record_pruned(&mut self, from: ReplicaIndex, newer: &Verified<StableCheckpoint>) {
         let Some(target) = self.target.as_mut() else { return };
-        target.named.name(from, newer.clone());
+        target.offers.record_offer(from, newer.clone());
         let height = target.checkpoint.get().height();
-        if let Some(newer) = target.named.sure(height, self.size.one_honest()).cloned() {
-            let named = std::mem::take(&mut target.named);
-            *target = Target { named, ..Target::new(newer, target.replaces) };
+        if let Some(newer) = target.offers.highest_trusted(height, self.size.one_honest()).cloned() {
+            let offers = std::mem::take(&mut target.offers);
+            *target =
+                SnapshotDownload { offers, ..SnapshotDownload::new(newer, target.replaces_diverged_state) };
         }
     }
 
     /// Returns the snapshot and ends the transfer, once all chunks have been received.
-    pub(crate) fn finished(&mut self) -> Option<(Verified<StableCheckpoint>, Snapshot)> {
+    pub(crate) fn finished(&mut self) -> Option<(Verified<StableCheckpoint>, StateSnapshot)> {
         let target = self.target.as_ref()?;
         let chunks: Vec<_> = target.chunks.iter().flatten().cloned().collect();
         if chunks.len() < target.chunks.len() {
             return None;
         }
         let checkpoint = self.target.take()?.checkpoint;
-        let snapshot = Snapshot::of_chunks(chunks).ok()?;
+        let snapshot = StateSnapshot::of_chunks(chunks).ok()?;
         // Every chunk has been verified, so the ID can only differ if a quorum signed the wrong byte count.
         (snapshot.id() == checkpoint.get().checkpoint().state).then_some((checkpoint, snapshot))
     }
 }
 
-impl Target {
-    fn new(checkpoint: Verified<StableCheckpoint>, replaces: bool) -> Self {
+impl SnapshotDownload {
+    fn new(checkpoint: Verified<StableCheckpoint>, replaces_diverged_state: bool) -> Self {
         let chunks = checkpoint.get().checkpoint().state.chunks();
         Self {
             checkpoint,
-            replaces,
+            replaces_diverged_state,
             chunks: (0..chunks).map(|_| None).collect(),
             peers: BTreeMap::new(),
             awaited: None,
-            open: BTreeMap::new(),
+            open_requests: BTreeMap::new(),
             asked_last: None,
-            named: Named::default(),
+            offers: CheckpointOffers::default(),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Taken, Transfer};
+    use super::{ChunkResponseOutcome, StateTransfer};
     use crate::{
-        Checkpoint, CheckpointCertificate, ChunkRequest, Chunks, ProvenChunk, QuorumCertificate, Snapshot,
-        StableCheckpoint, Verified, limits::TRANSFER_DEADLINE,
+        Checkpoint, CheckpointCertificate, ChunkRequest, Chunks, ProvenChunk, QuorumCertificate,
+        StableCheckpoint, StateSnapshot, Verified, limits::TRANSFER_DEADLINE,
     };
     use quorate_types::{
         CommitteeSize, Digest, Height, InclusionProof, Millis, ReplicaIndex, View, leaf_hash,
@@ -240,27 +241,27 @@ mod tests {
 
     const ME: ReplicaIndex = ReplicaIndex::new(0);
 
-    fn snapshot() -> Snapshot {
-        Snapshot::cut(&(0..250).collect::<Vec<u8>>(), 40).expect("small")
+    fn snapshot() -> StateSnapshot {
+        StateSnapshot::cut(&(0..250).collect::<Vec<u8>>(), 40).expect("small")
     }
 
     fn checkpoint(height: u64) -> Verified<StableCheckpoint> {
         let (height, view, block) = (Height::new(height), View::new(height), Digest::of(b"block"));
         let checkpoint = Checkpoint { height, view, block, state: snapshot().id() };
-        Verified::vouch(StableCheckpoint {
+        Verified::new_unchecked(StableCheckpoint {
             certificate: CheckpointCertificate { checkpoint, signatures: Vec::new() },
             qc: QuorumCertificate { view, height, block, signatures: Vec::new() },
         })
     }
 
-    fn transfer() -> Transfer {
-        let mut transfer = Transfer::new(ME, CommitteeSize::new(4).expect("a committee"));
-        transfer.want(checkpoint(8), false);
+    fn transfer() -> StateTransfer {
+        let mut transfer = StateTransfer::new(ME, CommitteeSize::new(4).expect("a committee"));
+        transfer.start_if_idle(checkpoint(8), false);
         transfer
     }
 
     /// Returns an honest response with up to `chunks` chunks.
-    fn honest(request: &ChunkRequest, chunks: usize) -> Chunks {
+    fn honest_response(request: &ChunkRequest, chunks: usize) -> Chunks {
         let snapshot = snapshot();
         let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
         let first = usize::try_from(request.first).expect("small");
@@ -271,21 +272,24 @@ mod tests {
         Chunks { height: request.height, root: request.root, first: request.first, chunks: chunks.collect() }
     }
 
-    fn false_answer(request: &ChunkRequest) -> Chunks {
-        let mut answer = honest(request, 2);
+    fn invalid_response(request: &ChunkRequest) -> Chunks {
+        let mut answer = honest_response(request, 2);
         answer.chunks.swap(0, 1);
         answer
     }
 
     #[test]
-    fn all_chunks_come_from_peers_in_turn_and_make_the_certified_snapshot() {
+    fn chunks_are_fetched_round_robin_and_form_the_certified_snapshot() {
         let mut transfer = transfer();
         let mut asked = Vec::new();
         while transfer.progress().is_some_and(|progress| progress.here < progress.chunks) {
             let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");
             assert!(transfer.next_request(Millis::ZERO).is_none(), "one request at a time");
-            assert_eq!(transfer.take(peer, honest(&request, 2)), Taken::Yes);
-            asked.push(peer.place());
+            assert_eq!(
+                transfer.receive_chunks(peer, honest_response(&request, 2)),
+                ChunkResponseOutcome::Yes
+            );
+            asked.push(peer.as_u16());
         }
         assert_eq!(asked, [1, 2, 3, 1]);
         let (of, whole) = transfer.finished().expect("all chunks were received");
@@ -294,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sends_a_false_chunk_or_none_in_time_is_asked_last_and_the_transfer_goes_on() {
+    fn peers_that_send_invalid_chunks_or_time_out_are_asked_last_and_the_transfer_completes() {
         let mut transfer = transfer();
         let mut now = Millis::ZERO;
         let (mut asked, mut honest_answers) = (Vec::new(), 0);
@@ -304,13 +308,19 @@ mod tests {
                 now = transfer.deadline().expect("an answer is awaited");
                 continue;
             };
-            asked.push(peer.place());
-            match peer.place() {
-                1 => assert_eq!(transfer.take(peer, false_answer(&request)), Taken::False),
+            asked.push(peer.as_u16());
+            match peer.as_u16() {
+                1 => assert_eq!(
+                    transfer.receive_chunks(peer, invalid_response(&request)),
+                    ChunkResponseOutcome::False
+                ),
                 2 => {}
                 _ => {
                     honest_answers += 1;
-                    assert_eq!(transfer.take(peer, honest(&request, 1)), Taken::Yes);
+                    assert_eq!(
+                        transfer.receive_chunks(peer, honest_response(&request, 1)),
+                        ChunkResponseOutcome::Yes
+                    );
                 }
             }
         }
@@ -321,55 +331,64 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_nobody_asked_for_or_of_another_snapshot_change_nothing() {
+    fn unsolicited_chunks_and_chunks_of_another_snapshot_are_ignored() {
         let mut transfer = transfer();
         let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");
         let stranger = ReplicaIndex::new(3);
         assert_ne!(peer, stranger);
-        assert_eq!(transfer.take(stranger, honest(&request, 1)), Taken::Unsolicited);
+        assert_eq!(
+            transfer.receive_chunks(stranger, honest_response(&request, 1)),
+            ChunkResponseOutcome::Unsolicited
+        );
         for other in [
             ChunkRequest { height: Height::new(9), ..request },
             ChunkRequest { root: Digest::ZERO, ..request },
         ] {
-            assert_eq!(transfer.take(peer, honest(&other, 1)), Taken::Unsolicited);
+            assert_eq!(
+                transfer.receive_chunks(peer, honest_response(&other, 1)),
+                ChunkResponseOutcome::Unsolicited
+            );
         }
         let beyond = ChunkRequest { first: u32::MAX, ..request };
-        let beyond = Chunks { first: u32::MAX, ..honest(&ChunkRequest { first: 0, ..beyond }, 2) };
-        assert_eq!(transfer.take(peer, beyond), Taken::Again);
+        let beyond = Chunks { first: u32::MAX, ..honest_response(&ChunkRequest { first: 0, ..beyond }, 2) };
+        assert_eq!(transfer.receive_chunks(peer, beyond), ChunkResponseOutcome::Again);
         assert_eq!(transfer.progress().expect("a target").here, 0);
-        assert_eq!(transfer.take(peer, honest(&request, 3)), Taken::Yes);
-        assert_eq!(transfer.take(peer, honest(&request, 3)), Taken::Again, "a late duplicate is ignored");
+        assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 3)), ChunkResponseOutcome::Yes);
+        assert_eq!(
+            transfer.receive_chunks(peer, honest_response(&request, 3)),
+            ChunkResponseOutcome::Again,
+            "a late duplicate is ignored"
+        );
         assert_eq!(transfer.progress().expect("a target").here, 3);
     }
 
     #[test]
-    fn one_peer_alone_does_not_change_the_target_and_a_newer_one_takes_its_place_when_an_honest_peer_says_so()
-    {
+    fn the_target_only_changes_after_f_plus_one_peers_offer_a_newer_checkpoint() {
         let mut transfer = transfer();
-        let target = |transfer: &Transfer| transfer.progress().expect("a target").height.number();
-        transfer.gone(ReplicaIndex::new(1), &checkpoint(4));
-        transfer.gone(ReplicaIndex::new(1), &checkpoint(12));
-        transfer.gone(ReplicaIndex::new(1), &checkpoint(16));
+        let target = |transfer: &StateTransfer| transfer.progress().expect("a target").height.number();
+        transfer.record_pruned(ReplicaIndex::new(1), &checkpoint(4));
+        transfer.record_pruned(ReplicaIndex::new(1), &checkpoint(12));
+        transfer.record_pruned(ReplicaIndex::new(1), &checkpoint(16));
         assert_eq!(target(&transfer), 8);
-        transfer.gone(ReplicaIndex::new(2), &checkpoint(12));
+        transfer.record_pruned(ReplicaIndex::new(2), &checkpoint(12));
         assert_eq!(
             target(&transfer),
             12,
             "the lower offer is chosen, so it is no higher than an honest peer's"
         );
-        transfer.want(checkpoint(20), false);
+        transfer.start_if_idle(checkpoint(20), false);
         assert_eq!(target(&transfer), 12, "only one transfer runs at a time");
     }
 
     #[test]
-    fn what_was_named_before_counts_for_the_next_target_until_its_peer_gives_a_chunk() {
+    fn an_offer_carries_over_to_the_next_target_until_its_peer_delivers_a_chunk() {
         let mut transfer = transfer();
-        let target = |transfer: &Transfer| transfer.progress().expect("a target").height.number();
-        transfer.gone(ReplicaIndex::new(1), &checkpoint(24));
-        transfer.gone(ReplicaIndex::new(2), &checkpoint(12));
+        let target = |transfer: &StateTransfer| transfer.progress().expect("a target").height.number();
+        transfer.record_pruned(ReplicaIndex::new(1), &checkpoint(24));
+        transfer.record_pruned(ReplicaIndex::new(2), &checkpoint(12));
         assert_eq!(target(&transfer), 12);
         // Only the faulty peer that offered that checkpoint still has it.
-        transfer.gone(ReplicaIndex::new(3), &checkpoint(20));
+        transfer.record_pruned(ReplicaIndex::new(3), &checkpoint(20));
         assert_eq!(target(&transfer), 20, "replica 1's offer still counts");
         let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");
         assert_eq!(peer, ReplicaIndex::new(1));
@@ -379,17 +398,17 @@ mod tests {
             transfer.answered(peer, &request) && !transfer.answered(peer, &request),
             "each request admits one response"
         );
-        assert_eq!(transfer.take(peer, honest(&request, 1)), Taken::Yes);
-        transfer.gone(ReplicaIndex::new(2), &checkpoint(28));
+        assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 1)), ChunkResponseOutcome::Yes);
+        transfer.record_pruned(ReplicaIndex::new(2), &checkpoint(28));
         assert_eq!(target(&transfer), 20, "replica 1 withdrew its offer by delivering a chunk");
     }
 
     #[test]
-    fn who_came_past_the_target_gives_it_up_unless_its_own_state_there_is_wrong() {
+    fn a_transfer_is_cancelled_once_its_height_is_committed_unless_the_local_state_diverged() {
         let overtaken = |replaces, committed, stable| {
-            let mut transfer = Transfer::new(ME, CommitteeSize::new(4).expect("a committee"));
-            transfer.want(checkpoint(8), replaces);
-            transfer.drop_overtaken(Height::new(committed), Height::new(stable));
+            let mut transfer = StateTransfer::new(ME, CommitteeSize::new(4).expect("a committee"));
+            transfer.start_if_idle(checkpoint(8), replaces);
+            transfer.cancel_if_obsolete(Height::new(committed), Height::new(stable));
             transfer.progress().is_none()
         };
         assert!(!overtaken(false, 7, 4));

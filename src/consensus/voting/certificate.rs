@@ -14,7 +14,7 @@ pub struct Verified<T>(T);
 impl<T> Verified<T> {
     /// Marks a value as verified without checking it. The caller must already have verified each of its
     /// parts.
-    pub(crate) const fn vouch(value: T) -> Self {
+    pub(crate) const fn new_unchecked(value: T) -> Self {
         Self(value)
     }
 
@@ -34,7 +34,7 @@ pub type BlockId = Digest;
 
 /// The reason why a certificate or signed message failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CertificateError {
+pub enum ConsensusVerifyError {
     /// A signer is not in the committee.
     #[error("{0} is not in the committee")]
     Stranger(ReplicaIndex),
@@ -119,7 +119,7 @@ impl QuorumCertificate {
     pub fn genesis(committee: &Committee) -> Self {
         let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
         let (height, block) = match committee.origin() {
-            Some(origin) => (origin.begins_at(), Digest::of_value(&(epoch, origin))),
+            Some(origin) => (origin.start_height(), Digest::of_value(&(epoch, origin))),
             None => (Height::ZERO, Digest::of_value(&epoch)),
         };
         Self { view: View::ZERO, height, block, signatures: Vec::new() }
@@ -134,12 +134,12 @@ impl QuorumCertificate {
     /// Verifies that a quorum of distinct committee members signed the certificate.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if the signer list or a signature is invalid, or if a certificate for
+    /// Returns [`ConsensusVerifyError`] if the signer list or a signature is invalid, or if a certificate for
     /// view 0 is not genesis.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         if self.view == View::ZERO {
             let genesis = Self::genesis(committee);
-            return if self == genesis { Ok(Verified(self)) } else { Err(CertificateError::NotGenesis) };
+            return if self == genesis { Ok(Verified(self)) } else { Err(ConsensusVerifyError::NotGenesis) };
         }
         self.check_votes(committee, vote_kind(committee.protocol()))?;
         Ok(Verified(self))
@@ -150,7 +150,7 @@ impl QuorumCertificate {
         &self,
         committee: &Committee,
         kind: StatementKind,
-    ) -> Result<(), CertificateError> {
+    ) -> Result<(), ConsensusVerifyError> {
         check_signers(committee, self.signatures.iter().map(|(signer, _)| *signer))?;
         let statement = statement(committee, kind, &(self.view, self.height, self.block));
         self.signatures
@@ -186,15 +186,15 @@ impl TimeoutCertificate {
     /// that they reported.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if the signer list, a signature or the QC is invalid.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    /// Returns [`ConsensusVerifyError`] if the signer list, a signature or the QC is invalid.
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         check_signers(committee, self.timeouts.iter().map(|timeout| timeout.signer))?;
         let highest = self.timeouts.iter().map(|timeout| timeout.high_qc_view).max();
         if highest != Some(self.high_qc.view) {
-            return Err(CertificateError::HighestNotProven);
+            return Err(ConsensusVerifyError::HighestNotProven);
         }
         if self.high_qc.view >= self.view {
-            return Err(CertificateError::FromTheFuture);
+            return Err(ConsensusVerifyError::FromTheFuture);
         }
         for timeout in &self.timeouts {
             let statement = timeout_statement(committee, self.view, timeout.high_qc_view);
@@ -225,35 +225,35 @@ pub(crate) fn check_signature(
     signer: ReplicaIndex,
     statement: &[u8],
     signature: &Signature,
-) -> Result<(), CertificateError> {
-    let key = committee.key(signer).ok_or(CertificateError::Stranger(signer))?;
-    key.verify(statement, signature).map_err(|_| CertificateError::BadSignature(signer))
+) -> Result<(), ConsensusVerifyError> {
+    let key = committee.key(signer).ok_or(ConsensusVerifyError::Stranger(signer))?;
+    key.verify(statement, signature).map_err(|_| ConsensusVerifyError::BadSignature(signer))
 }
 
 pub(crate) fn check_signers(
     committee: &Committee,
     signers: impl Iterator<Item = ReplicaIndex>,
-) -> Result<(), CertificateError> {
+) -> Result<(), ConsensusVerifyError> {
     let signers: Vec<_> = signers.collect();
     let (needed, most) = (committee.size().quorum(), committee.size().replicas());
     if !(needed..=most).contains(&signers.len()) {
-        return Err(CertificateError::WrongCount { got: signers.len(), needed, most });
+        return Err(ConsensusVerifyError::WrongCount { got: signers.len(), needed, most });
     }
     if !signers.is_sorted_by(|earlier, later| earlier < later) {
-        return Err(CertificateError::SignersOutOfOrder);
+        return Err(ConsensusVerifyError::SignersOutOfOrder);
     }
     match signers.iter().find(|signer| committee.key(**signer).is_none()) {
-        Some(stranger) => Err(CertificateError::Stranger(*stranger)),
+        Some(stranger) => Err(ConsensusVerifyError::Stranger(*stranger)),
         None => Ok(()),
     }
 }
 /// The result of counting a signed statement towards a certificate.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Counted {
+pub(crate) enum TallyOutcome {
     /// The statement is new and was counted.
-    Yes,
+    Added,
     /// The same statement from this signer was already counted.
-    Again,
+    Duplicate,
     /// The signer has already signed a different statement for the same slot or height.
     Contradiction,
 }

@@ -20,7 +20,7 @@ use crate::{
 use quorate_types::{Committee, Height, ReplicaIndex, SecretKey, Signature, StatementKind, View};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Signer {
+pub(crate) struct ConsensusSigner {
     committee: Arc<Committee>,
     me: ReplicaIndex,
     key: SecretKey,
@@ -30,7 +30,7 @@ pub(crate) struct Signer {
     checkpoints: BTreeMap<Height, CheckpointVote>,
 }
 
-impl Signer {
+impl ConsensusSigner {
     pub(crate) const fn new(committee: Arc<Committee>, me: ReplicaIndex, key: SecretKey) -> Self {
         Self { committee, me, key, newest: BTreeMap::new(), checkpoints: BTreeMap::new() }
     }
@@ -44,7 +44,7 @@ impl Signer {
     }
 
     /// Returns the newest slot for which a statement of `kind` was signed, or the zero slot if there is none.
-    pub(crate) fn newest(&self, kind: StatementKind) -> Slot {
+    pub(crate) fn last_signed_slot(&self, kind: StatementKind) -> Slot {
         self.newest.get(&kind).copied().unwrap_or_default()
     }
 
@@ -56,7 +56,7 @@ impl Signer {
     /// Signs the only statement of `kind` for `slot`. Panics if this or a later slot is already signed.
     pub(crate) fn sign<T: BorshSerialize>(&mut self, kind: StatementKind, slot: Slot, body: &T) -> Signature {
         assert!(
-            self.newest(kind) < slot,
+            self.last_signed_slot(kind) < slot,
             "cannot sign a {kind:?} twice for one slot, or for an earlier slot"
         );
         self.newest.insert(kind, slot);
@@ -84,11 +84,11 @@ impl Signer {
     }
 
     /// Returns the newest signed slot of each kind, to store in a checkpoint record (rule CONS-K3).
-    pub(crate) fn restate(&self) -> Vec<(u8, Slot)> {
+    pub(crate) fn export_signed_slots(&self) -> Vec<(u8, Slot)> {
         self.newest.iter().map(|(kind, slot)| (*kind as u8, *slot)).collect()
     }
 
-    /// Restores the slots that [`Self::restate`] returned.
+    /// Restores the slots that [`Self::export_signed_slots`] returned.
     pub(crate) fn recover_all(&mut self, newest: Vec<(u8, Slot)>) {
         for (kind, slot) in newest {
             if let Some(kind) = StatementKind::numbered(kind) {
@@ -101,9 +101,9 @@ impl Signer {
     ///
     /// A vote is durable before it is sent, so a vote above the newest recorded one means that the journal
     /// was lost.
-    pub(crate) fn has_forgotten(&self, kind: StatementKind, qc: &QuorumCertificate) -> bool {
+    pub(crate) fn has_unrecorded_vote_in(&self, kind: StatementKind, qc: &QuorumCertificate) -> bool {
         let mine = qc.signatures.iter().any(|(signer, _)| *signer == self.me);
-        mine && self.newest(kind) < Slot::of(kind, qc.view, qc.height)
+        mine && self.last_signed_slot(kind) < Slot::of(kind, qc.view, qc.height)
     }
 
     /// Signs this replica's only vote for a checkpoint (rule CONS-K1). Returns `None` if it has already

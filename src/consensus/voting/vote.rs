@@ -4,7 +4,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::certificate::{BlockId, CertificateError, Verified, check_signature, statement, vote_kind};
+use super::certificate::{BlockId, ConsensusVerifyError, Verified, check_signature, statement, vote_kind};
 use quorate_types::{Committee, Height, ReplicaIndex, Signature, View};
 
 /// A vote for a block (rules HS-V1, PBFT-N3 and PBFT-N4).
@@ -26,11 +26,11 @@ impl Vote {
     /// Verifies the voter's signature.
     ///
     /// # Errors
-    /// Returns [`CertificateError`] if the voter is not a committee member or the signature is invalid.
-    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
+    /// Returns [`ConsensusVerifyError`] if the voter is not a committee member or the signature is invalid.
+    pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let kind = vote_kind(committee.protocol());
         let statement = statement(committee, kind, &(self.view, self.height, self.block));
         check_signature(committee, self.voter, &statement, &self.signature)?;
-        Ok(Verified::vouch(self))
+        Ok(Verified::new_unchecked(self))
     }
 }

@@ -6,20 +6,20 @@
 use std::collections::BTreeMap;
 
 use super::{
-    certificate::{BlockId, Counted, QuorumCertificate, Verified},
+    certificate::{BlockId, QuorumCertificate, TallyOutcome, Verified},
     slot::Slot,
     vote::Vote,
 };
 use quorate_types::{CommitteeSize, Height, ReplicaIndex, StatementKind};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Votes {
+pub(crate) struct VoteCollector {
     kind: StatementKind,
     size: CommitteeSize,
     by_slot: BTreeMap<Slot, BTreeMap<ReplicaIndex, Verified<Vote>>>,
 }
 
-impl Votes {
+impl VoteCollector {
     pub(crate) const fn new(kind: StatementKind, size: CommitteeSize) -> Self {
         Self { kind, size, by_slot: BTreeMap::new() }
     }
@@ -30,30 +30,30 @@ impl Votes {
     }
 
     /// Drops the votes for all slots before `slot`.
-    pub(crate) fn enter(&mut self, slot: Slot) {
+    pub(crate) fn prune_before(&mut self, slot: Slot) {
         self.by_slot.retain(|of, _| *of >= slot);
     }
 
     /// Counts a vote. To bound memory, the caller must admit votes for only a few slots.
-    pub(crate) fn count(&mut self, vote: Verified<Vote>) -> Counted {
+    pub(crate) fn count(&mut self, vote: Verified<Vote>) -> TallyOutcome {
         let votes = self.by_slot.entry(self.slot_of(vote.get())).or_default();
         match votes.get(&vote.get().voter) {
-            Some(known) if statement_of(known.get()) == statement_of(vote.get()) => Counted::Again,
-            Some(_) => Counted::Contradiction,
+            Some(known) if statement_of(known.get()) == statement_of(vote.get()) => TallyOutcome::Duplicate,
+            Some(_) => TallyOutcome::Contradiction,
             None => {
                 votes.insert(vote.get().voter, vote);
-                Counted::Yes
+                TallyOutcome::Added
             }
         }
     }
 
     /// Returns whether this exact vote is already counted, so that a duplicate need not be verified.
     pub(crate) fn has(&self, vote: &Vote) -> bool {
-        self.of(self.slot_of(vote), vote.voter).is_some_and(|known| known == vote)
+        self.vote_of(self.slot_of(vote), vote.voter).is_some_and(|known| known == vote)
     }
 
     /// Returns the vote of `voter` in `slot`, if there is one.
-    pub(crate) fn of(&self, slot: Slot, voter: ReplicaIndex) -> Option<&Vote> {
+    pub(crate) fn vote_of(&self, slot: Slot, voter: ReplicaIndex) -> Option<&Vote> {
         self.by_slot.get(&slot)?.get(&voter).map(Verified::get)
     }
 
@@ -67,7 +67,7 @@ impl Votes {
         }
         let winners = by_statement.into_values().find(|votes| votes.len() >= quorum)?;
         let first = winners.first()?;
-        Some(Verified::vouch(QuorumCertificate {
+        Some(Verified::new_unchecked(QuorumCertificate {
             view: slot.view,
             height: first.height,
             block: first.block,
@@ -87,12 +87,12 @@ const fn statement_of(vote: &Vote) -> (BlockId, Height) {
 
 #[cfg(test)]
 mod tests {
-    use super::Votes;
-    use crate::{Slot, Verified, Vote, voting::certificate::Counted};
+    use super::VoteCollector;
+    use crate::{Slot, Verified, Vote, voting::certificate::TallyOutcome};
     use quorate_types::{CommitteeSize, Digest, Height, ReplicaIndex, Signature, StatementKind, View};
 
     fn vote(voter: u8, view: u64, height: u64) -> Verified<Vote> {
-        Verified::vouch(Vote {
+        Verified::new_unchecked(Vote {
             view: View::new(view),
             height: Height::new(height),
             block: Digest::of(b"block"),
@@ -105,37 +105,37 @@ mod tests {
         Slot::view(View::new(view))
     }
 
-    fn votes() -> Votes {
-        Votes::new(StatementKind::Vote, CommitteeSize::new(4).expect("4 is a valid committee size"))
+    fn votes() -> VoteCollector {
+        VoteCollector::new(StatementKind::Vote, CommitteeSize::new(4).expect("4 is a valid committee size"))
     }
 
     #[test]
-    fn a_certificate_takes_a_quorum_that_says_the_same_of_one_view() {
+    fn a_certificate_needs_a_quorum_of_matching_votes_in_one_view() {
         let mut votes = votes();
-        assert_eq!(votes.count(vote(0, 7, 5)), Counted::Yes);
-        assert_eq!(votes.count(vote(0, 7, 5)), Counted::Again);
-        assert_eq!(votes.count(vote(0, 7, 6)), Counted::Contradiction);
+        assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Added);
+        assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Duplicate);
+        assert_eq!(votes.count(vote(0, 7, 6)), TallyOutcome::Contradiction);
         assert!(votes.has(vote(0, 7, 5).get()));
         assert!(!votes.has(vote(0, 7, 6).get()) && !votes.has(vote(1, 7, 5).get()));
-        assert_eq!(votes.count(vote(1, 7, 5)), Counted::Yes);
-        assert_eq!(votes.count(vote(2, 7, 6)), Counted::Yes);
+        assert_eq!(votes.count(vote(1, 7, 5)), TallyOutcome::Added);
+        assert_eq!(votes.count(vote(2, 7, 6)), TallyOutcome::Added);
         assert!(votes.certificate(slot(7)).is_none(), "only two of the three votes have the same height");
-        assert_eq!(votes.count(vote(3, 7, 5)), Counted::Yes);
+        assert_eq!(votes.count(vote(3, 7, 5)), TallyOutcome::Added);
         let certificate =
             votes.certificate(slot(7)).expect("three matching votes of four are a quorum").into_inner();
-        let signers: Vec<_> = certificate.signatures.iter().map(|(signer, _)| signer.place()).collect();
+        let signers: Vec<_> = certificate.signatures.iter().map(|(signer, _)| signer.as_u16()).collect();
         assert_eq!((certificate.view, certificate.height), (View::new(7), Height::new(5)));
         assert_eq!(signers, [0, 1, 3]);
     }
 
     #[test]
-    fn votes_of_views_that_are_over_are_forgotten() {
+    fn votes_for_past_views_are_dropped() {
         let mut votes = votes();
         for vote in [vote(0, 7, 5), vote(0, 8, 6), vote(1, 8, 6)] {
-            assert_eq!(votes.count(vote), Counted::Yes);
+            assert_eq!(votes.count(vote), TallyOutcome::Added);
         }
         assert_eq!(votes.len(), 3);
-        votes.enter(slot(8));
+        votes.prune_before(slot(8));
         assert_eq!(votes.len(), 2);
         assert!(votes.has(vote(1, 8, 6).get()) && !votes.has(vote(0, 7, 5).get()));
     }

@@ -1,7 +1,7 @@
 //! Tests of a high-risk policy. Sources of two owners must agree before the replicas derive its plan, and
 //! operators of two owners must approve before a head lets an agent apply it.
 
-use super::{Cluster, FIRST, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, genesis};
 use quorate_documents::{
     fixtures::{operator_keys, target},
     genesis::Genesis,
@@ -22,7 +22,7 @@ fn source(name: &str) -> SourceId {
 
 /// Returns a genesis with a high-risk policy on the engine's backlog. Its witness reads complaints from
 /// another owner's help desk. Operators have five minutes to approve.
-fn risky() -> Genesis {
+fn high_risk_genesis() -> Genesis {
     let mut genesis = genesis();
     let mut witness = genesis.policies[0].clone();
     witness.name = "complaints".to_owned();
@@ -42,7 +42,7 @@ fn risky() -> Genesis {
     genesis
 }
 
-fn seen(backlog: i64, complaints: i64) -> WindowSummary {
+fn summary(backlog: i64, complaints: i64) -> WindowSummary {
     let level = |(from, name, value): (&str, &str, i64)| {
         let (resource, attributes) = Default::default();
         let key = SeriesKey { source: source(from), name: name.to_owned(), attributes, resource };
@@ -53,11 +53,11 @@ fn seen(backlog: i64, complaints: i64) -> WindowSummary {
     WindowSummary { series: series.into_iter().map(level).collect() }
 }
 
-impl Cluster {
+impl CycleTestCluster {
     /// Returns the target's mode and plan digest in the newest certified head.
-    fn newest_line(&mut self) -> (Mode, Digest) {
+    fn newest_head_entry(&mut self) -> (Mode, Digest) {
         self.endorse(&[0, 1, 2, 3]);
-        let newest = self.said[2].certified_heads.iter().max_by_key(|head| head.document().number);
+        let newest = self.outputs[2].certified_heads.iter().max_by_key(|head| head.document().number);
         let line = &newest.expect("heads are certified").document().targets[0];
         (line.mode, line.plan)
     }
@@ -72,36 +72,45 @@ impl Cluster {
             request: OperatorAction::Approve { target: target(), plan: Digest::of(&plan.to_bytes()) },
         };
         let envelope = request.sign(&operator_keys()[operator]).to_json();
-        self.said[0].submitted.push(ControlCommand::OperatorRequest { envelope }.encode());
+        self.outputs[0].submitted.push(ControlCommand::OperatorRequest { envelope }.encode());
         self.order();
     }
 }
 
 #[test]
-fn a_plan_of_high_risk_takes_two_sources_and_two_operators() {
-    let mut cluster = Cluster::of(&risky());
-    assert_eq!(cluster.window(FIRST, &seen(2, 2)), None);
-    assert_eq!(cluster.window(FIRST + 1, &seen(37, 2)), None, "only the engine shows the symptom");
-    assert_eq!(cluster.window(FIRST + 2, &seen(2, 37)), None, "only the desk shows the symptom");
-    let plan = cluster.window(FIRST + 3, &seen(37, 37)).expect("both sources show the symptom");
+fn a_high_risk_plan_requires_two_sources_and_two_operators() {
+    let mut cluster = CycleTestCluster::of(&high_risk_genesis());
+    assert_eq!(cluster.run_window(FIRST_WINDOW, &summary(2, 2)), None);
+    assert_eq!(
+        cluster.run_window(FIRST_WINDOW + 1, &summary(37, 2)),
+        None,
+        "only the engine shows the symptom"
+    );
+    assert_eq!(
+        cluster.run_window(FIRST_WINDOW + 2, &summary(2, 37)),
+        None,
+        "only the desk shows the symptom"
+    );
+    let plan = cluster.run_window(FIRST_WINDOW + 3, &summary(37, 37)).expect("both sources show the symptom");
     let digest = Digest::of(&plan.to_bytes());
-    assert_eq!(cluster.newest_line(), (Mode::Waiting, digest));
+    assert_eq!(cluster.newest_head_entry(), (Mode::Waiting, digest));
     cluster.approve(0, &plan);
-    assert_eq!(cluster.newest_line(), (Mode::Waiting, digest));
+    assert_eq!(cluster.newest_head_entry(), (Mode::Waiting, digest));
     // The policy's one-minute cooldown passes, but it still waits for the operators.
     for index in 4..14 {
-        assert_eq!(cluster.window(FIRST + index, &seen(37, 37)), None);
+        assert_eq!(cluster.run_window(FIRST_WINDOW + index, &summary(37, 37)), None);
     }
     cluster.approve(1, &plan);
-    assert_eq!(cluster.newest_line(), (Mode::Act, digest));
+    assert_eq!(cluster.newest_head_entry(), (Mode::Act, digest));
 }
 
 #[test]
-fn a_plan_that_nobody_approves_makes_room_for_the_next() {
-    let mut cluster = Cluster::of(&risky());
-    cluster.window(FIRST, &seen(2, 2));
-    let planned: Vec<u64> =
-        (1..70).filter(|index| cluster.window(FIRST + index, &seen(37, 37)).is_some()).collect();
+fn an_unapproved_plan_lapses_and_is_replaced() {
+    let mut cluster = CycleTestCluster::of(&high_risk_genesis());
+    cluster.run_window(FIRST_WINDOW, &summary(2, 2));
+    let planned: Vec<u64> = (1..70)
+        .filter(|index| cluster.run_window(FIRST_WINDOW + index, &summary(37, 37)).is_some())
+        .collect();
     // Five minutes are thirty windows, and an unapproved plan does not count as a failure.
     assert_eq!(planned, [1, 32, 63]);
 }

@@ -1,9 +1,11 @@
 //! Tests of an agent whose claim the metrics contradict. All replicas detect this and stop planning for the
 //! target.
 
-use super::{Cluster, FIRST, backlog, genesis};
-use quorate_documents::{finding::Symptom, observation::WindowSummary, policy::IfWorse, receipt::Outcome};
-use quorate_knowledge::log::change::Change;
+use super::{CycleTestCluster, FIRST_WINDOW, backlog, genesis};
+use quorate_documents::{
+    finding::Symptom, observation::WindowSummary, policy::IfWorse, receipt::ReceiptOutcome,
+};
+use quorate_knowledge::log::change::FoldChange;
 use quorate_types::Quantity;
 
 /// Returns a summary with the given backlog and a series that shows 3 slots in the pool, regardless of what
@@ -19,7 +21,7 @@ fn summary(waiting: i64) -> WindowSummary {
 }
 
 #[test]
-fn nothing_more_is_planned_for_a_pool_whose_agent_only_says_that_it_applied_the_last_plan() {
+fn planning_stops_for_a_pool_whose_agent_falsely_claims_to_have_applied_a_plan() {
     for is_seen in [false, true] {
         let mut genesis = genesis();
         let policy = &mut genesis.policies[0];
@@ -27,21 +29,21 @@ fn nothing_more_is_planned_for_a_pool_whose_agent_only_says_that_it_applied_the_
         let mut selector = policy.indicator.selector.clone();
         "slots".clone_into(&mut selector.name);
         genesis.targets[0].seen = if is_seen { vec![selector] } else { Vec::new() };
-        let mut cluster = Cluster::of(&genesis);
+        let mut cluster = CycleTestCluster::of(&genesis);
         let mut planned = 0;
         for index in 0..40 {
             let waiting = 20 * i64::try_from(index).expect("small");
-            if let Some(plan) = cluster.window(FIRST + index, &summary(waiting)) {
+            if let Some(plan) = cluster.run_window(FIRST_WINDOW + index, &summary(waiting)) {
                 planned += 1;
-                cluster.answer(&plan, planned, Outcome::Applied {});
+                cluster.commit_receipt(&plan, planned, ReceiptOutcome::Applied {});
             }
         }
-        let found = cluster.said[0].changes.iter().filter_map(|change| {
-            let Change::Found { finding, .. } = change else { return None };
+        let found = cluster.outputs[0].changes.iter().filter_map(|change| {
+            let FoldChange::Found { finding, .. } = change else { return None };
             (finding.symptom == Symptom::Contradicted).then_some(finding.against)
         });
         let found: Vec<_> = found.collect();
         assert_eq!((planned > 1, found.is_empty()), (!is_seen, !is_seen), "{planned} plans, {found:?}");
-        assert!(found.iter().all(|said| *said == Some(Quantity::from_i64(6))));
+        assert!(found.iter().all(|output| *output == Some(Quantity::from_i64(6))));
     }
 }

@@ -1,27 +1,27 @@
 //! Tests of a detector as a policy's condition on four replicas: its state is replicated, and its findings
 //! become plans.
 
-use super::{Cluster, FIRST, backlog, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, backlog, genesis};
 use quorate_documents::{
-    plan::{DesiredState, Reason},
-    policy::{Condition, Detection},
+    plan::{DesiredState, PlanReason},
+    policy::{Condition, DetectorSpec},
 };
 use quorate_types::{Millis, Quantity};
 
 /// The backlog grows by one per window and reaches 100 after a hundred windows.
 #[test]
-fn a_limit_that_comes_near_is_planned_for_by_all_and_by_one_that_joined_meanwhile() {
+fn all_replicas_plan_for_an_approaching_limit_including_one_that_joined_late() {
     let mut genesis = genesis();
     genesis.policies[0].condition = Condition::Detection {
-        detection: Box::new(Detection::Limit {
+        detection: Box::new(DetectorSpec::Limit {
             limit: Quantity::from_i64(100),
             within: Millis::from_secs(305),
         }),
         hold: Millis::ZERO,
     };
-    let mut cluster = Cluster::of(&genesis);
+    let mut cluster = CycleTestCluster::of(&genesis);
     for index in 0..60 {
-        cluster.report(FIRST + index, |place| {
+        cluster.report(FIRST_WINDOW + index, |place| {
             // One of the four replicas reports a value far past the limit.
             backlog(if place == 3 { 1000 } else { i64::try_from(index).expect("small") })
         });
@@ -30,15 +30,15 @@ fn a_limit_that_comes_near_is_planned_for_by_all_and_by_one_that_joined_meanwhil
     let mut joined = super::cycle_of(&genesis, &cluster.committee, 2);
     joined.install(&snapshot).expect("a quorum has signed it");
     cluster.cycles[2] = joined;
-    for said in &mut cluster.said {
-        assert!(said.plans.is_empty());
-        said.endorsements.clear();
+    for output in &mut cluster.outputs {
+        assert!(output.plans.is_empty());
+        output.endorsements.clear();
     }
     let first = (60..100).find_map(|index| {
         let value = backlog(i64::try_from(index).expect("small"));
-        cluster.window(FIRST + index, &value).map(|plan| (index, plan))
+        cluster.run_window(FIRST_WINDOW + index, &value).map(|plan| (index, plan))
     });
     let (index, plan) = first.expect("the backlog approaches the limit");
     assert_eq!(index, 70, "thirty ten-second windows before the limit is reached");
-    assert_eq!((plan.desired, plan.reason), (DesiredState::Slots { slots: 6 }, Reason::Detector));
+    assert_eq!((plan.desired, plan.reason), (DesiredState::Slots { slots: 6 }, PlanReason::Detector));
 }

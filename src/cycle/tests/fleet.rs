@@ -1,13 +1,13 @@
 //! Tests with many targets, each with a separate policy, that all need a plan in the same window.
 
-use super::{Cluster, FIRST, WINDOW, backlog, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, WINDOW, backlog, genesis};
 use quorate_documents::{
     genesis::Genesis,
     head::Head,
-    policy::{Action, ForEach, Policy, Target},
+    policy::{ForEach, Policy, PolicyAction, Target},
     rules::Rules,
 };
-use quorate_knowledge::log::change::Change;
+use quorate_knowledge::log::change::FoldChange;
 use quorate_types::{CycleNumber, Millis, TargetId, WindowIndex};
 
 fn fleet(rules: Rules, size: usize) -> Genesis {
@@ -15,7 +15,7 @@ fn fleet(rules: Rules, size: usize) -> Genesis {
     let id = |nth: usize| TargetId::new(format!("pool/{nth:04}")).expect("a valid name");
     let target = |nth| Target { id: id(nth), ..one.targets[0].clone() };
     let policy = |nth| {
-        let action = one.policies[0].action.clone().map(|action| Action { target: id(nth), ..action });
+        let action = one.policies[0].action.clone().map(|action| PolicyAction { target: id(nth), ..action });
         Policy { name: format!("backlog-{nth}"), action, ..one.policies[0].clone() }
     };
     Genesis {
@@ -28,36 +28,36 @@ fn fleet(rules: Rules, size: usize) -> Genesis {
 
 /// Triggers a plan for every target and commits all plans in one block. Returns the heads before and after
 /// that block.
-fn heads_around_the_plans(genesis: &Genesis) -> (Vec<Head>, Vec<Head>) {
-    let mut cluster = Cluster::of(genesis);
-    let heads = |cluster: &mut Cluster| -> Vec<Head> {
+fn heads_before_and_after_plans(genesis: &Genesis) -> (Vec<Head>, Vec<Head>) {
+    let mut cluster = CycleTestCluster::of(genesis);
+    let heads = |cluster: &mut CycleTestCluster| -> Vec<Head> {
         cluster.endorse(&[0, 1, 2]);
-        cluster.said[0].certified_heads.drain(..).map(|head| head.document().clone()).collect()
+        cluster.outputs[0].certified_heads.drain(..).map(|head| head.document().clone()).collect()
     };
-    cluster.report(FIRST, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
     heads(&mut cluster);
-    cluster.report(FIRST + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
     let before = heads(&mut cluster);
-    cluster.cycles[0].tick(WindowIndex::new(FIRST + 1).close(WINDOW).plus(Millis::from_secs(9)));
+    cluster.cycles[0].tick(WindowIndex::new(FIRST_WINDOW + 1).close(WINDOW).plus(Millis::from_secs(9)));
     cluster.collect(0);
-    cluster.said[1..].iter_mut().for_each(|said| said.submitted.clear());
+    cluster.outputs[1..].iter_mut().for_each(|output| output.submitted.clear());
     cluster.order();
-    for said in &cluster.said {
-        let logged = said.changes.iter().filter(|change| matches!(change, Change::PlanLogged(_)));
-        assert_eq!((logged.count(), said.alarms.as_slice()), (genesis.targets.len(), &[][..]));
+    for output in &cluster.outputs {
+        let logged = output.changes.iter().filter(|change| matches!(change, FoldChange::PlanLogged(_)));
+        assert_eq!((logged.count(), output.alarms.as_slice()), (genesis.targets.len(), &[][..]));
     }
     (before, heads(&mut cluster))
 }
 
 #[test]
-fn a_block_of_plans_raises_the_number_for_each_and_only_the_newest_head_is_signed() {
+fn each_plan_in_a_block_increments_the_head_number_and_only_the_newest_head_is_signed() {
     let mut template = genesis().policies.remove(0);
     template.for_each = Some(Box::new(ForEach { target: "pool/*".to_owned(), except: [].into() }));
     template.action.as_mut().expect("it acts").target =
         TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
     // Three shards, with more plans than the capacity used for a small cluster.
     let genesis = fleet(Rules::Two, 520).with_policies(&[template]).expect("it fits");
-    let (before, after) = heads_around_the_plans(&genesis);
+    let (before, after) = heads_before_and_after_plans(&genesis);
     assert_eq!((before.len(), after.len()), (3, 3));
     for (before, after) in before.iter().zip(&after) {
         assert_eq!(after.number.number(), before.number.number() + before.targets.len() as u64);
@@ -69,7 +69,7 @@ fn a_block_of_plans_raises_the_number_for_each_and_only_the_newest_head_is_signe
 }
 
 #[test]
-fn under_rules_1_every_plan_has_a_head_of_its_own() {
-    let (_, after) = heads_around_the_plans(&fleet(Rules::One, 3));
+fn under_rules_1_every_plan_gets_a_separate_head() {
+    let (_, after) = heads_before_and_after_plans(&fleet(Rules::One, 3));
     assert_eq!(after.iter().map(|head| head.log_size).collect::<Vec<_>>(), [1, 2, 3]);
 }

@@ -3,24 +3,24 @@
 
 mod observed;
 
-use super::{Cluster, FIRST, cycle_of};
-use quorate_config::{Completion, PolicyFile};
+use super::{CycleTestCluster, FIRST_WINDOW, cycle_of};
+use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{
-    fixtures::{agent_key, operator_keys, receipt, seal},
+    fixtures::{agent_key, operator_keys, receipt, signed_envelope},
     genesis::Genesis,
     observation::{AttributeValue, SeriesKey, SeriesSummary, WindowSummary},
     plan::Plan,
-    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
     rules::Rules,
 };
 use quorate_knowledge::{
     log::{
-        change::{Change, Effect},
+        change::{FoldChange, PlanEffect},
         command::ControlCommand,
     },
     operator_request::{OperatorAction, OperatorRequest, policy_list::PolicyList, target_list::TargetChange},
 };
-use quorate_monitor::Unseen;
+use quorate_monitor::UnseenSources;
 use quorate_types::{Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const EXAMPLE: &str = include_str!("../../../examples/policies/fleet.toml");
@@ -40,23 +40,27 @@ fn dags(names: &str) -> String {
 fn genesis(policies: &str, names: &str) -> Genesis {
     let file = PolicyFile::parse("fleet.toml", &(dags(names) + policies)).expect("it is valid");
     let agents = file.targets().map(|target| (target.clone(), agent_key().public())).collect();
-    let completion = Completion { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
+    let completion = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
     file.genesis(&completion).expect("it is complete")
 }
 
 /// A cluster whose agent applies every plan, unless it is down.
-struct Fleet {
-    cluster: Cluster,
+struct DagFleetFixture {
+    cluster: CycleTestCluster,
     window: u64,
     counter: u64,
     is_agent_down: bool,
 }
 
-impl Fleet {
+impl DagFleetFixture {
     fn of(genesis: &Genesis) -> Self {
-        let mut fleet =
-            Self { cluster: Cluster::of(genesis), window: FIRST, counter: 0, is_agent_down: false };
-        fleet.rest(1);
+        let mut fleet = Self {
+            cluster: CycleTestCluster::of(genesis),
+            window: FIRST_WINDOW,
+            counter: 0,
+            is_agent_down: false,
+        };
+        fleet.run_idle_windows(1);
         fleet
     }
 
@@ -76,15 +80,15 @@ impl Fleet {
             (key, SeriesSummary::Increase { increase: Quantity::from_i64(*tasks), samples: 1 })
         };
         let window = WindowIndex::new(self.window);
-        let close = window.close(self.in_force().parameters.window);
+        let close = window.close(self.current_genesis().parameters.window);
         let cluster = &mut self.cluster;
-        let told = cluster.said[0].changes.len();
+        let reported = cluster.outputs[0].changes.len();
         for place in 0..4 {
             let summary = WindowSummary { series: failures.iter().map(series).collect() };
             cluster.cycles[place].report(
                 window,
                 summary,
-                &Unseen::default(),
+                &UnseenSources::default(),
                 close.plus(Millis::from_secs(2)),
             );
             cluster.collect(place);
@@ -97,22 +101,22 @@ impl Fleet {
         }
         cluster.order();
         self.window += 1;
-        let logged = |change: &Change| {
-            if let Change::PlanLogged(plan) = change { Some(plan.document().clone()) } else { None }
+        let logged = |change: &FoldChange| {
+            if let FoldChange::PlanLogged(plan) = change { Some(plan.document().clone()) } else { None }
         };
-        let mut plans: Vec<Plan> = cluster.said[0].changes[told..].iter().filter_map(logged).collect();
+        let mut plans: Vec<Plan> = cluster.outputs[0].changes[reported..].iter().filter_map(logged).collect();
         plans.sort_by_key(|plan| plan.target.clone());
         if !self.is_agent_down {
-            plans.iter().for_each(|plan| self.answer(plan, Outcome::Applied {}));
+            plans.iter().for_each(|plan| self.commit_receipt(plan, ReceiptOutcome::Applied {}));
         }
         plans.iter().map(|plan| format!("{} {}", plan.target, plan.desired)).collect()
     }
 
-    fn rest(&mut self, windows: u64) {
+    fn run_idle_windows(&mut self, windows: u64) {
         (0..windows).for_each(|_| assert_eq!(self.fail(&[]), NONE));
     }
 
-    fn answer(&mut self, plan: &Plan, outcome: Outcome) {
+    fn commit_receipt(&mut self, plan: &Plan, outcome: ReceiptOutcome) {
         self.counter += 1;
         let receipt = Receipt {
             cluster: plan.cluster,
@@ -120,36 +124,40 @@ impl Fleet {
             seq: plan.seq,
             plan: Digest::of(&plan.to_bytes()),
             before: plan.preconditions.state,
-            after: if outcome == (Outcome::Applied {}) { plan.desired } else { plan.preconditions.state },
+            after: if outcome == (ReceiptOutcome::Applied {}) {
+                plan.desired
+            } else {
+                plan.preconditions.state
+            },
             outcome,
             at: self.now(),
             counter: self.counter,
             ..receipt()
         };
         self.order(ControlCommand::Receipt {
-            envelope: seal(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()]),
+            envelope: signed_envelope(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()]),
         });
     }
 
     fn order(&mut self, command: ControlCommand) {
-        self.cluster.said[0].submitted.push(command.encode());
+        self.cluster.outputs[0].submitted.push(command.encode());
         self.cluster.order();
     }
 
     /// Returns a time in the open window that is later than every time returned before.
     fn now(&self) -> UnixMillis {
         WindowIndex::new(self.window)
-            .start(self.in_force().parameters.window)
+            .start(self.current_genesis().parameters.window)
             .plus(Millis::new(3_000 + self.counter))
     }
 
-    fn in_force(&self) -> &Genesis {
+    fn current_genesis(&self) -> &Genesis {
         self.cluster.cycles[0].state().genesis()
     }
 
     /// Makes these operators sign a change to the policies and targets in `wanted`.
     fn sign(&mut self, operators: &[usize], wanted: &Genesis) {
-        let in_force = self.in_force();
+        let in_force = self.current_genesis();
         let action = OperatorAction::ChangePolicies {
             in_force: in_force.policies_digest(),
             policies: PolicyList::between(&in_force.declared(), &wanted.declared()),
@@ -182,10 +190,11 @@ const NONE: [&str; 0] = [];
 
 #[test]
 fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_it_paused() {
-    let mut fleet = Fleet::of(&genesis(&format!("{EXAMPLE}[cycle]\nwindow = '2m'"), "often rarely"));
+    let mut fleet =
+        DagFleetFixture::of(&genesis(&format!("{EXAMPLE}[cycle]\nwindow = '2m'"), "often rarely"));
     for _ in 0..2 {
         assert_eq!(fleet.fail(&[("often", 1), ("rarely", 1)]), NONE);
-        fleet.rest(5);
+        fleet.run_idle_windows(5);
     }
     assert_eq!(fleet.fail(&[("often", 1)]), ["airflow/dag/often paused"]);
     assert_eq!(
@@ -193,23 +202,26 @@ fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_
         NONE,
         "tasks that were running still fail"
     );
-    fleet.rest(1);
+    fleet.run_idle_windows(1);
     assert_eq!(fleet.fail(&[("rarely", 1)]), NONE, "its first failure is 30 minutes old");
-    fleet.rest(20);
-    let effect = |change: &Change| {
-        if let Change::EffectSettled { effect, .. } = change { Some(*effect) } else { None }
+    fleet.run_idle_windows(20);
+    let effect = |change: &FoldChange| {
+        if let FoldChange::EffectSettled { effect, .. } = change { Some(*effect) } else { None }
     };
-    assert_eq!(fleet.cluster.said[0].changes.iter().filter_map(effect).collect::<Vec<_>>(), [Effect::Better]);
+    assert_eq!(
+        fleet.cluster.outputs[0].changes.iter().filter_map(effect).collect::<Vec<_>>(),
+        [PlanEffect::Better]
+    );
 }
 
 #[test]
-fn counts_outlast_other_targets_and_a_restart_and_a_target_in_shadow_gets_advice() {
-    let founded = genesis(EXAMPLE, "gone stays");
-    let mut fleet = Fleet::of(&founded);
+fn counts_survive_target_changes_and_a_restart_and_a_shadow_target_gets_advice() {
+    let created = genesis(EXAMPLE, "gone stays");
+    let mut fleet = DagFleetFixture::of(&created);
     assert_eq!(fleet.fail(&[("gone", 1), ("stays", 2)]), NONE);
     fleet.sign(&[0, 1], &genesis(EXAMPLE, "added? also stays"));
     for place in 0..4 {
-        let mut restarted = cycle_of(&founded, &fleet.cluster.committee, place);
+        let mut restarted = cycle_of(&created, &fleet.cluster.committee, place);
         restarted.install(&fleet.cluster.cycles[3].snapshot()).expect("it is this cluster's");
         fleet.cluster.cycles[usize::from(place)] = restarted;
     }
@@ -217,7 +229,8 @@ fn counts_outlast_other_targets_and_a_restart_and_a_target_in_shadow_gets_advice
         fleet.fail(&[("added", 3), ("also", 2), ("gone", 9), ("stays", 1)]),
         ["airflow/dag/stays paused"]
     );
-    let advised: Vec<_> = fleet.cluster.said[0].certified_advice.iter().map(|(policy, _)| policy).collect();
+    let advised: Vec<_> =
+        fleet.cluster.outputs[0].certified_advice.iter().map(|(policy, _)| policy).collect();
     assert_eq!(advised, ["keeps-failing@airflow/dag/added"]);
     let acting = genesis(EXAMPLE, "added also stays");
     fleet.sign(&[0], &acting);
@@ -232,44 +245,44 @@ fn counts_outlast_other_targets_and_a_restart_and_a_target_in_shadow_gets_advice
 
 #[test]
 fn a_signature_for_a_template_does_not_count_for_more_targets_than_its_signer_saw() {
-    let mut fleet = Fleet::of(&genesis("", "a"));
+    let mut fleet = DagFleetFixture::of(&genesis("", "a"));
     fleet.sign(&[2], &genesis(EXAMPLE, "a"));
     fleet.sign(&[0, 1], &genesis("", "a b"));
     fleet.sign(&[0], &genesis(EXAMPLE, "a b"));
-    assert_eq!(fleet.in_force().policies.len(), 0);
+    assert_eq!(fleet.current_genesis().policies.len(), 0);
     fleet.sign(&[2], &genesis(EXAMPLE, "a b"));
-    assert_eq!(fleet.in_force().policies.len(), 2);
+    assert_eq!(fleet.current_genesis().policies.len(), 2);
 }
 
 #[test]
 fn replicas_refuse_a_target_that_a_template_does_not_fit() {
-    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
+    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
     let mut wanted = genesis(EXAMPLE, "a b");
     wanted.targets[1].kind = quorate_documents::policy::TargetKind::Notice;
     fleet.sign(&[0, 1], &wanted);
-    let Some(Change::OperatorRequestRefused { why, .. }) = fleet.cluster.said[0].changes.last() else {
+    let Some(FoldChange::OperatorRequestRefused { why, .. }) = fleet.cluster.outputs[0].changes.last() else {
         panic!("the request was accepted")
     };
     assert!(why.to_string().contains("1 of its 2 targets (airflow/dag/b)"), "{why}");
 }
 
 #[test]
-fn two_templates_make_one_plan_for_a_target_and_each_instance_tells_people_once() {
+fn two_templates_make_one_plan_per_target_and_each_instance_notifies_once() {
     let tell = "[[policy]]\nname = 'tell'\nfor_each.target = 'airflow/dag/*'\nwhen.expr = \"found('keeps-failing')\"\n\
         then = { target = 'people', notify = true, cooldown = '0s', risk = 'low', mode = 'act' }\n\
         [[target]]\nid = 'people'\nnotice = true\ncooldown = '0s'\nplans_per_hour = 20";
     let policies = [EXAMPLE, &EXAMPLE.replace("keeps-failing", "again"), tell].concat();
-    let mut fleet = Fleet::of(&genesis(&policies, "a b c"));
+    let mut fleet = DagFleetFixture::of(&genesis(&policies, "a b c"));
     let plans = [fleet.fail(&[("a", 3), ("c", 3)]), fleet.fail(&[])].concat();
     assert_eq!(plans[..2], ["airflow/dag/a paused", "airflow/dag/c paused"]);
     assert!(plans[2].contains("tell:airflow/dag/a") && plans[3].contains("tell:airflow/dag/c"), "{plans:?}");
-    fleet.rest(3);
+    fleet.run_idle_windows(3);
 }
 
 #[test]
-fn when_all_dags_fail_only_the_templates_share_of_them_is_paused() {
+fn when_all_dags_fail_only_the_fraction_that_the_template_allows_is_paused() {
     let half = EXAMPLE.replace("dag/*", "dag/a*") + "changing_at_once = 0.5";
-    let mut fleet = Fleet::of(&genesis(&half, "a1 a2 a3 a4 b c d e"));
+    let mut fleet = DagFleetFixture::of(&genesis(&half, "a1 a2 a3 a4 b c d e"));
     let all = ["a1", "a2", "a3", "a4", "b"].map(|dag| (dag, 3));
     assert_eq!(fleet.fail(&all), ["airflow/dag/a1 paused", "airflow/dag/a2 paused"]);
     assert_eq!(fleet.fail(&all), NONE);

@@ -1,27 +1,27 @@
 //! Tests of policy changes while a symptom is active.
 
-use super::{Cluster, FIRST, backlog, cycle_of, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_of, genesis};
 use quorate_documents::{
     fixtures::{finding_policy, operator_keys},
     genesis::{Genesis, policies_digest},
     plan::DesiredState,
-    policy::{Change as Doing, Condition, Policy},
+    policy::{ActionKind as Doing, Condition, Policy},
 };
 use quorate_knowledge::{
-    log::{change::Change, command::ControlCommand},
+    log::{change::FoldChange, command::ControlCommand},
     operator_request::{OperatorAction, OperatorRequest, policy_list::PolicyList},
 };
 use quorate_types::{Digest, Millis, UnixMillis};
 
 /// Returns a genesis in which the backlog must persist for two windows.
-fn patient() -> Genesis {
+fn two_window_hold_genesis() -> Genesis {
     let mut genesis = genesis();
     let Condition::Threshold { hold, .. } = &mut genesis.policies[0].condition else { panic!("a threshold") };
     *hold = Millis::from_secs(20);
     genesis
 }
 
-impl Cluster {
+impl CycleTestCluster {
     /// Makes operators of two owners sign a change to these policies, and commits both requests.
     fn change_policies(&mut self, counter: u64, wanted: &[Policy]) {
         let in_force = self.cycles[1].state().genesis().policies.clone();
@@ -42,30 +42,29 @@ impl Cluster {
                 },
             };
             let envelope = request.sign(key).to_json();
-            self.said[0].submitted.push(ControlCommand::OperatorRequest { envelope }.encode());
+            self.outputs[0].submitted.push(ControlCommand::OperatorRequest { envelope }.encode());
         }
         self.order();
-        let told =
-            |change: &Change| matches!(change, Change::PoliciesChanged(change) if change.after == wanted);
-        assert!(self.said.iter().all(|said| said.changes.iter().any(told)));
+        let reported = |change: &FoldChange| matches!(change, FoldChange::PoliciesChanged(change) if change.after == wanted);
+        assert!(self.outputs.iter().all(|output| output.changes.iter().any(reported)));
     }
 }
 
 #[test]
-fn a_symptom_lasts_on_when_its_policy_moves_and_begins_anew_when_it_changes() {
-    let mut cluster = Cluster::of(&patient());
-    assert_eq!(cluster.window(FIRST, &backlog(2)), None);
-    assert_eq!(cluster.window(FIRST + 1, &backlog(37)), None);
-    let kept = patient().policies[0].clone();
+fn a_symptom_persists_when_its_policy_is_reordered_and_restarts_when_it_is_edited() {
+    let mut cluster = CycleTestCluster::of(&two_window_hold_genesis());
+    assert_eq!(cluster.run_window(FIRST_WINDOW, &backlog(2)), None);
+    assert_eq!(cluster.run_window(FIRST_WINDOW + 1, &backlog(37)), None);
+    let kept = two_window_hold_genesis().policies[0].clone();
     cluster.change_policies(1, &[finding_policy("waiting"), kept.clone()]);
     // A replica restored from a snapshot uses the current policies, even though it was created with different
     // ones.
-    let mut joined = cycle_of(&patient(), &cluster.committee, 0);
+    let mut joined = cycle_of(&two_window_hold_genesis(), &cluster.committee, 0);
     joined.install(&cluster.cycles[1].snapshot()).expect("it is this cluster's");
     assert_eq!(joined.root(), cluster.cycles[1].root());
     cluster.cycles[0] = joined;
-    assert_eq!(cluster.window(FIRST + 2, &backlog(37)), None);
-    let plan = cluster.window(FIRST + 3, &backlog(37)).expect("it has lasted for two windows");
+    assert_eq!(cluster.run_window(FIRST_WINDOW + 2, &backlog(37)), None);
+    let plan = cluster.run_window(FIRST_WINDOW + 3, &backlog(37)).expect("it has lasted for two windows");
     assert_eq!((plan.policy, plan.desired), (Digest::of_value(&kept), DesiredState::Slots { slots: 6 }));
 
     let mut changed = kept;
@@ -73,37 +72,38 @@ fn a_symptom_lasts_on_when_its_policy_moves_and_begins_anew_when_it_changes() {
     *hold = Millis::from_secs(10);
     changed.action.as_mut().expect("it acts").change = Doing::AddSlots(1);
     cluster.change_policies(2, std::slice::from_ref(&changed));
-    let later: Vec<_> = (FIRST + 4..FIRST + 14)
-        .filter_map(|index| Some((index, cluster.window(index, &backlog(37))?)))
+    let later: Vec<_> = (FIRST_WINDOW + 4..FIRST_WINDOW + 14)
+        .filter_map(|index| Some((index, cluster.run_window(index, &backlog(37))?)))
         .collect();
     let (index, plan) = later.first().expect("the cooldown is over within ten windows");
     assert_eq!(plan.policy, Digest::of_value(&changed));
-    assert!(*index > FIRST + 8, "plans from before the change count towards the cooldown: {index}");
+    assert!(*index > FIRST_WINDOW + 8, "plans from before the change count towards the cooldown: {index}");
 }
 
 #[test]
-fn a_certified_plan_whose_policy_is_gone_meanwhile_is_not_logged() {
-    let mut cluster = Cluster::new();
-    cluster.report(FIRST, |_| backlog(2));
-    cluster.report(FIRST + 1, |_| backlog(37));
+fn a_certified_plan_is_not_logged_if_its_policy_was_removed() {
+    let mut cluster = CycleTestCluster::new();
+    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
     cluster.endorse(&[0, 1, 2, 3]);
-    assert!(cluster.said.iter().all(|said| said.certified_plans.len() == 1));
+    assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
     // Hold back the submitted certificates so that the policy change is committed first.
     let certificates: Vec<_> =
-        cluster.said.iter_mut().map(|said| std::mem::take(&mut said.submitted)).collect();
+        cluster.outputs.iter_mut().map(|output| std::mem::take(&mut output.submitted)).collect();
     cluster.change_policies(1, &[finding_policy("waiting")]);
-    for (said, submitted) in cluster.said.iter_mut().zip(certificates) {
-        said.submitted.extend(submitted);
+    for (output, submitted) in cluster.outputs.iter_mut().zip(certificates) {
+        output.submitted.extend(submitted);
     }
-    let late = UnixMillis::new((FIRST + 2) * 10_000 + 4_000);
+    let late = UnixMillis::new((FIRST_WINDOW + 2) * 10_000 + 4_000);
     for place in 0..4 {
         cluster.cycles[place].tick(late);
         cluster.collect(place);
     }
     cluster.order();
-    for said in &cluster.said {
-        let count = |wanted: fn(&Change) -> bool| said.changes.iter().filter(|change| wanted(change)).count();
-        assert_eq!(count(|change| matches!(change, Change::PlanLogged(_))), 0);
-        assert!(count(|change| matches!(change, Change::PlanRefused { .. })) > 0);
+    for output in &cluster.outputs {
+        let count =
+            |wanted: fn(&FoldChange) -> bool| output.changes.iter().filter(|change| wanted(change)).count();
+        assert_eq!(count(|change| matches!(change, FoldChange::PlanLogged(_))), 0);
+        assert!(count(|change| matches!(change, FoldChange::PlanRefused { .. })) > 0);
     }
 }

@@ -9,8 +9,8 @@
 //! The socket directory belongs to the server's user. Only that user and root can access it, and they connect
 //! without a password.
 
+mod directory;
 mod error;
-mod folder;
 mod processes;
 mod programs;
 mod server;

@@ -9,8 +9,8 @@ use std::{
 };
 
 use super::{
+    directory::{Locks, PostgresDirectory},
     error::{PostgresError, io_error},
-    folder::{Folder, Locks},
     programs::Binaries,
 };
 
@@ -20,7 +20,7 @@ use super::{
 /// `pg_ctl` finds the server by the PID file in its directory, so it does nothing if the server has already
 /// exited. Standard output holds the workers' lock. This prevents a new server from starting, and being
 /// stopped by mistake, before the script finishes.
-const LIFELINE: &str = r#"
+const SHUTDOWN_SCRIPT: &str = r#"
 read -r _
 "$1" stop --pgdata "$2" --mode fast --timeout 20 --silent >/dev/null ||
     "$1" stop --pgdata "$2" --mode immediate --timeout 10 --silent >/dev/null
@@ -30,8 +30,8 @@ rmdir "$3"
 
 /// Whether the data is kept or deleted when the server stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lifetime {
-    Kept,
+pub(super) enum DataLifetime {
+    Persistent,
     /// The data is deleted, so it does not need to be flushed to disk.
     Temporary,
 }
@@ -39,39 +39,39 @@ pub(super) enum Lifetime {
 /// The server and the helper that stops it. Dropping this value closes the pipe, which stops both.
 #[derive(Debug)]
 pub(super) struct Processes {
-    lifeline: ChildStdin,
+    shutdown_pipe: ChildStdin,
     helper: Child,
     server: Child,
 }
 
 impl Processes {
     pub(super) fn spawn(
-        folder: &Folder,
+        directory: &PostgresDirectory,
         binaries: &Binaries,
-        lifetime: Lifetime,
+        lifetime: DataLifetime,
         locks: &Locks,
     ) -> Result<Self, PostgresError> {
         let removed = match lifetime {
-            Lifetime::Kept => Path::new(""),
-            Lifetime::Temporary => &folder.data_dir,
+            DataLifetime::Persistent => Path::new(""),
+            DataLifetime::Temporary => &directory.data_dir,
         };
         // Start the helper first, so that a server never runs without one. It runs as the server's user,
         // because `pg_ctl` also refuses to run as root.
-        let mut helper = folder
+        let mut helper = directory
             .user
-            .command_as(Path::new("/bin/sh"), &folder.data_dir)
-            .args(["-c", LIFELINE, "quorate-postgres-lifeline"])
-            .args([&binaries.program("pg_ctl"), &folder.cluster, &folder.socket])
+            .command_as(Path::new("/bin/sh"), &directory.data_dir)
+            .args(["-c", SHUTDOWN_SCRIPT, "quorate-postgres-lifeline"])
+            .args([&binaries.program("pg_ctl"), &directory.cluster, &directory.socket])
             .arg(removed)
             .stdin(Stdio::piped())
             .stdout(locks.for_worker()?)
             .stderr(Stdio::null())
             .spawn()
             .map_err(io_error("run", Path::new("/bin/sh")))?;
-        let lifeline = helper.stdin.take().expect("the helper was given a pipe");
-        let server = folder.server_command(binaries, lifetime)?.spawn();
+        let shutdown_pipe = helper.stdin.take().expect("the helper was given a pipe");
+        let server = directory.server_command(binaries, lifetime)?.spawn();
         let server = server.map_err(io_error("run", &binaries.program("postgres")))?;
-        Ok(Self { lifeline, helper, server })
+        Ok(Self { shutdown_pipe, helper, server })
     }
 
     pub(super) fn server_status(&mut self) -> Option<ExitStatus> {
@@ -79,8 +79,8 @@ impl Processes {
     }
 
     pub(super) fn stop(self) -> io::Result<()> {
-        let Self { lifeline, mut helper, mut server } = self;
-        drop(lifeline);
+        let Self { shutdown_pipe, mut helper, mut server } = self;
+        drop(shutdown_pipe);
         helper.wait()?;
         server.wait()?;
         Ok(())

@@ -19,9 +19,12 @@ pub(super) struct Binaries(PathBuf);
 
 impl Binaries {
     pub(super) fn find() -> Result<Self, PostgresError> {
-        let candidates = [pg_config_folder(), path_folder()].into_iter().flatten().chain(debian_folders());
-        let complete = |folder: &PathBuf| {
-            ["postgres", "initdb", "pg_ctl"].iter().all(|program| folder.join(program).is_file())
+        let candidates = [directory_from_pg_config(), directory_from_path()]
+            .into_iter()
+            .flatten()
+            .chain(debian_directories());
+        let complete = |directory: &PathBuf| {
+            ["postgres", "initdb", "pg_ctl"].iter().all(|program| directory.join(program).is_file())
         };
         candidates.into_iter().find(complete).map(Self).ok_or(PostgresError::NotInstalled)
     }
@@ -31,25 +34,25 @@ impl Binaries {
     }
 }
 
-fn pg_config_folder() -> Option<PathBuf> {
+fn directory_from_pg_config() -> Option<PathBuf> {
     let output = Command::new("pg_config").arg("--bindir").stdin(Stdio::null()).output().ok()?;
-    let folder = String::from_utf8(output.stdout).ok()?;
-    Some(PathBuf::from(folder.trim_end()))
+    let directory = String::from_utf8(output.stdout).ok()?;
+    Some(PathBuf::from(directory.trim_end()))
 }
 
-fn path_folder() -> Option<PathBuf> {
+fn directory_from_path() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).find(|folder| folder.join("postgres").is_file())
+    std::env::split_paths(&path).find(|directory| directory.join("postgres").is_file())
 }
 
 /// Returns Debian's binary directories, one per major version, newest first.
-fn debian_folders() -> Vec<PathBuf> {
+fn debian_directories() -> Vec<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut versions: Vec<(u32, PathBuf)> = versions
         .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path().join("bin"))))
         .collect();
     versions.sort_unstable();
-    versions.into_iter().rev().map(|(_, folder)| folder).collect()
+    versions.into_iter().rev().map(|(_, directory)| directory).collect()
 }
 
 pub(super) async fn run(program: &'static str, command: Command) -> Result<(), PostgresError> {
@@ -58,8 +61,8 @@ pub(super) async fn run(program: &'static str, command: Command) -> Result<(), P
     if output.status.success() {
         return Ok(());
     }
-    let said = [output.stdout, output.stderr].concat();
-    Err(PostgresError::Failed { program, status: output.status, output: tail(&said) })
+    let text = [output.stdout, output.stderr].concat();
+    Err(PostgresError::Failed { program, status: output.status, output: tail(&text) })
 }
 
 pub(super) fn tail(bytes: &[u8]) -> String {
@@ -73,10 +76,10 @@ mod tests {
     use super::tail;
 
     #[test]
-    fn an_error_repeats_the_end_of_what_was_said() {
-        let said: String = (1..=20).map(|line| format!("line {line}\n\n")).collect();
-        assert_eq!(tail(said.as_bytes()).split("; ").count(), 8);
-        assert!(tail(said.as_bytes()).ends_with("line 20"));
+    fn an_error_includes_the_last_lines_of_the_output() {
+        let output: String = (1..=20).map(|line| format!("line {line}\n\n")).collect();
+        assert_eq!(tail(output.as_bytes()).split("; ").count(), 8);
+        assert!(tail(output.as_bytes()).ends_with("line 20"));
         assert_eq!(tail(b""), "");
     }
 }

@@ -13,9 +13,9 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::{
+    directory::{Locks, PostgresDirectory, ensure_private_directory},
     error::{EnsureDatabaseError, PostgresError},
-    folder::{Folder, Locks, private_folder},
-    processes::{Lifetime, Processes},
+    processes::{DataLifetime, Processes},
     programs::Binaries,
     user::ServerUser,
 };
@@ -30,16 +30,16 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between connection attempts while the server starts.
 pub(super) const START_POLL: Duration = Duration::from_millis(20);
 
-/// How long a start waits for the processes of an earlier run to exit. It is longer than [`LIFELINE`] takes.
+/// How long a start waits for the processes of an earlier run to exit. It is longer than [`SHUTDOWN_SCRIPT`] takes.
 pub(super) const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The message that Postgres logs if processes of a killed server are still using the same data directory.
-const PREDECESSOR_AT_WORK: &str = "pre-existing shared memory block";
+const PREDECESSOR_RUNNING_MESSAGE: &str = "pre-existing shared memory block";
 
 /// A running private Postgres server.
 #[derive(Debug)]
 pub struct PrivatePostgres {
-    socket_folder: PathBuf,
+    socket_directory: PathBuf,
     processes: Processes,
     _locks: Locks,
 }
@@ -51,7 +51,7 @@ impl PrivatePostgres {
     /// # Errors
     /// Returns [`PostgresError`], which describes the problem and how to fix it.
     pub async fn start(data_dir: &Path) -> Result<Self, PostgresError> {
-        Self::start_in(data_dir, Lifetime::Kept).await
+        Self::start_in(data_dir, DataLifetime::Persistent).await
     }
 
     /// Starts a server on a new temporary directory. The data is never flushed to disk and is deleted when
@@ -67,25 +67,26 @@ impl PrivatePostgres {
             source: io::Error::other(error),
         })?;
         let name = format!("quorate-postgres-{:016x}", u64::from_ne_bytes(suffix));
-        Self::start_in(&std::env::temp_dir().join(name), Lifetime::Temporary).await
+        Self::start_in(&std::env::temp_dir().join(name), DataLifetime::Temporary).await
     }
 
-    async fn start_in(data_dir: &Path, lifetime: Lifetime) -> Result<Self, PostgresError> {
+    async fn start_in(data_dir: &Path, lifetime: DataLifetime) -> Result<Self, PostgresError> {
         let binaries = Binaries::find()?;
         let user = ServerUser::choose();
-        let folder = Folder::prepare(data_dir, user)?;
-        let mut locks = folder.lock().await?;
-        folder.end_orphan(&binaries).await?;
-        folder.initialise(&binaries, lifetime, &locks).await?;
+        let directory = PostgresDirectory::prepare(data_dir, user)?;
+        let mut locks = directory.lock().await?;
+        directory.stop_orphan(&binaries).await?;
+        directory.initialise(&binaries, lifetime, &locks).await?;
         let until = tokio::time::Instant::now() + PREDECESSOR_TIMEOUT;
         loop {
-            private_folder(&folder.socket, user)?;
-            let processes = Processes::spawn(&folder, &binaries, lifetime, &locks)?;
-            let mut server = Self { socket_folder: folder.socket.clone(), processes, _locks: locks };
-            match server.wait_until_ready(&folder).await {
+            ensure_private_directory(&directory.socket, user)?;
+            let processes = Processes::spawn(&directory, &binaries, lifetime, &locks)?;
+            let mut server = Self { socket_directory: directory.socket.clone(), processes, _locks: locks };
+            match server.wait_until_ready(&directory).await {
                 Ok(()) => return Ok(server),
                 Err(PostgresError::Failed { output, .. })
-                    if output.contains(PREDECESSOR_AT_WORK) && tokio::time::Instant::now() < until =>
+                    if output.contains(PREDECESSOR_RUNNING_MESSAGE)
+                        && tokio::time::Instant::now() < until =>
                 {
                     locks = server.stop_processes().await?;
                 }
@@ -94,7 +95,7 @@ impl PrivatePostgres {
         }
     }
 
-    async fn wait_until_ready(&mut self, folder: &Folder) -> Result<(), PostgresError> {
+    async fn wait_until_ready(&mut self, directory: &PostgresDirectory) -> Result<(), PostgresError> {
         let url = self.url("postgres");
         let attempts = START_TIMEOUT.as_millis() / START_POLL.as_millis();
         let mut attempt = 0;
@@ -108,11 +109,15 @@ impl PrivatePostgres {
                 Err(refused) => refused,
             };
             if let Some(status) = self.processes.server_status() {
-                return Err(PostgresError::Failed { program: "postgres", status, output: folder.log_tail() });
+                return Err(PostgresError::Failed {
+                    program: "postgres",
+                    status,
+                    output: directory.log_tail(),
+                });
             }
             attempt += 1;
             if attempt >= attempts {
-                return Err(PostgresError::NotReady { log: folder.log_tail(), source: refused });
+                return Err(PostgresError::NotReady { log: directory.log_tail(), source: refused });
             }
             tokio::time::sleep(START_POLL).await;
         }
@@ -121,8 +126,8 @@ impl PrivatePostgres {
     /// Returns the URL of a database on this server.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
-        let folder = percent_encoded(self.socket_folder.as_os_str().as_bytes());
-        format!("postgres:///{database}?host={folder}&port=5432&user={SUPERUSER}&sslmode=disable")
+        let directory = percent_encoded(self.socket_directory.as_os_str().as_bytes());
+        format!("postgres:///{database}?host={directory}&port=5432&user={SUPERUSER}&sslmode=disable")
     }
 
     /// Creates the database unless it exists.
@@ -169,11 +174,11 @@ impl PrivatePostgres {
 
     /// Stops the processes and returns the locks, which are still held.
     async fn stop_processes(self) -> Result<Locks, PostgresError> {
-        let Self { socket_folder, processes, _locks } = self;
+        let Self { socket_directory, processes, _locks } = self;
         let waited = tokio::task::spawn_blocking(move || processes.stop()).await;
         waited.map_err(io::Error::from).flatten().map_err(|source| PostgresError::Io {
             doing: "wait for the Postgres at",
-            path: socket_folder,
+            path: socket_directory,
             source,
         })?;
         Ok(_locks)
@@ -189,7 +194,7 @@ mod tests {
     use super::percent_encoded;
 
     #[test]
-    fn bytes_with_a_meaning_in_a_url_are_encoded() {
+    fn reserved_url_characters_are_percent_encoded() {
         assert_eq!(percent_encoded("/a b&c?é".as_bytes()), "%2Fa%20b%26c%3F%C3%A9");
     }
 }

@@ -39,9 +39,9 @@ impl ServerUser {
 
     /// Builds a command that runs as this user, in a directory that the user can access. The command gets a
     /// separate process group, because Ctrl-C must not stop the server before its clients have finished.
-    pub(super) fn command_as(self, program: &Path, folder: &Path) -> Command {
+    pub(super) fn command_as(self, program: &Path, directory: &Path) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(folder).stdin(Stdio::null()).process_group(0);
+        command.current_dir(directory).stdin(Stdio::null()).process_group(0);
         match self {
             Self::Same { .. } => {}
             Self::Other { uid, gid } => {
@@ -51,12 +51,12 @@ impl ServerUser {
         command
     }
 
-    pub(super) fn may_enter(self, folder: &fs::Metadata) -> bool {
+    pub(super) fn may_enter(self, directory: &fs::Metadata) -> bool {
         match self {
             Self::Same { .. } => true,
-            Self::Other { uid, .. } if folder.uid() == uid => folder.mode() & 0o100 != 0,
-            Self::Other { gid, .. } if folder.gid() == gid => folder.mode() & 0o010 != 0,
-            Self::Other { .. } => folder.mode() & 0o001 != 0,
+            Self::Other { uid, .. } if directory.uid() == uid => directory.mode() & 0o100 != 0,
+            Self::Other { gid, .. } if directory.gid() == gid => directory.mode() & 0o010 != 0,
+            Self::Other { .. } => directory.mode() & 0o001 != 0,
         }
     }
 }

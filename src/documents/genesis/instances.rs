@@ -16,7 +16,7 @@ pub const MAX_INSTANCES: usize = 20_000;
 /// The maximum encoded size of all instances together. Every replica keeps them in memory.
 const MAX_INSTANCES_BYTES: usize = MAX_INSTANCES * 1024;
 /// The number of names that a message lists before it summarizes the rest as a count.
-const NAMES_TOLD: usize = 5;
+const MAX_LISTED_NAMES: usize = 5;
 
 /// An index from a genesis' templates to their instances. The default value has no templates.
 #[derive(Clone, Debug, Default, Eq)]
@@ -46,7 +46,7 @@ pub struct Template {
 impl Template {
     /// Returns an error for the first of `faults`, listing all targets that have the same problem. Returns
     /// `Ok` if `faults` is empty.
-    pub(super) fn refuse(&self, faults: &[(&TargetId, String)]) -> Result<(), GenesisError> {
+    pub(super) fn check_faults(&self, faults: &[(&TargetId, String)]) -> Result<(), GenesisError> {
         let Some((_, why)) = faults.first() else { return Ok(()) };
         let alike: Vec<_> = faults.iter().filter(|(_, other)| other == why).map(|(id, _)| id).collect();
         let targets =
@@ -58,7 +58,7 @@ impl Template {
 /// Formats the first five names, followed by a count of the rest.
 pub fn some_names(names: impl IntoIterator<Item = impl ToString>) -> String {
     let mut names = names.into_iter();
-    let first: Vec<String> = names.by_ref().take(NAMES_TOLD).map(|name| name.to_string()).collect();
+    let first: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
     match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
@@ -114,7 +114,7 @@ impl Genesis {
             }
             let template =
                 Template { policy: policy.clone(), places: first..genesis.policies.len(), targets };
-            template.refuse(&faults)?;
+            template.check_faults(&faults)?;
             genesis.instances.templates.push(template);
         }
         Ok(genesis)
@@ -147,7 +147,7 @@ impl Genesis {
 
     /// Returns the template that this policy is an instance of, if any.
     #[must_use]
-    pub fn set_of(&self, policy: &Policy) -> Option<&Template> {
+    pub fn template_for(&self, policy: &Policy) -> Option<&Template> {
         self.template_of(&policy.name)
     }
 
@@ -159,12 +159,12 @@ impl Genesis {
     /// Returns the policy or instance with this name.
     #[must_use]
     pub fn policy(&self, name: &str) -> Option<&Policy> {
-        self.policies.get(self.policy_place(name)?)
+        self.policies.get(self.policy_index(name)?)
     }
 
     /// Returns the index of the policy or instance with this name.
     #[must_use]
-    pub fn policy_place(&self, name: &str) -> Option<usize> {
+    pub fn policy_index(&self, name: &str) -> Option<usize> {
         let places = match self.template_of(name) {
             Some(template) => template.places.clone(),
             None => self.declarations().find(|(policy, _)| policy.name == name)?.1,
@@ -175,7 +175,7 @@ impl Genesis {
 
     /// Returns the index of the target with this name. A target's index never changes.
     #[must_use]
-    pub fn place(&self, id: &TargetId) -> Option<usize> {
+    pub fn target_index(&self, id: &TargetId) -> Option<usize> {
         let by_name = &self.instances.by_name;
         let place = if by_name.len() == self.targets.len() {
             by_name[by_name.binary_search_by_key(&id, |place| &self.targets[*place].id).ok()?]
@@ -185,5 +185,24 @@ impl Genesis {
             sorted.or_else(|| self.targets.iter().position(|target| target.id == *id))?
         };
         (self.targets[place].kind != TargetKind::Removed).then_some(place)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Genesis {
+    #[must_use]
+    pub fn set_of(&self, policy: &Policy) -> Option<&Template> {
+        self.template_for(policy)
+    }
+
+    #[must_use]
+    pub fn policy_place(&self, name: &str) -> Option<usize> {
+        self.policy_index(name)
+    }
+
+    #[must_use]
+    pub fn place(&self, id: &TargetId) -> Option<usize> {
+        self.target_index(id)
     }
 }

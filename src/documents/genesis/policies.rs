@@ -2,13 +2,14 @@
 
 use super::{
     Genesis, GenesisError, LONGEST_EXPIRY, MAX_CONSERVATION_WINDOWS, MAX_OPERATORS, MAX_POLICIES,
-    MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES, Parameters, REMEMBERED, Template,
+    MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES, PLAN_HISTORY_RETENTION, Parameters, Template,
 };
 use crate::{
-    plan::{Measure, OnStale},
+    plan::{DecimalValue, OnStale},
     policy::{
-        Action, Approvals, Change, Combine, Condition, Controls, Detection, Direction, IfWorse, Indicator,
-        Policy, Side, Statistic, TargetKind, split_instance_name,
+        ActionKind, Approvals, Condition, DetectorSpec, DirectionLimits, IfWorse, Indicator, Policy,
+        PolicyAction, PolicyControls, SeriesAggregation, Statistic, TargetKind, ThresholdSide,
+        split_instance_name,
     },
     rules::Rules,
 };
@@ -20,7 +21,7 @@ pub const MAX_WITNESSES: usize = 8;
 /// The maximum horizon of a limit forecast. A trend fitted to recent values cannot predict further ahead.
 const LONGEST_FORECAST: Millis = Millis::from_secs(30 * 24 * 3600);
 /// The maximum `over` period of a count. It is long enough to include one run of a monthly job.
-const LONGEST_SPAN: Millis = Millis::from_secs(31 * 24 * 3600);
+const MAX_OVER_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
     /// Validates the declared policies and their instances.
@@ -37,7 +38,7 @@ impl Genesis {
                 return Err(GenesisError::TooMany { what, got, most });
             }
         }
-        (0..policies.len()).try_for_each(|place| check(self, policies, place))?;
+        (0..policies.len()).try_for_each(|place| check_policy(self, policies, place))?;
         self.templates().iter().try_for_each(|template| self.check_instances(template))
     }
 
@@ -51,29 +52,30 @@ impl Genesis {
             }
             let action = instance.action.as_ref()?;
             let kind = &self.target(&action.target)?.kind;
-            let too_far = action.oversteps(kind).map(|_| "its step is larger than the target's max_step");
+            let too_far =
+                action.exceeded_max_step(kind).map(|_| "its step is larger than the target's max_step");
             check_action(action, kind).err().or(too_far).map(str::to_owned)
         };
         let instances = self.policies[template.places.clone()].iter().zip(&template.targets);
         let faults =
             instances.filter_map(|(instance, target)| Some((&self.targets[*target].id, fault(instance)?)));
-        template.refuse(&faults.collect::<Vec<_>>())
+        template.check_faults(&faults.collect::<Vec<_>>())
     }
 }
 
-impl Action {
+impl PolicyAction {
     /// Returns the target's `max_step` if the action's step exceeds it.
     #[must_use]
-    pub fn oversteps(&self, kind: &TargetKind) -> Option<u32> {
+    pub fn exceeded_max_step(&self, kind: &TargetKind) -> Option<u32> {
         let (TargetKind::Pool { max_step, .. } | TargetKind::Number { max_step, .. }) = *kind else {
             return None;
         };
-        let added = if let Change::AddSlots(slots) = self.change { slots.unsigned_abs() } else { 0 };
+        let added = if let ActionKind::AddSlots(slots) = self.change { slots.unsigned_abs() } else { 0 };
         (self.controls.max_step.unwrap_or(0).max(added) > max_step).then_some(max_step)
     }
 }
 
-impl Change {
+impl ActionKind {
     /// Returns the most permissive target kind that this change applies to. A template must be valid for it,
     /// even if the template has no instances.
     #[must_use]
@@ -85,7 +87,7 @@ impl Change {
             Self::Pause | Self::Resume | Self::ResumeManualPause => {
                 TargetKind::Switch { initially_paused: false }
             }
-            Self::Retry => TargetKind::Tasks { most: 1, within: REMEMBERED },
+            Self::Retry => TargetKind::Tasks { most: 1, within: PLAN_HISTORY_RETENTION },
             Self::Choose(initial) => {
                 let other = if let Some(Self::Choose(other)) = fallback { other } else { initial };
                 TargetKind::Choice { initial, values: vec![initial, other] }
@@ -108,15 +110,15 @@ pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
         );
     }
     let Some(over) = policy.over else { return Ok(()) };
-    let is_sum =
-        (policy.indicator.statistic, policy.indicator.combine) == (Statistic::Increase, Combine::Sum);
+    let is_sum = (policy.indicator.statistic, policy.indicator.combine)
+        == (Statistic::Increase, SeriesAggregation::Sum);
     if !is_sum || !matches!(policy.condition, Condition::Threshold { .. }) {
         return Err(
             "`over` sums events, so it requires `above` or `below`, the statistic `increase`, and no \
              `combine`",
         );
     }
-    if over == Millis::ZERO || over > LONGEST_SPAN {
+    if over == Millis::ZERO || over > MAX_OVER_PERIOD {
         return Err("`over` must be more than 0 and at most 31 days");
     }
     if policy.is_judged() && policy.action.as_ref().is_some_and(|action| action.verify_within < over) {
@@ -148,7 +150,7 @@ fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static st
 ///
 /// # Errors
 /// Returns the first [`GenesisError`].
-fn check(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), GenesisError> {
+fn check_policy(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), GenesisError> {
     let policy = &policies[place];
     let is_named = (1..=MAX_POLICY_NAME_BYTES).contains(&policy.name.len());
     if !is_named || policies[..place].iter().any(|other| other.name == policy.name) {
@@ -177,7 +179,7 @@ fn check(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), Gen
             target: action.target.clone(),
         })?;
         check_action(action, kind).map_err(refused)?;
-        if action.change == Change::Notify && ShortName::new(&policy.name).is_err() {
+        if action.change == ActionKind::Notify && ShortName::new(&policy.name).is_err() {
             return Err(refused("the name of a policy that notifies may contain only a-z A-Z 0-9 . _ - / :"));
         }
         check_approvals(action, &genesis.parameters).map_err(refused)?;
@@ -192,8 +194,8 @@ fn check_expression(policies: &[Policy], place: usize) -> Result<(), &'static st
     let policy = &policies[place];
     let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
     let mut first = None;
-    for (_, name) in expression.asked() {
-        let asked = asked_policy(policies, place, name)?;
+    for (_, name) in expression.referenced_policies() {
+        let asked = referenced_policy(policies, place, name)?;
         first = first.or((asked.name != policy.name).then_some(asked));
     }
     let has_indicators = match first {
@@ -213,7 +215,7 @@ fn check_expression(policies: &[Policy], place: usize) -> Result<(), &'static st
 ///
 /// # Errors
 /// Returns a message if that policy does not exist or the expression may not refer to it.
-pub fn asked_policy<'a>(
+pub fn referenced_policy<'a>(
     policies: &'a [Policy],
     asking: usize,
     name: &str,
@@ -233,7 +235,7 @@ pub fn asked_policy<'a>(
     }
 }
 
-fn check_witnesses(policy: &Policy, action: &Action, policies: &[Policy]) -> Result<(), GenesisError> {
+fn check_witnesses(policy: &Policy, action: &PolicyAction, policies: &[Policy]) -> Result<(), GenesisError> {
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
     if action.witnesses.len() > MAX_WITNESSES {
         return Err(refused("a policy may have at most 8 witnesses"));
@@ -271,7 +273,7 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
 }
 
 /// Checks that an action requires enough approvals for its risk, and allows enough time for them.
-fn check_approvals(action: &Action, parameters: &Parameters) -> Result<(), &'static str> {
+fn check_approvals(action: &PolicyAction, parameters: &Parameters) -> Result<(), &'static str> {
     let Approvals { needed, within, .. } = action.controls.approvals;
     if needed < action.risk.fewest_approvals() {
         return Err("a plan needs at least 1 approval at medium risk, and 2 at high");
@@ -293,14 +295,14 @@ fn check_approvals(action: &Action, parameters: &Parameters) -> Result<(), &'sta
 
 fn check_condition(condition: &Condition) -> Result<(), &'static str> {
     match condition {
-        Condition::Threshold { side: Side::Above, enter, leave, .. } if leave > enter => {
+        Condition::Threshold { side: ThresholdSide::Above, enter, leave, .. } if leave > enter => {
             Err("leave must be at most enter for an `above` threshold")
         }
-        Condition::Threshold { side: Side::Below, enter, leave, .. } if leave < enter => {
+        Condition::Threshold { side: ThresholdSide::Below, enter, leave, .. } if leave < enter => {
             Err("leave must be at least enter for a `below` threshold")
         }
         Condition::Threshold { enter, leave, .. }
-            if [enter, leave].iter().any(|bound| Measure::exactly(**bound, "").is_none()) =>
+            if [enter, leave].iter().any(|bound| DecimalValue::exactly(**bound, "").is_none()) =>
         {
             Err("enter and leave must have at most 18 digits to fit into a plan")
         }
@@ -317,7 +319,7 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
         }
         Condition::Capacity(capacity)
             if [capacity.drain, capacity.lead, capacity.smooth, capacity.keep].iter().max()
-                > Some(&REMEMBERED) =>
+                > Some(&PLAN_HISTORY_RETENTION) =>
         {
             Err("drain, lead, smooth and keep must each be at most 1 hour")
         }
@@ -337,40 +339,40 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
 /// Returns a message that describes the invalid or conflicting settings.
 pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     let Condition::Detection { detection, hold } = &policy.condition else { return Ok(()) };
-    if detection.is_of_one_value() && *hold > Millis::ZERO {
+    if detection.fires_on_single_value() && *hold > Millis::ZERO {
         return Err("this detector fires on a single value, so it cannot have a hold time (`for`)");
     }
     let counts = policy.indicator.statistic == Statistic::Increase;
     match detection.as_ref() {
-        Detection::BurnRate { objective, .. }
+        DetectorSpec::BurnRate { objective, .. }
             if *objective <= Quantity::ZERO || *objective >= Quantity::ONE =>
         {
             Err("the objective must be a fraction above 0 and below 1, such as 0.999")
         }
-        Detection::BurnRate { .. } if !counts => {
+        DetectorSpec::BurnRate { .. } if !counts => {
             Err("a burn rate counts errors, so the statistic must be `increase`")
         }
-        Detection::Stall { .. } if !counts => {
+        DetectorSpec::Stall { .. } if !counts => {
             Err("a stall detector counts completions, so the statistic must be `increase`")
         }
-        Detection::Frozen if counts => {
+        DetectorSpec::Frozen if counts => {
             Err("`frozen` applies to gauges, because a steady counter always has the same increase; use \
                  `stalls_while` for a counter")
         }
-        Detection::Limit { within, .. } if *within == Millis::ZERO || *within > LONGEST_FORECAST => {
+        DetectorSpec::Limit { within, .. } if *within == Millis::ZERO || *within > LONGEST_FORECAST => {
             Err("the forecast period of a limit must be more than 0 and at most 30 days")
         }
-        Detection::Novelty
-        | Detection::Holt
-        | Detection::Range
-        | Detection::LevelShift
-        | Detection::BurnRate { .. }
-        | Detection::Limit { .. }
-        | Detection::Stall { .. }
-        | Detection::Outlier
-        | Detection::Frozen
-        | Detection::Tuned { sensitivity: Sensitivity::Low | Sensitivity::High, .. } => Ok(()),
-        Detection::Tuned { sensitivity: Sensitivity::Normal, .. } => {
+        DetectorSpec::Novelty
+        | DetectorSpec::Holt
+        | DetectorSpec::Range
+        | DetectorSpec::LevelShift
+        | DetectorSpec::BurnRate { .. }
+        | DetectorSpec::Limit { .. }
+        | DetectorSpec::Stall { .. }
+        | DetectorSpec::Outlier
+        | DetectorSpec::Frozen
+        | DetectorSpec::Tuned { sensitivity: Sensitivity::Low | Sensitivity::High, .. } => Ok(()),
+        DetectorSpec::Tuned { sensitivity: Sensitivity::Normal, .. } => {
             Err("normal sensitivity is the default and must be omitted")
         }
     }
@@ -380,7 +382,7 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
 fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     let is_newer = match &policy.condition {
         Condition::Detection { detection, .. } => {
-            matches!(**detection, Detection::Outlier | Detection::Frozen | Detection::Tuned { .. })
+            matches!(**detection, DetectorSpec::Outlier | DetectorSpec::Frozen | DetectorSpec::Tuned { .. })
         }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
@@ -412,8 +414,8 @@ pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
         return Err("a capacity model counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {
-        Some(Change::Scale) if !is_model => Err("scale needs a capacity model as its condition"),
-        Some(Change::Scale) | None => Ok(()),
+        Some(ActionKind::Scale) if !is_model => Err("scale needs a capacity model as its condition"),
+        Some(ActionKind::Scale) | None => Ok(()),
         Some(_) if is_model => Err("the only action allowed with a capacity model is `scale`"),
         Some(_) => Ok(()),
     }
@@ -425,7 +427,7 @@ fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'
         return Ok(());
     };
     let Indicator { selector: inflow, statistic, combine } = &policy.indicator;
-    if (*statistic, *combine) != (Statistic::Increase, Combine::Sum) {
+    if (*statistic, *combine) != (Statistic::Increase, SeriesAggregation::Sum) {
         return Err("the indicator of a conservation check must be the sum of increases");
     }
     if inflow.source.is_none() || [outflow, stock].iter().any(|part| part.source != inflow.source) {
@@ -447,16 +449,16 @@ fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'
     Ok(())
 }
 
-fn check_controls(controls: &Controls, kind: &TargetKind) -> Result<(), &'static str> {
-    let Controls { max_step, plans_per_hour, changing_milli, up, down, .. } = controls;
-    let moves_no_number = (max_step, up, down) == (&None, &Direction::OPEN, &Direction::OPEN);
+fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'static str> {
+    let PolicyControls { max_step, plans_per_hour, changing_milli, up, down, .. } = controls;
+    let moves_no_number = (max_step, up, down) == (&None, &DirectionLimits::OPEN, &DirectionLimits::OPEN);
     if changing_milli.is_some_and(|share| !(1..=1000).contains(&share)) {
         return Err("changing_at_once must be more than 0 and at most 1");
     }
     if *plans_per_hour == Some(0) || up.slots_per_hour == Some(0) || down.slots_per_hour == Some(0) {
         return Err("an hourly limit must be at least 1; omit it for no limit, or pause the policy");
     }
-    if up.after_reversal > REMEMBERED || down.after_reversal > REMEMBERED {
+    if up.after_reversal > PLAN_HISTORY_RETENTION || down.after_reversal > PLAN_HISTORY_RETENTION {
         return Err("the wait after a change in the opposite direction must be at most 1 hour");
     }
     match kind {
@@ -502,16 +504,22 @@ pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
             Err("a policy with `absent` or `inactive` cannot have a fallback, because it already acts on \
                  missing input")
         }
-        (_, Change::SetSlots(_) | Change::Pause | Change::Resume | Change::Choose(_)) => Ok(()),
+        (_, ActionKind::SetSlots(_) | ActionKind::Pause | ActionKind::Resume | ActionKind::Choose(_)) => {
+            Ok(())
+        }
         (
             _,
-            Change::AddSlots(_) | Change::Retry | Change::Scale | Change::Notify | Change::ResumeManualPause,
+            ActionKind::AddSlots(_)
+            | ActionKind::Retry
+            | ActionKind::Scale
+            | ActionKind::Notify
+            | ActionKind::ResumeManualPause,
         ) => Err("a fallback must set an absolute state: use set_slots, set, choose, pause or resume"),
     }
 }
 
-fn check_action(action: &Action, kind: &TargetKind) -> Result<(), &'static str> {
-    if action.cooldown > REMEMBERED {
+fn check_action(action: &PolicyAction, kind: &TargetKind) -> Result<(), &'static str> {
+    if action.cooldown > PLAN_HISTORY_RETENTION {
         return Err("cooldown must be at most 1 hour");
     }
     if !(Millis::new(1)..=LONGEST_EXPIRY).contains(&action.expiry) {
@@ -520,7 +528,7 @@ fn check_action(action: &Action, kind: &TargetKind) -> Result<(), &'static str> 
     if action.verify_within == Millis::ZERO {
         return Err("verify_within must be more than 0");
     }
-    if action.controls.if_worse == IfWorse::Resume && action.change != Change::Pause {
+    if action.controls.if_worse == IfWorse::Resume && action.change != ActionKind::Pause {
         return Err("`if_worse = \"resume\"` is only for policies that pause");
     }
     check_controls(&action.controls, kind)?;
@@ -530,40 +538,55 @@ fn check_action(action: &Action, kind: &TargetKind) -> Result<(), &'static str> 
     check_change(action.change, action.on_stale, kind)
 }
 
-fn check_change(change: Change, on_stale: OnStale, kind: &TargetKind) -> Result<(), &'static str> {
+fn check_change(change: ActionKind, on_stale: OnStale, kind: &TargetKind) -> Result<(), &'static str> {
     match (change, kind) {
-        (Change::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
+        (ActionKind::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
             Err("adding 0 changes nothing")
         }
         (
-            Change::SetSlots(value),
+            ActionKind::SetSlots(value),
             TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. },
         ) if !(*min..=*max).contains(&value) => {
             Err("the value that the policy sets is outside the target's min and max")
         }
-        (Change::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
+        (ActionKind::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
             Err("the policy's choice is not one of the target's values")
         }
-        (Change::Retry | Change::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
+        (ActionKind::Retry | ActionKind::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
             if on_stale == OnStale::Rollback =>
         {
             Err("a retry or a notification cannot be rolled back, so on_stale must be hold")
         }
-        (Change::AddSlots(_) | Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
-        | (Change::Scale, TargetKind::Pool { .. })
-        | (Change::Pause | Change::Resume | Change::ResumeManualPause, TargetKind::Switch { .. })
-        | (Change::Retry, TargetKind::Tasks { .. })
-        | (Change::Choose(_), TargetKind::Choice { .. })
-        | (Change::Notify, TargetKind::Notice) => Ok(()),
-        (Change::AddSlots(_) | Change::SetSlots(_), _) => {
+        (
+            ActionKind::AddSlots(_) | ActionKind::SetSlots(_),
+            TargetKind::Pool { .. } | TargetKind::Number { .. },
+        )
+        | (ActionKind::Scale, TargetKind::Pool { .. })
+        | (
+            ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause,
+            TargetKind::Switch { .. },
+        )
+        | (ActionKind::Retry, TargetKind::Tasks { .. })
+        | (ActionKind::Choose(_), TargetKind::Choice { .. })
+        | (ActionKind::Notify, TargetKind::Notice) => Ok(()),
+        (ActionKind::AddSlots(_) | ActionKind::SetSlots(_), _) => {
             Err("only a pool or number target can be added to or set")
         }
-        (Change::Scale, _) => Err("only a pool target can be scaled"),
-        (Change::Pause | Change::Resume | Change::ResumeManualPause, _) => {
+        (ActionKind::Scale, _) => Err("only a pool target can be scaled"),
+        (ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause, _) => {
             Err("only a switch target can be paused or resumed")
         }
-        (Change::Retry, _) => Err("only a tasks target can be retried"),
-        (Change::Choose(_), _) => Err("`choose` requires a choice target"),
-        (Change::Notify, _) => Err("`notify` requires a notice target"),
+        (ActionKind::Retry, _) => Err("only a tasks target can be retried"),
+        (ActionKind::Choose(_), _) => Err("`choose` requires a choice target"),
+        (ActionKind::Notify, _) => Err("`notify` requires a notice target"),
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PolicyAction {
+    #[must_use]
+    pub fn oversteps(&self, kind: &TargetKind) -> Option<u32> {
+        self.exceeded_max_step(kind)
     }
 }

@@ -1,11 +1,11 @@
 //! Tests that violate each constraint of a genesis in turn.
 
-use super::{Genesis, GenesisError, LONGEST_EXPIRY, Parameters, REMEMBERED};
+use super::{Genesis, GenesisError, LONGEST_EXPIRY, PLAN_HISTORY_RETENTION, Parameters};
 use crate::{
     plan::OnStale,
     policy::{
-        Action, Change, Combine, Condition, Controls, Indicator, Mode, Policy, Risk, Selector, Side,
-        Statistic, Target, TargetKind, Way,
+        ActionKind, Condition, DirectionState, Indicator, Policy, PolicyAction, PolicyControls, PolicyMode,
+        Risk, Selector, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
     rules::Rules,
 };
@@ -15,7 +15,7 @@ fn id(name: &str) -> TargetId {
     TargetId::new(name).expect("a valid name")
 }
 
-fn good() -> Genesis {
+fn valid_genesis() -> Genesis {
     let target = |name, kind| Target {
         id: id(name),
         kind,
@@ -25,24 +25,24 @@ fn good() -> Genesis {
         agent: SecretKey::from_seed(&[1; 32]).public(),
         seen: Vec::new(),
         labels: Default::default(),
-        mode: Mode::Act,
+        mode: PolicyMode::Act,
     };
     let selector = Selector { source: None, name: "queue".to_owned(), attributes: Default::default() };
-    let action = Action {
+    let action = PolicyAction {
         target: id("pool"),
-        change: Change::AddSlots(4),
+        change: ActionKind::AddSlots(4),
         cooldown: Millis::from_secs(60),
         expiry: Millis::from_secs(900),
         risk: Risk::Low,
         on_stale: OnStale::Hold,
         verify_within: Millis::from_secs(60),
-        controls: Controls::ACTING,
+        controls: PolicyControls::ACTING,
         witnesses: Vec::new(),
     };
     let policy = Policy {
         name: "backlog".to_owned(),
-        indicator: Indicator { selector, statistic: Statistic::Last, combine: Combine::Sum },
-        condition: threshold(Side::Above, 100, 50),
+        indicator: Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum },
+        condition: threshold(ThresholdSide::Above, 100, 50),
         action: Some(action),
         for_each: None,
         over: None,
@@ -59,23 +59,23 @@ fn good() -> Genesis {
     }
 }
 
-fn action(genesis: &mut Genesis) -> &mut Action {
+fn action(genesis: &mut Genesis) -> &mut PolicyAction {
     genesis.policies[0].action.as_mut().expect("the policy acts")
 }
 
-type Break = Box<dyn Fn(&mut Genesis)>;
+type GenesisMutation = Box<dyn Fn(&mut Genesis)>;
 
 /// Asserts that each mutation makes the genesis fail validation with the expected error text.
-fn named<const CASES: usize>(cases: [(&str, Break); CASES]) {
+fn assert_errors<const CASES: usize>(cases: [(&str, GenesisMutation); CASES]) {
     for (expected, break_it) in cases {
-        let mut genesis = good();
+        let mut genesis = valid_genesis();
         break_it(&mut genesis);
         let error = genesis.check().map_err(|error: GenesisError| error.to_string());
         assert!(error.as_ref().is_err_and(|text| text.contains(expected)), "{expected:?}: {error:?}");
     }
 }
 
-fn threshold(side: Side, enter: i64, leave: i64) -> Condition {
+fn threshold(side: ThresholdSide, enter: i64, leave: i64) -> Condition {
     let (enter, leave) = (Quantity::from_i64(enter), Quantity::from_i64(leave));
     Condition::Threshold { side, enter, leave, hold: Millis::ZERO }
 }
@@ -84,7 +84,7 @@ fn threshold(side: Side, enter: i64, leave: i64) -> Condition {
 fn the_defaults_pass_for_every_window_from_a_tenth_of_a_second_to_an_hour() {
     for millis in [100, 333, 500, 1000, 10_000, 60_000, 3_600_000] {
         for rules in [Rules::One, Rules::Two] {
-            let mut genesis = good();
+            let mut genesis = valid_genesis();
             genesis.parameters = Parameters::default_times(rules, Millis::new(millis));
             assert_eq!(genesis.check(), Ok(()), "{millis} ms");
         }
@@ -92,8 +92,8 @@ fn the_defaults_pass_for_every_window_from_a_tenth_of_a_second_to_an_hour() {
 }
 
 #[test]
-fn every_broken_parameter_is_named() {
-    let cases: [(&str, Break); 9] = [
+fn each_invalid_parameter_has_a_specific_error() {
+    let cases: [(&str, GenesisMutation); 9] = [
         ("window must not be zero", Box::new(|g| g.parameters.window = Millis::ZERO)),
         ("grace must be", Box::new(|g| g.parameters.grace = Millis::from_secs(11))),
         ("deadline must be", Box::new(|g| g.parameters.deadline = Millis::from_secs(14))),
@@ -104,13 +104,13 @@ fn every_broken_parameter_is_named() {
         ("series_limit must not", Box::new(|g| g.parameters.series_limit = 0)),
         ("checkpoint_interval must be", Box::new(|g| g.parameters.checkpoint_interval = 0)),
     ];
-    named(cases);
+    assert_errors(cases);
 }
 
 #[test]
-fn every_broken_target_is_named() {
-    let seen = |times| vec![good().policies[0].indicator.selector.clone(); times];
-    let cases: [(&str, Break); 10] = [
+fn each_invalid_target_has_a_specific_error() {
+    let seen = |times| vec![valid_genesis().policies[0].indicator.selector.clone(); times];
+    let cases: [(&str, GenesisMutation); 10] = [
         (
             "target dag: only pool and number targets can list series",
             Box::new(move |g| g.targets[0].seen = seen(1)),
@@ -141,7 +141,10 @@ fn every_broken_target_is_named() {
         ),
         ("target dag: plans_per_hour", Box::new(|g| g.targets[0].plans_per_hour = 0)),
         ("target dag: plans_per_hour", Box::new(|g| g.targets[0].plans_per_hour = 3601)),
-        ("target dag: cooldown", Box::new(|g| g.targets[0].cooldown = REMEMBERED.plus(Millis::new(1)))),
+        (
+            "target dag: cooldown",
+            Box::new(|g| g.targets[0].cooldown = PLAN_HISTORY_RETENTION.plus(Millis::new(1))),
+        ),
         (
             "too long for one head",
             Box::new(|g| {
@@ -151,25 +154,25 @@ fn every_broken_target_is_named() {
             }),
         ),
     ];
-    named(cases);
+    assert_errors(cases);
 }
 
 #[test]
-fn every_broken_policy_is_named() {
-    let cases: [(&str, Break); 11] = [
+fn each_invalid_policy_has_a_specific_error() {
+    let cases: [(&str, GenesisMutation); 11] = [
         ("policy \"\"", Box::new(|g| g.policies[0].name = String::new())),
         ("policy \"backlog\": a policy's name", Box::new(|g| g.policies.push(g.policies[0].clone()))),
         ("there is no target nowhere", Box::new(|g| action(g).target = id("nowhere"))),
         (
             "leave must be at most enter",
             Box::new(move |g| {
-                g.policies[0].condition = threshold(Side::Above, 1, 2);
+                g.policies[0].condition = threshold(ThresholdSide::Above, 1, 2);
             }),
         ),
         (
             "leave must be at least enter",
             Box::new(move |g| {
-                g.policies[0].condition = threshold(Side::Below, 2, 1);
+                g.policies[0].condition = threshold(ThresholdSide::Below, 2, 1);
             }),
         ),
         (
@@ -181,7 +184,7 @@ fn every_broken_policy_is_named() {
         (
             "policy \"backlog\": cooldown",
             Box::new(|g| {
-                action(g).cooldown = REMEMBERED.plus(Millis::new(1));
+                action(g).cooldown = PLAN_HISTORY_RETENTION.plus(Millis::new(1));
             }),
         ),
         ("expiry must be", Box::new(|g| action(g).expiry = Millis::ZERO)),
@@ -191,56 +194,59 @@ fn every_broken_policy_is_named() {
             "at most 18 digits to fit into a plan",
             Box::new(|g| {
                 let too_long = Quantity::from_nanos(i128::MAX);
-                let (side, leave, hold) = (Side::Above, Quantity::ZERO, Millis::ZERO);
+                let (side, leave, hold) = (ThresholdSide::Above, Quantity::ZERO, Millis::ZERO);
                 g.policies[0].condition = Condition::Threshold { side, enter: too_long, leave, hold };
             }),
         ),
     ];
-    named(cases);
+    assert_errors(cases);
 }
 
 #[test]
-fn every_change_that_does_not_fit_its_target_is_named() {
-    let cases: [(&str, Break); 10] = [
-        ("adding 0", Box::new(|g| action(g).change = Change::AddSlots(0))),
-        ("the value that the policy sets is outside", Box::new(|g| action(g).change = Change::SetSlots(65))),
-        ("only a switch target can be paused", Box::new(|g| action(g).change = Change::Pause)),
+fn each_action_that_does_not_fit_its_target_has_a_specific_error() {
+    let cases: [(&str, GenesisMutation); 10] = [
+        ("adding 0", Box::new(|g| action(g).change = ActionKind::AddSlots(0))),
+        (
+            "the value that the policy sets is outside",
+            Box::new(|g| action(g).change = ActionKind::SetSlots(65)),
+        ),
+        ("only a switch target can be paused", Box::new(|g| action(g).change = ActionKind::Pause)),
         ("only a pool or number target can be added to", Box::new(|g| action(g).target = id("dag"))),
         ("the policy's max_step must be", Box::new(|g| action(g).controls.max_step = Some(0))),
         (
             "max_step, up and down apply only to",
             Box::new(|g| {
-                (action(g).target, action(g).change) = (id("dag"), Change::Pause);
-                action(g).controls.down.way = Way::Paused;
+                (action(g).target, action(g).change) = (id("dag"), ActionKind::Pause);
+                action(g).controls.down.way = DirectionState::Paused;
             }),
         ),
         (
             "max_step, up and down apply only to",
             Box::new(|g| {
-                (action(g).target, action(g).change) = (id("dag"), Change::Pause);
+                (action(g).target, action(g).change) = (id("dag"), ActionKind::Pause);
                 action(g).controls.max_step = Some(1);
             }),
         ),
-        ("only a tasks target can be retried", Box::new(|g| action(g).change = Change::Retry)),
+        ("only a tasks target can be retried", Box::new(|g| action(g).change = ActionKind::Retry)),
         (
             "`most` must be from 1 to 100",
-            Box::new(|g| g.targets[0].kind = TargetKind::Tasks { most: 101, within: REMEMBERED }),
+            Box::new(|g| g.targets[0].kind = TargetKind::Tasks { most: 101, within: PLAN_HISTORY_RETENTION }),
         ),
         (
             "a retry or a notification cannot be rolled back",
             Box::new(|g| {
-                g.targets[0].kind = TargetKind::Tasks { most: 1, within: REMEMBERED };
+                g.targets[0].kind = TargetKind::Tasks { most: 1, within: PLAN_HISTORY_RETENTION };
                 action(g).target = id("dag");
-                action(g).change = Change::Retry;
+                action(g).change = ActionKind::Retry;
                 action(g).on_stale = OnStale::Rollback;
             }),
         ),
     ];
-    named(cases);
+    assert_errors(cases);
 }
 
 #[test]
-fn a_conservation_check_is_over_one_source_and_stands_last() {
+fn a_conservation_check_must_use_one_source_and_come_last() {
     let part = |source: &str| Selector {
         source: Some(quorate_types::SourceId::new(source).expect("a valid name")),
         name: "m".to_owned(),
@@ -248,7 +254,11 @@ fn a_conservation_check_is_over_one_source_and_stands_last() {
     };
     let check = |outflow: &str, tolerance, over_secs| Policy {
         name: "adds-up".to_owned(),
-        indicator: Indicator { selector: part("a"), statistic: Statistic::Increase, combine: Combine::Sum },
+        indicator: Indicator {
+            selector: part("a"),
+            statistic: Statistic::Increase,
+            combine: SeriesAggregation::Sum,
+        },
         condition: Condition::Conservation {
             outflow: part(outflow),
             stock: part("a"),
@@ -260,13 +270,13 @@ fn a_conservation_check_is_over_one_source_and_stands_last() {
         over: None,
     };
     let with = |check: Policy| {
-        let mut genesis = good();
+        let mut genesis = valid_genesis();
         genesis.policies.push(check);
         genesis
     };
     assert_eq!(with(check("a", 0, 10)).check(), Ok(()));
     let mut acts = check("a", 0, 10);
-    acts.action = good().policies[0].action.clone();
+    acts.action = valid_genesis().policies[0].action.clone();
     let mut of_levels = check("a", 0, 10);
     of_levels.indicator.statistic = Statistic::Last;
     let mut first = with(check("a", 0, 10));

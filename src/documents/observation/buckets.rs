@@ -13,7 +13,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{cmp::Ordering, io, sync::LazyLock};
 
-use super::ranges::{Bound, Ranges};
+use super::ranges::{BucketBound, Ranges};
 use crate::finding::UNBOUNDED;
 use quorate_types::Quantity;
 
@@ -37,10 +37,10 @@ const LARGEST_EXPONENT: i64 = 1_100;
 pub const MAX_COUNTS: usize = 16_384;
 
 /// An exponential bucket's index and count.
-type Bucket = (i32, u64);
+type ExponentialBucket = (i32, u64);
 
 /// The lowest and highest value that a bucket can hold, and how many it holds.
-type Span = (Quantity, Quantity, u64);
+type BucketInterval = (Quantity, Quantity, u64);
 
 /// A histogram's counts per value range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,12 +49,12 @@ pub struct Buckets {
     /// The number of values that are zero or indistinguishable from zero.
     zero: u64,
     /// The buckets for negative values, indexed by absolute value.
-    negative: Vec<Bucket>,
-    positive: Vec<Bucket>,
+    negative: Vec<ExponentialBucket>,
+    positive: Vec<ExponentialBucket>,
     /// The buckets with explicit bounds (rules 3).
     ranges: Ranges,
     /// The minimum and maximum of the values in all buckets, if every data point had them (rules 3).
-    extremes: Option<(Bound, Bound)>,
+    extremes: Option<(BucketBound, BucketBound)>,
 }
 
 /// The tag byte that precedes the rules 3 fields in the encoding. It is written instead of the scale, and is
@@ -103,7 +103,7 @@ impl Buckets {
             let mut buckets = Vec::new();
             for (place, count) in (0_i64..).zip(counts).filter(|(_, count)| **count > 0) {
                 let index = offset.checked_add(place).and_then(|index| i32::try_from(index).ok());
-                let index = index.filter(|index| is_possible(scale, *index)).ok_or(BucketsError::Index)?;
+                let index = index.filter(|index| is_valid_index(scale, *index)).ok_or(BucketsError::Index)?;
                 buckets.push((index, *count));
             }
             Ok(buckets)
@@ -147,7 +147,7 @@ impl Buckets {
             if self.is_empty() {
                 self.ranges = Ranges::new(&[], &[count]);
             }
-            self.extremes = Some((Bound::new(min), Bound::new(max)));
+            self.extremes = Some((BucketBound::new(min), BucketBound::new(max)));
         }
         self
     }
@@ -164,7 +164,7 @@ impl Buckets {
         let exponential = Self { ranges: Ranges::EMPTY, extremes: None, ..self.clone() };
         let mut explicit = Self { scale: BOUNDS_SCALE, ..Self::default() };
         for ((lower, upper), count) in &self.ranges.0 {
-            let bound = if *upper == Bound::HIGHEST { lower.to_f64() } else { upper.to_f64() };
+            let bound = if *upper == BucketBound::HIGHEST { lower.to_f64() } else { upper.to_f64() };
             match index_of(bound.abs(), bound < 0.0) {
                 _ if bound.is_infinite() => {}
                 None => explicit.zero = explicit.zero.saturating_add(*count),
@@ -174,7 +174,7 @@ impl Buckets {
         }
         for side in [&mut explicit.negative, &mut explicit.positive] {
             side.sort_unstable();
-            *side = coarser(side, 0);
+            *side = downscale(side, 0);
         }
         let explicit = explicit.at_most(MAX_BUCKETS);
         if exponential.is_empty() { explicit } else { exponential.plus(&explicit) }
@@ -229,8 +229,8 @@ impl Buckets {
         Self {
             scale,
             zero: join(self.zero, other.zero),
-            negative: joined(&left_negative, &right_negative, join),
-            positive: joined(&left_positive, &right_positive, join),
+            negative: merge_buckets(&left_negative, &right_negative, join),
+            positive: merge_buckets(&left_positive, &right_positive, join),
             ..Self::default()
         }
     }
@@ -250,9 +250,9 @@ impl Buckets {
     }
 
     /// Returns the negative and the positive buckets at a coarser scale.
-    fn at_scale(&self, scale: i8) -> (Vec<Bucket>, Vec<Bucket>) {
+    fn at_scale(&self, scale: i8) -> (Vec<ExponentialBucket>, Vec<ExponentialBucket>) {
         let shift = u32::from(self.scale.abs_diff(scale));
-        (coarser(&self.negative, shift), coarser(&self.positive, shift))
+        (downscale(&self.negative, shift), downscale(&self.positive, shift))
     }
 
     /// Returns the lowest and highest value that a quantile of `count` values can have, or `None` if no value is in a bucket.
@@ -260,7 +260,7 @@ impl Buckets {
     /// Values that no bucket accounts for can lie anywhere. An open end is [`UNBOUNDED`].
     #[must_use]
     pub fn quantile_range(&self, thousandths: u64, count: u64) -> Option<(Quantity, Quantity)> {
-        let mut spans = self.spans();
+        let mut spans = self.intervals();
         let placed: u128 = spans.iter().map(|(.., count)| u128::from(*count)).sum();
         if placed == 0 {
             return None;
@@ -268,10 +268,10 @@ impl Buckets {
         let unplaced = count.saturating_sub(u64::try_from(placed).unwrap_or(u64::MAX));
         spans.push((Quantity::ZERO.minus(UNBOUNDED), UNBOUNDED, unplaced));
         let rank = ((placed + u128::from(unplaced)) * u128::from(thousandths)).div_ceil(1_000).max(1);
-        let mut at_rank = |end: fn(&Span) -> Quantity| {
+        let mut at_rank = |end: fn(&BucketInterval) -> Quantity| {
             spans.sort_by_key(end);
             let mut passed = 0;
-            let reaches = |span: &&Span| {
+            let reaches = |span: &&BucketInterval| {
                 passed += u128::from(span.2);
                 passed >= rank
             };
@@ -281,7 +281,7 @@ impl Buckets {
     }
 
     /// Returns each bucket as a closed interval, narrowed by the extremes.
-    fn spans(&self) -> Vec<Span> {
+    fn intervals(&self) -> Vec<BucketInterval> {
         let step = Quantity::from_nanos(1);
         let edge = |index: i32, offset| power(i64::from(index) + offset, self.scale);
         let negated = |quantity| Quantity::ZERO.minus(quantity);
@@ -290,10 +290,11 @@ impl Buckets {
         let explicit = self.ranges.0.iter().map(|((lower, upper), count)| {
             let high = upper.to_quantity();
             // OTLP allows a sum only for values that are not negative, and a histogram without a sum is refused.
-            let starts_at_zero = *lower == Bound::LOWEST && high >= Quantity::ZERO && self.extremes.is_none();
+            let starts_at_zero =
+                *lower == BucketBound::LOWEST && high >= Quantity::ZERO && self.extremes.is_none();
             (if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) }, high, *count)
         });
-        let narrow = |(low, high, count): Span| {
+        let narrow = |(low, high, count): BucketInterval| {
             let low = low.min(high);
             match self.extremes.map(|(min, max)| (min.to_quantity(), max.to_quantity())) {
                 Some((min, max)) if min <= high && low <= max => (low.max(min), high.min(max), count),
@@ -333,12 +334,13 @@ impl Buckets {
             return Err(BucketsError::Scale);
         }
         for side in [&self.negative, &self.positive] {
-            let possible = side.iter().all(|(index, count)| *count > 0 && is_possible(self.scale, *index));
+            let possible = side.iter().all(|(index, count)| *count > 0 && is_valid_index(self.scale, *index));
             if !possible || !side.is_sorted_by(|one, next| one.0 < next.0) {
                 return Err(BucketsError::Index);
             }
         }
-        let has_extremes = |(min, max): (Bound, Bound)| min.is_number() && max.is_number() && min <= max;
+        let has_extremes =
+            |(min, max): (BucketBound, BucketBound)| min.is_number() && max.is_number() && min <= max;
         if !self.ranges.is_valid() || !self.extremes.is_none_or(has_extremes) {
             return Err(BucketsError::Bounds);
         }
@@ -374,15 +376,15 @@ impl BorshDeserialize for Buckets {
     }
 }
 
-fn is_possible(scale: i8, index: i32) -> bool {
+fn is_valid_index(scale: i8, index: i32) -> bool {
     let exponent = if scale >= 0 { i64::from(index) >> scale } else { i64::from(index) << -scale };
     (-LARGEST_EXPONENT..=LARGEST_EXPONENT).contains(&exponent)
 }
 
 /// Downscales sorted buckets by shifting each index right by `shift` bits. Merges buckets that get the same
 /// index.
-fn coarser(buckets: &[Bucket], shift: u32) -> Vec<Bucket> {
-    let mut coarse: Vec<Bucket> = Vec::with_capacity(buckets.len());
+fn downscale(buckets: &[ExponentialBucket], shift: u32) -> Vec<ExponentialBucket> {
+    let mut coarse: Vec<ExponentialBucket> = Vec::with_capacity(buckets.len());
     for (index, count) in buckets {
         let index = index.checked_shr(shift).unwrap_or(if *index < 0 { -1 } else { 0 });
         match coarse.last_mut() {
@@ -395,7 +397,11 @@ fn coarser(buckets: &[Bucket], shift: u32) -> Vec<Bucket> {
 
 /// Combines two bucket lists of the same scale, applying `join` to the counts at each index. Drops buckets
 /// that end up empty.
-fn joined(left: &[Bucket], right: &[Bucket], join: fn(u64, u64) -> u64) -> Vec<Bucket> {
+fn merge_buckets(
+    left: &[ExponentialBucket],
+    right: &[ExponentialBucket],
+    join: fn(u64, u64) -> u64,
+) -> Vec<ExponentialBucket> {
     let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
     let mut all = Vec::with_capacity(left.len().max(right.len()));
     loop {

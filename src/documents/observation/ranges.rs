@@ -10,19 +10,19 @@ use quorate_types::Quantity;
 
 /// A bucket bound: an `f64` stored as an integer that sorts in the same order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Bound(i64);
+pub(super) struct BucketBound(i64);
 
-impl Bound {
+impl BucketBound {
     pub(super) const LOWEST: Self = Self::new(f64::NEG_INFINITY);
     pub(super) const HIGHEST: Self = Self::new(f64::INFINITY);
 
     pub(super) const fn new(value: f64) -> Self {
         // Adding zero turns -0.0 into 0.0.
-        Self(flip((value + 0.0).to_bits().cast_signed()))
+        Self(flip_negative_order((value + 0.0).to_bits().cast_signed()))
     }
 
     pub(super) const fn to_f64(self) -> f64 {
-        f64::from_bits(flip(self.0).cast_unsigned())
+        f64::from_bits(flip_negative_order(self.0).cast_unsigned())
     }
 
     /// Returns the nearest quantity. An infinite or huge bound becomes an open end.
@@ -38,32 +38,32 @@ impl Bound {
 }
 
 /// Reverses the order of negative doubles. It is its own inverse.
-const fn flip(bits: i64) -> i64 {
+const fn flip_negative_order(bits: i64) -> i64 {
     if bits < 0 { bits ^ i64::MAX } else { bits }
 }
 
 /// A lower bound (exclusive) and an upper bound (inclusive).
-pub(super) type Range = (Bound, Bound);
+pub(super) type BucketRange = (BucketBound, BucketBound);
 
 /// The number of values in each range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Ranges(pub(super) Vec<(Range, u64)>);
+pub(super) struct Ranges(pub(super) Vec<(BucketRange, u64)>);
 
 impl Ranges {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
     /// Builds the ranges from increasing bounds. There must be one more count than bounds.
     pub(super) fn new(bounds: &[f64], counts: &[u64]) -> Self {
-        let bound = |index: usize| bounds.get(index).copied().map(Bound::new);
+        let bound = |index: usize| bounds.get(index).copied().map(BucketBound::new);
         let range = |index: usize| {
-            let lower = index.checked_sub(1).and_then(bound).unwrap_or(Bound::LOWEST);
-            (lower, bound(index).unwrap_or(Bound::HIGHEST))
+            let lower = index.checked_sub(1).and_then(bound).unwrap_or(BucketBound::LOWEST);
+            (lower, bound(index).unwrap_or(BucketBound::HIGHEST))
         };
         let filled = counts.iter().enumerate().filter(|(_, count)| **count > 0);
         Self(filled.map(|(index, count)| (range(index), *count)).collect())
     }
 
-    fn sorted(mut ranges: Vec<(Range, u64)>) -> Self {
+    fn sorted(mut ranges: Vec<(BucketRange, u64)>) -> Self {
         ranges.sort_by_key(|(range, _)| *range);
         ranges.dedup_by(|(range, count), (kept, total)| {
             let is_same = range == kept;
@@ -92,7 +92,7 @@ impl Ranges {
 
     /// Merges adjacent ranges until at most `most` are left.
     pub(super) fn at_most(mut self, most: usize) -> Self {
-        let join = |pair: &[(Range, u64)]| {
+        let join = |pair: &[(BucketRange, u64)]| {
             let (((lower, upper), first), rest) = (pair[0], pair.get(1));
             let ((_, other_upper), second) = rest.copied().unwrap_or(((lower, upper), 0));
             ((lower, upper.max(other_upper)), first.saturating_add(second))
@@ -104,7 +104,7 @@ impl Ranges {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        let is_valid = |((lower, upper), count): &(Range, u64)| {
+        let is_valid = |((lower, upper), count): &(BucketRange, u64)| {
             lower.is_number() && upper.is_number() && lower < upper && *count > 0
         };
         self.0.iter().all(is_valid) && self.0.is_sorted_by(|one, next| one.0 < next.0)

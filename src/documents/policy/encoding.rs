@@ -6,7 +6,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 
-use super::{Labels, Mode, Policy, Target};
+use super::{Policy, PolicyMode, Target, TargetLabels};
 use quorate_types::TargetId;
 
 /// The marker of the extended encoding: an empty name, then a byte that cannot start a policy's indicator or
@@ -19,7 +19,7 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
 
 /// Reads the rules 2 fields and the name. The fields default to `plain` if they are absent. Also returns a
 /// reader for the remaining bytes.
-fn read_front<T: BorshDeserialize + PartialEq, R: io::Read>(
+fn read_extension_and_name<T: BorshDeserialize + PartialEq, R: io::Read>(
     reader: &mut R,
     plain: T,
 ) -> io::Result<(T, String, impl io::Read)> {
@@ -50,7 +50,7 @@ impl BorshSerialize for Policy {
 
 impl BorshDeserialize for Policy {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let ((for_each, over), name, mut reader) = read_front(reader, (None, None))?;
+        let ((for_each, over), name, mut reader) = read_extension_and_name(reader, (None, None))?;
         let (indicator, condition, action) = BorshDeserialize::deserialize_reader(&mut reader)?;
         Ok(Self { name, indicator, condition, action, for_each, over })
     }
@@ -59,7 +59,7 @@ impl BorshDeserialize for Policy {
 impl BorshSerialize for Target {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { id, kind, cooldown, plans_per_hour, owner, agent, seen, labels, mode } = self;
-        if !labels.is_empty() || *mode != Mode::Act {
+        if !labels.is_empty() || *mode != PolicyMode::Act {
             (EXTENDED, labels, mode).serialize(writer)?;
         }
         (id, kind, cooldown, plans_per_hour, owner, agent, seen).serialize(writer)
@@ -68,7 +68,8 @@ impl BorshSerialize for Target {
 
 impl BorshDeserialize for Target {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let ((labels, mode), name, mut reader) = read_front(reader, (Labels::new(), Mode::Act))?;
+        let ((labels, mode), name, mut reader) =
+            read_extension_and_name(reader, (TargetLabels::new(), PolicyMode::Act))?;
         let id = TargetId::new(name).map_err(invalid)?;
         let (kind, cooldown, plans_per_hour, owner, agent, seen) =
             BorshDeserialize::deserialize_reader(&mut reader)?;

@@ -15,10 +15,10 @@ mod tests;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-pub use evaluate::{Truth, Value};
-pub use range::Range;
+pub use evaluate::{StepValue, Truth};
+pub use range::ValueRange;
 
-use crate::plan::Measure;
+use crate::plan::DecimalValue;
 use quorate_types::Quantity;
 
 /// The maximum number of series that one expression reads. Each is merged from every report in every window.
@@ -51,7 +51,7 @@ pub enum Comparison {
 /// One operation of a postfix expression. It pops its operands from the results of earlier steps and pushes
 /// one value.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Step {
+pub enum ExpressionStep {
     /// A numeric literal.
     Number(Quantity),
     /// The value of the series at this index in the expression's names.
@@ -91,7 +91,7 @@ pub enum Step {
 pub struct Expression {
     /// The names of the series, in order of first use.
     names: Vec<String>,
-    steps: Vec<Step>,
+    steps: Vec<ExpressionStep>,
 }
 
 /// An error from validating an expression.
@@ -116,7 +116,7 @@ impl Expression {
     ///
     /// # Errors
     /// Returns an [`ExpressionError`] for the first invalid step.
-    pub fn new(names: Vec<String>, steps: Vec<Step>) -> Result<Self, ExpressionError> {
+    pub fn new(names: Vec<String>, steps: Vec<ExpressionStep>) -> Result<Self, ExpressionError> {
         let expression = Self { names, steps };
         expression.check()?;
         Ok(expression)
@@ -130,24 +130,24 @@ impl Expression {
 
     /// Returns the steps in postfix order. The last step produces the expression's result.
     #[must_use]
-    pub fn steps(&self) -> &[Step] {
+    pub fn steps(&self) -> &[ExpressionStep] {
         &self.steps
     }
 
     /// Iterates over the `found()` steps, yielding each step's index and the policy name that it refers to.
-    pub fn asked(&self) -> impl Iterator<Item = (usize, &str)> {
+    pub fn referenced_policies(&self) -> impl Iterator<Item = (usize, &str)> {
         self.steps.iter().enumerate().filter_map(|(place, step)| {
-            let Step::Found(policy) = step else { return None };
+            let ExpressionStep::Found(policy) = step else { return None };
             Some((place, policy.as_str()))
         })
     }
 
     /// Iterates mutably over the referenced policy names, so that a template instance can replace them with
     /// instance names.
-    pub(crate) fn asked_mut(&mut self) -> impl Iterator<Item = &mut String> {
+    pub(crate) fn referenced_policies_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.steps
             .iter_mut()
-            .filter_map(|step| if let Step::Found(policy) = step { Some(policy) } else { None })
+            .filter_map(|step| if let ExpressionStep::Found(policy) = step { Some(policy) } else { None })
     }
 
     /// Validates everything that evaluating and formatting the expression rely on.
@@ -175,7 +175,7 @@ impl Expression {
         let mut operands: Vec<(usize, ValueType)> = Vec::new();
         let mut first_reads = 0;
         for (at, step) in self.steps.iter().enumerate() {
-            if let Step::Input(input) = step {
+            if let ExpressionStep::Input(input) = step {
                 let input = usize::from(*input);
                 if input > first_reads || input >= self.names.len() {
                     return Err(ExpressionError {
@@ -187,7 +187,7 @@ impl Expression {
             }
             let taken = operands.len().checked_sub(step.operands());
             let taken = taken.ok_or(ExpressionError { at, why: "an operator has too few operands" })?;
-            let kind = self.kind(at, &operands[taken..])?;
+            let kind = self.check_step_type(at, &operands[taken..])?;
             operands.truncate(taken);
             operands.push((at, kind));
         }
@@ -205,7 +205,11 @@ impl Expression {
 
     /// Type-checks the step at index `at` and returns its result type. Each operand is given with the index
     /// of the step that produced it.
-    fn kind(&self, at: usize, operands: &[(usize, ValueType)]) -> Result<ValueType, ExpressionError> {
+    fn check_step_type(
+        &self,
+        at: usize,
+        operands: &[(usize, ValueType)],
+    ) -> Result<ValueType, ExpressionError> {
         let refused = |why| Err(ExpressionError { at, why });
         let all_are = |kind: ValueType, operands: &[(usize, ValueType)]| {
             let why = match kind {
@@ -215,35 +219,43 @@ impl Expression {
             let wrong = operands.iter().find(|(_, other)| *other != kind);
             wrong.map_or(Ok(()), |(at, _)| Err(ExpressionError { at: *at, why }))
         };
-        let nests = |same: &Step| operands.iter().any(|(operand, _)| is_same(&self.steps[*operand], same));
+        let nests = |same: &ExpressionStep| {
+            operands.iter().any(|(operand, _)| is_same_logical_operator(&self.steps[*operand], same))
+        };
         match &self.steps[at] {
-            Step::Number(number) if Measure::exactly(*number, "").is_none() => {
+            ExpressionStep::Number(number) if DecimalValue::exactly(*number, "").is_none() => {
                 refused("a number may have at most 18 digits")
             }
-            Step::Number(_) | Step::Input(_) => Ok(ValueType::Number),
-            Step::Found(policy) if !is_policy(policy) => refused("this is not a valid policy name"),
-            Step::Found(_) => Ok(ValueType::Condition),
-            Step::Min(0 | 1) | Step::Max(0 | 1) => refused("`min` and `max` need at least two arguments"),
-            Step::All(0 | 1) | Step::Any(0 | 1) => refused("`&&` and `||` need at least two conditions"),
-            Step::Negate if matches!(self.steps[operands[0].0], Step::Number(_)) => {
+            ExpressionStep::Number(_) | ExpressionStep::Input(_) => Ok(ValueType::Number),
+            ExpressionStep::Found(policy) if !is_policy_name(policy) => {
+                refused("this is not a valid policy name")
+            }
+            ExpressionStep::Found(_) => Ok(ValueType::Condition),
+            ExpressionStep::Min(0 | 1) | ExpressionStep::Max(0 | 1) => {
+                refused("`min` and `max` need at least two arguments")
+            }
+            ExpressionStep::All(0 | 1) | ExpressionStep::Any(0 | 1) => {
+                refused("`&&` and `||` need at least two conditions")
+            }
+            ExpressionStep::Negate if matches!(self.steps[operands[0].0], ExpressionStep::Number(_)) => {
                 refused("a negative literal must be encoded as one step")
             }
-            Step::Negate
-            | Step::Absolute
-            | Step::Add
-            | Step::Subtract
-            | Step::Multiply
-            | Step::Divide
-            | Step::Min(_)
-            | Step::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
-            Step::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
-            step @ (Step::All(_) | Step::Any(_)) if nests(step) => {
+            ExpressionStep::Negate
+            | ExpressionStep::Absolute
+            | ExpressionStep::Add
+            | ExpressionStep::Subtract
+            | ExpressionStep::Multiply
+            | ExpressionStep::Divide
+            | ExpressionStep::Min(_)
+            | ExpressionStep::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
+            ExpressionStep::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
+            step @ (ExpressionStep::All(_) | ExpressionStep::Any(_)) if nests(step) => {
                 refused("a chain of `&&` or of `||` must be encoded as one step")
             }
-            Step::All(_) | Step::Any(_) | Step::Not => {
+            ExpressionStep::All(_) | ExpressionStep::Any(_) | ExpressionStep::Not => {
                 all_are(ValueType::Condition, operands).map(|()| ValueType::Condition)
             }
-            Step::Choose => {
+            ExpressionStep::Choose => {
                 all_are(ValueType::Condition, &operands[..1])?;
                 let kind = operands[1].1;
                 all_are(kind, &operands[2..]).map(|()| kind)
@@ -254,20 +266,24 @@ impl Expression {
     /// Rejects comparisons that are always true or always false, and divisions by a constant zero.
     fn check_constants(&self) -> Result<(), ExpressionError> {
         // The range of all possible series values. With larger bounds, adding two values could overflow.
-        let anything =
-            Range::between(Quantity::from_nanos(-(10_i128.pow(37))), Quantity::from_nanos(10_i128.pow(37)));
+        let anything = ValueRange::between(
+            Quantity::from_nanos(-(10_i128.pow(37))),
+            Quantity::from_nanos(10_i128.pow(37)),
+        );
         let inputs = vec![Some(anything); self.names.len()];
         let values = self.evaluate(&inputs, |_| Some(Truth::Some));
         for (at, (step, value)) in self.steps.iter().zip(&values).enumerate() {
             let why = match (step, value) {
-                (Step::Compare(_), Value::Condition(Truth::Every)) => {
+                (ExpressionStep::Compare(_), StepValue::Condition(Truth::Every)) => {
                     "this comparison is always true, whatever values the series have"
                 }
-                (Step::Compare(_), Value::Condition(Truth::None)) => {
+                (ExpressionStep::Compare(_), StepValue::Condition(Truth::None)) => {
                     "this comparison is never true, whatever values the series have"
                 }
                 // The divisor is the step just before.
-                (Step::Divide, _) if values[at - 1] == Value::Number(Range::exactly(Quantity::ZERO)) => {
+                (ExpressionStep::Divide, _)
+                    if values[at - 1] == StepValue::Number(ValueRange::exactly(Quantity::ZERO)) =>
+                {
                     "this divides by zero"
                 }
                 (_, _) => continue,
@@ -287,11 +303,12 @@ impl Expression {
     /// index.
     #[must_use]
     pub fn texts(&self, input: impl Fn(usize) -> String) -> Vec<String> {
-        let mut texts: Vec<(String, Binding)> = Vec::new();
+        let mut texts: Vec<(String, OperatorPrecedence)> = Vec::new();
         let mut operands: Vec<usize> = Vec::new();
         for step in &self.steps {
             let taken = operands.split_off(operands.len() - step.operands());
-            let taken: Vec<&(String, Binding)> = taken.iter().map(|operand| &texts[*operand]).collect();
+            let taken: Vec<&(String, OperatorPrecedence)> =
+                taken.iter().map(|operand| &texts[*operand]).collect();
             let text = step.text(&taken, &input);
             operands.push(texts.len());
             texts.push(text);
@@ -311,18 +328,21 @@ pub fn is_name(name: &str) -> bool {
     first && name.len() <= MAX_NAME_BYTES && name.bytes().all(|byte| letter(byte) || byte.is_ascii_digit())
 }
 
-fn is_policy(name: &str) -> bool {
+fn is_policy_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:".contains(&byte);
     (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(allowed)
 }
 
-const fn is_same(one: &Step, other: &Step) -> bool {
-    matches!((one, other), (Step::All(_), Step::All(_)) | (Step::Any(_), Step::Any(_)))
+const fn is_same_logical_operator(one: &ExpressionStep, other: &ExpressionStep) -> bool {
+    matches!(
+        (one, other),
+        (ExpressionStep::All(_), ExpressionStep::All(_)) | (ExpressionStep::Any(_), ExpressionStep::Any(_))
+    )
 }
 
 /// The operator precedence of a formatted subexpression, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Binding {
+enum OperatorPrecedence {
     Choice,
     Any,
     All,
@@ -333,7 +353,7 @@ enum Binding {
     Whole,
 }
 
-impl Step {
+impl ExpressionStep {
     /// Returns the number of operands that the step consumes.
     fn operands(&self) -> usize {
         match self {
@@ -345,38 +365,44 @@ impl Step {
         }
     }
 
-    fn text(&self, operands: &[&(String, Binding)], input: &impl Fn(usize) -> String) -> (String, Binding) {
+    fn text(
+        &self,
+        operands: &[&(String, OperatorPrecedence)],
+        input: &impl Fn(usize) -> String,
+    ) -> (String, OperatorPrecedence) {
         // Put an operand in parentheses if its precedence is below `least`.
-        let within = |operand: usize, least: Binding| {
+        let within = |operand: usize, least: OperatorPrecedence| {
             let (text, binding) = operands[operand];
             if *binding < least { format!("({text})") } else { text.clone() }
         };
-        let joined = |sign: &str, binding: Binding, tighter: Binding| {
+        let joined = |sign: &str, binding: OperatorPrecedence, tighter: OperatorPrecedence| {
             let operands: Vec<String> = (0..operands.len()).map(|operand| within(operand, tighter)).collect();
             (operands.join(sign), binding)
         };
         // Operators of equal precedence are left-associative.
-        let pair = |sign: &str, binding: Binding, tighter: Binding| {
+        let pair = |sign: &str, binding: OperatorPrecedence, tighter: OperatorPrecedence| {
             (format!("{} {sign} {}", within(0, binding), within(1, tighter)), binding)
         };
         let call = |name: &str| {
             let operands: Vec<&str> = operands.iter().map(|(text, _)| text.as_str()).collect();
-            (format!("{name}({})", operands.join(", ")), Binding::Whole)
+            (format!("{name}({})", operands.join(", ")), OperatorPrecedence::Whole)
         };
         match self {
-            Self::Number(number) if *number < Quantity::ZERO => (number.to_string(), Binding::Sign),
-            Self::Number(number) => (number.to_string(), Binding::Whole),
-            Self::Input(place) => (input(usize::from(*place)), Binding::Whole),
-            Self::Found(policy) => (format!("found('{policy}')"), Binding::Whole),
-            Self::Negate => (format!("-{}", within(0, Binding::Whole)), Binding::Sign),
-            Self::Not => (format!("!{}", within(0, Binding::Whole)), Binding::Sign),
+            Self::Number(number) if *number < Quantity::ZERO => {
+                (number.to_string(), OperatorPrecedence::Sign)
+            }
+            Self::Number(number) => (number.to_string(), OperatorPrecedence::Whole),
+            Self::Input(place) => (input(usize::from(*place)), OperatorPrecedence::Whole),
+            Self::Found(policy) => (format!("found('{policy}')"), OperatorPrecedence::Whole),
+            Self::Negate => (format!("-{}", within(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign),
+            Self::Not => (format!("!{}", within(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign),
             Self::Absolute => call("abs"),
             Self::Min(_) => call("min"),
             Self::Max(_) => call("max"),
-            Self::Add => pair("+", Binding::Sum, Binding::Product),
-            Self::Subtract => pair("-", Binding::Sum, Binding::Product),
-            Self::Multiply => pair("*", Binding::Product, Binding::Sign),
-            Self::Divide => pair("/", Binding::Product, Binding::Sign),
+            Self::Add => pair("+", OperatorPrecedence::Sum, OperatorPrecedence::Product),
+            Self::Subtract => pair("-", OperatorPrecedence::Sum, OperatorPrecedence::Product),
+            Self::Multiply => pair("*", OperatorPrecedence::Product, OperatorPrecedence::Sign),
+            Self::Divide => pair("/", OperatorPrecedence::Product, OperatorPrecedence::Sign),
             Self::Compare(comparison) => {
                 let sign = match comparison {
                     Comparison::Less => "<",
@@ -387,18 +413,30 @@ impl Step {
                     Comparison::Unequal => "!=",
                 };
                 (
-                    format!("{} {sign} {}", within(0, Binding::Sum), within(1, Binding::Sum)),
-                    Binding::Comparison,
+                    format!(
+                        "{} {sign} {}",
+                        within(0, OperatorPrecedence::Sum),
+                        within(1, OperatorPrecedence::Sum)
+                    ),
+                    OperatorPrecedence::Comparison,
                 )
             }
-            Self::All(_) => joined(" && ", Binding::All, Binding::Comparison),
-            Self::Any(_) => joined(" || ", Binding::Any, Binding::All),
+            Self::All(_) => joined(" && ", OperatorPrecedence::All, OperatorPrecedence::Comparison),
+            Self::Any(_) => joined(" || ", OperatorPrecedence::Any, OperatorPrecedence::All),
             Self::Choose => {
-                let [condition, then] = [0, 1].map(|operand| within(operand, Binding::Any));
+                let [condition, then] = [0, 1].map(|operand| within(operand, OperatorPrecedence::Any));
                 // The conditional operator is right-associative.
-                let otherwise = within(2, Binding::Choice);
-                (format!("{condition} ? {then} : {otherwise}"), Binding::Choice)
+                let otherwise = within(2, OperatorPrecedence::Choice);
+                (format!("{condition} ? {then} : {otherwise}"), OperatorPrecedence::Choice)
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Expression {
+    pub fn asked(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.referenced_policies()
     }
 }

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Condition, Detection, Policy, Selector, Target};
+use super::{Condition, DetectorSpec, Policy, Selector, Target};
 use crate::observation::AttributeValue;
 use quorate_types::{Digest, ShortName, TargetId};
 
@@ -19,9 +19,9 @@ use quorate_types::{Digest, ShortName, TargetId};
 /// replica holds several copies of each target and the map is larger than the rest of the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Deserialize)]
 #[serde(from = "BTreeMap<String, String>")]
-pub struct Labels(Arc<BTreeMap<String, String>>);
+pub struct TargetLabels(Arc<BTreeMap<String, String>>);
 
-impl Labels {
+impl TargetLabels {
     /// Creates an empty set of labels.
     #[must_use]
     pub fn new() -> Self {
@@ -29,13 +29,13 @@ impl Labels {
     }
 }
 
-impl<T: Into<BTreeMap<String, String>>> From<T> for Labels {
+impl<T: Into<BTreeMap<String, String>>> From<T> for TargetLabels {
     fn from(labels: T) -> Self {
         Self(Arc::new(labels.into()))
     }
 }
 
-impl Deref for Labels {
+impl Deref for TargetLabels {
     type Target = BTreeMap<String, String>;
 
     fn deref(&self) -> &Self::Target {
@@ -43,7 +43,7 @@ impl Deref for Labels {
     }
 }
 
-impl DerefMut for Labels {
+impl DerefMut for TargetLabels {
     fn deref_mut(&mut self) -> &mut Self::Target {
         Arc::make_mut(&mut self.0)
     }
@@ -139,7 +139,7 @@ pub fn notice_name(policy: &str) -> Option<ShortName> {
 
 /// Resolves the placeholder `{target.KEY}` to a label, or else to a segment of the target's name. For
 /// example, `dag` and `dag_id` resolve to `etl` for `airflow/dag/etl`.
-fn value_of<'a>(key: &str, id: &'a TargetId, labels: &'a Labels) -> Option<&'a str> {
+fn resolve_placeholder<'a>(key: &str, id: &'a TargetId, labels: &'a TargetLabels) -> Option<&'a str> {
     let mut parts = id.as_str().split('/');
     labels.get(key).map(String::as_str).or_else(|| match key {
         "id" => Some(id.as_str()),
@@ -163,14 +163,14 @@ impl Selector {
     ///
     /// # Errors
     /// Returns a message if a placeholder is not closed or has no value.
-    pub fn fill(&mut self, id: &TargetId, labels: &Labels) -> Result<(), String> {
+    pub fn fill(&mut self, id: &TargetId, labels: &TargetLabels) -> Result<(), String> {
         let fill = |text: &str| {
             let mut parts = text.split(PLACEHOLDER);
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
                 let (key, rest) = part.split_once('}').ok_or("a placeholder is missing its closing `}`")?;
                 let missing = || format!("the target has no label `{key}` to fill in");
-                filled.extend([value_of(key, id, labels).ok_or_else(missing)?, rest]);
+                filled.extend([resolve_placeholder(key, id, labels).ok_or_else(missing)?, rest]);
             }
             Ok::<_, String>(filled)
         };
@@ -197,7 +197,7 @@ impl Policy {
     /// expression refers to.
     pub fn relies_on(&self) -> impl Iterator<Item = &str> {
         let asked = if let Condition::Expression { expression, .. } = &self.condition {
-            Some(expression.asked().map(|(_, name)| name))
+            Some(expression.referenced_policies().map(|(_, name)| name))
         } else {
             None
         };
@@ -240,14 +240,14 @@ impl Policy {
                 read.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
             }
             Condition::Detection { detection, .. } => {
-                if let Detection::BurnRate { of: other, .. } | Detection::Stall { backlog: other } =
+                if let DetectorSpec::BurnRate { of: other, .. } | DetectorSpec::Stall { backlog: other } =
                     detection.as_mut()
                 {
                     read.push(other);
                 }
             }
             Condition::Expression { expression, others, .. } => {
-                expression.asked_mut().for_each(rename);
+                expression.referenced_policies_mut().for_each(rename);
                 read.extend(others);
             }
         }
@@ -258,7 +258,7 @@ impl Policy {
 
 #[cfg(test)]
 mod tests {
-    use super::{Labels, matches, notice_name, value_of};
+    use super::{TargetLabels, matches, notice_name, resolve_placeholder};
     use quorate_types::TargetId;
 
     fn etl() -> TargetId {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_text() {
+    fn a_star_matches_any_text() {
         for pattern in ["*", "airflow/*", "airflow/dag/etl", "airflow/dag/etl*", "*/dag/*", "a**l", "*l*l"] {
             assert!(matches(pattern, &etl()), "{pattern}");
         }
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_placeholder_is_a_label_or_else_a_part_of_the_name() {
-        let labels = Labels::from([("dag".to_owned(), "ETL".to_owned())]);
+        let labels = TargetLabels::from([("dag".to_owned(), "ETL".to_owned())]);
         let rows = [
             ("dag", Some("ETL")),
             ("dag_id", Some("etl")),
@@ -287,12 +287,12 @@ mod tests {
             ("etl", None),
         ];
         for (key, value) in rows {
-            assert_eq!(value_of(key, &etl(), &labels), value, "{key}");
+            assert_eq!(resolve_placeholder(key, &etl(), &labels), value, "{key}");
         }
     }
 
     #[test]
-    fn notices_tell_long_instances_apart() {
+    fn long_instance_names_stay_distinct_in_notifications() {
         assert_eq!(notice_name("late@dag/a").expect("it is short").as_str(), "late:dag/a");
         let long = |middle| notice_name(&format!("late@{0}{middle}{0}", "x".repeat(50))).expect("it is cut");
         assert_ne!(long('a'), long('b'));

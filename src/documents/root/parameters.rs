@@ -1,7 +1,7 @@
 //! The parameters that only a root can change (rule FOLD-N9). Replicas build their components from them, so
 //! they are fixed for a whole epoch.
 //!
-//! All other parameters can change within an epoch, through an operator's `TimesChange` request.
+//! All other parameters can change within an epoch, through an operator's `TimingChange` request.
 
 use serde::{Deserialize, Serialize};
 

@@ -5,16 +5,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, Height, Origin};
+use quorate_types::{Digest, EpochOrigin, Height};
 
 /// The offset added to the newest surviving height and cycle number. It is larger than the number of blocks
 /// or cycles that could have been lost.
-const LEAP: u64 = 1 << 32;
+const RECOVERY_OFFSET: u64 = 1 << 32;
 
 /// The newest surviving state of an epoch that lost its quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Recovery {
+pub struct RecoveryPoint {
     /// The height of the newest surviving block.
     pub height: Height,
     /// The Merkle root of the chunks of the state after that block.
@@ -25,11 +25,11 @@ pub struct Recovery {
     pub bytes: u64,
 }
 
-impl Recovery {
+impl RecoveryPoint {
     /// Returns the starting point of the next epoch.
     #[must_use]
-    pub const fn origin(&self) -> Origin {
+    pub const fn origin(&self) -> EpochOrigin {
         let Self { height, state: root, chunks, bytes } = *self;
-        Origin { height, leap: LEAP, root, chunks, bytes }
+        EpochOrigin { height, leap: RECOVERY_OFFSET, root, chunks, bytes }
     }
 }

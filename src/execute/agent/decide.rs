@@ -1,17 +1,17 @@
 //! Decides an agent's next step from its state, the documents that it received, its clocks and the target's
 //! observed state. The parent module lists the rules.
 //!
-//! These functions have no side effects and keep no state. Invariant: [`Step::Apply`] is returned only after
+//! These functions have no side effects and keep no state. Invariant: [`AgentStep::Apply`] is returned only after
 //! every rule has passed.
 
 use std::fmt;
 
-use super::state::{AgentState, Aim, Equivocation, HeadMark, Progress};
+use super::state::{AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanProgress};
 use quorate_documents::{
     certified::{CertificateError, Certified},
     head::{Head, HeadEntry, Mode},
     plan::{DesiredState, Limits, OnStale, Plan},
-    receipt::{Outcome, Refusal},
+    receipt::{ReceiptOutcome, Refusal},
     root::Roots,
 };
 use quorate_types::{
@@ -20,7 +20,7 @@ use quorate_types::{
 
 /// The trusted configuration that an operator gave the agent.
 #[derive(Clone, Debug)]
-pub struct Trust {
+pub struct TrustConfig {
     /// The pinned root and its successors.
     pub roots: Roots,
     /// The target that the agent is responsible for.
@@ -83,8 +83,8 @@ pub enum HeadRefusal {
 /// # Errors
 /// Returns a [`HeadRefusal`] for the rule that the head breaks.
 pub fn admit_head(
-    trust: &Trust,
-    newest: Option<&HeadMark>,
+    trust: &TrustConfig,
+    newest: Option<&HeadHighWaterMark>,
     envelope: &[u8],
 ) -> Result<Certified<Head>, HeadRefusal> {
     let head = verify_head(&trust.roots, envelope)?;
@@ -95,7 +95,7 @@ pub fn admit_head(
     if entry_of(document, &trust.target).is_none() {
         return Err(HeadRefusal::NotNamed(trust.target.clone()));
     }
-    keeps_mark(newest, head)
+    check_high_water_mark(newest, head)
 }
 
 /// Verifies a head of any shard against the newest root (AGENT-1 and AGENT-10).
@@ -105,7 +105,7 @@ pub fn admit_head(
 pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, HeadRefusal> {
     let committee = roots.newest().committee();
     Certified::<Head>::verify(envelope, committee).map_err(|error| {
-        let other = epoch_of_other(roots, envelope);
+        let other = plausible_other_epoch(roots, envelope);
         other.map_or(error.into(), |got| HeadRefusal::OtherEpoch { got, newest: committee.epoch() })
     })
 }
@@ -114,7 +114,10 @@ pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, He
 ///
 /// # Errors
 /// Returns [`HeadRefusal::GoneBack`] or [`HeadRefusal::Equivocation`].
-pub fn keeps_mark(newest: Option<&HeadMark>, head: Certified<Head>) -> Result<Certified<Head>, HeadRefusal> {
+pub fn check_high_water_mark(
+    newest: Option<&HeadHighWaterMark>,
+    head: Certified<Head>,
+) -> Result<Certified<Head>, HeadRefusal> {
     let Some(newest) = newest else { return Ok(head) };
     let document = head.document();
     let (got, known) = ((document.epoch, document.number), (newest.epoch, newest.number));
@@ -129,7 +132,7 @@ pub fn keeps_mark(newest: Option<&HeadMark>, head: Certified<Head>) -> Result<Ce
 }
 
 /// Returns the head's epoch if the head may be valid in an epoch other than the newest.
-fn epoch_of_other(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
+fn plausible_other_epoch(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
     let envelope = Envelope::from_json(envelope).ok()?;
     let Head { cluster, epoch, .. } = from_strict_json(envelope.unverified_body()).ok()?;
     let newest = roots.newest().committee();
@@ -171,37 +174,37 @@ pub fn entry_of<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     newest: Option<(Epoch, HeadNumber)>,
-    risen_at: Millis,
+    advanced_at: Millis,
     /// How often the number has increased in this run. The first head may be old when it arrives, but later
     /// heads arrive as soon as they are signed.
-    rises: u32,
+    advances: u32,
 }
 
 impl Freshness {
     /// Starts tracking from the newest head of an earlier run. The staleness timer starts at `monotonic`.
     #[must_use]
-    pub fn start(newest: Option<&HeadMark>, monotonic: Millis) -> Self {
-        Self { newest: newest.map(|mark| (mark.epoch, mark.number)), risen_at: monotonic, rises: 0 }
+    pub fn start(newest: Option<&HeadHighWaterMark>, monotonic: Millis) -> Self {
+        Self { newest: newest.map(|mark| (mark.epoch, mark.number)), advanced_at: monotonic, advances: 0 }
     }
 
     /// Records an admitted head.
-    pub fn notice(&mut self, head: &Certified<Head>, monotonic: Millis) {
+    pub fn record_head(&mut self, head: &Certified<Head>, monotonic: Millis) {
         let rank = Some((head.document().epoch, head.document().number));
         if rank > self.newest {
-            *self = Self { newest: rank, risen_at: monotonic, rises: self.rises.saturating_add(1) };
+            *self = Self { newest: rank, advanced_at: monotonic, advances: self.advances.saturating_add(1) };
         }
     }
 
     /// Returns whether the head number has not increased for longer than `stale_after`.
     #[must_use]
     pub fn is_stale(&self, stale_after: Millis, monotonic: Millis) -> bool {
-        monotonic.as_millis() > self.risen_at.plus(stale_after).as_millis()
+        monotonic.as_millis() > self.advanced_at.plus(stale_after).as_millis()
     }
 }
 
 /// The inputs to one decision of the agent.
 #[derive(Clone, Debug)]
-pub struct Situation<'a> {
+pub struct DecisionInputs<'a> {
     /// The newest head admitted in this run, or `None` before the first.
     pub head: Option<&'a Certified<Head>>,
     /// The envelope that a replica returned for the head's plan, if it has been fetched.
@@ -218,9 +221,9 @@ pub struct Situation<'a> {
 
 /// The agent's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum AgentStep {
     /// Do nothing until an input changes.
-    Wait(Idle),
+    Wait(IdleReason),
     /// Fetch the plan with this sequence number from the replicas, then decide again.
     Fetch {
         /// The plan's sequence number.
@@ -241,7 +244,7 @@ pub enum Step {
         /// The target's state before the change.
         before: DesiredState,
         /// Whether to set the plan's desired state or its rollback state.
-        aim: Aim,
+        aim: ApplyGoal,
     },
     /// The target is already in the plan's desired state, so only a receipt is needed.
     AlreadyThere {
@@ -269,7 +272,7 @@ pub enum Step {
 
 /// The reason why the agent has nothing to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Idle {
+pub enum IdleReason {
     /// The agent has stopped because of an equivocation.
     Stopped,
     /// The result of the last change is unknown, so the target must be read first.
@@ -316,7 +319,7 @@ pub enum Idle {
     ExpiredSince,
 }
 
-impl Idle {
+impl IdleReason {
     /// AGENT-9: returns whether the agent is able to apply a plan but has none to apply. It then observes the
     /// target.
     #[must_use]
@@ -343,7 +346,7 @@ impl Idle {
     }
 }
 
-impl fmt::Display for Idle {
+impl fmt::Display for IdleReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |span: &Millis| span.as_millis() / 1000;
         f.write_str(match self {
@@ -365,7 +368,7 @@ impl fmt::Display for Idle {
             Self::StaleOnHold => "heads are stale and the newest one has the target on hold: leaving it unchanged",
             Self::RootExpired => "the root has expired: applying nothing new",
             Self::NoPlan => "the target has no plan",
-            Self::Removed => "the target was removed from the cluster: leaving it as it is",
+            Self::Removed => "the target was removed from the cluster: leaving it is",
             Self::UpToDate => "up to date",
             Self::Unapproved => "the plan is not approved: applying nothing new",
             Self::Hold => "on hold: applying nothing new",
@@ -409,82 +412,86 @@ pub enum DocumentRefusal {
 
 /// Checks AGENT-3 to AGENT-8, and returns the agent's next step.
 #[must_use]
-pub fn judge(trust: &Trust, state: &AgentState, now: &Situation<'_>) -> Step {
+pub fn judge(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
     if state.equivocation().is_some() {
-        return Step::Wait(Idle::Stopped);
+        return AgentStep::Wait(IdleReason::Stopped);
     }
     let progress = state.plan().map(|mark| &mark.progress);
-    if let Some(Progress::Applying { .. }) = progress {
-        return Step::Wait(Idle::Unsettled);
+    if let Some(PlanProgress::Applying { .. }) = progress {
+        return AgentStep::Wait(IdleReason::Unsettled);
     }
     if now.freshness.is_stale(trust.stale_after, now.monotonic) {
-        return when_stale(trust, state, now.observed);
+        return step_when_stale(trust, state, now.observed);
     }
-    let Some(head) = now.head else { return Step::Wait(Idle::NoHead) };
-    match (clock_fault(trust, head.document(), now), sequence(trust, state, head)) {
+    let Some(head) = now.head else { return AgentStep::Wait(IdleReason::NoHead) };
+    match (clock_fault(trust, head.document(), now), check_sequence(trust, state, head)) {
         // The interval between heads can exceed the clock tolerance. Keep observing the target, since a new
         // plan always comes with a new head.
-        (Some(Idle::HeadOld { .. }), Err(Step::Wait(idle)))
-            if idle.is_at_rest() && now.freshness.rises > 1 =>
+        (Some(IdleReason::HeadOld { .. }), Err(AgentStep::Wait(idle)))
+            if idle.is_at_rest() && now.freshness.advances > 1 =>
         {
-            Step::Wait(idle)
+            AgentStep::Wait(idle)
         }
-        (Some(fault), _) => Step::Wait(fault),
+        (Some(fault), _) => AgentStep::Wait(fault),
         (None, Ok(entry)) => judge_plan(trust, state, now, head, entry),
         (None, Err(step)) => step,
     }
 }
 
 /// Returns the step that the applied plan's `on_stale` mode requires (AGENT-3).
-fn when_stale(trust: &Trust, state: &AgentState, observed: Option<DesiredState>) -> Step {
-    let Some(mark) = state.plan() else { return Step::Wait(Idle::Stale) };
+fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<DesiredState>) -> AgentStep {
+    let Some(mark) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
     let document = mark.plan.document();
     match (document.on_stale, mark.is_in_force()) {
-        (OnStale::Hold, _) | (OnStale::Rollback, false) => return Step::Wait(Idle::Stale),
+        (OnStale::Hold, _) | (OnStale::Rollback, false) => return AgentStep::Wait(IdleReason::Stale),
         (OnStale::Rollback, true) => {}
     }
     // The stored head was verified when it was admitted, and it survives a restart.
-    let head = state.head().and_then(HeadMark::head);
+    let head = state.head().and_then(HeadHighWaterMark::head);
     // AGENT-12: a target that was added again without a plan has nothing to roll back.
     let entry = head.as_ref().and_then(|head| entry_of(head, &trust.target));
     // A stop stays in force while heads are stale, because the operator who stopped the target wants no
     // changes to it.
     match entry.filter(|entry| entry.seq > CycleNumber::ZERO).map(|entry| entry.mode) {
         Some(Mode::Act | Mode::Waiting) => {}
-        Some(Mode::Hold | Mode::Revoked) | None => return Step::Wait(Idle::StaleOnHold),
+        Some(Mode::Hold | Mode::Revoked) | None => return AgentStep::Wait(IdleReason::StaleOnHold),
     }
     let respects_people = head.is_some_and(|head| head.roster.is_some());
-    let was_found_paused = mark.progress == (Progress::Done { outcome: Outcome::Noop {} })
+    let was_found_paused = mark.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
         && document.desired == (DesiredState::Paused {});
     if respects_people && was_found_paused {
-        return Step::Wait(Idle::Stale);
+        return AgentStep::Wait(IdleReason::Stale);
     }
     let plan = Box::new(mark.plan.clone());
     match observed {
-        None => Step::Read(plan),
-        Some(state) if state == document.rollback && !respects_people => Step::AlreadyBack { plan, state },
-        Some(before) if before == document.desired => Step::Apply { plan, before, aim: Aim::Rollback },
+        None => AgentStep::Read(plan),
+        Some(state) if state == document.rollback && !respects_people => {
+            AgentStep::AlreadyBack { plan, state }
+        }
+        Some(before) if before == document.desired => {
+            AgentStep::Apply { plan, before, aim: ApplyGoal::Rollback }
+        }
         // The target was changed in the meantime, by a person or by a connected agent that has a newer plan.
-        Some(_) => Step::Refuse { plan, why: Refusal::Precondition },
+        Some(_) => AgentStep::Refuse { plan, why: Refusal::Precondition },
     }
 }
 
 /// Checks the wall clock (AGENT-4) and the root's expiry.
-fn clock_fault(trust: &Trust, head: &Head, now: &Situation<'_>) -> Option<Idle> {
+fn clock_fault(trust: &TrustConfig, head: &Head, now: &DecisionInputs<'_>) -> Option<IdleReason> {
     let wall = now.wall;
     let (ahead, behind) = (wall.since(head.time), head.time.since(wall));
     if behind > trust.clock_tolerance {
-        Some(Idle::ClockOff { by: behind, ahead: false })
+        Some(IdleReason::ClockOff { by: behind, ahead: false })
     } else if ahead > trust.clock_tolerance {
-        let waited = now.monotonic.as_millis().saturating_sub(now.freshness.risen_at.as_millis());
+        let waited = now.monotonic.as_millis().saturating_sub(now.freshness.advanced_at.as_millis());
         let arrived_late = ahead > trust.clock_tolerance.plus(Millis::new(waited));
-        Some(if now.freshness.rises > 1 && arrived_late {
-            Idle::ClockOff { by: ahead, ahead: true }
+        Some(if now.freshness.advances > 1 && arrived_late {
+            IdleReason::ClockOff { by: ahead, ahead: true }
         } else {
-            Idle::HeadOld { age: ahead }
+            IdleReason::HeadOld { age: ahead }
         })
     } else if wall.max(head.time) > trust.roots.newest().root().not_after {
-        Some(Idle::RootExpired)
+        Some(IdleReason::RootExpired)
     } else {
         None
     }
@@ -492,106 +499,115 @@ fn clock_fault(trust: &Trust, head: &Head, now: &Situation<'_>) -> Option<Idle> 
 
 /// Checks AGENT-5 and AGENT-6. Returns the target's entry if its plan must be evaluated, and otherwise the
 /// next step.
-fn sequence<'a>(trust: &Trust, state: &AgentState, head: &'a Certified<Head>) -> Result<&'a HeadEntry, Step> {
-    let wait = |idle| Err(Step::Wait(idle));
-    let Some(entry) = entry_of(head.document(), &trust.target) else { return wait(Idle::Removed) };
+fn check_sequence<'a>(
+    trust: &TrustConfig,
+    state: &AgentState,
+    head: &'a Certified<Head>,
+) -> Result<&'a HeadEntry, AgentStep> {
+    let wait = |idle| Err(AgentStep::Wait(idle));
+    let Some(entry) = entry_of(head.document(), &trust.target) else { return wait(IdleReason::Removed) };
     if let Some(mark) = state.plan() {
         let taken = mark.plan.document().seq;
-        if entry.seq < taken && is_lost(&trust.roots, mark.plan.document().epoch) {
-            return wait(Idle::PlanLost);
+        if entry.seq < taken && may_have_lost_plans(&trust.roots, mark.plan.document().epoch) {
+            return wait(IdleReason::PlanLost);
         }
         if entry.seq == CycleNumber::ZERO && head.document().roster.is_some() {
-            return wait(Idle::NoPlan); // AGENT-12
+            return wait(IdleReason::NoPlan); // AGENT-12
         }
         if entry.seq < taken {
-            return Err(Step::Discard(DocumentRefusal::SequenceGoneBack { got: entry.seq, newest: taken }));
+            return Err(AgentStep::Discard(DocumentRefusal::SequenceGoneBack {
+                got: entry.seq,
+                newest: taken,
+            }));
         }
         if entry.seq == taken && entry.plan != mark.plan.digest() {
             let (kept, other) = (mark.plan.envelope().clone(), head.envelope().clone());
-            return Err(Step::Stop(Box::new(Equivocation { kept, other })));
+            return Err(AgentStep::Stop(Box::new(Equivocation { kept, other })));
         }
-        if entry.seq == taken && matches!(mark.progress, Progress::Done { .. }) {
-            return wait(Idle::UpToDate);
+        if entry.seq == taken && matches!(mark.progress, PlanProgress::Done { .. }) {
+            return wait(IdleReason::UpToDate);
         }
     }
     if entry.seq == CycleNumber::ZERO {
-        return wait(Idle::NoPlan);
+        return wait(IdleReason::NoPlan);
     }
     match entry.mode {
         Mode::Act => Ok(entry),
-        Mode::Waiting => wait(Idle::Unapproved),
-        Mode::Hold => wait(Idle::Hold),
-        Mode::Revoked => wait(Idle::Revoked),
+        Mode::Waiting => wait(IdleReason::Unapproved),
+        Mode::Hold => wait(IdleReason::Hold),
+        Mode::Revoked => wait(IdleReason::Revoked),
     }
 }
 
 /// AGENT-10: returns whether plans of this epoch may have been lost, because the cluster has since recovered
 /// from a lost quorum.
-fn is_lost(roots: &Roots, epoch: Epoch) -> bool {
+fn may_have_lost_plans(roots: &Roots, epoch: Epoch) -> bool {
     let mut later = roots.iter().take_while(|root| root.committee().epoch() > epoch);
     later.any(|root| root.root().recovery.is_some())
 }
 
 /// Checks the head's plan against AGENT-7 and AGENT-8, and returns the next step.
 fn judge_plan(
-    trust: &Trust,
+    trust: &TrustConfig,
     state: &AgentState,
-    now: &Situation<'_>,
+    now: &DecisionInputs<'_>,
     head: &Certified<Head>,
     entry: &HeadEntry,
-) -> Step {
+) -> AgentStep {
     let mark = state.plan().filter(|mark| mark.plan.digest() == entry.plan);
     let plan = match (mark, now.plan) {
         (Some(mark), _) => mark.plan.clone(),
-        (None, None) => return Step::Fetch { seq: entry.seq, digest: entry.plan },
+        (None, None) => return AgentStep::Fetch { seq: entry.seq, digest: entry.plan },
         (None, Some(envelope)) => {
             match Certified::<Plan>::verify_of_any(envelope, trust.roots.committees()) {
                 Ok(plan) => plan,
-                Err(error) => return Step::Discard(error.into()),
+                Err(error) => return AgentStep::Discard(error.into()),
             }
         }
     };
     if plan.digest() != entry.plan {
         let (got, expected) = (plan.digest(), entry.plan);
-        return Step::Discard(DocumentRefusal::OtherPlan { got, expected });
+        return AgentStep::Discard(DocumentRefusal::OtherPlan { got, expected });
     }
     let document = plan.document();
-    if let Err(what) = own_fields(document, entry) {
-        return Step::Discard(DocumentRefusal::Fields(what));
+    if let Err(what) = check_plan_fields(document, entry) {
+        return AgentStep::Discard(DocumentRefusal::Fields(what));
     }
-    let taken_back = mark.is_some_and(|mark| mark.progress == Progress::RolledBack {});
-    let refuse = |why| Step::Refuse { plan: Box::new(plan.clone()), why };
-    if !keeps_limits(document) {
+    let taken_back = mark.is_some_and(|mark| mark.progress == PlanProgress::RolledBack {});
+    let refuse = |why| AgentStep::Refuse { plan: Box::new(plan.clone()), why };
+    if !is_within_limits(document) {
         return refuse(Refusal::Limits);
     }
     if head.document().time < document.not_before {
-        return Step::Wait(Idle::TooEarly);
+        return AgentStep::Wait(IdleReason::TooEarly);
     }
     if now.wall.max(head.document().time) > document.expires_at {
         // A plan that was applied and then rolled back already has a receipt.
-        return if taken_back { Step::Wait(Idle::ExpiredSince) } else { refuse(Refusal::Expired) };
+        return if taken_back { AgentStep::Wait(IdleReason::ExpiredSince) } else { refuse(Refusal::Expired) };
     }
     let expected = if taken_back { document.rollback } else { document.preconditions.state };
     match now.observed {
-        None => Step::Read(Box::new(plan)),
-        Some(state) if state == document.desired => Step::AlreadyThere { plan: Box::new(plan), state },
-        Some(before) if before == expected => Step::Apply { plan: Box::new(plan), before, aim: Aim::Desired },
+        None => AgentStep::Read(Box::new(plan)),
+        Some(state) if state == document.desired => AgentStep::AlreadyThere { plan: Box::new(plan), state },
+        Some(before) if before == expected => {
+            AgentStep::Apply { plan: Box::new(plan), before, aim: ApplyGoal::Desired }
+        }
         Some(_) => refuse(Refusal::Precondition),
     }
 }
 
-fn own_fields(plan: &Plan, entry: &HeadEntry) -> Result<(), &'static str> {
+fn check_plan_fields(plan: &Plan, entry: &HeadEntry) -> Result<(), &'static str> {
     if plan.target != entry.target {
         Err("it is for another target")
     } else if plan.seq != entry.seq {
         Err("its sequence number is not the head's")
     } else {
-        times_in_order(plan)
+        check_time_order(plan)
     }
 }
 
 /// Checks that the plan's times are in order. The error names the pair that is not.
-pub(crate) fn times_in_order(plan: &Plan) -> Result<(), &'static str> {
+pub(crate) fn check_time_order(plan: &Plan) -> Result<(), &'static str> {
     if plan.not_before < plan.issued_at {
         Err("its start time is before its issue time")
     } else if plan.expires_at < plan.not_before {
@@ -603,7 +619,7 @@ pub(crate) fn times_in_order(plan: &Plan) -> Result<(), &'static str> {
 
 /// Returns whether the plan's states are all of one kind and within the plan's limits. The rollback state may
 /// also equal the precondition state, even if that is outside the limits.
-pub(crate) fn keeps_limits(plan: &Plan) -> bool {
+pub(crate) fn is_within_limits(plan: &Plan) -> bool {
     let (from, to, back) = (plan.preconditions.state, plan.desired, plan.rollback);
     match &plan.limits {
         Limits::Slots { min, max, max_step } => {
@@ -653,6 +669,14 @@ pub(crate) fn keeps_limits(plan: &Plan) -> bool {
 fn steps_within([from, to, back]: [u32; 3], [min, max, max_step]: [u32; 3]) -> bool {
     let inside = |amount| (min..=max).contains(&amount);
     inside(to) && from.abs_diff(to) <= max_step && (back == from || inside(back))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Freshness {
+    pub fn notice(&mut self, head: &Certified<Head>, monotonic: Millis) {
+        self.record_head(head, monotonic)
+    }
 }
 
 #[cfg(test)]

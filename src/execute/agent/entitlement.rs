@@ -8,7 +8,7 @@ use quorate_types::{KeyId, Millis};
 
 /// The reason why an agent may not serve a target that matches its configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotEntitled {
+pub enum EntitlementError {
     /// The agent's key is not bound to the target.
     #[error("this agent's key is not bound to it; an operator of its owner can run `quorate agent enroll`")]
     Unbound,
@@ -21,18 +21,18 @@ pub enum NotEntitled {
 /// target by name.
 ///
 /// # Errors
-/// Returns [`NotEntitled`] if the agent must not change the target.
+/// Returns [`EntitlementError`] if the agent must not change the target.
 pub fn check_entitlement(
     entry: &RosterEntry,
     key: Option<KeyId>,
     owners: &BTreeSet<String>,
-) -> Result<(), NotEntitled> {
+) -> Result<(), EntitlementError> {
     if key.is_some_and(|key| !entry.agents.contains(&key)) {
-        Err(NotEntitled::Unbound)
+        Err(EntitlementError::Unbound)
     } else if owners.contains(&entry.owner) {
         Ok(())
     } else {
-        Err(NotEntitled::OtherOwner(entry.owner.clone()))
+        Err(EntitlementError::OtherOwner(entry.owner.clone()))
     }
 }
 

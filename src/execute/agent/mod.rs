@@ -51,11 +51,12 @@ mod entitlement;
 mod state;
 
 pub use decide::{
-    DocumentRefusal, Freshness, HeadRefusal, Idle, Situation, Step, Trust, admit_head, entry_of, judge,
-    keeps_mark, newest_head, verify_head,
+    AgentStep, DecisionInputs, DocumentRefusal, Freshness, HeadRefusal, IdleReason, TrustConfig, admit_head,
+    check_high_water_mark, entry_of, judge, newest_head, verify_head,
 };
-pub(crate) use decide::{keeps_limits, times_in_order};
-pub use entitlement::{NotEntitled, check_entitlement, stale_after};
+pub(crate) use decide::{check_time_order, is_within_limits};
+pub use entitlement::{EntitlementError, check_entitlement, stale_after};
 pub use state::{
-    Account, AgentState, Aim, Attempt, Equivocation, HeadMark, PlanMark, Progress, Settlement, StateError,
+    AcceptedPlan, AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanAttempt, PlanProgress,
+    ReadBackResult, ReceiptDetails, StateError,
 };

@@ -11,7 +11,7 @@ use quorate_documents::{
     certified::{CertificateError, Certified},
     head::Head,
     plan::{DesiredState, Plan},
-    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
     root::Roots,
 };
 use quorate_types::{
@@ -22,12 +22,12 @@ use quorate_types::{
 /// The maximum number of receipts in the outbox. Plans arrive at most every few seconds, so this covers
 /// minutes without any reachable replica. Beyond that the oldest receipt is dropped, because the newest one
 /// has the target's current state.
-pub(super) const RECEIPTS_KEPT: usize = 64;
+pub(super) const MAX_PENDING_RECEIPTS: usize = 64;
 
 /// The high-water mark of heads, which is the newest head that the agent has admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct HeadMark {
+pub struct HeadHighWaterMark {
     /// The head's epoch.
     pub epoch: Epoch,
     /// The head's shard.
@@ -40,7 +40,7 @@ pub struct HeadMark {
     pub envelope: Envelope,
 }
 
-impl HeadMark {
+impl HeadHighWaterMark {
     /// Creates the high-water mark for a head.
     #[must_use]
     pub fn of(head: &Certified<Head>) -> Self {
@@ -64,7 +64,7 @@ impl HeadMark {
 /// Which of a plan's two states the agent sets the target to, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Aim {
+pub enum ApplyGoal {
     /// The plan's desired state.
     Desired,
     /// The rollback state, because heads are stale.
@@ -73,7 +73,7 @@ pub enum Aim {
     Revert,
 }
 
-impl Aim {
+impl ApplyGoal {
     /// Returns the corresponding state of `plan`.
     #[must_use]
     pub const fn of(self, plan: &Plan) -> DesiredState {
@@ -87,20 +87,20 @@ impl Aim {
 /// The agent's progress with the accepted plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
-pub enum Progress {
+pub enum PlanProgress {
     /// The target is being changed. Only reading the target shows whether the change took effect.
     Applying {
         /// The target's state before the change.
         before: DesiredState,
         /// The state that is being set.
-        aim: Aim,
+        aim: ApplyGoal,
     },
     /// The target was not changed, and the plan must be evaluated again.
     Interrupted {},
     /// The plan is finished.
     Done {
         /// The plan's outcome.
-        outcome: Outcome,
+        outcome: ReceiptOutcome,
     },
     /// The plan was applied, and then rolled back while heads were stale.
     RolledBack {},
@@ -110,9 +110,9 @@ pub enum Progress {
 /// heads reapply the plan after a rollback. A retry of the same change keeps the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Attempt(u32);
+pub struct PlanAttempt(u32);
 
-impl Attempt {
+impl PlanAttempt {
     /// The first attempt.
     pub const FIRST: Self = Self(1);
 
@@ -128,13 +128,13 @@ impl Attempt {
     }
 }
 
-impl Default for Attempt {
+impl Default for PlanAttempt {
     fn default() -> Self {
         Self::FIRST
     }
 }
 
-impl fmt::Display for Attempt {
+impl fmt::Display for PlanAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -142,28 +142,29 @@ impl fmt::Display for Attempt {
 
 /// The accepted plan with the highest sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlanMark {
+pub struct AcceptedPlan {
     /// The certified plan.
     pub plan: Certified<Plan>,
     /// The agent's progress with the plan.
-    pub progress: Progress,
+    pub progress: PlanProgress,
     /// The number of times that the plan has been put in force.
-    pub attempt: Attempt,
+    pub attempt: PlanAttempt,
 }
 
-impl PlanMark {
+impl AcceptedPlan {
     /// Returns whether the target was set to the plan's desired state, or was already in it, and has not been
     /// rolled back since.
     #[must_use]
     pub const fn is_in_force(&self) -> bool {
         match &self.progress {
-            Progress::Done { outcome: Outcome::Applied {} | Outcome::Noop {} } => true,
-            Progress::Done {
-                outcome: Outcome::Refused { .. } | Outcome::Reverted {} | Outcome::Partial {},
+            PlanProgress::Done { outcome: ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} } => true,
+            PlanProgress::Done {
+                outcome:
+                    ReceiptOutcome::Refused { .. } | ReceiptOutcome::Reverted {} | ReceiptOutcome::Partial {},
             }
-            | Progress::Applying { .. }
-            | Progress::Interrupted {}
-            | Progress::RolledBack {} => false,
+            | PlanProgress::Applying { .. }
+            | PlanProgress::Interrupted {}
+            | PlanProgress::RolledBack {} => false,
         }
     }
 
@@ -197,7 +198,7 @@ impl Equivocation {
 
 /// The result of reading a target back after setting it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Settlement {
+pub enum ReadBackResult {
     /// The target is in the requested state.
     Reached,
     /// The target is still in its previous state.
@@ -206,7 +207,7 @@ pub enum Settlement {
     Elsewhere,
 }
 
-impl Settlement {
+impl ReadBackResult {
     /// Compares the observed state with the previous state and the requested state.
     #[must_use]
     pub fn of(before: DesiredState, wanted: DesiredState, observed: DesiredState) -> Self {
@@ -226,8 +227,8 @@ pub struct AgentState {
     cluster: Digest,
     target: TargetId,
     /// The head high-water mark, which all targets of a shard share.
-    head: Option<Arc<HeadMark>>,
-    plan: Option<PlanMark>,
+    head: Option<Arc<HeadHighWaterMark>>,
+    plan: Option<AcceptedPlan>,
     receipts: u64,
     lost_receipts: u64,
     refused_documents: u64,
@@ -261,7 +262,7 @@ struct StateRecord {
     cluster: Digest,
     target: TargetId,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    head: Option<HeadMark>,
+    head: Option<HeadHighWaterMark>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plan: Option<PlanRecord>,
     receipts: u64,
@@ -278,9 +279,9 @@ struct StateRecord {
 #[serde(deny_unknown_fields)]
 struct PlanRecord {
     envelope: Envelope,
-    progress: Progress,
-    #[serde(default, skip_serializing_if = "Attempt::is_first")]
-    attempt: Attempt,
+    progress: PlanProgress,
+    #[serde(default, skip_serializing_if = "PlanAttempt::is_first")]
+    attempt: PlanAttempt,
 }
 
 impl AgentState {
@@ -312,7 +313,11 @@ impl AgentState {
         }
         let verified = |plan: PlanRecord| {
             let verified = Certified::verify_of_any(&plan.envelope.to_json(), roots.committees())?;
-            Ok::<_, StateError>(PlanMark { plan: verified, progress: plan.progress, attempt: plan.attempt })
+            Ok::<_, StateError>(AcceptedPlan {
+                plan: verified,
+                progress: plan.progress,
+                attempt: plan.attempt,
+            })
         };
         Ok(Self {
             cluster: record.cluster,
@@ -339,7 +344,7 @@ impl AgentState {
         self.encode(None)
     }
 
-    fn encode(&self, head: Option<HeadMark>) -> Vec<u8> {
+    fn encode(&self, head: Option<HeadHighWaterMark>) -> Vec<u8> {
         let record = StateRecord {
             v: 1,
             cluster: self.cluster,
@@ -361,13 +366,13 @@ impl AgentState {
 
     /// Returns the newest admitted head.
     #[must_use]
-    pub fn head(&self) -> Option<&HeadMark> {
+    pub fn head(&self) -> Option<&HeadHighWaterMark> {
         self.head.as_deref()
     }
 
     /// Returns the newest accepted plan.
     #[must_use]
-    pub const fn plan(&self) -> Option<&PlanMark> {
+    pub const fn plan(&self) -> Option<&AcceptedPlan> {
         self.plan.as_ref()
     }
 
@@ -391,11 +396,11 @@ impl AgentState {
 
     /// Raises the head high-water mark. Returns whether the mark changed.
     pub fn raise_head(&mut self, head: &Certified<Head>) -> bool {
-        self.raise_mark(&Arc::new(HeadMark::of(head)))
+        self.raise_mark(&Arc::new(HeadHighWaterMark::of(head)))
     }
 
     /// Works like [`Self::raise_head`], with a mark that is shared with other targets.
-    pub fn raise_mark(&mut self, mark: &Arc<HeadMark>) -> bool {
+    pub fn raise_mark(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
         // AGENT-12: a target can be added again in another shard, whose heads are numbered independently.
         if self.head().is_some_and(|own| {
             own.shard == mark.shard && (own.epoch, own.number) >= (mark.epoch, mark.number)
@@ -427,29 +432,31 @@ impl AgentState {
 
     /// Accepts a plan and records that the target is about to be set. The caller must persist the state
     /// before it sets the target.
-    pub fn begin(&mut self, plan: Certified<Plan>, before: DesiredState, aim: Aim) {
-        self.mark_plan(plan, Progress::Applying { before, aim });
+    pub fn start_applying(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal) {
+        self.mark_plan(plan, PlanProgress::Applying { before, aim });
     }
 
-    fn mark_plan(&mut self, plan: Certified<Plan>, progress: Progress) {
+    fn mark_plan(&mut self, plan: Certified<Plan>, progress: PlanProgress) {
         let known = self.plan.as_ref().filter(|mark| mark.plan.digest() == plan.digest());
         let attempt = match known {
-            None => Attempt::FIRST,
-            Some(PlanMark { progress: Progress::RolledBack {}, attempt, .. }) => attempt.next(),
-            Some(PlanMark { attempt, .. }) => *attempt,
+            None => PlanAttempt::FIRST,
+            Some(AcceptedPlan { progress: PlanProgress::RolledBack {}, attempt, .. }) => attempt.next(),
+            Some(AcceptedPlan { attempt, .. }) => *attempt,
         };
-        self.plan = Some(PlanMark { plan, progress, attempt });
+        self.plan = Some(AcceptedPlan { plan, progress, attempt });
     }
 
     /// Records that an attempted change left the target unchanged. A plan that was being applied is evaluated
     /// again, and a plan that was being rolled back stays in force.
     pub fn left_unchanged(&mut self) {
         if let Some(mark) = &mut self.plan
-            && let Progress::Applying { aim, .. } = mark.progress
+            && let PlanProgress::Applying { aim, .. } = mark.progress
         {
             mark.progress = match aim {
-                Aim::Desired => Progress::Interrupted {},
-                Aim::Rollback | Aim::Revert => Progress::Done { outcome: Outcome::Applied {} },
+                ApplyGoal::Desired => PlanProgress::Interrupted {},
+                ApplyGoal::Rollback | ApplyGoal::Revert => {
+                    PlanProgress::Done { outcome: ReceiptOutcome::Applied {} }
+                }
             };
         }
     }
@@ -459,12 +466,12 @@ impl AgentState {
     pub fn conclude(
         &mut self,
         plan: Certified<Plan>,
-        progress: Progress,
-        account: Account,
+        progress: PlanProgress,
+        account: ReceiptDetails,
         key: &SecretKey,
     ) -> &Envelope {
         self.receipts = self.receipts.saturating_add(1);
-        if self.outbox.len() == RECEIPTS_KEPT {
+        if self.outbox.len() == MAX_PENDING_RECEIPTS {
             self.outbox.remove(0);
             self.lost_receipts = self.lost_receipts.saturating_add(1);
         }
@@ -484,7 +491,7 @@ impl AgentState {
         };
         self.refused_documents = 0;
         self.mark_plan(plan, progress);
-        self.outbox.push(signed(receipt.to_bytes(), key));
+        self.outbox.push(sign_receipt(receipt.to_bytes(), key));
         self.outbox.last().expect("a receipt was just added")
     }
 
@@ -497,7 +504,7 @@ impl AgentState {
         let mut changed = false;
         for envelope in &mut self.outbox {
             if !matches!(envelope.signatures(), [(signer, _)] if *signer == id) {
-                *envelope = signed(envelope.unverified_body().to_vec(), key);
+                *envelope = sign_receipt(envelope.unverified_body().to_vec(), key);
                 changed = true;
             }
         }
@@ -512,16 +519,16 @@ impl AgentState {
     }
 }
 
-fn signed(receipt: Vec<u8>, key: &SecretKey) -> Envelope {
+fn sign_receipt(receipt: Vec<u8>, key: &SecretKey) -> Envelope {
     let signature = key.sign(&pae(RECEIPT_TYPE, &receipt));
     Envelope::new(RECEIPT_TYPE, receipt, vec![(key.public().id(), signature)])
 }
 
 /// The fields of a receipt that describe what happened to the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Account {
+pub struct ReceiptDetails {
     /// The plan's outcome.
-    pub outcome: Outcome,
+    pub outcome: ReceiptOutcome,
     /// The target's state before the change.
     pub before: DesiredState,
     /// The target's state after the change.
@@ -530,16 +537,25 @@ pub struct Account {
     pub at: UnixMillis,
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AgentState {
+    pub fn begin(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal) {
+        self.start_applying(plan, before, aim)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{
-        Account, AgentState, Aim, Attempt, Equivocation, Progress, RECEIPTS_KEPT, Settlement, StateError,
+        AgentState, ApplyGoal, Equivocation, MAX_PENDING_RECEIPTS, PlanAttempt, PlanProgress, ReadBackResult,
+        ReceiptDetails, StateError,
     };
     use quorate_documents::{
         fixtures::{agent_key, certified_head, certified_plan, committee, head, plan, roots, target},
         head::Mode,
         plan::DesiredState,
-        receipt::{Outcome, VerifiedReceipt},
+        receipt::{ReceiptOutcome, VerifiedReceipt},
     };
     use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 
@@ -549,9 +565,9 @@ mod tests {
         AgentState::new(committee().cluster(), target())
     }
 
-    fn account() -> Account {
-        Account {
-            outcome: Outcome::Applied {},
+    fn receipt_details() -> ReceiptDetails {
+        ReceiptDetails {
+            outcome: ReceiptOutcome::Applied {},
             before: SLOTS(3),
             after: SLOTS(6),
             at: UnixMillis::new(1_002_000),
@@ -559,20 +575,21 @@ mod tests {
     }
 
     fn conclude(state: &mut AgentState) -> VerifiedReceipt {
-        let progress = Progress::Done { outcome: Outcome::Applied {} };
-        let envelope = state.conclude(certified_plan(&plan()), progress, account(), &agent_key()).to_json();
+        let progress = PlanProgress::Done { outcome: ReceiptOutcome::Applied {} };
+        let envelope =
+            state.conclude(certified_plan(&plan()), progress, receipt_details(), &agent_key()).to_json();
         VerifiedReceipt::verify(&envelope, &agent_key().public(), committee().cluster())
             .expect("the receipt is signed")
     }
 
     #[test]
-    fn everything_that_is_remembered_reads_back() {
+    fn the_state_round_trips_through_bytes() {
         let mut state = new();
         let read = |state: &AgentState| AgentState::from_bytes(&state.to_bytes(), &roots(), &target());
         assert_eq!(read(&state), Ok(state.clone()));
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
         state.count_refused_documents(1);
-        state.begin(certified_plan(&plan()), SLOTS(3), Aim::Desired);
+        state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
         assert_eq!(read(&state), Ok(state.clone()));
         state.left_unchanged();
         assert_eq!(read(&state), Ok(state.clone()));
@@ -584,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_is_taken_back_only_for_the_contradiction_it_was_for_and_keeps_the_marks() {
+    fn clearing_a_stop_needs_the_matching_digest_and_keeps_the_high_water_marks() {
         let mut state = new();
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
         conclude(&mut state);
@@ -604,7 +621,7 @@ mod tests {
     #[test]
     fn another_agents_state_and_a_damaged_plan_are_refused() {
         let mut state = new();
-        state.begin(certified_plan(&plan()), SLOTS(3), Aim::Desired);
+        state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
         let other = TargetId::new("other").expect("a valid name");
         let read = AgentState::from_bytes(&state.to_bytes(), &roots(), &other);
         assert!(matches!(read, Err(StateError::Foreign { .. })));
@@ -616,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_of_heads_only_rises() {
+    fn the_head_high_water_mark_never_decreases() {
         let mut state = new();
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
         assert!(!state.raise_head(&certified_head(&head(7, Mode::Hold))));
@@ -625,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn receipts_are_counted_and_tell_the_refused_documents_once() {
+    fn receipts_are_numbered_and_report_each_rejected_document_once() {
         let mut state = new();
         state.count_refused_documents(1);
         state.count_refused_documents(1);
@@ -639,22 +656,22 @@ mod tests {
     }
 
     #[test]
-    fn the_outbox_has_a_bound_keeps_the_newest_and_tells_how_many_it_lost() {
+    fn a_full_outbox_drops_the_oldest_receipts_and_counts_them() {
         let mut state = new();
-        for number in 0..RECEIPTS_KEPT + 3 {
-            let told = conclude(&mut state).receipt().lost_receipts;
-            assert_eq!(told, (number + 1).saturating_sub(RECEIPTS_KEPT) as u64);
+        for number in 0..MAX_PENDING_RECEIPTS + 3 {
+            let reported = conclude(&mut state).receipt().lost_receipts;
+            assert_eq!(reported, (number + 1).saturating_sub(MAX_PENDING_RECEIPTS) as u64);
         }
-        assert_eq!((state.outbox().len(), state.lost_receipts()), (RECEIPTS_KEPT, 3));
+        assert_eq!((state.outbox().len(), state.lost_receipts()), (MAX_PENDING_RECEIPTS, 3));
         let read = AgentState::from_bytes(&state.to_bytes(), &roots(), &target());
         assert_eq!(read.as_ref().map(AgentState::lost_receipts), Ok(3));
         let newest = state.outbox().last().expect("it is full").to_json();
         let newest = VerifiedReceipt::verify(&newest, &agent_key().public(), committee().cluster());
-        assert_eq!(newest.map(|newest| newest.receipt().counter), Ok(RECEIPTS_KEPT as u64 + 3));
+        assert_eq!(newest.map(|newest| newest.receipt().counter), Ok(MAX_PENDING_RECEIPTS as u64 + 3));
     }
 
     #[test]
-    fn receipts_that_wait_are_signed_anew_when_the_key_has_changed() {
+    fn pending_receipts_are_signed_again_after_a_key_rotation() {
         let mut state = new();
         let receipts = [conclude(&mut state), conclude(&mut state)].map(|signed| signed.receipt().clone());
         let before = state.clone();
@@ -671,28 +688,28 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_lasts_until_a_plan_that_was_taken_back_is_in_force_again() {
-        let done = || Progress::Done { outcome: Outcome::Applied {} };
+    fn the_attempt_number_increases_only_when_a_rolled_back_plan_is_reapplied() {
+        let done = || PlanProgress::Done { outcome: ReceiptOutcome::Applied {} };
         let settle = |state: &mut AgentState, progress| {
-            state.conclude(certified_plan(&plan()), progress, account(), &agent_key());
+            state.conclude(certified_plan(&plan()), progress, receipt_details(), &agent_key());
         };
         let attempt = |state: &AgentState| state.plan().map(|mark| mark.attempt);
-        let (first, second) = (Some(Attempt::FIRST), Some(Attempt::FIRST.next()));
+        let (first, second) = (Some(PlanAttempt::FIRST), Some(PlanAttempt::FIRST.next()));
         let again: [fn(&mut AgentState); 2] = [
-            |state| state.begin(certified_plan(&plan()), SLOTS(3), Aim::Desired),
+            |state| state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired),
             // The target was already in the desired state, so nothing is set before the next rollback.
             |state| drop(conclude(state)),
         ];
         for again in again {
             let mut state = new();
             for _ in 0..2 {
-                state.begin(certified_plan(&plan()), SLOTS(3), Aim::Desired);
+                state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
                 assert_eq!(attempt(&state), first);
                 state.left_unchanged();
             }
             settle(&mut state, done());
-            state.begin(certified_plan(&plan()), SLOTS(6), Aim::Rollback);
-            settle(&mut state, Progress::RolledBack {});
+            state.start_applying(certified_plan(&plan()), SLOTS(6), ApplyGoal::Rollback);
+            settle(&mut state, PlanProgress::RolledBack {});
             assert_eq!(attempt(&state), first);
             again(&mut state);
             assert_eq!(attempt(&state), second);
@@ -702,11 +719,11 @@ mod tests {
     }
 
     #[test]
-    fn where_the_target_landed_is_told_by_reading_it() {
+    fn the_read_back_result_follows_from_the_observed_state() {
         for (observed, expected) in
-            [(6, Settlement::Reached), (3, Settlement::Unchanged), (5, Settlement::Elsewhere)]
+            [(6, ReadBackResult::Reached), (3, ReadBackResult::Unchanged), (5, ReadBackResult::Elsewhere)]
         {
-            assert_eq!(Settlement::of(SLOTS(3), SLOTS(6), SLOTS(observed)), expected);
+            assert_eq!(ReadBackResult::of(SLOTS(3), SLOTS(6), SLOTS(observed)), expected);
         }
     }
 }

@@ -5,7 +5,9 @@ use std::{fs, path::Path, process::Command};
 
 use super::{DocumentsRefusal, verify_documents};
 use quorate_documents::{
-    fixtures::{certified_head, certified_plan, head, head_of, owner_keys, plan, replica_keys, root, seal},
+    fixtures::{
+        certified_head, certified_plan, head, head_of, owner_keys, plan, replica_keys, root, signed_envelope,
+    },
     head::{HEAD_TYPE, Head, Mode},
     plan::{DesiredState, Limits, PLAN_TYPE, Plan, Preconditions},
     root::{ROOT_TYPE, Root},
@@ -13,65 +15,69 @@ use quorate_documents::{
 use quorate_types::{Digest, Envelope, Epoch, SecretKey, Signature, TargetId, UnixMillis, pae};
 
 #[derive(Clone)]
-struct Documents {
+struct DocumentSet {
     root: Vec<u8>,
     plan: Vec<u8>,
     head: Option<Vec<u8>>,
 }
 
-fn good() -> Documents {
-    Documents {
-        root: sealed_root(&root()),
+fn valid_documents() -> DocumentSet {
+    DocumentSet {
+        root: signed_root(&root()),
         plan: certified_plan(&plan()).envelope().to_json(),
         head: Some(certified_head(&head(7, Mode::Act)).envelope().to_json()),
     }
 }
 
-fn sealed_root(root: &Root) -> Vec<u8> {
-    seal(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3])
+fn signed_root(root: &Root) -> Vec<u8> {
+    signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3])
 }
 
 /// Returns the valid documents with a different plan, and a head that names that plan.
-fn with_plan(body: Vec<u8>, signers: &[SecretKey]) -> Documents {
+fn with_plan(body: Vec<u8>, signers: &[SecretKey]) -> DocumentSet {
     let mut head = head(7, Mode::Act);
     head.targets[0].plan = Digest::of(&body);
-    Documents { plan: seal(PLAN_TYPE, body, signers), head: Some(sealed_head(&head)), ..good() }
+    DocumentSet {
+        plan: signed_envelope(PLAN_TYPE, body, signers),
+        head: Some(signed_head(&head)),
+        ..valid_documents()
+    }
 }
 
-fn sealed_head(head: &Head) -> Vec<u8> {
-    seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[1..])
+fn signed_head(head: &Head) -> Vec<u8> {
+    signed_envelope(HEAD_TYPE, head.to_bytes(), &replica_keys()[1..])
 }
 
 /// Returns documents in which `from` is replaced by `to` in the plan's JSON, signed by a quorum.
-fn plan_text(from: &str, to: &str) -> Documents {
+fn plan_text(from: &str, to: &str) -> DocumentSet {
     let text = String::from_utf8(plan().to_bytes()).expect("JSON is UTF-8");
     let changed = text.replacen(from, to, 1);
     assert_ne!(changed, text, "{from} does not occur in {text}");
     with_plan(changed.into_bytes(), &replica_keys())
 }
 
-fn envelope_text(from: &str, to: &str) -> Documents {
-    let text = String::from_utf8(good().plan).expect("JSON is UTF-8");
+fn envelope_text(from: &str, to: &str) -> DocumentSet {
+    let text = String::from_utf8(valid_documents().plan).expect("JSON is UTF-8");
     let changed = text.replacen(from, to, 1);
     assert_ne!(changed, text, "{from} does not occur in {text}");
-    Documents { plan: changed.into_bytes(), ..good() }
+    DocumentSet { plan: changed.into_bytes(), ..valid_documents() }
 }
 
-fn changed_root(change: impl FnOnce(&mut Root)) -> Documents {
+fn changed_root(change: impl FnOnce(&mut Root)) -> DocumentSet {
     let mut root = root();
     change(&mut root);
-    Documents { root: sealed_root(&root), ..good() }
+    DocumentSet { root: signed_root(&root), ..valid_documents() }
 }
 
-fn rust(documents: &Documents) -> Result<(), DocumentsRefusal> {
+fn verify_in_rust(documents: &DocumentSet) -> Result<(), DocumentsRefusal> {
     verify_documents(&documents.root, &documents.plan, documents.head.as_deref()).map(drop)
 }
 
 /// Runs `examples/verify.py`, and returns its exit code and standard error.
-fn python(documents: &Documents) -> (Option<i32>, String) {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+fn verify_in_python(documents: &DocumentSet) -> (Option<i32>, String) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let file = |name: &str, bytes: &[u8]| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::write(&path, bytes).expect("the directory is writable");
         path
     };
@@ -92,17 +98,17 @@ fn python(documents: &Documents) -> (Option<i32>, String) {
     (output.status.code(), complaint)
 }
 
-fn assert_refused(cases: Vec<(&str, Documents)>) {
+fn assert_refused(cases: Vec<(&str, DocumentSet)>) {
     for (what, documents) in cases {
-        assert!(rust(&documents).is_err(), "{what}: the Rust verifier accepted it");
-        let (code, complaint) = python(&documents);
+        assert!(verify_in_rust(&documents).is_err(), "{what}: the Rust verifier accepted it");
+        let (code, complaint) = verify_in_python(&documents);
         assert_eq!(code, Some(4), "{what}: verify.py printed {complaint}");
         assert!(complaint.starts_with("refused: "), "{what}: {complaint}");
     }
 }
 
 #[test]
-fn documents_that_belong_together_pass_in_both() {
+fn valid_documents_pass_both_verifiers() {
     let spaced =
         format!(" {}\n", String::from_utf8(plan().to_bytes()).expect("JSON is UTF-8").replace(',', " ,\t"));
     let switch = Plan {
@@ -112,45 +118,51 @@ fn documents_that_belong_together_pass_in_both() {
         rollback: DesiredState::Running {},
         ..plan()
     };
-    let held = Documents { head: Some(sealed_head(&head(7, Mode::Hold))), ..good() };
+    let held = DocumentSet { head: Some(signed_head(&head(7, Mode::Hold))), ..valid_documents() };
     for (what, documents) in [
-        ("unmodified", good()),
-        ("without a head", Documents { head: None, ..good() }),
+        ("unmodified", valid_documents()),
+        ("without a head", DocumentSet { head: None, ..valid_documents() }),
         ("all replicas signed", with_plan(plan().to_bytes(), &replica_keys())),
         ("on hold", held),
         ("a switch", with_plan(switch.to_bytes(), &replica_keys())),
         ("spaces in a body", with_plan(spaced.into_bytes(), &replica_keys())),
     ] {
-        assert_eq!(rust(&documents), Ok(()), "{what}");
-        assert_eq!(python(&documents), (Some(0), String::new()), "{what}");
+        assert_eq!(verify_in_rust(&documents), Ok(()), "{what}");
+        assert_eq!(verify_in_python(&documents), (Some(0), String::new()), "{what}");
     }
 }
 
 #[test]
-fn what_too_few_or_the_wrong_keys_signed_is_refused_in_both() {
+fn both_verifiers_reject_too_few_or_wrong_signatures() {
     let keys = replica_keys();
     let stranger = [keys[0].clone(), keys[1].clone(), SecretKey::from_seed(&[99; 32])];
-    let by =
-        |signers: &[SecretKey]| Documents { plan: seal(PLAN_TYPE, plan().to_bytes(), signers), ..good() };
-    let unsigned_root = Documents { root: seal(ROOT_TYPE, root().to_bytes(), &owner_keys()[..2]), ..good() };
-    let replicas_root = Documents { root: seal(ROOT_TYPE, root().to_bytes(), &keys), ..good() };
-    let few = seal(HEAD_TYPE, head(7, Mode::Act).to_bytes(), &keys[..2]);
+    let by = |signers: &[SecretKey]| DocumentSet {
+        plan: signed_envelope(PLAN_TYPE, plan().to_bytes(), signers),
+        ..valid_documents()
+    };
+    let unsigned_root = DocumentSet {
+        root: signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()[..2]),
+        ..valid_documents()
+    };
+    let replicas_root =
+        DocumentSet { root: signed_envelope(ROOT_TYPE, root().to_bytes(), &keys), ..valid_documents() };
+    let few = signed_envelope(HEAD_TYPE, head(7, Mode::Act).to_bytes(), &keys[..2]);
     assert_refused(vec![
         ("two of three signatures", by(&keys[..2])),
         ("no signatures", by(&[])),
         ("a stranger's signature", by(&stranger)),
         ("owners' signatures", by(&owner_keys())),
-        ("a head with two signatures", Documents { head: Some(few), ..good() }),
+        ("a head with two signatures", DocumentSet { head: Some(few), ..valid_documents() }),
         ("a root of two owners", unsigned_root),
         ("a root that replicas signed", replicas_root),
-        ("a head as a plan", Documents { plan: sealed_head(&head(7, Mode::Act)), ..good() }),
-        ("a plan as a head", Documents { head: Some(good().plan), ..good() }),
+        ("a head as a plan", DocumentSet { plan: signed_head(&head(7, Mode::Act)), ..valid_documents() }),
+        ("a plan as a head", DocumentSet { head: Some(valid_documents().plan), ..valid_documents() }),
     ]);
 }
 
 #[test]
-fn second_encodings_of_envelopes_are_refused_in_both() {
-    let text = String::from_utf8(good().plan).expect("JSON is UTF-8");
+fn both_verifiers_reject_non_canonical_envelopes() {
+    let text = String::from_utf8(valid_documents().plan).expect("JSON is UTF-8");
     let list = text.find("[{").expect("there are signatures");
     let first_end = text[list..].find("},").expect("there are several") + list + 2;
     let first = &text[list + 1..first_end];
@@ -162,20 +174,23 @@ fn second_encodings_of_envelopes_are_refused_in_both() {
     let keyid = replica_keys()[0].public().id().to_string();
     assert_refused(vec![
         ("a repeated signature", envelope_text(first, &format!("{first}{first}"))),
-        ("signatures out of order", Documents { plan: swapped.into_bytes(), ..good() }),
+        ("signatures out of order", DocumentSet { plan: swapped.into_bytes(), ..valid_documents() }),
         ("an unknown field", envelope_text("{", "{\"more\":\"\",")),
         ("a repeated field", envelope_text("{", "{\"payloadType\":\"x\",")),
         ("capitals in a keyid", envelope_text(&keyid, &keyid.to_uppercase())),
         ("a line break in base64", envelope_text(padded, &format!("{}\\n{}", &padded[..4], &padded[4..]))),
         ("more padding", envelope_text(padded, &format!("{padded}===="))),
-        ("trailing data", Documents { plan: format!("{text} x").into_bytes(), ..good() }),
-        ("too large", Documents { plan: [text.as_bytes(), &[b' '; 130_000]].concat(), ..good() }),
-        ("empty", Documents { plan: Vec::new(), ..good() }),
+        ("trailing data", DocumentSet { plan: format!("{text} x").into_bytes(), ..valid_documents() }),
+        (
+            "too large",
+            DocumentSet { plan: [text.as_bytes(), &[b' '; 130_000]].concat(), ..valid_documents() },
+        ),
+        ("empty", DocumentSet { plan: Vec::new(), ..valid_documents() }),
     ]);
 }
 
 #[test]
-fn lax_bodies_are_refused_in_both_though_a_quorum_signed_them() {
+fn both_verifiers_reject_malformed_bodies_that_a_quorum_signed() {
     let seq = |to: &str| plan_text("\"seq\":37", &format!("\"seq\":{to}"));
     assert_refused(vec![
         ("a float", seq("37.0")),
@@ -210,14 +225,14 @@ fn lax_bodies_are_refused_in_both_though_a_quorum_signed_them() {
 }
 
 #[test]
-fn documents_that_contradict_each_other_are_refused_in_both() {
-    let of = |plan: Plan| Documents {
+fn both_verifiers_reject_documents_that_contradict_each_other() {
+    let of = |plan: Plan| DocumentSet {
         plan: certified_plan(&plan).envelope().to_json(),
-        head: Some(sealed_head(&head_of(7, Mode::Act, &plan))),
-        ..good()
+        head: Some(signed_head(&head_of(7, Mode::Act, &plan))),
+        ..valid_documents()
     };
     let uncertified = |plan: Plan| with_plan(plan.to_bytes(), &replica_keys());
-    let headed = |head: Head| Documents { head: Some(sealed_head(&head)), ..good() };
+    let headed = |head: Head| DocumentSet { head: Some(signed_head(&head)), ..valid_documents() };
     let bounded = |min, max, max_step| Plan { limits: Limits::Slots { min, max, max_step }, ..plan() };
     let twice = [head(7, Mode::Act).targets, head(7, Mode::Act).targets].concat();
     let other = TargetId::new("other").expect("a valid name");
@@ -241,7 +256,7 @@ fn documents_that_contradict_each_other_are_refused_in_both() {
 }
 
 #[test]
-fn roots_that_contradict_themselves_are_refused_in_both() {
+fn both_verifiers_reject_inconsistent_roots() {
     let mut cases = vec![
         ("another epoch", changed_root(|root| root.epoch = Epoch::new(2))),
         ("a predecessor", changed_root(|root| root.prev = Digest::of(b"x"))),
@@ -291,7 +306,7 @@ print(signature.hex())
 "#;
 
 #[test]
-fn a_signature_with_an_r_of_small_order_is_refused_in_both_though_openssl_accepts_it() {
+fn both_verifiers_reject_a_small_order_r_that_openssl_accepts() {
     let body = plan().to_bytes();
     let message = pae(PLAN_TYPE, &body);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -308,15 +323,18 @@ fn a_signature_with_an_r_of_small_order_is_refused_in_both_though_openssl_accept
         replica_keys()[1..3].iter().map(|key| (key.public().id(), key.sign(&message))).collect();
     signatures.push((key.public().id(), signature));
     let plan = Envelope::new(PLAN_TYPE, body, signatures).to_json();
-    assert_refused(vec![("R is the identity", Documents { plan, ..good() })]);
+    assert_refused(vec![("R is the identity", DocumentSet { plan, ..valid_documents() })]);
 }
 
 #[test]
 fn the_error_names_the_document_and_what_is_wrong_with_it() {
-    let few = Documents { plan: seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]), ..good() };
+    let few = DocumentSet {
+        plan: signed_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]),
+        ..valid_documents()
+    };
     assert_eq!(
-        rust(&few).map_err(|error| error.to_string()),
+        verify_in_rust(&few).map_err(|error| error.to_string()),
         Err("plan: 2 of at least 3 signatures".to_owned())
     );
-    assert_eq!(python(&few).1, "refused: plan: 2 of at least 3 signatures\n");
+    assert_eq!(verify_in_python(&few).1, "refused: plan: 2 of at least 3 signatures\n");
 }

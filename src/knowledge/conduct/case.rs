@@ -10,7 +10,10 @@ use std::{
     fmt,
 };
 
-use super::{ConductSettings, DrillRecord, NotedPattern, OpenMotion, Reach, Response, Threat, listed};
+use super::{
+    ActivePattern, ConductResponse, ConductSettings, DrillRecord, OpenMotion, Reachability, Threat,
+    comma_separated,
+};
 use crate::evidence::{EvidenceError, EvidenceKind, VerifiedEvidence};
 use quorate_types::{
     Committee, ConductCounter, Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, Protocol, ReplicaIndex,
@@ -27,7 +30,7 @@ pub const MAX_CASE_BYTES: usize = 2 * 1024 * 1024;
 /// A summary of the conduct of all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ConductOverview"))]
-pub struct Overview {
+pub struct ConductOverview {
     /// The current epoch.
     pub epoch: Epoch,
     /// The consensus protocol of the epoch.
@@ -37,11 +40,11 @@ pub struct Overview {
     /// A summary of each replica, ordered by replica index.
     pub replicas: Vec<ReplicaSummary>,
     /// The reachability between replicas.
-    pub reach: Reach,
+    pub reach: Reachability,
     /// The threat level and its recent history.
     pub threat: Threat,
     /// The queue of standby roots. Each waits for a threat level that recommends its protocol.
-    pub standby: Vec<Standby>,
+    pub standby: Vec<StandbyRootSummary>,
     /// The current conduct settings.
     pub settings: ConductSettings,
     /// The motions that still need signatures from more operators.
@@ -61,12 +64,12 @@ pub struct ReplicaSummary {
     /// The replica's standing, a score from 0 (worst) to 100 (best).
     pub standing: u8,
     /// The patterns of misbehaviour that the replica currently shows.
-    pub patterns: Vec<NotedPattern>,
+    pub patterns: Vec<ActivePattern>,
     /// The offences proven against the replica's key within the retention period.
-    pub offences: Vec<Offence>,
+    pub offences: Vec<LoggedOffence>,
     /// The responses to the replica's conduct. `less_influence` and `quarantine` take effect only while
     /// `respond` is on.
-    pub responses: BTreeSet<Response>,
+    pub responses: BTreeSet<ConductResponse>,
     /// The number of times that the replica has been quarantined.
     pub quarantines: u32,
     /// The time remaining in the latest quarantine. A window in which the replica votes well counts double.
@@ -77,7 +80,7 @@ impl ReplicaSummary {
     /// Formats the responses as a list. If `respond` is off, the responses that are not enforced are marked.
     #[must_use]
     pub fn responses_in_words(&self, respond: bool) -> String {
-        listed(self.responses.iter().map(|response| {
+        comma_separated(self.responses.iter().map(|response| {
             if respond || !response.needs_consent() {
                 response.to_string()
             } else {
@@ -90,7 +93,8 @@ impl ReplicaSummary {
 /// A proven offence by a replica, recorded when its evidence is logged.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Offence {
+#[cfg_attr(feature = "schema", schemars(rename = "Offence"))]
+pub struct LoggedOffence {
     /// The kind of offence that the evidence proves.
     pub kind: EvidenceKind,
     /// The epoch in which the offence occurred.
@@ -107,7 +111,8 @@ pub struct Offence {
 /// changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Standby {
+#[cfg_attr(feature = "schema", schemars(rename = "Standby"))]
+pub struct StandbyRootSummary {
     /// The epoch that the root would start.
     pub epoch: Epoch,
     /// The consensus protocol that the epoch would use.
@@ -116,7 +121,7 @@ pub struct Standby {
     pub digest: Digest,
 }
 
-impl fmt::Display for Standby {
+impl fmt::Display for StandbyRootSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -130,7 +135,7 @@ impl fmt::Display for Standby {
 /// A signable document with all observations and proofs about one replica's conduct.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Case {
+pub struct ConductCase {
     /// The format version, always 1.
     pub v: u32,
     /// The cluster ID.
@@ -151,12 +156,12 @@ pub struct Case {
     /// The (f + 1)-th largest reported value of each counter. At least one honest peer has counted this much.
     pub merged: BTreeMap<ConductCounter, u64>,
     /// The reachability between replicas.
-    pub reach: Reach,
+    pub reach: Reachability,
     /// One evidence document, as JSON text, for each kind of offence proven in this epoch.
     pub proofs: Vec<String>,
 }
 
-impl Case {
+impl ConductCase {
     /// Signs the case with one replica's key and returns the envelope.
     ///
     /// # Panics
@@ -173,7 +178,7 @@ impl Case {
 /// signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedCase {
-    case: Case,
+    case: ConductCase,
     signers: Vec<ReplicaIndex>,
     envelope: Envelope,
 }
@@ -212,7 +217,7 @@ impl VerifiedCase {
     /// # Errors
     /// Returns a [`CaseError`] for the first check that fails.
     pub fn verify(bytes: &[u8], committee: &Committee) -> Result<Self, CaseError> {
-        Self::of(read(bytes).ok_or(CaseError::NoEnvelope)?, committee)
+        Self::verify_envelope(parse_envelope(bytes).ok_or(CaseError::NoEnvelope)?, committee)
     }
 
     /// Combines the envelopes returned by individual replicas. Returns `None` unless f + 1 replicas have
@@ -222,26 +227,27 @@ impl VerifiedCase {
         let mut by_body: BTreeMap<Vec<u8>, BTreeMap<_, _>> = BTreeMap::new();
         let is_signed =
             |envelope: &Envelope| envelope.verify(CASE_TYPE, committee.iter().map(|(_, key)| key), 1).is_ok();
-        for envelope in answers.into_iter().filter_map(read).filter(is_signed) {
+        for envelope in answers.into_iter().filter_map(parse_envelope).filter(is_signed) {
             by_body
                 .entry(envelope.unverified_body().to_vec())
                 .or_default()
                 .extend(envelope.signatures().iter().copied());
         }
         by_body.into_iter().find_map(|(body, signatures)| {
-            Self::of(Envelope::new(CASE_TYPE, body, signatures.into_iter().collect()), committee).ok()
+            Self::verify_envelope(Envelope::new(CASE_TYPE, body, signatures.into_iter().collect()), committee)
+                .ok()
         })
     }
 
-    fn of(envelope: Envelope, committee: &Committee) -> Result<Self, CaseError> {
+    fn verify_envelope(envelope: Envelope, committee: &Committee) -> Result<Self, CaseError> {
         let signed = envelope.verify(
             CASE_TYPE,
             committee.iter().map(|(_, key)| key),
             committee.size().one_honest(),
         )?;
-        let case: Case =
+        let case: ConductCase =
             from_strict_json(&signed.body).map_err(|error| CaseError::Body(error.to_string()))?;
-        let Case { v, cluster, epoch, .. } = case;
+        let ConductCase { v, cluster, epoch, .. } = case;
         if v != 1 {
             return Err(CaseError::Body(format!("version {v} is not supported")));
         }
@@ -257,7 +263,7 @@ impl VerifiedCase {
 
     /// Returns the signed case.
     #[must_use]
-    pub const fn case(&self) -> &Case {
+    pub const fn case(&self) -> &ConductCase {
         &self.case
     }
 
@@ -274,6 +280,6 @@ impl VerifiedCase {
     }
 }
 
-fn read(bytes: &[u8]) -> Option<Envelope> {
+fn parse_envelope(bytes: &[u8]) -> Option<Envelope> {
     (bytes.len() <= MAX_CASE_BYTES).then(|| Envelope::from_large_json(bytes))?
 }

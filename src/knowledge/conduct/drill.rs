@@ -7,8 +7,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
-use super::listed;
-use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, span_text};
+use super::comma_separated;
+use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, format_duration};
 
 /// The maximum duration of a drill. It is limited because the committee tolerates fewer real faults during a
 /// drill.
@@ -22,7 +22,8 @@ pub const LONGEST_DELAY: Millis = Millis::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
-pub enum Trouble {
+#[cfg_attr(feature = "schema", schemars(rename = "Trouble"))]
+pub enum DrillFault {
     /// The replicas do not send their proposals.
     StopLeader {},
     /// The replicas delay every message that they send.
@@ -55,7 +56,7 @@ pub struct Drill {
     /// The replicas into which the fault is injected.
     pub replicas: BTreeSet<ReplicaIndex>,
     /// The fault to inject.
-    pub trouble: Trouble,
+    pub trouble: DrillFault,
     /// The duration of the drill.
     pub lasts_ms: Millis,
 }
@@ -68,9 +69,9 @@ impl Drill {
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
         let (mut named, mut delay) = (self.replicas.clone(), None);
         match &self.trouble {
-            Trouble::DelayLinks { by_ms } | Trouble::SlowDisk { by_ms } => delay = Some(*by_ms),
-            Trouble::CutLinks { peers } => named.extend(peers),
-            Trouble::StopLeader {} | Trouble::StopPostgres {} | Trouble::StopRelay {} => {}
+            DrillFault::DelayLinks { by_ms } | DrillFault::SlowDisk { by_ms } => delay = Some(*by_ms),
+            DrillFault::CutLinks { peers } => named.extend(peers),
+            DrillFault::StopLeader {} | DrillFault::StopPostgres {} | DrillFault::StopRelay {} => {}
         }
         if let Some(stranger) = named.iter().find(|replica| replica.as_usize() >= size.replicas()) {
             return Err(format!("there is no replica {stranger}"));
@@ -83,10 +84,13 @@ impl Drill {
             ));
         }
         if !(Millis::from_secs(1)..=LONGEST_DRILL).contains(&self.lasts_ms) {
-            return Err(format!("the drill duration must be between 1s and {}", span_text(LONGEST_DRILL)));
+            return Err(format!(
+                "the drill duration must be between 1s and {}",
+                format_duration(LONGEST_DRILL)
+            ));
         }
         if delay.is_some_and(|delay| delay == Millis::ZERO || delay > LONGEST_DELAY) {
-            return Err(format!("the delay must be between 1ms and {}", span_text(LONGEST_DELAY)));
+            return Err(format!("the delay must be between 1ms and {}", format_duration(LONGEST_DELAY)));
         }
         Ok(())
     }
@@ -94,19 +98,23 @@ impl Drill {
 
 impl fmt::Display for Drill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let replicas = listed(&self.replicas);
+        let replicas = comma_separated(&self.replicas);
         match &self.trouble {
-            Trouble::StopLeader {} => write!(f, "stop {replicas} as leader"),
-            Trouble::DelayLinks { by_ms } => {
-                write!(f, "delay the links of {replicas} by {}", span_text(*by_ms))
+            DrillFault::StopLeader {} => write!(f, "stop {replicas} as leader"),
+            DrillFault::DelayLinks { by_ms } => {
+                write!(f, "delay the links of {replicas} by {}", format_duration(*by_ms))
             }
-            Trouble::CutLinks { peers } if peers.is_empty() => write!(f, "cut all links of {replicas}"),
-            Trouble::CutLinks { peers } => write!(f, "cut the links of {replicas} to {}", listed(peers)),
-            Trouble::SlowDisk { by_ms } => write!(f, "slow the disk of {replicas} by {}", span_text(*by_ms)),
-            Trouble::StopPostgres {} => write!(f, "stop Postgres for {replicas}"),
-            Trouble::StopRelay {} => write!(f, "stop the relay for {replicas}"),
+            DrillFault::CutLinks { peers } if peers.is_empty() => write!(f, "cut all links of {replicas}"),
+            DrillFault::CutLinks { peers } => {
+                write!(f, "cut the links of {replicas} to {}", comma_separated(peers))
+            }
+            DrillFault::SlowDisk { by_ms } => {
+                write!(f, "slow the disk of {replicas} by {}", format_duration(*by_ms))
+            }
+            DrillFault::StopPostgres {} => write!(f, "stop Postgres for {replicas}"),
+            DrillFault::StopRelay {} => write!(f, "stop the relay for {replicas}"),
         }?;
-        write!(f, " for {}", span_text(self.lasts_ms))
+        write!(f, " for {}", format_duration(self.lasts_ms))
     }
 }
 

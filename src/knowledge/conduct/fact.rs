@@ -7,27 +7,30 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use strum::IntoStaticStr;
 
-use super::{ConductSettings, Drill, DrillEnd, NotedPattern, Pattern, Response, Standby, ThreatChange};
+use super::{
+    ActivePattern, ConductPattern, ConductResponse, ConductSettings, Drill, DrillEnd, StandbyRootSummary,
+    ThreatChange,
+};
 use quorate_types::ReplicaIndex;
 
 /// One change to the agreed conduct state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
-pub enum Fact {
+pub enum ConductFact {
     /// A replica started to show a pattern of misbehaviour.
     PatternBegan {
         /// The replica that shows the pattern.
         replica: ReplicaIndex,
         /// The pattern and the replicas that observed it.
-        noted: NotedPattern,
+        noted: ActivePattern,
     },
     /// A replica no longer shows a pattern of misbehaviour.
     PatternEnded {
         /// The replica that showed the pattern.
         replica: ReplicaIndex,
         /// The pattern that ended.
-        pattern: Pattern,
+        pattern: ConductPattern,
     },
     /// A replica's standing changed.
     Standing {
@@ -41,7 +44,7 @@ pub enum Fact {
         /// The replica to which the response applies.
         replica: ReplicaIndex,
         /// The response that started.
-        response: Response,
+        response: ConductResponse,
         /// Whether the response is enforced. If not, the fact shows what would happen with `respond` on.
         in_force: bool,
         /// The reasons for the response.
@@ -52,7 +55,7 @@ pub enum Fact {
         /// The replica to which the response applied.
         replica: ReplicaIndex,
         /// The response that ended.
-        response: Response,
+        response: ConductResponse,
     },
     /// A replica reported that it stopped or resumed receiving messages from a peer.
     Link {
@@ -76,7 +79,7 @@ pub enum Fact {
     /// A standby root was queued. It waits for a threat level that recommends its protocol.
     Standby {
         /// The queued root.
-        root: Standby,
+        root: StandbyRootSummary,
     },
     /// A drill started.
     DrillBegan {
@@ -90,7 +93,7 @@ pub enum Fact {
     },
 }
 
-impl Fact {
+impl ConductFact {
     /// Returns the name of the variant, as used in JSON, in Postgres and as a metric label.
     #[must_use]
     pub fn kind(&self) -> &'static str {
@@ -116,7 +119,7 @@ impl Fact {
     }
 }
 
-impl fmt::Display for Fact {
+impl fmt::Display for ConductFact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::PatternBegan { replica, noted } => write!(f, "{replica} shows the pattern {noted}"),

@@ -6,27 +6,28 @@
 //! replicas.
 
 mod case;
+mod comma_list;
 mod drill;
 mod fact;
-mod listed;
 mod motion;
 mod pattern;
-mod reach;
+mod reachability;
 mod response;
 mod settings;
 mod statement;
 mod threat;
 
 pub use case::{
-    CASE_TYPE, Case, CaseError, MAX_CASE_BYTES, Offence, Overview, ReplicaSummary, Standby, VerifiedCase,
+    CASE_TYPE, CaseError, ConductCase, ConductOverview, LoggedOffence, MAX_CASE_BYTES, ReplicaSummary,
+    StandbyRootSummary, VerifiedCase,
 };
-pub use drill::{Drill, DrillEnd, DrillRecord, LONGEST_DELAY, LONGEST_DRILL, Trouble};
-pub use fact::Fact;
-pub use listed::listed;
+pub use comma_list::comma_separated;
+pub use drill::{Drill, DrillEnd, DrillFault, DrillRecord, LONGEST_DELAY, LONGEST_DRILL};
+pub use fact::ConductFact;
 pub use motion::{Motion, OpenMotion};
-pub use pattern::{NotedPattern, Pattern};
-pub use reach::Reach;
-pub use response::Response;
+pub use pattern::{ActivePattern, ConductPattern};
+pub use reachability::Reachability;
+pub use response::ConductResponse;
 pub use settings::ConductSettings;
 pub use statement::{ConductHeader, ConductStatement, SignedConduct};
 pub use threat::{Threat, ThreatChange, ThreatLevel};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 use strum::{Display, VariantArray};
 
-use super::listed;
+use super::comma_separated;
 use quorate_types::{ReplicaIndex, UnixMillis};
 
 /// A kind of repeated misbehaviour that signatures cannot prove.
@@ -30,7 +30,8 @@ use quorate_types::{ReplicaIndex, UnixMillis};
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
-pub enum Pattern {
+#[cfg_attr(feature = "schema", schemars(rename = "Pattern"))]
+pub enum ConductPattern {
     /// Peers receive no messages from the replica.
     Absent,
     /// The replica's reports are missing when windows close.
@@ -58,7 +59,7 @@ pub enum Pattern {
     FalseStatements,
 }
 
-impl Pattern {
+impl ConductPattern {
     /// Returns whether the pattern is typical of a machine that is down or lagging. A slow leader does not
     /// count as passive, because it does as much harm as a malicious one.
     #[must_use]
@@ -76,9 +77,10 @@ impl Pattern {
 /// A pattern that a replica currently shows.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct NotedPattern {
+#[cfg_attr(feature = "schema", schemars(rename = "NotedPattern"))]
+pub struct ActivePattern {
     /// The kind of pattern.
-    pub pattern: Pattern,
+    pub pattern: ConductPattern,
     /// The agreed time at which the pattern started.
     pub since_ms: UnixMillis,
     /// The replicas that observed the pattern. Empty if the log itself shows it.
@@ -88,13 +90,13 @@ pub struct NotedPattern {
     pub percent: u8,
 }
 
-impl fmt::Display for NotedPattern {
+impl fmt::Display for ActivePattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { pattern, witnesses, percent, .. } = self;
         if witnesses.is_empty() {
             write!(f, "{pattern} ({percent} %)")
         } else {
-            write!(f, "{pattern} ({percent} %, seen by {})", listed(witnesses))
+            write!(f, "{pattern} ({percent} %, seen by {})", comma_separated(witnesses))
         }
     }
 }

@@ -25,7 +25,8 @@ use strum::{Display, VariantArray};
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
-pub enum Response {
+#[cfg_attr(feature = "schema", schemars(rename = "Response"))]
+pub enum ConductResponse {
     /// The replica shows a pattern, and the owners are notified.
     Noted,
     /// A pattern has lasted long enough that operators may order a quarantine.
@@ -38,7 +39,7 @@ pub enum Response {
     RemovalProposed,
 }
 
-impl Response {
+impl ConductResponse {
     /// Returns whether the response changes how replicas behave, in which case the owners must enable it.
     #[must_use]
     pub const fn needs_consent(self) -> bool {

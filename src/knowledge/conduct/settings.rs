@@ -7,7 +7,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::RangeInclusive};
 
-use quorate_types::{CommitteeSize, Millis, Sensitivity, on_off, span_text};
+use quorate_types::{CommitteeSize, Millis, Sensitivity, format_duration, on_off};
 
 const MINUTE: Millis = Millis::from_secs(60);
 const HOUR: Millis = MINUTE.times(60);
@@ -106,10 +106,10 @@ impl fmt::Display for ConductSettings {
             "respond {}, witnesses {witnesses}, sensitivity {}, quarantine {}, retention {}, switch {}, switch pause {}",
             on(self.respond),
             <&str>::from(self.sensitivity),
-            span_text(self.quarantine_ms),
-            span_text(self.retention_ms),
+            format_duration(self.quarantine_ms),
+            format_duration(self.retention_ms),
             on(self.switch),
-            span_text(self.switch_pause_ms),
+            format_duration(self.switch_pause_ms),
         )
     }
 }

@@ -2,13 +2,13 @@
 
 use borsh::BorshSerialize;
 
-use super::{EvidenceError, EvidenceKind, Slot, VerifiedEvidence, signatures_in};
+use super::{EvidenceError, EvidenceKind, StatementSlot, VerifiedEvidence, signatures_to_verify};
 use quorate_documents::{
     fixtures::{committee, double_report, replica_keys},
-    observation::{Missed, ReportHeader, Tick},
+    observation::{MissedSamples, ReportHeader, Tick},
 };
 use quorate_types::{
-    Committee, Digest, Domain, Epoch, Evidence, Height, Origin, ReplicaIndex, SecretKey, Signature,
+    Committee, Digest, Domain, Epoch, EpochOrigin, Evidence, Height, ReplicaIndex, SecretKey, Signature,
     SignedStatement, StatementKind, UnixMillis, View, WindowIndex, statement_bytes,
 };
 
@@ -49,14 +49,17 @@ fn report(window: u64, signed_at: u64) -> SignedStatement {
         replica: OFFENDER,
         window: WindowIndex::new(window),
         selection: None,
-        missed: Missed::Nothing,
+        missed: MissedSamples::Nothing,
         signed_at: UnixMillis::new(signed_at),
         body: Digest::ZERO,
     };
     signed(StatementKind::Report, &committee().domain(0), &header)
 }
 
-fn judged(one: SignedStatement, other: SignedStatement) -> Result<(EvidenceKind, Slot), EvidenceError> {
+fn verify_contradiction(
+    one: SignedStatement,
+    other: SignedStatement,
+) -> Result<(EvidenceKind, StatementSlot), EvidenceError> {
     let evidence = Evidence::contradiction(OFFENDER, one, other);
     VerifiedEvidence::verify(evidence, &committee())
         .map(|verified| (verified.kind(), verified.slot().clone()))
@@ -64,9 +67,9 @@ fn judged(one: SignedStatement, other: SignedStatement) -> Result<(EvidenceKind,
 
 #[test]
 fn two_statements_for_one_slot_prove_an_offence() {
-    let view = Slot::View(View::new(7));
-    let plan = Slot::Plan { cycle: 7, target: "pool".to_owned() };
-    let head = Slot::Head { number: 7, shard: "0".to_owned() };
+    let view = StatementSlot::View(View::new(7));
+    let plan = StatementSlot::Plan { cycle: 7, target: "pool".to_owned() };
+    let head = StatementSlot::Head { number: 7, shard: "0".to_owned() };
     let cases = [
         (vote(7, 3, b"a"), vote(7, 3, b"b"), EvidenceKind::DoubleVote, view.clone()),
         (vote(7, 3, b"a"), vote(7, 4, b"a"), EvidenceKind::DoubleVote, view.clone()),
@@ -77,9 +80,9 @@ fn two_statements_for_one_slot_prove_an_offence() {
             checkpoint(256, b"a"),
             checkpoint(256, b"b"),
             EvidenceKind::DoubleCheckpoint,
-            Slot::Height(Height::new(256)),
+            StatementSlot::Height(Height::new(256)),
         ),
-        (report(7, 1), report(7, 2), EvidenceKind::DoubleReport, Slot::Window(WindowIndex::new(7))),
+        (report(7, 1), report(7, 2), EvidenceKind::DoubleReport, StatementSlot::Window(WindowIndex::new(7))),
         (
             endorsement(0, 7, "pool", b"a"),
             endorsement(0, 7, "pool", b"b"),
@@ -91,17 +94,21 @@ fn two_statements_for_one_slot_prove_an_offence() {
             endorsement(2, 7, "backlog", b"a"),
             endorsement(2, 7, "backlog", b"b"),
             EvidenceKind::DoubleEndorsement,
-            Slot::Advice { cycle: 7, policy: "backlog".to_owned() },
+            StatementSlot::Advice { cycle: 7, policy: "backlog".to_owned() },
         ),
     ];
     for (one, other, kind, slot) in cases {
-        assert_eq!(judged(other.clone(), one.clone()), Ok((kind, slot.clone())));
-        assert_eq!(judged(one, other), Ok((kind, slot)), "the order of the statements must not matter");
+        assert_eq!(verify_contradiction(other.clone(), one.clone()), Ok((kind, slot.clone())));
+        assert_eq!(
+            verify_contradiction(one, other),
+            Ok((kind, slot)),
+            "the order of the statements must not matter"
+        );
     }
 }
 
 #[test]
-fn what_an_honest_replica_signs_proves_nothing() {
+fn statements_of_an_honest_replica_prove_no_offence() {
     let tick = |at| {
         let tick = Tick { replica: OFFENDER, signed_at: UnixMillis::new(at) };
         signed(StatementKind::Tick, &committee().domain(0), &tick)
@@ -119,12 +126,12 @@ fn what_an_honest_replica_signs_proves_nothing() {
         ("a plan and a head", endorsement(0, 7, "0", b"a"), endorsement(1, 7, "0", b"b")),
     ];
     for (what, one, other) in cases {
-        assert_eq!(judged(one, other), Err(EvidenceError::NoContradiction), "{what}");
+        assert_eq!(verify_contradiction(one, other), Err(EvidenceError::NoContradiction), "{what}");
     }
 }
 
 #[test]
-fn what_others_signed_or_what_belongs_elsewhere_is_refused() {
+fn statements_with_the_wrong_signer_or_domain_are_refused() {
     let (one, other) = (vote(7, 3, b"a"), vote(7, 3, b"b"));
     let against = |offender: u16| {
         let evidence = Evidence::contradiction(ReplicaIndex::new(offender), one.clone(), other.clone());
@@ -147,12 +154,12 @@ fn what_others_signed_or_what_belongs_elsewhere_is_refused() {
             signed(StatementKind::Vote, &domain, &body(b"a")),
             signed(StatementKind::Vote, &domain, &body(b"b")),
         );
-        assert_eq!(judged(one, other), Err(EvidenceError::Elsewhere), "{domain:?}");
+        assert_eq!(verify_contradiction(one, other), Err(EvidenceError::Elsewhere), "{domain:?}");
     }
     let longer = |block: &[u8]| signed(StatementKind::Vote, &home, &(7_u64, 3_u64, Digest::of(block), 0_u8));
-    assert_eq!(judged(longer(b"a"), longer(b"b")), Err(EvidenceError::NoStatement));
+    assert_eq!(verify_contradiction(longer(b"a"), longer(b"b")), Err(EvidenceError::NoStatement));
     let huge = |byte: u8| signed(StatementKind::Vote, &home, &vec![byte; 1_000]);
-    assert!(matches!(judged(huge(0), huge(1)), Err(EvidenceError::TooLarge { .. })));
+    assert!(matches!(verify_contradiction(huge(0), huge(1)), Err(EvidenceError::TooLarge { .. })));
     // A header that names another replica is not the offender's own report, even if the offender signed it.
     let foreign = |missed| {
         let header = ReportHeader {
@@ -166,13 +173,13 @@ fn what_others_signed_or_what_belongs_elsewhere_is_refused() {
         signed(StatementKind::Report, &committee().domain(0), &header)
     };
     assert_eq!(
-        judged(foreign(Missed::Anything), foreign(Missed::Nothing)),
+        verify_contradiction(foreign(MissedSamples::Anything), foreign(MissedSamples::Nothing)),
         Err(EvidenceError::NoContradiction)
     );
 }
 
 #[test]
-fn the_order_of_the_statements_is_one() {
+fn unsorted_statements_are_refused() {
     let Evidence::Contradiction { offender, statements: [first, second] } = double_report(1) else {
         panic!("expected a contradiction between two statements")
     };
@@ -181,7 +188,7 @@ fn the_order_of_the_statements_is_one() {
 }
 
 #[test]
-fn a_proposal_is_judged_by_the_certificates_that_it_signed() {
+fn a_proposal_is_checked_against_the_certificates_that_it_signed() {
     let (no_quorum, genesis) = {
         let genesis_id = |committee: &Committee| {
             Digest::of_value(&("quorate genesis", committee.cluster(), committee.epoch()))
@@ -204,7 +211,7 @@ fn a_proposal_is_judged_by_the_certificates_that_it_signed() {
 }
 
 #[test]
-fn a_proposal_needs_its_turn_and_certificates_that_enter_its_view() {
+fn a_proposal_must_come_from_the_leader_and_justify_its_view() {
     let quorum = |view: u64| (view, 0_u64, Digest::ZERO, 0_u32);
     // Columns: the proposal's view, the justification's view, the views of the timeout certificate and of its
     // highest certificate, and the expected result. r1 leads views 1 and 5.
@@ -230,18 +237,20 @@ fn a_proposal_needs_its_turn_and_certificates_that_enter_its_view() {
 }
 
 #[test]
-fn the_genesis_of_a_later_epoch_is_a_sound_certificate() {
+fn the_genesis_certificate_of_a_later_epoch_is_valid() {
     let members = replica_keys().iter().map(SecretKey::public).collect();
     let later = Committee::new(committee().cluster(), Epoch::new(2), members).expect("distinct keys");
-    let origin = Origin { height: Height::new(70), leap: 0, root: Digest::of(b"state"), chunks: 1, bytes: 9 };
+    let origin =
+        EpochOrigin { height: Height::new(70), leap: 0, root: Digest::of(b"state"), chunks: 1, bytes: 9 };
     let epoch = ("quorate genesis", later.cluster(), later.epoch());
     let looked_at = |committee: &Committee, block: Digest| {
         let signatures: Vec<(ReplicaIndex, [u8; 64])> = Vec::new();
         let certificates = borsh::to_vec(&(0_u64, 70_u64, block, signatures, None::<u8>));
-        signatures_in(&certificates.expect("it is written to memory"), committee).map(|all| all.is_some())
+        signatures_to_verify(&certificates.expect("it is written to memory"), committee)
+            .map(|all| all.is_some())
     };
     let (genesis, other) = (Digest::of_value(&(epoch, origin)), Digest::of_value(&epoch));
-    let begun = later.clone().beginning_at(origin);
+    let begun = later.clone().with_origin(origin);
     assert_eq!((looked_at(&begun, genesis), looked_at(&begun, other)), (Ok(true), Ok(false)));
     assert_eq!(
         looked_at(&later, genesis),
@@ -251,13 +260,13 @@ fn the_genesis_of_a_later_epoch_is_a_sound_certificate() {
 }
 
 #[test]
-fn a_certificate_that_stands_twice_in_a_proposal_is_looked_at_once() {
+fn a_certificate_that_appears_twice_in_a_proposal_is_verified_once() {
     let signed = [0, 1, 2].map(|signer: u8| (u16::from(signer), Signature::from_bytes([signer; 64])));
     let justify = (3_u64, 1_u64, Digest::of(b"a"), signed.to_vec());
     let timeouts: Vec<_> = signed.iter().map(|(signer, signature)| (*signer, 3_u64, *signature)).collect();
     let looked_at = |entry: Option<_>| {
         let certificates = borsh::to_vec(&(&justify, entry)).expect("writing to memory does not fail");
-        signatures_in(&certificates, &committee()).map(|all| all.map(|all| all.len()))
+        signatures_to_verify(&certificates, &committee()).map(|all| all.map(|all| all.len()))
     };
     assert_eq!(looked_at(None), Ok(Some(3)));
     assert_eq!(looked_at(Some((4_u64, timeouts.clone(), justify.clone()))), Ok(Some(6)));
@@ -269,7 +278,7 @@ fn a_certificate_that_stands_twice_in_a_proposal_is_looked_at_once() {
 }
 
 #[test]
-fn a_document_reads_back_and_refuses_every_other_claim() {
+fn a_document_round_trips_and_any_altered_claim_is_refused() {
     let verified = VerifiedEvidence::verify(double_report(1), &committee()).expect("it is evidence");
     let document = verified.to_json();
     assert_eq!(VerifiedEvidence::from_json(&document, &committee()), Ok(verified));

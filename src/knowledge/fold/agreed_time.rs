@@ -21,13 +21,13 @@ impl AgreedTime {
 
     /// Returns a copy for the next epoch's committee, with each remaining replica's time at its new index
     /// (FOLD-N1).
-    pub(super) fn succeeded(&self, before: &Committee, after: &Committee) -> Self {
-        let newest = |key| before.place_of(key).and_then(|place| self.of(place));
+    pub(super) fn for_next_epoch(&self, before: &Committee, after: &Committee) -> Self {
+        let newest = |key| before.index_of(key).and_then(|place| self.replica_time(place));
         Self { size: after.size(), newest: after.iter().map(|(_, key)| newest(key)).collect(), now: self.now }
     }
 
     /// Returns whether the stored times match a committee of this size.
-    pub(super) fn fits(&self, size: CommitteeSize) -> bool {
+    pub(super) fn matches_size(&self, size: CommitteeSize) -> bool {
         self.size == size && self.newest.len() == size.replicas()
     }
 
@@ -42,12 +42,12 @@ impl AgreedTime {
     }
 
     /// Returns the latest time logged for a replica.
-    pub(super) fn of(&self, replica: ReplicaIndex) -> Option<UnixMillis> {
+    pub(super) fn replica_time(&self, replica: ReplicaIndex) -> Option<UnixMillis> {
         self.newest.get(replica.as_usize()).copied().flatten()
     }
 
     /// Records a replica's signed time. Returns the new agreed time if it advanced.
-    pub(super) fn take(
+    pub(super) fn record(
         &mut self,
         replica: ReplicaIndex,
         time: UnixMillis,

@@ -7,17 +7,17 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::{
-    log::change::ClosedWindow,
+    log::change::MergedWindow,
     windows::{
-        merge::says_something,
+        merge::has_enough_reports,
         selection::SeriesLookup,
         snapshot::{Contradiction, Finality},
     },
 };
 use quorate_documents::{
-    finding::{Claim, Finding, Interval, Symptom},
+    finding::{ContradictedClaim, Finding, Interval, Symptom},
     genesis::Parameters,
-    observation::Missed,
+    observation::MissedSamples,
     plan::DesiredState,
     policy::{Selector, Statistic, Target},
 };
@@ -25,37 +25,37 @@ use quorate_types::{CommitteeSize, CycleNumber, Digest, Quantity, UnixMillis};
 
 /// An agent's claim about a target's state: the newest receipt that reports the state.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
-pub(super) struct Claimed {
+pub(super) struct AgentClaim {
     /// The sequence number of the plan that the receipt is for.
     seq: CycleNumber,
     /// The SHA-256 digest of the receipt's body.
     receipt: Digest,
-    denied: Option<Denied>,
+    dispute: Option<ClaimDispute>,
 }
 
 /// The first window of an unbroken run of windows in which the metrics disagree with a claim.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
-struct Denied {
+struct ClaimDispute {
     /// The end of the first disagreeing window.
     from: UnixMillis,
     /// The agreed time at which that window closed.
     since: UnixMillis,
 }
 
-impl Claimed {
+impl AgentClaim {
     pub(super) const fn new(seq: CycleNumber, receipt: Digest) -> Self {
-        Self { seq, receipt, denied: None }
+        Self { seq, receipt, dispute: None }
     }
 
     /// Returns the claim updated for a newer receipt that reports the same state. Any dispute continues
     /// (FOLD-D2).
     pub(super) const fn repeated(self, seq: CycleNumber, receipt: Digest) -> Self {
-        Self { seq, receipt, denied: self.denied }
+        Self { seq, receipt, dispute: self.dispute }
     }
 
     /// Clears the dispute after an operator has resumed the target (FOLD-E6).
-    pub(super) const fn forgive(&mut self) {
-        self.denied = None;
+    pub(super) const fn clear_dispute(&mut self) {
+        self.dispute = None;
     }
 
     /// Compares the claimed `state` with the value `seen` in this window, and returns the contradiction, if
@@ -66,19 +66,19 @@ impl Claimed {
         before: Option<Contradiction>,
         seen: Option<Interval>,
         target: &Target,
-        closed: &ClosedWindow,
+        closed: &MergedWindow,
         parameters: &Parameters,
     ) -> Option<Contradiction> {
         let (Some(seen), Some(amount)) = (seen, state.amount()) else {
             return before; // FOLD-D2
         };
-        let said = Quantity::from_u64(u64::from(amount));
-        if seen.low <= said && said <= seen.high {
-            self.denied = None; // FOLD-D2
+        let output = Quantity::from_u64(u64::from(amount));
+        if seen.low <= output && output <= seen.high {
+            self.dispute = None; // FOLD-D2
             return None;
         }
         let end = closed.window.close(parameters.window);
-        let denied = *self.denied.get_or_insert(Denied { from: end, since: closed.closed_at });
+        let denied = *self.dispute.get_or_insert(ClaimDispute { from: end, since: closed.closed_at });
         let patience = target.cooldown.max(parameters.longest_hold);
         (end.since(denied.from) >= patience).then_some(Contradiction {
             receipt: self.receipt,
@@ -93,12 +93,12 @@ impl Claimed {
         contradiction: &Contradiction,
         state: DesiredState,
         target: &Target,
-        closed: &ClosedWindow,
+        closed: &MergedWindow,
     ) -> Finding {
         let names: Vec<&str> = target.seen.iter().map(|selector| selector.name.as_str()).collect();
         Finding {
             policy: None,
-            claim: Some(Box::new(Claim {
+            claim: Some(Box::new(ContradictedClaim {
                 target: target.id.clone(),
                 seq: self.seq,
                 receipt: contradiction.receipt,
@@ -115,18 +115,18 @@ impl Claimed {
 
 /// Returns the sum of the newest values of the selected series in this window, or `None` if the window is
 /// inconclusive (FOLD-D1).
-pub(super) fn seen(
+pub(super) fn observed_sum(
     selectors: &[Selector],
     series: &SeriesLookup<'_, BTreeMap<Statistic, Interval>>,
-    closed: &ClosedWindow,
+    closed: &MergedWindow,
     size: CommitteeSize,
 ) -> Option<Interval> {
     match closed.finality {
         Finality::Confirmed => {}
         Finality::Unconfirmed => return None,
     }
-    let whole = closed.reporters.iter().filter(|(_, missed)| *missed == Missed::Nothing).count();
-    let is_whole = says_something(size, whole);
+    let whole = closed.reporters.iter().filter(|(_, missed)| *missed == MissedSamples::Nothing).count();
+    let is_whole = has_enough_reports(size, whole);
     let last = |selector: &Selector| {
         if selector.source.is_none() && !is_whole {
             return None; // MERGE-9

@@ -3,25 +3,25 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::permit::Permit;
+use super::target_controls::TargetControls;
 use crate::{
-    log::change::{ClosedWindow, Effect, Regret},
-    windows::snapshot::{AdviceRecord, Finality, Seen, TrackRecord},
+    log::change::{AdviceOutcome, MergedWindow, PlanEffect},
+    windows::snapshot::{AdviceRecord, Finality, IndicatorObservation, TrackRecord},
 };
 use quorate_documents::{
     genesis::Genesis,
     head::Mode,
     policy::{
-        Change, Condition, Side, Statistic,
-        expression::{Expression, Truth, Value},
+        ActionKind, Condition, Statistic, ThresholdSide,
+        expression::{Expression, StepValue, Truth},
     },
-    reading::Reading,
+    reading::IndicatorReading,
 };
 use quorate_types::{CycleNumber, Digest, Quantity, UnixMillis};
 
 /// A logged plan whose effect has not been judged yet.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
-pub(super) struct Pending {
+pub(super) struct UnjudgedPlan {
     pub(super) seq: CycleNumber,
     pub(super) plan: Digest,
     /// The deadline by which the symptom must have ended.
@@ -33,55 +33,55 @@ pub(super) struct Pending {
     /// Whether any logged receipt reports an outcome for the plan.
     pub(super) answered: bool,
     /// The newest values of the policy's indicator when the plan was logged, oldest first.
-    pub(super) seen: Vec<Seen>,
+    pub(super) baseline: Vec<IndicatorObservation>,
 }
 
-impl Pending {
+impl UnjudgedPlan {
     /// Returns whether no agent has answered the plan yet and an agent may still apply it, however late.
-    pub(super) fn may_be_applied(&self, permit: Option<&Permit>) -> bool {
+    pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
         !self.answered && permit.is_some_and(|permit| permit.mode() == Mode::Act)
     }
 
     /// Judges the plan's effect after a window that ends at or after [`Self::by`] (FOLD-E2, FOLD-E3).
-    pub(super) fn judge(&self, closed: &ClosedWindow, genesis: &Genesis) -> Effect {
+    pub(super) fn judge(&self, closed: &MergedWindow, genesis: &Genesis) -> PlanEffect {
         let pauses_for_events = genesis.policies.get(self.policy).is_some_and(|policy| {
             policy.indicator.statistic == Statistic::Increase
-                && policy.action.as_ref().is_some_and(|action| action.change == Change::Pause)
+                && policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
         });
-        match self.applied.then(|| judge(closed, genesis, self.policy, &self.seen)) {
-            Some(Effect::Worse) if pauses_for_events && genesis.rules.protects_pauses() => {
-                Effect::Inconclusive
+        match self.applied.then(|| judge_symptom(closed, genesis, self.policy, &self.baseline)) {
+            Some(PlanEffect::Worse) if pauses_for_events && genesis.rules.protects_pauses() => {
+                PlanEffect::Inconclusive
             } // FOLD-E11
             Some(effect) => effect,
-            None => Effect::Inconclusive,
+            None => PlanEffect::Inconclusive,
         }
     }
 }
 
 impl TrackRecord {
     /// Adds a judged effect to the track record.
-    pub(super) const fn count(&mut self, effect: Effect) {
+    pub(super) const fn count(&mut self, effect: PlanEffect) {
         match effect {
-            Effect::Better => {
+            PlanEffect::Better => {
                 self.better = self.better.saturating_add(1);
                 self.failures_in_a_row = 0;
             }
-            Effect::Worse => {
+            PlanEffect::Worse => {
                 self.worse = self.worse.saturating_add(1);
                 self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
             }
-            Effect::Inconclusive => self.inconclusive = self.inconclusive.saturating_add(1),
+            PlanEffect::Inconclusive => self.inconclusive = self.inconclusive.saturating_add(1),
         }
     }
 }
 
 impl AdviceRecord {
     /// Adds the score of one piece of advice to the record.
-    pub(super) const fn count(&mut self, regret: Regret) {
+    pub(super) const fn count(&mut self, regret: AdviceOutcome) {
         let counter = match regret {
-            Regret::Needless => &mut self.needless,
-            Regret::Regretted => &mut self.regretted,
-            Regret::Unknown => &mut self.unknown,
+            AdviceOutcome::Needless => &mut self.needless,
+            AdviceOutcome::Regretted => &mut self.regretted,
+            AdviceOutcome::Unknown => &mut self.unknown,
         };
         *counter = counter.saturating_add(1);
     }
@@ -89,68 +89,78 @@ impl AdviceRecord {
 
 /// Judges how a policy's symptom has developed since the baseline values `seen`, regardless of what was done
 /// in the meantime (FOLD-E3). `place` is the policy's index in the genesis.
-pub(super) fn judge(closed: &ClosedWindow, genesis: &Genesis, place: usize, seen: &[Seen]) -> Effect {
+pub(super) fn judge_symptom(
+    closed: &MergedWindow,
+    genesis: &Genesis,
+    place: usize,
+    seen: &[IndicatorObservation],
+) -> PlanEffect {
     let judged = genesis.policies.get(place).filter(|policy| policy.is_judged());
-    let Some(policy) = judged else { return Effect::Inconclusive };
+    let Some(policy) = judged else { return PlanEffect::Inconclusive };
     let reading = match closed.finality {
         Finality::Confirmed => closed.readings.get(place),
         Finality::Unconfirmed => None,
     };
     let newest = seen.last().map(|seen| seen.window.close(genesis.parameters.window));
-    if let (Condition::Threshold { .. }, Some(Reading::Held { since, .. })) = (&policy.condition, reading)
+    if let (Condition::Threshold { .. }, Some(IndicatorReading::Held { since, .. })) =
+        (&policy.condition, reading)
         && newest.is_some_and(|newest| *since <= newest)
     {
         // No sample has arrived since the baseline, and a held value does not show the effect.
-        return Effect::Inconclusive;
+        return PlanEffect::Inconclusive;
     }
     match (&policy.condition, reading) {
         (Condition::Expression { expression, .. }, Some(_)) => {
-            ended(expression, &genesis.readings_of(place, &closed.readings))
+            judge_expression(expression, &genesis.readings_of(place, &closed.readings))
         }
         (
             Condition::Threshold { side, leave, .. },
-            Some(Reading::Fresh(value) | Reading::Held { value, .. }),
-        ) => threshold(*side, *leave, Seen { window: closed.window, value: *value }, seen),
-        (Condition::Absence { .. } | Condition::Inactivity { .. }, Some(Reading::Fresh(_) | Reading::Held { .. })) => Effect::Better,
-        (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }, Some(reading @ Reading::NoSamples { .. })) => {
+            Some(IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. }),
+        ) => judge_threshold(*side, *leave, IndicatorObservation { window: closed.window, value: *value }, seen),
+        (Condition::Absence { .. } | Condition::Inactivity { .. }, Some(IndicatorReading::Fresh(_) | IndicatorReading::Held { .. })) => PlanEffect::Better,
+        (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }, Some(reading @ IndicatorReading::NoSamples { .. })) => {
             let close = closed.window.close(genesis.parameters.window);
             // After windows without observations, the next sample may not be due yet.
             let absent = reading.absent_after(close, *after_milli_intervals).is_some();
-            if absent { Effect::Worse } else { Effect::Inconclusive }
+            if absent { PlanEffect::Worse } else { PlanEffect::Inconclusive }
         }
-        (Condition::Threshold { .. }, Some(Reading::NoSamples { .. }))
-        | (Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. }, Some(Reading::Unknown) | None)
+        (Condition::Threshold { .. }, Some(IndicatorReading::NoSamples { .. }))
+        | (Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. }, Some(IndicatorReading::Unknown) | None)
         | (Condition::Expression { .. }, None)
         // A conservation check has no action.
         | (Condition::Conservation { .. }, _)
         // A capacity model has no threshold to return to. Its next recommendation serves as the judgement.
         | (Condition::Capacity(_), _)
         // A detector's baseline adapts to the observed values, so there is no fixed reference.
-        | (Condition::Detection { .. }, _) => Effect::Inconclusive,
+        | (Condition::Detection { .. }, _) => PlanEffect::Inconclusive,
     }
 }
 
 /// Returns whether the symptom of a threshold condition is worse now than it was before.
-pub(super) fn has_grown(condition: &Condition, before: &[Seen], now: &[Seen]) -> bool {
+pub(super) fn has_worsened(
+    condition: &Condition,
+    before: &[IndicatorObservation],
+    now: &[IndicatorObservation],
+) -> bool {
     let (Condition::Threshold { side, .. }, Some(before), Some(now)) = (condition, before.last(), now.last())
     else {
         return false;
     };
     match side {
-        Side::Above => now.value.low > before.value.high,
-        Side::Below => now.value.high < before.value.low,
+        ThresholdSide::Above => now.value.low > before.value.high,
+        ThresholdSide::Below => now.value.high < before.value.low,
     }
 }
 
 /// Judges an expression by its own series, because the findings of other policies are not available here. The
 /// effect is better if the expression no longer holds. Otherwise it is inconclusive, because a boolean cannot
 /// show whether the symptom has weakened.
-fn ended(expression: &Expression, readings: &[Reading]) -> Effect {
+fn judge_expression(expression: &Expression, readings: &[IndicatorReading]) -> PlanEffect {
     let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
     match expression.value(&inputs, |_| None) {
-        Value::Condition(Truth::None) => Effect::Better,
-        Value::Condition(Truth::Every | Truth::Some) | Value::Number(_) | Value::Unknown(_) => {
-            Effect::Inconclusive
+        StepValue::Condition(Truth::None) => PlanEffect::Better,
+        StepValue::Condition(Truth::Every | Truth::Some) | StepValue::Number(_) | StepValue::Unknown(_) => {
+            PlanEffect::Inconclusive
         }
     }
 }
@@ -158,41 +168,48 @@ fn ended(expression: &Expression, readings: &[Reading]) -> Effect {
 /// Judges a threshold condition. The symptom ends at `leave` inclusive, as in the detector and in the plan's
 /// `verify`, so a failure count ends at zero. A symptom that has weakened, or grows more slowly than before,
 /// is not a failure, because its course without the plan is unknown.
-fn threshold(side: Side, leave: Quantity, now: Seen, before: &[Seen]) -> Effect {
+fn judge_threshold(
+    side: ThresholdSide,
+    leave: Quantity,
+    now: IndicatorObservation,
+    before: &[IndicatorObservation],
+) -> PlanEffect {
     let (all_healthy, none_healthy) = match side {
-        Side::Above => (now.value.high <= leave, now.value.low > leave),
-        Side::Below => (now.value.low >= leave, now.value.high < leave),
+        ThresholdSide::Above => (now.value.high <= leave, now.value.low > leave),
+        ThresholdSide::Below => (now.value.low >= leave, now.value.high < leave),
     };
     let no_weaker = before.last().is_some_and(|seen| match side {
-        Side::Above => now.value.low >= seen.value.high,
-        Side::Below => now.value.high <= seen.value.low,
+        ThresholdSide::Above => now.value.low >= seen.value.high,
+        ThresholdSide::Below => now.value.high <= seen.value.low,
     });
     if all_healthy {
-        Effect::Better
+        PlanEffect::Better
     } else if none_healthy && no_weaker && !has_slowed(side, now, before) {
-        Effect::Worse
+        PlanEffect::Worse
     } else {
-        Effect::Inconclusive
+        PlanEffect::Inconclusive
     }
 }
 
 /// Returns whether the symptom grew at every step before the plan, and grew more slowly after it.
-fn has_slowed(side: Side, now: Seen, before: &[Seen]) -> bool {
+fn has_slowed(side: ThresholdSide, now: IndicatorObservation, before: &[IndicatorObservation]) -> bool {
     let ([first, _, _, last], true) =
         (before, before.is_sorted_by(|one, next| growth(side, *one, *next) > 0))
     else {
         return false;
     };
-    let windows = |from: &Seen, to: &Seen| i128::from(to.window.index().saturating_sub(from.window.index()));
+    let windows = |from: &IndicatorObservation, to: &IndicatorObservation| {
+        i128::from(to.window.index().saturating_sub(from.window.index()))
+    };
     let (old, new) = (growth(side, *first, *last), growth(side, *last, now));
     new.saturating_mul(windows(first, last)) < old.saturating_mul(windows(last, &now))
 }
 
 /// Returns how much the median worsened from one window to another, in billionths.
-const fn growth(side: Side, from: Seen, to: Seen) -> i128 {
+const fn growth(side: ThresholdSide, from: IndicatorObservation, to: IndicatorObservation) -> i128 {
     let risen = to.value.median.minus(from.value.median).as_nanos();
     match side {
-        Side::Above => risen,
-        Side::Below => risen.saturating_neg(),
+        ThresholdSide::Above => risen,
+        ThresholdSide::Below => risen.saturating_neg(),
     }
 }

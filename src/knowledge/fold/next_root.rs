@@ -5,18 +5,18 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use super::{Operations, Parties};
+use super::{EpochContext, OperatorState};
 use crate::log::refusal::RootRefusal;
 use quorate_documents::{
     genesis::Genesis,
     policy::TargetKind,
-    root::{Before, Root, VerifiedRoot},
+    root::{PredecessorRoot, Root, VerifiedRoot},
     rules::Rules,
 };
 use quorate_types::{Committee, Digest, KeyId, Millis, PublicKey, UnixMillis};
 
 /// The minimum time for which a new root must remain valid, measured from agreed time.
-const LEAST_TRUST: Millis = Millis::from_secs(24 * 3600);
+const MIN_REMAINING_VALIDITY: Millis = Millis::from_secs(24 * 3600);
 
 /// Checks that the replicas may order this root. It must not be a recovery root or a standby root, and a
 /// quorum of replicas must have confirmed that their program version supports it. Since rules 2, no
@@ -26,8 +26,8 @@ const LEAST_TRUST: Millis = Millis::from_secs(24 * 3600);
 /// # Errors
 /// Returns [`RootRefusal::NotClosed`] for a recovery root, [`RootRefusal::Standby`] for a standby root, and
 /// [`RootRefusal::TooFewAccept`] if too few replicas have confirmed.
-pub fn check_ordered(next: &VerifiedRoot, parties: Parties<'_>) -> Result<(), RootRefusal> {
-    let Parties { genesis: Genesis { rules, .. }, committee, .. } = parties;
+pub fn check_ordered(next: &VerifiedRoot, parties: EpochContext<'_>) -> Result<(), RootRefusal> {
+    let EpochContext { genesis: Genesis { rules, .. }, committee, .. } = parties;
     if next.root().recovery.is_some() {
         return Err(RootRefusal::NotClosed(committee.epoch()));
     }
@@ -51,7 +51,7 @@ pub fn check_succession(
     now: Option<UnixMillis>,
 ) -> Result<(), RootRefusal> {
     let size = next.size();
-    let stay = next.iter().filter(|(_, key)| committee.place_of(key).is_some()).count();
+    let stay = next.iter().filter(|(_, key)| committee.index_of(key).is_some()).count();
     // Without this exception, a single-replica cluster could not grow.
     let grows_by_one = stay == committee.size().replicas() && size.replicas() == stay + 1;
     // After a lost quorum, one remaining replica with the state must be enough.
@@ -59,26 +59,26 @@ pub fn check_succession(
     if stay < size.quorum() && !grows_by_one && !is_lost {
         return Err(RootRefusal::TooFewStay { stay, needed: size.quorum() });
     }
-    if root.not_after < now.unwrap_or_default().plus(LEAST_TRUST) {
+    if root.not_after < now.unwrap_or_default().plus(MIN_REMAINING_VALIDITY) {
         return Err(RootRefusal::Expires(root.not_after));
     }
     Ok(())
 }
 
-/// Verifies that the root in `envelope` may succeed the current root. `founding` is the digest of the
+/// Verifies that the root in `envelope` may succeed the current root. `bootstrap` is the digest of the
 /// cluster's initial genesis.
 ///
 /// # Errors
 /// Returns a [`RootRefusal`] for the first check that fails.
 pub fn judge_root(
     envelope: &[u8],
-    parties: Parties<'_>,
-    founding: Digest,
-    operations: &Operations,
+    parties: EpochContext<'_>,
+    bootstrap: Digest,
+    operations: &OperatorState,
     now: Option<UnixMillis>,
 ) -> Result<VerifiedRoot, RootRefusal> {
-    let Parties { genesis, operators, committee } = parties;
-    let before = Before { committee, operators, genesis: founding };
+    let EpochContext { genesis, operators, committee } = parties;
+    let before = PredecessorRoot { committee, operators, genesis: bootstrap };
     let next = VerifiedRoot::following(before, envelope)
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;

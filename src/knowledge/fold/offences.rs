@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::{
-    evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, Slot, VerifiedEvidence},
+    evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, StatementSlot, VerifiedEvidence},
     log::refusal::EvidenceRefusal,
 };
 use quorate_types::{Committee, Digest, Evidence, ReplicaIndex, UnixMillis};
@@ -16,7 +16,7 @@ use quorate_types::{Committee, Digest, Evidence, ReplicaIndex, UnixMillis};
 /// The logged proofs of offences, indexed by replica, kind of offence and subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct EvidenceLog {
-    proofs: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<Slot, Proof>>,
+    proofs: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, Proof>>,
 }
 
 /// One logged piece of evidence.
@@ -32,13 +32,13 @@ pub struct Proof {
 
 /// A logged piece of evidence, together with the offence that it proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proven<'a> {
+pub struct ProvenOffence<'a> {
     /// The replica whose key signed the offending statements.
     pub offender: ReplicaIndex,
     /// The kind of offence.
     pub kind: EvidenceKind,
     /// The subject of the offending statements, such as a view or a window.
-    pub slot: &'a Slot,
+    pub slot: &'a StatementSlot,
     /// The logged evidence.
     pub proof: &'a Proof,
 }
@@ -57,9 +57,11 @@ impl EvidenceLog {
     }
 
     /// Keeps only the proofs for which `is_wanted` returns true.
-    pub(super) fn retain(&mut self, is_wanted: impl Fn(&Proven<'_>) -> bool) {
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(&ProvenOffence<'_>) -> bool) {
         self.proofs.retain(|(offender, kind), proofs| {
-            proofs.retain(|slot, proof| is_wanted(&Proven { offender: *offender, kind: *kind, slot, proof }));
+            proofs.retain(|slot, proof| {
+                is_wanted(&ProvenOffence { offender: *offender, kind: *kind, slot, proof })
+            });
             !proofs.is_empty()
         });
     }
@@ -78,10 +80,10 @@ impl EvidenceLog {
     }
 
     /// Returns whether every proof verifies and the number of proofs is within the limit.
-    pub(super) fn is_sound(&self, committee: &Committee) -> bool {
+    pub(super) fn is_valid(&self, committee: &Committee) -> bool {
         let few = self.proofs.values().all(|proofs| (1..=MAX_PROOFS).contains(&proofs.len()));
         few && self.iter().all(|proven| {
-            let Proven { offender, kind, slot, proof } = proven;
+            let ProvenOffence { offender, kind, slot, proof } = proven;
             VerifiedEvidence::verify(proof.evidence.clone(), committee).is_ok_and(|verified| {
                 (verified.offender(), verified.kind(), verified.slot(), verified.digest())
                     == (offender, kind, slot, proof.digest)
@@ -90,9 +92,9 @@ impl EvidenceLog {
     }
 
     /// Returns all proven offences, ordered by replica, kind and slot.
-    pub fn iter(&self) -> impl Iterator<Item = Proven<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = ProvenOffence<'_>> {
         self.proofs.iter().flat_map(|((offender, kind), proofs)| {
-            proofs.iter().map(|(slot, proof)| Proven { offender: *offender, kind: *kind, slot, proof })
+            proofs.iter().map(|(slot, proof)| ProvenOffence { offender: *offender, kind: *kind, slot, proof })
         })
     }
 }

@@ -11,18 +11,18 @@ use std::{
 };
 
 use super::{
-    approvals::Consent,
-    parties::Parties,
-    permit::Permit,
-    policies::{Asked, PolicySignature, PolicySignatures, Wanted, wanted},
+    approvals::PlanApprovals,
+    epoch_context::EpochContext,
+    policies::{PolicySignature, PolicySignatures, RequestedChange, ValidatedChange, validate_change},
+    target_controls::TargetControls,
 };
 use crate::{
     conduct::Motion,
     log::{
-        change::Turn,
-        refusal::{NotAwaited, OperatorRefusal},
+        change::ReceiptOrder,
+        refusal::{ApprovalRefusal, OperatorRefusal},
     },
-    operator_request::{All, OperatorAction, Selection, VerifiedOperatorRequest},
+    operator_request::{AllTargets, OperatorAction, TargetSelection, VerifiedOperatorRequest},
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -39,12 +39,12 @@ pub const MAX_COUNTER_JUMP: u64 = 1 << 44;
 
 /// The combined effect of all operator requests: stops, agent keys, approvals and policy signatures.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Operations {
+pub struct OperatorState {
     /// The request with the highest counter, for each operator key.
-    newest: BTreeMap<KeyId, Newest>,
+    newest: BTreeMap<KeyId, NewestOperatorRequest>,
     /// The per-target state, in genesis order. The entries are shared between clones, because the API
     /// receives a clone after every block that contains a plan or a receipt.
-    targets: Vec<Arc<Permit>>,
+    targets: Vec<Arc<TargetControls>>,
     policies: PolicySignatures,
     /// The indexes of the targets that need a resume although they are not stopped (FOLD-S10). The set is
     /// derived from the rest of the state.
@@ -54,22 +54,25 @@ pub struct Operations {
 
 /// The follow-up work that the caller must do after an operator's request is accepted.
 #[derive(Debug, Default)]
-pub(super) struct Consequences {
+pub(super) struct RequestEffects {
     /// The indexes of the targets whose shards need a new head.
-    pub(super) places: BTreeSet<usize>,
+    pub(super) target_indexes: BTreeSet<usize>,
     /// The policy change that now takes effect, if any, and the digests of the requests that signed it.
-    pub(super) adopted: Option<(Wanted, BTreeMap<KeyId, Digest>)>,
+    pub(super) adopted: Option<(ValidatedChange, BTreeMap<KeyId, Digest>)>,
 }
 
-impl Consequences {
-    const fn told(places: BTreeSet<usize>) -> Self {
-        Self { places, adopted: None }
+impl RequestEffects {
+    const fn for_targets(target_indexes: BTreeSet<usize>) -> Self {
+        Self { target_indexes, adopted: None }
     }
 }
 
 /// Checks that the request uses only features of the current rules version (FOLD-O1, FOLD-O17). Otherwise it
 /// is refused as malformed, and its counter is not consumed.
-pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Result<(), OperatorRefusal> {
+pub(super) fn check_supported_by_rules(
+    request: &VerifiedOperatorRequest,
+    rules: Rules,
+) -> Result<(), OperatorRefusal> {
     let action = &request.request().request;
     if matches!(action, OperatorAction::ChangeAgents { .. }) && !rules.changes_agents_in_bulk()
         || matches!(action, OperatorAction::Conduct { .. }) && !rules.tracks_conduct()
@@ -96,7 +99,7 @@ pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Res
 
 /// The newest request signed with one operator key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Newest {
+pub struct NewestOperatorRequest {
     /// The request's counter.
     pub counter: u64,
     /// The SHA-256 digest of the request's body.
@@ -105,7 +108,7 @@ pub struct Newest {
     pub took_effect: bool,
 }
 
-impl Operations {
+impl OperatorState {
     pub(super) fn new(genesis: &Genesis) -> Self {
         Self {
             newest: BTreeMap::new(),
@@ -117,24 +120,24 @@ impl Operations {
 
     /// Returns whether this state matches the genesis and the root: there is one entry per target, the key
     /// counts are within their limits, and all pending signatures are from operators.
-    pub(super) fn fits(&self, genesis: &Genesis, operators: &Operators) -> bool {
+    pub(super) fn is_consistent_with(&self, genesis: &Genesis, operators: &Operators) -> bool {
         self.targets.len() == genesis.targets.len()
-            && self.targets.iter().all(|permit| permit.is_sound())
-            && self.policies.fits(operators)
+            && self.targets.iter().all(|permit| permit.is_valid())
+            && self.policies.is_consistent_with(operators)
     }
 
     /// Drops the pending approvals and policy signatures of the operators that do not carry over to the next
     /// epoch (FOLD-N5).
-    pub(super) fn succeed(&mut self, stays: impl Fn(KeyId) -> bool) {
+    pub(super) fn start_next_epoch(&mut self, stays: impl Fn(KeyId) -> bool) {
         self.targets.iter_mut().for_each(|permit| Arc::make_mut(permit).keep_approvals(&stays));
-        self.policies.keep_waiting(&stays);
+        self.policies.retain_pending(&stays);
     }
 
     /// Puts every target on hold after recovery from a lost quorum (FOLD-N8).
-    pub(super) fn hold_after_loss(&mut self, genesis: &Genesis, now: Option<UnixMillis>) {
+    pub(super) fn hold_after_quorum_loss(&mut self, genesis: &Genesis, now: Option<UnixMillis>) {
         for (place, _) in genesis.present_targets() {
-            if let Some(permit) = self.permit(place) {
-                permit.hold_after_loss(now);
+            if let Some(permit) = self.target_mut(place) {
+                permit.hold_after_quorum_loss(now);
             }
         }
     }
@@ -147,11 +150,11 @@ impl Operations {
 
     /// Returns the stops, approvals and agent keys of the target at this index in the genesis.
     #[must_use]
-    pub fn target(&self, place: usize) -> Option<&Permit> {
+    pub fn target(&self, place: usize) -> Option<&TargetControls> {
         self.targets.get(place).map(Arc::as_ref)
     }
 
-    fn permit(&mut self, place: usize) -> Option<&mut Permit> {
+    fn target_mut(&mut self, place: usize) -> Option<&mut TargetControls> {
         self.targets.get_mut(place).map(Arc::make_mut)
     }
 
@@ -162,7 +165,7 @@ impl Operations {
     }
 
     /// Returns the newest request of each operator key.
-    pub fn newest(&self) -> impl Iterator<Item = (KeyId, Newest)> {
+    pub fn newest(&self) -> impl Iterator<Item = (KeyId, NewestOperatorRequest)> {
         self.newest.iter().map(|(key, newest)| (*key, *newest))
     }
 
@@ -175,141 +178,148 @@ impl Operations {
     pub fn judge(
         &self,
         request: &VerifiedOperatorRequest,
-        parties: Parties<'_>,
+        parties: EpochContext<'_>,
     ) -> Result<(), OperatorRefusal> {
-        judge_form(request, parties.genesis.rules)?;
-        self.judge_counter(request)?;
+        check_supported_by_rules(request, parties.genesis.rules)?;
+        self.check_counter(request)?;
         let operator = request.operator();
         match &request.request().request {
-            OperatorAction::Stop { targets, .. } => places(targets, parties.genesis).map(drop),
+            OperatorAction::Stop { targets, .. } => target_indexes(targets, parties.genesis).map(drop),
             OperatorAction::Resume { targets, seen } => {
-                self.resumable(targets, seen, operator, parties).map(drop)
+                self.stops_to_lift(targets, seen, operator, parties).map(drop)
             }
             OperatorAction::BindAgent { target, ed25519, replaces } => {
-                self.bindable(target, *ed25519, *replaces, operator, parties).map(drop)
+                self.check_bind(target, *ed25519, *replaces, operator, parties).map(drop)
             }
             OperatorAction::UnbindAgent { target, keyid } => {
-                self.unbindable(target, *keyid, operator, parties.genesis).map(drop)
+                self.check_unbind(target, *keyid, operator, parties.genesis).map(drop)
             }
             OperatorAction::ChangeAgents { targets, bind, unbind } => {
-                self.with_other_agents(targets, *bind, *unbind, operator, parties).map(drop)
+                self.with_agent_keys_changed(targets, *bind, *unbind, operator, parties).map(drop)
             }
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
-                wanted(&Asked { in_force: *in_force, policies, targets, sources, times }, parties).map(drop)
+                validate_change(
+                    &RequestedChange { in_force: *in_force, policies, targets, sources, times },
+                    parties,
+                )
+                .map(drop)
             }
             OperatorAction::Conduct { .. } => Ok(()),
             OperatorAction::WithdrawPolicies {} => self.policies.may_withdraw(operator.key.id()),
             OperatorAction::Approve { target, plan } => {
-                self.approvable(target, *plan, operator, parties, None).map(drop)
+                self.check_approval(target, *plan, operator, parties, None).map(drop)
             }
             OperatorAction::Reject { target, plan } => {
-                self.awaited(target, *plan, parties.genesis, None).map(drop)
+                self.check_awaiting_approval(target, *plan, parties.genesis, None).map(drop)
             }
         }
     }
 
     /// Applies a verified request and consumes its counter (FOLD-O2 to FOLD-O18). A motion is only validated,
     /// with `check`; the caller applies it.
-    pub(super) fn take(
+    pub(super) fn apply_request(
         &mut self,
         request: &VerifiedOperatorRequest,
-        parties: Parties<'_>,
+        parties: EpochContext<'_>,
         check: impl Fn(&Motion) -> Result<(), OperatorRefusal>,
         (now, cycle): (Option<UnixMillis>, CycleNumber),
         has_plan: impl Fn(usize) -> bool,
-    ) -> Result<Consequences, OperatorRefusal> {
-        self.judge_counter(request)?;
+    ) -> Result<RequestEffects, OperatorRefusal> {
+        self.check_counter(request)?;
         let signed = request.request();
         if now.is_some_and(|now| now > signed.expires_at) {
             return Err(OperatorRefusal::Expired(signed.expires_at)); // FOLD-O2
         }
-        let taken = self.carry_out(request, parties, check, (now, cycle), has_plan);
+        let taken = self.apply_action(request, parties, check, (now, cycle), has_plan);
         let (counter, digest, took_effect) = (signed.counter, request.digest(), taken.is_ok());
-        self.newest.insert(request.operator().key.id(), Newest { counter, digest, took_effect }); // FOLD-O2
+        self.newest
+            .insert(request.operator().key.id(), NewestOperatorRequest { counter, digest, took_effect }); // FOLD-O2
         taken
     }
 
     /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18).
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of request")]
-    fn carry_out(
+    fn apply_action(
         &mut self,
         request: &VerifiedOperatorRequest,
-        parties: Parties<'_>,
+        parties: EpochContext<'_>,
         check: impl Fn(&Motion) -> Result<(), OperatorRefusal>,
         (now, cycle): (Option<UnixMillis>, CycleNumber),
         has_plan: impl Fn(usize) -> bool,
-    ) -> Result<Consequences, OperatorRefusal> {
+    ) -> Result<RequestEffects, OperatorRefusal> {
         let (operator, signed) = (request.operator(), request.request());
         match &signed.request {
             OperatorAction::Stop { targets, mode } => {
-                let places = places(targets, parties.genesis)?;
+                let places = target_indexes(targets, parties.genesis)?;
                 for place in &places {
-                    if let Some(permit) = self.permit(*place) {
+                    if let Some(permit) = self.target_mut(*place) {
                         permit.stop(operator.key.id(), *mode, signed.counter, now);
                     }
                 }
-                Ok(Consequences::told(places))
+                Ok(RequestEffects::for_targets(places))
             }
             OperatorAction::Resume { targets, seen } => {
-                let lifted = self.resumable(targets, seen, operator, parties)?;
+                let lifted = self.stops_to_lift(targets, seen, operator, parties)?;
                 for (place, stops) in &lifted {
-                    if let Some(permit) = self.permit(*place) {
+                    if let Some(permit) = self.target_mut(*place) {
                         permit.lift(stops, cycle, has_plan(*place));
                     }
                 }
-                Ok(Consequences::told(lifted.into_keys().collect()))
+                Ok(RequestEffects::for_targets(lifted.into_keys().collect()))
             }
             OperatorAction::BindAgent { target, ed25519, replaces } => {
-                let (place, key) = self.bindable(target, *ed25519, *replaces, operator, parties)?;
-                if let Some(permit) = self.permit(place) {
+                let (place, key) = self.check_bind(target, *ed25519, *replaces, operator, parties)?;
+                if let Some(permit) = self.target_mut(place) {
                     permit.bind(key, *replaces);
                 }
-                Ok(Consequences::default())
+                Ok(RequestEffects::default())
             }
             OperatorAction::UnbindAgent { target, keyid } => {
-                let place = self.unbindable(target, *keyid, operator, parties.genesis)?;
-                if let Some(permit) = self.permit(place) {
+                let place = self.check_unbind(target, *keyid, operator, parties.genesis)?;
+                if let Some(permit) = self.target_mut(place) {
                     permit.unbind(*keyid);
                 }
-                Ok(Consequences::default())
+                Ok(RequestEffects::default())
             }
             OperatorAction::ChangeAgents { targets, bind, unbind } => {
-                for (place, changed) in self.with_other_agents(targets, *bind, *unbind, operator, parties)? {
+                for (place, changed) in
+                    self.with_agent_keys_changed(targets, *bind, *unbind, operator, parties)?
+                {
                     if let Some(permit) = self.targets.get_mut(place) {
                         *permit = Arc::new(changed);
                     }
                 }
-                Ok(Consequences::default())
+                Ok(RequestEffects::default())
             }
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
-                let asked = Asked { in_force: *in_force, policies, targets, sources, times };
-                let wanted = wanted(&asked, parties)?; // FOLD-O13, FOLD-O17
+                let asked = RequestedChange { in_force: *in_force, policies, targets, sources, times };
+                let wanted = validate_change(&asked, parties)?; // FOLD-O13, FOLD-O17
                 let (request, until) = (request.digest(), signed.expires_at);
                 let signature = PolicySignature { policies: wanted.digest, request, until };
                 let requests = self.policies.sign(operator.key.id(), signature, &wanted, parties, now);
                 let adopted = requests.map(|requests| (wanted, requests));
-                Ok(Consequences { places: BTreeSet::new(), adopted })
+                Ok(RequestEffects { target_indexes: BTreeSet::new(), adopted })
             }
-            OperatorAction::Conduct { motion } => check(motion).map(|()| Consequences::default()),
+            OperatorAction::Conduct { motion } => check(motion).map(|()| RequestEffects::default()),
             OperatorAction::WithdrawPolicies {} => {
                 self.policies.withdraw(operator.key.id())?; // FOLD-O16
-                Ok(Consequences::default())
+                Ok(RequestEffects::default())
             }
             OperatorAction::Approve { target, plan } => {
-                let (place, owner) = self.approvable(target, *plan, operator, parties, now)?;
-                if let Some(permit) = self.permit(place) {
+                let (place, owner) = self.check_approval(target, *plan, operator, parties, now)?;
+                if let Some(permit) = self.target_mut(place) {
                     permit.approve(operator, owner, parties.operators);
                 }
-                Ok(Consequences::told(BTreeSet::from([place])))
+                Ok(RequestEffects::for_targets(BTreeSet::from([place])))
             }
             OperatorAction::Reject { target, plan } => {
-                let (place, _) = self.awaited(target, *plan, parties.genesis, now)?;
-                if let Some(permit) = self.permit(place) {
+                let (place, _) = self.check_awaiting_approval(target, *plan, parties.genesis, now)?;
+                if let Some(permit) = self.target_mut(place) {
                     permit.reject();
                 }
-                Ok(Consequences::told(BTreeSet::from([place])))
+                Ok(RequestEffects::for_targets(BTreeSet::from([place])))
             }
         }
     }
@@ -321,58 +331,66 @@ impl Operations {
 
     /// Marks the target at this index as removed in control cycle `cycle` (FOLD-F7).
     pub(super) fn remove_target(&mut self, place: usize, cycle: CycleNumber) {
-        if let Some(permit) = self.permit(place) {
+        if let Some(permit) = self.target_mut(place) {
             permit.remove(cycle);
         }
     }
 
     /// Resets the entry of a removed target that was added again under rules 2 (FOLD-F7). `has_plan` is true
     /// if the target had plans before.
-    pub(super) fn begin_again(&mut self, place: usize, target: &Target, has_plan: bool) {
-        if let Some(permit) = self.permit(place) {
-            permit.begin_again(target, has_plan);
+    pub(super) fn readd_target(&mut self, place: usize, target: &Target, has_plan: bool) {
+        if let Some(permit) = self.target_mut(place) {
+            permit.readd(target, has_plan);
         }
     }
 
     /// Initializes the entry of a target that was added in control cycle `cycle` (FOLD-F9). `is_returning` is
     /// true if the same target occupied this slot before.
-    pub(super) fn admit(&mut self, place: usize, target: &Target, cycle: CycleNumber, is_returning: bool) {
-        if let Some(permit) = self.permit(place) {
-            permit.admit(target, cycle, is_returning);
+    pub(super) fn init_added_target(
+        &mut self,
+        place: usize,
+        target: &Target,
+        cycle: CycleNumber,
+        is_returning: bool,
+    ) {
+        if let Some(permit) = self.target_mut(place) {
+            permit.reset_for_added_target(target, cycle, is_returning);
         }
     }
 
     /// Sets the target's mode for a newly logged plan, which may be applied or must wait for approvals
     /// (FOLD-O6, FOLD-G1).
-    pub(super) fn plan_logged(&mut self, place: usize, consent: Option<Consent>) {
-        if let Some(permit) = self.permit(place) {
+    pub(super) fn plan_logged(&mut self, place: usize, consent: Option<PlanApprovals>) {
+        if let Some(permit) = self.target_mut(place) {
             permit.plan_logged(consent);
         }
     }
 
     /// Cancels the wait for approvals because the policy of the target's newest plan is no longer in effect
     /// (FOLD-G7).
-    pub(super) fn policy_is_gone(&mut self, place: usize) {
-        if let Some(permit) = self.permit(place) {
-            permit.policy_is_gone();
+    pub(super) fn mark_plan_outdated(&mut self, place: usize) {
+        if let Some(permit) = self.target_mut(place) {
+            permit.mark_plan_outdated();
         }
     }
 
     /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
     /// bound, or the counter is already used or too old.
     #[doc(hidden)]
-    pub fn take_receipt_counter(&mut self, place: usize, key: KeyId, counter: u64) -> Option<Turn> {
-        self.permit(place)?.take_receipt_counter(key, counter)
+    pub fn take_receipt_counter(&mut self, place: usize, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
+        self.target_mut(place)?.take_receipt_counter(key, counter)
     }
 
     /// Checks that the request is not a duplicate, and that its counter is higher than the key's newest
     /// counter but not too far ahead (FOLD-O2).
-    fn judge_counter(&self, request: &VerifiedOperatorRequest) -> Result<(), OperatorRefusal> {
+    fn check_counter(&self, request: &VerifiedOperatorRequest) -> Result<(), OperatorRefusal> {
         let got = request.request().counter;
         let newest = self.newest.get(&request.operator().key.id());
         let last = newest.map_or(0, |newest| newest.counter);
         let most = last.saturating_add(MAX_COUNTER_JUMP);
-        if let Some(Newest { took_effect, .. }) = newest.filter(|newest| newest.digest == request.digest()) {
+        if let Some(NewestOperatorRequest { took_effect, .. }) =
+            newest.filter(|newest| newest.digest == request.digest())
+        {
             Err(OperatorRefusal::Duplicate { took_effect: *took_effect })
         } else if got <= last {
             Err(OperatorRefusal::OldCounter { got, last })
@@ -385,7 +403,7 @@ impl Operations {
 
     /// Withdraws the target's newest plan, so that agents no longer apply it (FOLD-S7).
     pub(super) fn withdraw(&mut self, place: usize) {
-        if let Some(permit) = self.permit(place) {
+        if let Some(permit) = self.target_mut(place) {
             permit.withdraw();
         }
     }
@@ -393,37 +411,37 @@ impl Operations {
     /// Makes a withdrawn plan valid again, unless the target was stopped since. Returns whether the plan is
     /// valid (FOLD-S7).
     pub(super) fn reinstate(&mut self, place: usize, seq: CycleNumber) -> bool {
-        self.permit(place).is_some_and(|permit| permit.reinstate(seq))
+        self.target_mut(place).is_some_and(|permit| permit.reinstate(seq))
     }
 
     /// Returns the stops that a resume would lift, by target index (FOLD-O3, FOLD-O5).
-    fn resumable(
+    fn stops_to_lift(
         &self,
-        targets: &Selection,
+        targets: &TargetSelection,
         seen: &BTreeMap<KeyId, u64>,
         operator: &Operator,
-        parties: Parties<'_>,
+        parties: EpochContext<'_>,
     ) -> Result<BTreeMap<usize, BTreeSet<KeyId>>, OperatorRefusal> {
         let genesis = parties.genesis;
         let (mut lifted, mut later) = (BTreeMap::new(), None);
-        for place in places(targets, genesis)? {
+        for place in target_indexes(targets, genesis)? {
             let Some((target, permit)) = genesis.targets.get(place).zip(self.targets.get(place)) else {
                 continue;
             };
             let mut stops = BTreeSet::new();
             let mut unseen = None;
-            for (by, stop) in permit.liftable(operator, &target.owner) {
+            for (by, stop) in permit.liftable_stops(operator, &target.owner) {
                 if seen.get(&by).is_some_and(|seen| *seen >= stop.counter) {
                     stops.insert(by);
                 } else {
-                    unseen = Some(later_stop(target, by, parties.operators));
+                    unseen = Some(stopped_later_refusal(target, by, parties.operators));
                 }
             }
             let is_waiting = self.resumable.contains(&place) && operator.owner == target.owner; // FOLD-S10
             if !stops.is_empty() || is_waiting && !permit.is_stopped() {
                 lifted.insert(place, stops);
-            } else if matches!(targets, Selection::These(_)) {
-                return Err(unseen.unwrap_or_else(|| nothing_to_lift(permit, operator, target)));
+            } else if matches!(targets, TargetSelection::These(_)) {
+                return Err(unseen.unwrap_or_else(|| nothing_to_lift_refusal(permit, operator, target)));
             }
             later = later.or(unseen);
         }
@@ -436,32 +454,32 @@ impl Operations {
 
     /// Checks that the operator may bind this key to the target, and returns the target's index and the key
     /// (FOLD-O10).
-    fn bindable(
+    fn check_bind(
         &self,
         target: &TargetId,
         ed25519: Digest,
         replaces: Option<KeyId>,
         operator: &Operator,
-        parties: Parties<'_>,
+        parties: EpochContext<'_>,
     ) -> Result<(usize, PublicKey), OperatorRefusal> {
-        let (place, permit) = self.owned(target, operator, parties.genesis)?;
+        let (place, permit) = self.check_ownership(target, operator, parties.genesis)?;
         let key = agent_key(ed25519, parties)?;
         permit.may_bind(key.id(), replaces)?;
         Ok((place, key))
     }
 
     /// Returns the index and the new state of each target after a bulk change of agent keys (FOLD-O19).
-    fn with_other_agents(
+    fn with_agent_keys_changed(
         &self,
         targets: &BTreeSet<TargetId>,
         bind: Option<Digest>,
         unbind: Option<KeyId>,
         operator: &Operator,
-        parties: Parties<'_>,
-    ) -> Result<Vec<(usize, Permit)>, OperatorRefusal> {
+        parties: EpochContext<'_>,
+    ) -> Result<Vec<(usize, TargetControls)>, OperatorRefusal> {
         let bind = bind.map(|raw| agent_key(raw, parties)).transpose()?;
         let changed = |target| {
-            let (place, permit) = self.owned(target, operator, parties.genesis)?;
+            let (place, permit) = self.check_ownership(target, operator, parties.genesis)?;
             Ok((place, permit.with_agents(bind, unbind)?))
         };
         targets.iter().map(changed).collect()
@@ -469,48 +487,48 @@ impl Operations {
 
     /// Checks that the operator may unbind this key from the target, and returns the target's index
     /// (FOLD-O11).
-    fn unbindable(
+    fn check_unbind(
         &self,
         target: &TargetId,
         keyid: KeyId,
         operator: &Operator,
         genesis: &Genesis,
     ) -> Result<usize, OperatorRefusal> {
-        let (place, permit) = self.owned(target, operator, genesis)?;
+        let (place, permit) = self.check_ownership(target, operator, genesis)?;
         permit.may_unbind(keyid)?;
         Ok(place)
     }
 
     /// Checks that `plan` is the target's newest plan and is waiting for approvals. Returns the target's
     /// index and the plan's approvals (FOLD-G2).
-    fn awaited(
+    fn check_awaiting_approval(
         &self,
         id: &TargetId,
         plan: Digest,
         genesis: &Genesis,
         now: Option<UnixMillis>,
-    ) -> Result<(usize, &Consent), OperatorRefusal> {
+    ) -> Result<(usize, &PlanApprovals), OperatorRefusal> {
         let unknown = || OperatorRefusal::UnknownTarget(id.clone());
-        let place = genesis.place(id).ok_or_else(unknown)?;
+        let place = genesis.target_index(id).ok_or_else(unknown)?;
         let permit = self.targets.get(place).ok_or_else(unknown)?;
         let refused = |why| OperatorRefusal::NotAwaited { target: id.clone(), why };
-        let consent = permit.consent().ok_or_else(|| refused(NotAwaited::NoneNeeded))?;
+        let consent = permit.consent().ok_or_else(|| refused(ApprovalRefusal::NoneNeeded))?;
         consent.check(plan, now).map_err(refused)?;
         Ok((place, consent))
     }
 
     /// Checks that the operator may approve the plan, and returns the target's index and owner (FOLD-G2,
     /// FOLD-G3).
-    fn approvable<'a>(
+    fn check_approval<'a>(
         &self,
         id: &TargetId,
         plan: Digest,
         operator: &Operator,
-        parties: Parties<'a>,
+        parties: EpochContext<'a>,
         now: Option<UnixMillis>,
     ) -> Result<(usize, &'a str), OperatorRefusal> {
-        let (place, consent) = self.awaited(id, plan, parties.genesis, now)?;
-        if let Some(other) = consent.of_owner(&operator.owner, parties.operators) {
+        let (place, consent) = self.check_awaiting_approval(id, plan, parties.genesis, now)?;
+        if let Some(other) = consent.approver_for_owner(&operator.owner, parties.operators) {
             let (by, owner) = (other.name.clone(), other.owner.clone());
             return Err(OperatorRefusal::OwnerHasApproved { by, owner }); // FOLD-G3
         }
@@ -519,14 +537,14 @@ impl Operations {
     }
 
     /// Checks that the operator acts for the target's owner, and returns the target's index and state.
-    fn owned(
+    fn check_ownership(
         &self,
         id: &TargetId,
         operator: &Operator,
         genesis: &Genesis,
-    ) -> Result<(usize, &Permit), OperatorRefusal> {
+    ) -> Result<(usize, &TargetControls), OperatorRefusal> {
         let unknown = || OperatorRefusal::UnknownTarget(id.clone());
-        let place = genesis.place(id).ok_or_else(unknown)?;
+        let place = genesis.target_index(id).ok_or_else(unknown)?;
         let (target, permit) = genesis.targets.get(place).zip(self.targets.get(place)).ok_or_else(unknown)?;
         if target.owner == operator.owner {
             Ok((place, permit))
@@ -537,31 +555,35 @@ impl Operations {
 }
 
 /// Parses an agent key, and checks that it does not belong to a replica, operator or owner (FOLD-O10).
-fn agent_key(ed25519: Digest, parties: Parties<'_>) -> Result<PublicKey, OperatorRefusal> {
+fn agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, OperatorRefusal> {
     let key = PublicKey::from_bytes(ed25519.as_bytes()).map_err(OperatorRefusal::BadKey)?;
-    if parties.committee.place_of(&key).is_some() || parties.operators.has_role(&key) {
+    if parties.committee.index_of(&key).is_some() || parties.operators.has_role(&key) {
         return Err(OperatorRefusal::KeyTaken);
     }
     Ok(key)
 }
 
 /// Returns the indexes of the selected targets (FOLD-O3).
-fn places(targets: &Selection, genesis: &Genesis) -> Result<BTreeSet<usize>, OperatorRefusal> {
+fn target_indexes(targets: &TargetSelection, genesis: &Genesis) -> Result<BTreeSet<usize>, OperatorRefusal> {
     match targets {
-        Selection::All(All::All) => Ok(genesis.present_targets().map(|(place, _)| place).collect()),
-        Selection::These(names) => names
+        TargetSelection::All(AllTargets::All) => {
+            Ok(genesis.present_targets().map(|(place, _)| place).collect())
+        }
+        TargetSelection::These(names) => names
             .iter()
-            .map(|name| genesis.place(name).ok_or_else(|| OperatorRefusal::UnknownTarget(name.clone())))
+            .map(|name| {
+                genesis.target_index(name).ok_or_else(|| OperatorRefusal::UnknownTarget(name.clone()))
+            })
             .collect(),
     }
 }
 
-fn later_stop(target: &Target, by: KeyId, operators: &Operators) -> OperatorRefusal {
+fn stopped_later_refusal(target: &Target, by: KeyId, operators: &Operators) -> OperatorRefusal {
     let name = operators.by_key(by).map_or_else(|| by.to_string(), |operator| operator.name.clone());
     OperatorRefusal::StoppedLater { target: target.id.clone(), operator: name }
 }
 
-fn nothing_to_lift(permit: &Permit, operator: &Operator, target: &Target) -> OperatorRefusal {
+fn nothing_to_lift_refusal(permit: &TargetControls, operator: &Operator, target: &Target) -> OperatorRefusal {
     if permit.is_stopped() {
         let also = "; only an operator of that owner, or the operator who stopped it, may resume it";
         not_permitted(operator, target, also)
@@ -582,9 +604,9 @@ fn not_permitted(operator: &Operator, target: &Target, also: &'static str) -> Op
 
 /// Returns the initial state of each target. Consecutive targets with the same agent share one allocation
 /// until they are modified.
-fn first_permits<'a>(targets: impl Iterator<Item = &'a Target>) -> impl Iterator<Item = Arc<Permit>> {
-    let mut last: Option<Arc<Permit>> = None;
-    targets.map(Permit::first).map(move |permit| {
+fn first_permits<'a>(targets: impl Iterator<Item = &'a Target>) -> impl Iterator<Item = Arc<TargetControls>> {
+    let mut last: Option<Arc<TargetControls>> = None;
+    targets.map(TargetControls::initial).map(move |permit| {
         let shared = last.take().filter(|last| **last == permit).unwrap_or_else(|| Arc::new(permit));
         Arc::clone(last.insert(shared))
     })

@@ -7,14 +7,14 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::parties::Parties;
+use super::epoch_context::EpochContext;
 use crate::{
     log::refusal::OperatorRefusal,
     operator_request::{
         policy_list::PolicyList,
         source_owners::SourceChange,
-        target_list::{OwnersAsked, TargetChange, TargetList},
-        times_change::TimesChange,
+        target_list::{RequiredOwners, TargetChange, TargetList},
+        times_change::TimingChange,
     },
 };
 use quorate_documents::{
@@ -27,13 +27,13 @@ use quorate_types::{Digest, KeyId, UnixMillis};
 /// The operators' signatures for the current policies and for pending changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicySignatures {
-    adopted: Option<Adoption>,
+    adopted: Option<PolicyAdoption>,
     waiting: BTreeMap<KeyId, PolicySignature>,
 }
 
 /// The record of when, and by which requests, the current policies were adopted.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Adoption {
+pub struct PolicyAdoption {
     /// The agreed time of the last signature, or `None` if there was no agreed time yet.
     pub at: Option<UnixMillis>,
     /// The digests of the requests that signed the change, by operator key.
@@ -54,7 +54,7 @@ pub struct PolicySignature {
 impl PolicySignatures {
     /// Returns how the current policies were adopted, or `None` if they are still those of the genesis.
     #[must_use]
-    pub const fn adopted(&self) -> Option<&Adoption> {
+    pub const fn adopted(&self) -> Option<&PolicyAdoption> {
         self.adopted.as_ref()
     }
 
@@ -66,12 +66,12 @@ impl PolicySignatures {
 
     /// Returns whether all pending signatures are from current operators. Adopted signatures are not checked,
     /// because they may be from operators of an earlier epoch.
-    pub(super) fn fits(&self, operators: &Operators) -> bool {
+    pub(super) fn is_consistent_with(&self, operators: &Operators) -> bool {
         self.waiting.keys().all(|key| operators.by_key(*key).is_some())
     }
 
     /// Keeps only the pending signatures whose keys satisfy `stays` (FOLD-N5).
-    pub(super) fn keep_waiting(&mut self, stays: impl Fn(KeyId) -> bool) {
+    pub(super) fn retain_pending(&mut self, stays: impl Fn(KeyId) -> bool) {
         self.waiting.retain(|key, _| stays(*key));
     }
 
@@ -81,8 +81,8 @@ impl PolicySignatures {
         &mut self,
         by: KeyId,
         signature: PolicySignature,
-        wanted: &Wanted,
-        parties: Parties<'_>,
+        wanted: &ValidatedChange,
+        parties: EpochContext<'_>,
         now: Option<UnixMillis>,
     ) -> Option<BTreeMap<KeyId, Digest>> {
         self.waiting.insert(by, signature); // FOLD-O14
@@ -91,11 +91,11 @@ impl PolicySignatures {
         let requests: BTreeMap<KeyId, Digest> = alike.map(|(key, other)| (*key, other.request)).collect();
         let signers = requests.keys().filter_map(|key| parties.operators.by_key(*key));
         let owners: BTreeSet<&str> = signers.map(|operator| operator.owner.as_str()).collect();
-        if !is_enough(&owners, &wanted.asked, parties) {
+        if !has_enough_owners(&owners, &wanted.required_owners, parties) {
             return None;
         }
         if wanted.changes_policies {
-            let adopted = Adoption { at: now, requests: requests.clone() };
+            let adopted = PolicyAdoption { at: now, requests: requests.clone() };
             *self = Self { adopted: Some(adopted), waiting: BTreeMap::new() }; // FOLD-O15
         } else {
             self.waiting.retain(|_, other| other.policies != signature.policies); // FOLD-O18
@@ -124,7 +124,7 @@ pub fn owners_needed(operators: &Operators, in_force: &[Policy]) -> usize {
 }
 
 /// Returns whether signatures from these owners are enough to adopt the change (FOLD-O15, FOLD-O18).
-fn is_enough(owners: &BTreeSet<&str>, asked: &OwnersAsked, parties: Parties<'_>) -> bool {
+fn has_enough_owners(owners: &BTreeSet<&str>, asked: &RequiredOwners, parties: EpochContext<'_>) -> bool {
     let has = |owner: &String| owners.contains(owner.as_str());
     if asked.of_wider.is_empty() && !asked.of_narrower.is_empty() {
         return asked.of_narrower.iter().all(has);
@@ -135,14 +135,14 @@ fn is_enough(owners: &BTreeSet<&str>, asked: &OwnersAsked, parties: Parties<'_>)
 
 /// A validated change to the policies, targets, sources or timing parameters.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct ValidatedChange {
     /// The genesis with the requested policies, targets and sources.
     pub(super) genesis: Genesis,
     /// The digest that identifies the change, so that signatures for it can be matched.
     pub(super) digest: Digest,
     /// Whether the requested policies differ from the current ones.
     pub(super) changes_policies: bool,
-    pub(super) asked: OwnersAsked,
+    pub(super) required_owners: RequiredOwners,
 }
 
 /// Returns the digest that identifies a change to the policies, targets, sources and timing parameters, so
@@ -153,7 +153,7 @@ pub fn wanted_digest(
     wanted: &Genesis,
     targets: Option<&TargetList>,
     sources: Option<&SourceChange>,
-    times: Option<&TimesChange>,
+    times: Option<&TimingChange>,
     in_force: &Genesis,
 ) -> Digest {
     let mut policies = wanted.policies_digest();
@@ -170,33 +170,36 @@ pub fn wanted_digest(
 }
 
 /// A change as it appears in an operator's request, before validation.
-pub(super) struct Asked<'a> {
+pub(super) struct RequestedChange<'a> {
     pub(super) in_force: Digest,
     pub(super) policies: &'a PolicyList,
     pub(super) targets: Option<&'a TargetChange>,
     pub(super) sources: Option<&'a SourceChange>,
-    pub(super) times: Option<&'a TimesChange>,
+    pub(super) times: Option<&'a TimingChange>,
 }
 
 /// Validates a requested change against the current genesis, and returns its result (FOLD-O13, FOLD-O17).
-pub(super) fn wanted(change: &Asked<'_>, parties: Parties<'_>) -> Result<Wanted, OperatorRefusal> {
-    let Asked { in_force, policies: list, targets, sources, times } = *change;
-    let Parties { genesis, operators, .. } = parties;
+pub(super) fn validate_change(
+    change: &RequestedChange<'_>,
+    parties: EpochContext<'_>,
+) -> Result<ValidatedChange, OperatorRefusal> {
+    let RequestedChange { in_force, policies: list, targets, sources, times } = *change;
+    let EpochContext { genesis, operators, .. } = parties;
     let now = genesis.policies_digest();
     if in_force != now {
         return Err(OperatorRefusal::OtherPolicies { named: in_force, in_force: now });
     }
-    let (mut changed, mut asked) = (genesis.clone(), OwnersAsked::default());
+    let (mut changed, mut required_owners) = (genesis.clone(), RequiredOwners::default());
     if let Some(change) = targets {
-        changed.targets = wanted_targets(change, parties)?;
-        asked = change.targets.owners(&genesis.targets);
+        changed.targets = validate_target_change(change, parties)?;
+        required_owners = change.targets.owners(&genesis.targets);
     }
     if let Some(change) = sources {
-        changed.sources = wanted_sources(change, parties)?;
-        asked.of_wider.extend(change.owners_asked(&genesis.sources));
+        changed.sources = validate_source_change(change, parties)?;
+        required_owners.of_wider.extend(change.required_owners(&genesis.sources));
     }
     if let Some(change) = times {
-        changed.parameters = wanted_times(change, genesis)?;
+        changed.parameters = validate_timing_change(change, genesis)?;
     }
     let missing = || OperatorRefusal::BadPolicies("a policy to keep is not a current policy".to_owned());
     let policies = list.policies(&genesis.declared()).ok_or_else(missing)?;
@@ -215,10 +218,10 @@ pub(super) fn wanted(change: &Asked<'_>, parties: Parties<'_>) -> Result<Wanted,
     }
     if changes_policies || times.is_some() {
         // The owners of the affected targets cannot adopt such a change alone.
-        asked.of_narrower.clear();
+        required_owners.of_narrower.clear();
     }
     let digest = wanted_digest(&changed, targets.map(|change| &change.targets), sources, times, genesis);
-    Ok(Wanted { genesis: changed, digest, changes_policies, asked })
+    Ok(ValidatedChange { genesis: changed, digest, changes_policies, required_owners })
 }
 
 /// Checks that no policy's step exceeds the maximum step of its target. Policy files must pass the same
@@ -227,7 +230,7 @@ fn check_steps(genesis: &Genesis) -> Result<(), String> {
     for policy in &genesis.policies {
         let Some(action) = &policy.action else { continue };
         let kind = genesis.target(&action.target).map(|target| &target.kind);
-        if let Some(max_step) = kind.and_then(|kind| action.oversteps(kind)) {
+        if let Some(max_step) = kind.and_then(|kind| action.exceeded_max_step(kind)) {
             let (name, target) = (&policy.name, &action.target);
             return Err(format!("policy {name}: one plan may move {target} by at most {max_step}"));
         }
@@ -236,21 +239,25 @@ fn check_steps(genesis: &Genesis) -> Result<(), String> {
 }
 
 /// Validates a change of targets, and returns the resulting targets (FOLD-O17).
-fn wanted_targets(change: &TargetChange, parties: Parties<'_>) -> Result<Vec<Target>, OperatorRefusal> {
-    let Parties { genesis, operators, committee } = parties;
+fn validate_target_change(
+    change: &TargetChange,
+    parties: EpochContext<'_>,
+) -> Result<Vec<Target>, OperatorRefusal> {
+    let EpochContext { genesis, operators, committee } = parties;
     let before = change.targets.before(&genesis.targets);
     if change.before != before {
         return Err(OperatorRefusal::OtherTargets { named: change.before, in_force: before });
     }
     let targets =
         change.targets.targets_under(genesis.rules, &genesis.targets).map_err(OperatorRefusal::BadTargets)?;
-    let is_new = |target: &&Target| target.kind != TargetKind::Removed && genesis.place(&target.id).is_none();
+    let is_new =
+        |target: &&Target| target.kind != TargetKind::Removed && genesis.target_index(&target.id).is_none();
     for target in targets.iter().filter(is_new) {
         let refused = |why: &str| Err(OperatorRefusal::BadTargets(format!("target {}: {why}", target.id)));
         if !operators.iter().any(|(_, operator)| operator.owner == target.owner) {
             return refused("no operator acts for its owner, so it could never be resumed");
         }
-        if operators.has_role(&target.agent) || committee.place_of(&target.agent).is_some() {
+        if operators.has_role(&target.agent) || committee.index_of(&target.agent).is_some() {
             return refused("its agent uses a replica, owner or operator key; give it a separate key");
         }
     }
@@ -263,8 +270,11 @@ fn wanted_targets(change: &TargetChange, parties: Parties<'_>) -> Result<Vec<Tar
 }
 
 /// Validates a change of sources, and returns the resulting sources (FOLD-O17).
-fn wanted_sources(change: &SourceChange, parties: Parties<'_>) -> Result<Vec<BoundSource>, OperatorRefusal> {
-    let Parties { genesis, operators, .. } = parties;
+fn validate_source_change(
+    change: &SourceChange,
+    parties: EpochContext<'_>,
+) -> Result<Vec<BoundSource>, OperatorRefusal> {
+    let EpochContext { genesis, operators, .. } = parties;
     let before = Digest::of_value(&genesis.sources);
     if change.before != before {
         return Err(OperatorRefusal::OtherSources { named: change.before, in_force: before });
@@ -286,7 +296,7 @@ fn wanted_sources(change: &SourceChange, parties: Parties<'_>) -> Result<Vec<Bou
 }
 
 /// Validates a change of timing parameters, and returns the resulting parameters (FOLD-O17).
-fn wanted_times(change: &TimesChange, genesis: &Genesis) -> Result<Parameters, OperatorRefusal> {
+fn validate_timing_change(change: &TimingChange, genesis: &Genesis) -> Result<Parameters, OperatorRefusal> {
     let before = Digest::of_value(&genesis.parameters);
     if change.before != before {
         return Err(OperatorRefusal::OtherTimes { named: change.before, in_force: before });

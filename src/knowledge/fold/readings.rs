@@ -5,15 +5,15 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use crate::windows::{
-    merge::Merged,
-    report::Rises,
-    snapshot::{Finality, Seen},
+    merge::MergeOutcome,
+    report::IncreaseMode,
+    snapshot::{Finality, IndicatorObservation},
 };
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, Parameters},
     policy::{Condition, Policy, Statistic},
-    reading::Reading,
+    reading::IndicatorReading,
 };
 use quorate_types::{Millis, Quantity, WindowIndex};
 
@@ -27,26 +27,28 @@ const LEARNED_DISTANCES: usize = 8;
 pub(super) const REMEMBERED_VALUES: usize = 4;
 
 /// Treats a counter that did not increase as having no samples (FOLD-R8).
-pub(super) fn progress(increase: Merged) -> Merged {
+pub(super) fn require_progress(increase: MergeOutcome) -> MergeOutcome {
     match increase {
-        Merged::Value(value) if value.high <= Quantity::ZERO => Merged::NoSamples,
-        Merged::Value(value) if value.low <= Quantity::ZERO => Merged::Unknown,
-        Merged::Value(_) | Merged::NoSamples | Merged::Unknown => increase,
+        MergeOutcome::Value(value) if value.high <= Quantity::ZERO => MergeOutcome::NoSamples,
+        MergeOutcome::Value(value) if value.low <= Quantity::ZERO => MergeOutcome::Unknown,
+        MergeOutcome::Value(_) | MergeOutcome::NoSamples | MergeOutcome::Unknown => increase,
     }
 }
 
 /// Returns how counter increases are read for each indicator, in the order of `Genesis::indicators`
 /// (MERGE-17).
-pub(super) fn rises(policies: &[Policy]) -> impl Iterator<Item = Rises> {
+pub(super) fn increase_modes(policies: &[Policy]) -> impl Iterator<Item = IncreaseMode> {
     let of = |policy: &Policy| match policy.condition {
-        Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => Rises::Newest,
-        Condition::Capacity(_) => Rises::Rate,
+        Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => {
+            IncreaseMode::Newest
+        }
+        Condition::Capacity(_) => IncreaseMode::Rate,
         Condition::Threshold { .. }
         | Condition::Expression { .. }
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
-        | Condition::Detection { .. } => Rises::InWindow,
+        | Condition::Detection { .. } => IncreaseMode::InWindow,
     };
     let further = move |policy| std::iter::repeat_n(of(policy), policy.condition.further_indicators().len());
     policies.iter().map(of).chain(policies.iter().flat_map(further))
@@ -54,13 +56,13 @@ pub(super) fn rises(policies: &[Policy]) -> impl Iterator<Item = Rises> {
 
 /// How a counter is read: which increases count, and whether a zero increase counts as no samples. It is
 /// `None` if all policies read the indicator in the same way.
-pub(super) type Meaning = Option<(Rises, bool)>;
+pub(super) type CounterSemantics = Option<(IncreaseMode, bool)>;
 
 /// Returns how each indicator's counter is read, in the order of `Genesis::indicators`. Under rules 3,
 /// policies that read a counter differently have separate histories (FOLD-F1).
-pub(super) fn meanings(genesis: &Genesis) -> impl Iterator<Item = Meaning> {
+pub(super) fn counter_semantics(genesis: &Genesis) -> impl Iterator<Item = CounterSemantics> {
     let is_progress = genesis.policies.iter().map(|it| matches!(it.condition, Condition::Inactivity { .. }));
-    let meanings = rises(&genesis.policies).zip(is_progress.chain(std::iter::repeat(false)));
+    let meanings = increase_modes(&genesis.policies).zip(is_progress.chain(std::iter::repeat(false)));
     genesis.indicators().zip(meanings).map(|(indicator, meaning)| {
         (genesis.rules.reports_await_series() && indicator.statistic == Statistic::Increase)
             .then_some(meaning)
@@ -69,36 +71,36 @@ pub(super) fn meanings(genesis: &Genesis) -> impl Iterator<Item = Meaning> {
 
 /// The recent values and sample intervals of one indicator.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub(super) struct IndicatorMemory {
+pub(super) struct IndicatorHistory {
     /// The newest values, oldest first.
-    values: VecDeque<Seen>,
+    values: VecDeque<IndicatorObservation>,
     /// Distances between successive windows with samples, in milliseconds, oldest first.
     distances: VecDeque<u64>,
     /// The newest uncertain window after the last value: a gap, an unconfirmed window or one with an unknown
     /// reading.
-    unsure: Option<WindowIndex>,
+    last_uncertain: Option<WindowIndex>,
 }
 
-impl IndicatorMemory {
+impl IndicatorHistory {
     /// Returns whether the numbers of stored distances and values are within their limits.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         self.distances.len() <= LEARNED_DISTANCES && self.values.len() <= REMEMBERED_VALUES
     }
 
     /// Returns the newest values, oldest first.
-    pub(super) fn newest(&self) -> Vec<Seen> {
+    pub(super) fn newest(&self) -> Vec<IndicatorObservation> {
         self.values.iter().copied().collect()
     }
 
     /// Maps the stored window indexes to a new window length (FOLD-N9).
     pub(super) fn resize_windows(&mut self, resized: impl Fn(WindowIndex) -> WindowIndex) {
         self.values.iter_mut().for_each(|seen| seen.window = resized(seen.window));
-        self.unsure = self.unsure.map(resized);
+        self.last_uncertain = self.last_uncertain.map(resized);
     }
 
     /// Marks this window as uncertain. Earlier windows may be uncertain too (FOLD-R4).
-    pub(super) const fn interrupt(&mut self, window: WindowIndex) {
-        self.unsure = Some(window);
+    pub(super) const fn mark_uncertain(&mut self, window: WindowIndex) {
+        self.last_uncertain = Some(window);
     }
 
     /// Returns the reading for a closed window and updates the history. `is_staggered` is true if some of the
@@ -107,24 +109,27 @@ impl IndicatorMemory {
         &mut self,
         window: WindowIndex,
         finality: Finality,
-        merged: Merged,
+        merged: MergeOutcome,
         is_staggered: bool,
         genesis: &Genesis,
-    ) -> Reading {
+    ) -> IndicatorReading {
         let parameters = &genesis.parameters;
         let reading = match merged {
-            Merged::Value(value) => Reading::Fresh(value), // FOLD-R1
-            Merged::Unknown => Reading::Unknown,           // FOLD-R1
-            Merged::NoSamples => self.without_samples(window, genesis),
+            MergeOutcome::Value(value) => IndicatorReading::Fresh(value), // FOLD-R1
+            MergeOutcome::Unknown => IndicatorReading::Unknown,           // FOLD-R1
+            MergeOutcome::NoSamples => self.without_samples(window, genesis),
         };
         match (finality, merged) {
-            (Finality::Confirmed, Merged::Value(value)) => {
-                self.remember(window, value, is_staggered, parameters);
+            (Finality::Confirmed, MergeOutcome::Value(value)) => {
+                self.record_value(window, value, is_staggered, parameters);
             }
-            (Finality::Confirmed, Merged::NoSamples) => {}
-            (Finality::Confirmed, Merged::Unknown)
-            | (Finality::Unconfirmed, Merged::Value(_) | Merged::NoSamples | Merged::Unknown) => {
-                self.interrupt(window); // FOLD-R4
+            (Finality::Confirmed, MergeOutcome::NoSamples) => {}
+            (Finality::Confirmed, MergeOutcome::Unknown)
+            | (
+                Finality::Unconfirmed,
+                MergeOutcome::Value(_) | MergeOutcome::NoSamples | MergeOutcome::Unknown,
+            ) => {
+                self.mark_uncertain(window); // FOLD-R4
             }
         }
         reading
@@ -132,11 +137,11 @@ impl IndicatorMemory {
 
     /// Returns the reading for a window without samples: the last value while it can be held, and `NoSamples`
     /// after that (FOLD-R2, FOLD-R5).
-    fn without_samples(&self, window: WindowIndex, genesis: &Genesis) -> Reading {
-        let (learned, parameters) = (self.learned(), &genesis.parameters);
+    fn without_samples(&self, window: WindowIndex, genesis: &Genesis) -> IndicatorReading {
+        let (learned, parameters) = (self.learned_interval(), &genesis.parameters);
         let learned_interval_ms = learned.as_millis();
-        let Some(Seen { window: last, value }) = self.values.back().copied() else {
-            return Reading::NoSamples { since: None, learned_interval_ms };
+        let Some(IndicatorObservation { window: last, value }) = self.values.back().copied() else {
+            return IndicatorReading::NoSamples { since: None, learned_interval_ms };
         };
         let since = last.close(parameters.window);
         let age = window.close(parameters.window).since(since);
@@ -148,16 +153,16 @@ impl IndicatorMemory {
             .recent_distances(None, parameters)
             .filter(|it| is_learning && *it <= parameters.longest_hold);
         if age.times(2) <= recent.max().unwrap_or(learned).times(3) && age <= parameters.longest_hold {
-            Reading::Held { value, since }
+            IndicatorReading::Held { value, since }
         } else {
             // FOLD-R5: an uncertain window may contain a sample that was not observed.
-            let unsure = self.unsure.map(|unsure| unsure.close(parameters.window));
-            Reading::NoSamples { since: unsure.max(Some(since)), learned_interval_ms }
+            let unsure = self.last_uncertain.map(|unsure| unsure.close(parameters.window));
+            IndicatorReading::NoSamples { since: unsure.max(Some(since)), learned_interval_ms }
         }
     }
 
     /// Stores the value of a confirmed window, and its distance from the previous value (FOLD-R3, FOLD-R4).
-    fn remember(
+    fn record_value(
         &mut self,
         window: WindowIndex,
         value: Interval,
@@ -170,11 +175,11 @@ impl IndicatorMemory {
                 self.distances.pop_front();
             }
         }
-        self.values.push_back(Seen { window, value });
+        self.values.push_back(IndicatorObservation { window, value });
         if self.values.len() > REMEMBERED_VALUES {
             self.values.pop_front();
         }
-        self.unsure = None;
+        self.last_uncertain = None;
     }
 
     /// Returns the distance to learn from a window with samples, if any.
@@ -186,7 +191,7 @@ impl IndicatorMemory {
     ) -> Option<Millis> {
         let distances = self.recent_distances(Some(window), parameters);
         let is_cadence = |distance: &Millis| *distance <= parameters.longest_hold;
-        let newest = distances.clone().last().filter(|it| self.unsure.is_none() && is_cadence(it))?;
+        let newest = distances.clone().last().filter(|it| self.last_uncertain.is_none() && is_cadence(it))?;
         if !is_staggered {
             return Some(newest);
         }
@@ -207,7 +212,7 @@ impl IndicatorMemory {
     }
 
     /// Returns the learned export interval: the lower median of the stored distances (FOLD-R3).
-    fn learned(&self) -> Millis {
+    fn learned_interval(&self) -> Millis {
         let mut sorted: Vec<u64> = self.distances.iter().copied().collect();
         sorted.sort_unstable();
         let middle = sorted.len().checked_sub(1).and_then(|last| sorted.get(last / 2));
@@ -218,10 +223,10 @@ impl IndicatorMemory {
 #[cfg(test)]
 mod tests {
     use super::{
-        Condition, Finality, Genesis, IndicatorMemory, Interval, Merged, Millis, Parameters, Policy,
-        Quantity, Reading, Statistic, WindowIndex, meanings,
+        Condition, Finality, Genesis, IndicatorHistory, IndicatorReading, Interval, MergeOutcome, Millis,
+        Parameters, Policy, Quantity, Statistic, WindowIndex, counter_semantics,
     };
-    use quorate_documents::{fixtures::finding_policy, policy::Side, rules::Rules};
+    use quorate_documents::{fixtures::finding_policy, policy::ThresholdSide, rules::Rules};
 
     const WINDOW: Millis = Millis::from_secs(10);
 
@@ -231,12 +236,15 @@ mod tests {
 
     /// Returns 40 readings for workers that export at the offsets `phases` within every six windows, and stop
     /// at window 30.
-    fn readings(phases: &[u64]) -> Vec<Reading> {
-        let (genesis, mut memory) = (genesis(Rules::Three), IndicatorMemory::default());
+    fn readings(phases: &[u64]) -> Vec<IndicatorReading> {
+        let (genesis, mut memory) = (genesis(Rules::Three), IndicatorHistory::default());
         let read = |number: u64| {
             let has_sample = number < 30 && phases.contains(&(number % 6));
-            let merged =
-                if has_sample { Merged::Value(Interval::point(Quantity::ONE)) } else { Merged::NoSamples };
+            let merged = if has_sample {
+                MergeOutcome::Value(Interval::point(Quantity::ONE))
+            } else {
+                MergeOutcome::NoSamples
+            };
             memory.read(WindowIndex::new(number), Finality::Confirmed, merged, phases.len() > 1, &genesis)
         };
         (0..40).map(read).collect()
@@ -244,7 +252,7 @@ mod tests {
 
     /// FOLD-R3.
     #[test]
-    fn the_gap_between_rounds_of_staggered_exports_is_no_absence() {
+    fn the_gap_between_rounds_of_staggered_exports_is_not_an_absence() {
         for (phases, first) in
             [(&[0][..], 34), (&[0, 1], 33), (&[0, 3], 32), (&[0, 1, 2], 33), (&[0, 1, 2, 3], 32)]
         {
@@ -263,10 +271,10 @@ mod tests {
 
     /// FOLD-F1.
     #[test]
-    fn policies_that_read_one_counter_differently_do_not_share_its_memory() {
+    fn policies_that_read_one_counter_differently_have_separate_histories() {
         let (bound, hold) = (Quantity::ONE, Millis::ZERO);
         let conditions = [
-            Condition::Threshold { side: Side::Below, enter: bound, leave: bound, hold },
+            Condition::Threshold { side: ThresholdSide::Below, enter: bound, leave: bound, hold },
             Condition::Absence { after_milli_intervals: 1_500 },
             Condition::Inactivity { after_milli_intervals: 1_500 },
         ];
@@ -277,7 +285,10 @@ mod tests {
         });
         for (rules, distinct) in [(Rules::Two, 1), (Rules::Three, 3)] {
             let genesis = Genesis { policies: policies.to_vec(), ..genesis(rules) };
-            assert_eq!(meanings(&genesis).collect::<std::collections::BTreeSet<_>>().len(), distinct);
+            assert_eq!(
+                counter_semantics(&genesis).collect::<std::collections::BTreeSet<_>>().len(),
+                distinct
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The fold's record of one target, including the outcome of its newest plan (rules FOLD-E1, FOLD-E4,
 //! FOLD-E5, FOLD-P6). [`super::targets`] logs the plans and receipts for all targets.
 
-pub(super) mod observing;
+pub(super) mod observations;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -10,17 +10,18 @@ use std::{
 };
 
 use super::{
-    claim::Claimed, effect::Pending, permit::Permit, readings::REMEMBERED_VALUES, tracking::Tracking,
+    claim::AgentClaim, effect::UnjudgedPlan, readings::REMEMBERED_VALUES, target_controls::TargetControls,
+    tracking::TargetTrackingState,
 };
 use crate::{
-    log::change::Effect,
-    windows::snapshot::{AdviceRecord, FailedPlan, Judging, TargetState},
+    log::change::PlanEffect,
+    windows::snapshot::{AdviceRecord, FailedPlan, PendingEvaluation, TargetState},
 };
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, MAX_PLANS_PER_HOUR},
     head::Mode,
-    plan::{Plan, Reason},
+    plan::{Plan, PlanReason},
     policy::{Target, TargetKind},
 };
 use quorate_types::{CycleNumber, Digest, UnixMillis};
@@ -31,11 +32,11 @@ pub(super) const ANSWERABLE_PLANS: usize = 16;
 
 /// The number of receipt digests stored per target to detect duplicates (FOLD-A3). It equals the capacity of
 /// an agent's outbox, whose receipts the agent may sign again with a new key.
-pub(super) const RECEIPTS_HEARD: usize = 64;
+pub(super) const MAX_RECEIPT_DIGESTS: usize = 64;
 
 /// The maximum number of consecutive attempts to roll back the same plan while no agent applies the rollback
 /// (FOLD-E4). After that, the target can receive other plans again.
-const MOST_ROLLBACKS: u32 = 3;
+const MAX_ROLLBACK_ATTEMPTS: u32 = 3;
 
 /// The state, plans and receipts that the fold stores for one target.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
@@ -48,24 +49,24 @@ pub(super) struct TargetRecord {
     pub(super) newest: Option<Arc<Certified<Plan>>>,
     /// The sequence numbers and digests of the newest logged plans, oldest first.
     pub(super) answerable: VecDeque<(CycleNumber, Digest)>,
-    pub(super) pending: Option<Pending>,
+    pub(super) pending: Option<UnjudgedPlan>,
     /// The number of consecutive rollbacks of the same plan that were not applied.
-    pub(super) in_vain: u32,
+    pub(super) unapplied_rollbacks: u32,
     /// The sequence number of the newest plan that has a logged receipt.
     pub(super) reported: CycleNumber,
     /// The body digests of the newest logged receipts, oldest first.
-    pub(super) heard: VecDeque<Digest>,
+    pub(super) receipt_digests: VecDeque<Digest>,
     /// The newest receipt that reports the target's state.
-    pub(super) claimed: Option<Claimed>,
+    pub(super) claim: Option<AgentClaim>,
     /// The observations, manual changes and withdrawals. They are encoded after all records, and only under
     /// rules 3.
     #[borsh(skip)]
-    pub(super) tracking: Tracking,
+    pub(super) tracking: TargetTrackingState,
 }
 
 impl TargetRecord {
     /// Returns the record of a target that has no plan yet.
-    pub(super) fn first(target: &Target) -> Self {
+    pub(super) fn initial(target: &Target) -> Self {
         let state = TargetState {
             state: target.kind.first_state(),
             newest_plan: Digest::ZERO,
@@ -83,24 +84,24 @@ impl TargetRecord {
             newest: None,
             answerable: VecDeque::new(),
             pending: None,
-            in_vain: 0,
+            unapplied_rollbacks: 0,
             reported: CycleNumber::ZERO,
-            heard: VecDeque::new(),
-            claimed: None,
-            tracking: Tracking::default(),
+            receipt_digests: VecDeque::new(),
+            claim: None,
+            tracking: TargetTrackingState::default(),
         }
     }
 
     /// Resets the record of a target that was added again (FOLD-F7). The newest plan is kept, because the
     /// next plan must have a higher sequence number.
-    pub(super) fn begin_again(&mut self, target: &Target) {
-        let Self { state, newest, .. } = std::mem::replace(self, Self::first(target));
+    pub(super) fn readd(&mut self, target: &Target) {
+        let Self { state, newest, .. } = std::mem::replace(self, Self::initial(target));
         self.newest = newest;
         (self.state.newest_plan, self.state.newest_seq) = (state.newest_plan, state.newest_seq);
     }
 
     /// Returns whether the record is consistent with this target and genesis, and within its size limits.
-    pub(super) fn fits(&self, target: &Target, genesis: &Genesis) -> bool {
+    pub(super) fn is_consistent_with(&self, target: &Target, genesis: &Genesis) -> bool {
         let is_newest = match &self.newest {
             Some(newest) => {
                 let plan = newest.document();
@@ -110,26 +111,26 @@ impl TargetRecord {
             None => (self.state.newest_seq, self.state.newest_plan) == (CycleNumber::ZERO, Digest::ZERO),
         };
         let knows_policy = self.pending.as_ref().is_none_or(|pending| {
-            pending.policy < genesis.policies.len() && pending.seen.len() <= REMEMBERED_VALUES
+            pending.policy < genesis.policies.len() && pending.baseline.len() <= REMEMBERED_VALUES
         });
         is_newest
             && knows_policy
             && self.answerable.len() <= ANSWERABLE_PLANS
-            && self.heard.len() <= RECEIPTS_HEARD
-            && self.in_vain <= MOST_ROLLBACKS
+            && self.receipt_digests.len() <= MAX_RECEIPT_DIGESTS
+            && self.unapplied_rollbacks <= MAX_ROLLBACK_ATTEMPTS
             && self.state.recent_plans.len() <= MAX_PLANS_PER_HOUR as usize
             && self.state.judging.is_none()
             && self.state.changing_until.is_none()
-            && (self.state.contradiction.is_none() || self.claimed.is_some())
-            && self.judgements_fit(target, genesis)
+            && (self.state.contradiction.is_none() || self.claim.is_some())
+            && self.judgements_are_consistent(target, genesis)
     }
 
-    fn judgements_fit(&self, target: &Target, genesis: &Genesis) -> bool {
+    fn judgements_are_consistent(&self, target: &Target, genesis: &Genesis) -> bool {
         let acts_here = |name: &String| {
             let action = genesis.policy(name).and_then(|policy| policy.action.as_ref());
             action.is_some_and(|action| action.target == target.id)
         };
-        let newest = self.newest.as_ref().map(|newest| failed(newest.document()));
+        let newest = self.newest.as_ref().map(|newest| to_failed_plan(newest.document()));
         let remembers_enough = |record: &AdviceRecord| {
             record.standing.as_ref().is_none_or(|advice| advice.seen.len() <= REMEMBERED_VALUES)
         };
@@ -140,14 +141,15 @@ impl TargetRecord {
 
     /// Returns the policy and the deadline of the newest plan, if that plan is applied and waiting to be
     /// judged by its symptom.
-    pub(super) fn judging(&self, genesis: &Genesis) -> Option<Judging> {
-        let pending = self.pending.as_ref().filter(|pending| pending.applied && !self.fell_back())?;
+    pub(super) fn judging(&self, genesis: &Genesis) -> Option<PendingEvaluation> {
+        let pending =
+            self.pending.as_ref().filter(|pending| pending.applied && !self.newest_is_fallback())?;
         let policy = genesis.policies.get(pending.policy).filter(|policy| policy.is_judged())?;
-        Some(Judging { policy: policy.name.clone(), by: pending.by })
+        Some(PendingEvaluation { policy: policy.name.clone(), by: pending.by })
     }
 
     /// Returns the time at which the newest plan is currently due to be judged (FOLD-E1).
-    pub(super) fn due(&self, permit: Option<&Permit>) -> Option<UnixMillis> {
+    pub(super) fn judgement_due_at(&self, permit: Option<&TargetControls>) -> Option<UnixMillis> {
         let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
         let expires = newest.document().expires_at;
         let by = pending.by.max(self.tracking.withdrawn_until().unwrap_or_default()); // FOLD-S7
@@ -160,7 +162,7 @@ impl TargetRecord {
     pub(super) fn changing_until(
         &self,
         target: &Target,
-        permit: Option<&Permit>,
+        permit: Option<&TargetControls>,
         now: UnixMillis,
     ) -> Option<UnixMillis> {
         let is_acting = permit.is_some_and(|permit| permit.mode() == Mode::Act);
@@ -177,58 +179,59 @@ impl TargetRecord {
 
     /// Schedules another rollback if the newest plan is a rollback that no agent applied and the target is
     /// unchanged (FOLD-E4). Retries end at the attempt limit, or when an operator resumes the target.
-    pub(super) fn try_again(&mut self, permit: Option<&Permit>) {
+    pub(super) fn retry_rollback(&mut self, permit: Option<&TargetControls>) {
         let Some(plan) = self.newest.as_ref().map(|newest| newest.document()) else { return };
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
-        if plan.reason == Reason::Rollback
+        if plan.reason == PlanReason::Rollback
             && !was_applied
             && plan.preconditions.state == self.state.state
             && permit.is_some_and(|permit| permit.lifted() < plan.seq)
         {
-            self.in_vain += 1;
-            self.state.failed = (self.in_vain < MOST_ROLLBACKS).then(|| failed(plan));
+            self.unapplied_rollbacks += 1;
+            self.state.failed =
+                (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS).then(|| to_failed_plan(plan));
         }
     }
 
     /// Returns whether the newest plan is a policy's fallback (FOLD-E9).
-    pub(super) fn fell_back(&self) -> bool {
-        self.newest.as_ref().is_some_and(|newest| newest.document().reason == Reason::Fallback)
+    pub(super) fn newest_is_fallback(&self) -> bool {
+        self.newest.as_ref().is_some_and(|newest| newest.document().reason == PlanReason::Fallback)
     }
 
     /// Updates the track record and the failed plan with the judged effect of the newest plan (FOLD-E4,
     /// FOLD-E5).
-    pub(super) fn remember(&mut self, pending: &Pending, effect: Effect, genesis: &Genesis) {
+    pub(super) fn record_effect(&mut self, pending: &UnjudgedPlan, effect: PlanEffect, genesis: &Genesis) {
         let (Some(newest), Some(policy)) = (&self.newest, genesis.policies.get(pending.policy)) else {
             return;
         };
         match newest.document().reason {
-            Reason::Threshold
-            | Reason::Absence
-            | Reason::Capacity
-            | Reason::Detector
-            | Reason::Expression => {}
-            Reason::Rollback => return, // FOLD-E4
-            Reason::Fallback => return, // FOLD-E9
+            PlanReason::Threshold
+            | PlanReason::Absence
+            | PlanReason::Capacity
+            | PlanReason::Detector
+            | PlanReason::Expression => {}
+            PlanReason::Rollback => return, // FOLD-E4
+            PlanReason::Fallback => return, // FOLD-E9
         }
         self.state.records.entry(policy.name.clone()).or_default().count(effect);
         match effect {
-            Effect::Worse => self.state.failed = Some(failed(newest.document())), // FOLD-E5
-            Effect::Better | Effect::Inconclusive => {}
+            PlanEffect::Worse => self.state.failed = Some(to_failed_plan(newest.document())), // FOLD-E5
+            PlanEffect::Better | PlanEffect::Inconclusive => {}
         }
     }
 }
 
 /// Returns the change to roll back if this plan fails. For a rollback plan, that is the change that it was
 /// meant to revert (FOLD-E5, FOLD-E4).
-const fn failed(plan: &Plan) -> FailedPlan {
+const fn to_failed_plan(plan: &Plan) -> FailedPlan {
     let policy = plan.policy;
     match plan.reason {
-        Reason::Rollback => FailedPlan { policy, made: plan.preconditions.state, back: plan.desired },
-        Reason::Threshold
-        | Reason::Absence
-        | Reason::Capacity
-        | Reason::Detector
-        | Reason::Expression
-        | Reason::Fallback => FailedPlan { policy, made: plan.desired, back: plan.rollback },
+        PlanReason::Rollback => FailedPlan { policy, made: plan.preconditions.state, back: plan.desired },
+        PlanReason::Threshold
+        | PlanReason::Absence
+        | PlanReason::Capacity
+        | PlanReason::Detector
+        | PlanReason::Expression
+        | PlanReason::Fallback => FailedPlan { policy, made: plan.desired, back: plan.rollback },
     }
 }

@@ -1,6 +1,6 @@
 //! Builds a shard's roster (rule FOLD-H4).
 
-use super::{operations::Operations, permit::Permit};
+use super::{operations::OperatorState, target_controls::TargetControls};
 use quorate_documents::{
     genesis::Genesis,
     head::SHARD_TARGETS,
@@ -11,10 +11,10 @@ use quorate_types::PublicKey;
 
 /// Returns the roster of a shard. The roster is empty if the shard does not exist.
 #[must_use]
-pub fn roster(shard: usize, genesis: &Genesis, operations: &Operations) -> Roster {
+pub fn roster(shard: usize, genesis: &Genesis, operations: &OperatorState) -> Roster {
     let targets = genesis.targets.iter().enumerate().skip(shard * SHARD_TARGETS).take(SHARD_TARGETS);
     let entries = targets.filter(|(_, target)| target.kind != TargetKind::Removed).map(|(place, target)| {
-        let agents = operations.target(place).into_iter().flat_map(Permit::agents);
+        let agents = operations.target(place).into_iter().flat_map(TargetControls::agents);
         let entry = RosterEntry {
             owner: target.owner.clone(),
             agents: agents.map(PublicKey::id).collect(),

@@ -17,7 +17,7 @@ const MAX_EARLIER: u8 = 7;
 
 #[derive(Clone, Debug)]
 pub(super) struct Selections {
-    in_force: Arc<SeriesSelection>,
+    current: Arc<SeriesSelection>,
     /// The digests of the earlier selections, newest first.
     earlier: Vec<Digest>,
     /// For each current selector, the number of consecutive earlier selections that contained it.
@@ -30,38 +30,38 @@ pub(super) struct UnknownSelection;
 
 impl Selections {
     pub(super) fn new(genesis: &Genesis) -> Self {
-        let in_force = Arc::new(SeriesSelection::of(genesis));
-        Self { ages: vec![0; in_force.selectors().len()], earlier: Vec::new(), in_force }
+        let current = Arc::new(SeriesSelection::of(genesis));
+        Self { ages: vec![0; current.selectors().len()], earlier: Vec::new(), current }
     }
 
-    pub(super) const fn in_force(&self) -> &Arc<SeriesSelection> {
-        &self.in_force
+    pub(super) const fn current(&self) -> &Arc<SeriesSelection> {
+        &self.current
     }
 
     /// Recomputes the current selection after the policies or targets have changed.
-    pub(super) fn follow(&mut self, genesis: &Genesis) {
+    pub(super) fn update(&mut self, genesis: &Genesis) {
         let next = SeriesSelection::of(genesis);
-        if next.digest() == self.in_force.digest() {
+        if next.digest() == self.current.digest() {
             return;
         }
-        let place = |selector| self.in_force.selectors().binary_search(selector);
+        let place = |selector| self.current.selectors().binary_search(selector);
         let age = |selector| place(selector).map_or(0, |place| MAX_EARLIER.min(self.ages[place] + 1));
         self.ages = next.selectors().iter().map(age).collect();
-        self.earlier.insert(0, self.in_force.digest());
+        self.earlier.insert(0, self.current.digest());
         self.earlier.truncate(MAX_EARLIER.into());
-        self.in_force = Arc::new(next);
+        self.current = Arc::new(next);
     }
 
     /// Looks up the earlier selection that a report names. Returns `None` if the report has all series of the
     /// current selection.
-    pub(super) fn named(
+    pub(super) fn lookup(
         &self,
         named: Option<Digest>,
     ) -> Result<Option<EarlierSelection<'_>>, UnknownSelection> {
-        let Some(named) = named.filter(|named| *named != self.in_force.digest()) else { return Ok(None) };
+        let Some(named) = named.filter(|named| *named != self.current.digest()) else { return Ok(None) };
         let (age, _) =
             (1..).zip(&self.earlier).find(|(_, earlier)| **earlier == named).ok_or(UnknownSelection)?;
-        Ok(Some(EarlierSelection { in_force: &self.in_force, ages: &self.ages, age }))
+        Ok(Some(EarlierSelection { in_force: &self.current, ages: &self.ages, age }))
     }
 
     /// Restores the earlier selections from a snapshot. `self` must have been built from the genesis of the

@@ -4,36 +4,36 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use crate::windows::restraints::Halt;
+use crate::windows::restraints::TemplateHalt;
 use quorate_documents::{
-    genesis::{Genesis, REMEMBERED, Template},
+    genesis::{Genesis, PLAN_HISTORY_RETENTION, Template},
     policy::Policy,
 };
 use quorate_types::{TargetId, UnixMillis};
 
 /// The minimum number of targets with a setback for a template to halt. One or two setbacks point to a
 /// problem with those targets rather than with the template.
-const SEVERAL: usize = 3;
+const MIN_SETBACKS_TO_HALT: usize = 3;
 
 /// A template halts only if at least one in this many of the targets that it changed had a setback.
-const ONE_IN: usize = 5;
+const HALT_RATIO_DENOMINATOR: usize = 5;
 
 /// The maximum number of targets that a halt lists.
-const MAX_NAMED: usize = 16;
+const MAX_TARGETS_PER_HALT: usize = 16;
 
 /// The targets on which each template's plans recently failed or were undone, and the templates that are
 /// halted as a result.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct Setbacks {
     recent: BTreeMap<String, BTreeMap<TargetId, UnixMillis>>,
-    pub(super) halts: BTreeMap<String, Halt>,
+    pub(super) halts: BTreeMap<String, TemplateHalt>,
 }
 
 impl Setbacks {
     /// Records that a policy's plan failed or was undone. It counts only if the policy is a template instance
     /// that acts on its own target.
     pub(super) fn record(&mut self, policy: &str, target: &TargetId, now: UnixMillis, genesis: &Genesis) {
-        let template = genesis.policy(policy).and_then(|policy| genesis.set_of(policy));
+        let template = genesis.policy(policy).and_then(|policy| genesis.template_for(policy));
         if let Some(Template { policy, .. }) = template.filter(|template| template.policy.acts_on_each()) {
             self.recent.entry(policy.name.clone()).or_default().insert(target.clone(), now);
         }
@@ -49,14 +49,14 @@ impl Setbacks {
     ) -> Vec<(String, TargetId)> {
         let mut halted = Vec::new();
         self.recent.retain(|name, targets| {
-            targets.retain(|_, at| now.since(*at) < REMEMBERED);
+            targets.retain(|_, at| now.since(*at) < PLAN_HISTORY_RETENTION);
             let template = genesis.templates().iter().find(|template| template.policy.name == *name);
-            let halts =
-                targets.len() >= SEVERAL && template.is_some_and(|it| targets.len() * ONE_IN >= changed(it));
+            let halts = targets.len() >= MIN_SETBACKS_TO_HALT
+                && template.is_some_and(|it| targets.len() * HALT_RATIO_DENOMINATOR >= changed(it));
             if halts && !self.halts.contains_key(name) {
-                let targets: Vec<TargetId> = targets.keys().take(MAX_NAMED).cloned().collect();
+                let targets: Vec<TargetId> = targets.keys().take(MAX_TARGETS_PER_HALT).cloned().collect();
                 halted.push((name.clone(), targets[0].clone()));
-                self.halts.insert(name.clone(), Halt { since: now, targets });
+                self.halts.insert(name.clone(), TemplateHalt { since: now, targets });
             }
             !targets.is_empty()
         });
@@ -72,7 +72,7 @@ impl Setbacks {
 
     /// Drops the entries for changed templates and removed targets. `before` holds the declared policies
     /// before the change.
-    pub(super) fn follow(&mut self, before: &[Policy], genesis: &Genesis) {
+    pub(super) fn remove_outdated(&mut self, before: &[Policy], genesis: &Genesis) {
         let stays = |name: &String| {
             genesis
                 .templates()
@@ -80,11 +80,11 @@ impl Setbacks {
                 .any(|template| template.policy.name == *name && before.contains(&template.policy))
         };
         self.recent.retain(|name, targets| {
-            targets.retain(|target, _| genesis.place(target).is_some());
+            targets.retain(|target, _| genesis.target_index(target).is_some());
             stays(name)
         });
         self.halts.retain(|name, halt| {
-            halt.targets.retain(|target| genesis.place(target).is_some());
+            halt.targets.retain(|target| genesis.target_index(target).is_some());
             stays(name) && !halt.targets.is_empty()
         });
     }

@@ -1,4 +1,4 @@
-//! The replicated state, and [`State::apply`], the function that changes it (rules FOLD-C1 to FOLD-C4).
+//! The replicated state, and [`ReplicatedState::apply`], the function that changes it (rules FOLD-C1 to FOLD-C4).
 //!
 //! It dispatches each command to the component that implements its rules, and collects the resulting changes
 //! in order. Invariant: a refused command changes only what the rules specify, and no input causes a panic.
@@ -8,9 +8,9 @@ mod conduct;
 mod encoding;
 mod evidence;
 mod heads;
-mod observed;
 mod plans;
 mod reports;
+mod state_reports;
 mod succession;
 
 use std::{
@@ -20,28 +20,28 @@ use std::{
 
 use super::{
     agreed_time::AgreedTime,
-    conduct::Conduct,
+    conduct::ConductState,
+    epoch_context::EpochContext,
     offences::EvidenceLog,
-    operations::{Consequences, Operations, judge_form},
-    parties::Parties,
-    permit::Permit,
-    readings::IndicatorMemory,
+    operations::{OperatorState, RequestEffects, check_supported_by_rules},
+    readings::IndicatorHistory,
     selections::Selections,
-    spans::Spans,
-    targets::Targets,
+    sliding_counts::SlidingCounts,
+    target_controls::TargetControls,
+    targets::TargetTable,
     windows::OpenWindows,
 };
 use crate::{
     conduct::Motion,
     log::{
-        change::{Change, ClosedWindow},
+        change::{FoldChange, MergedWindow},
         command::{ControlCommand, SharedBody},
         refusal::OperatorRefusal,
     },
     operator_request::{OperatorAction, VerifiedOperatorRequest},
     windows::{
         selection::SeriesSelection,
-        snapshot::{Seen, Snapshot, TargetState},
+        snapshot::{IndicatorObservation, Snapshot, TargetState},
     },
 };
 use quorate_documents::{
@@ -62,88 +62,88 @@ pub const MAX_REPORT_BODY_BYTES: usize = 3 * 1024 * 1024;
 
 /// The replicated state. It is identical on all replicas that have applied the same commands.
 #[derive(Clone, Debug)]
-pub struct State {
+pub struct ReplicatedState {
     /// The digest of the initial genesis, to which the root commits.
-    founding: Digest,
+    initial_genesis_digest: Digest,
     /// The genesis with the current parameters, targets and policies.
     genesis: Genesis,
     /// The committees of earlier epochs, oldest first.
-    former: Vec<Committee>,
+    former_committees: Vec<Committee>,
     committee: Committee,
     operators: Operators,
     /// The root that has ended the epoch, if any.
-    next: Option<Box<VerifiedRoot>>,
+    next_root: Option<Box<VerifiedRoot>>,
     /// The indexes of the current policies, keyed by the policy digest that plans use.
     policies: BTreeMap<Digest, usize>,
     agreed: AgreedTime,
     selections: Selections,
     windows: OpenWindows,
     /// The history of each indicator, in indicator order.
-    memories: Vec<IndicatorMemory>,
-    spans: Spans,
+    histories: Vec<IndicatorHistory>,
+    sliding_counts: SlidingCounts,
     /// The number of the newest control cycle.
     cycle: CycleNumber,
-    targets: Targets,
-    operations: Operations,
+    targets: TargetTable,
+    operations: OperatorState,
     evidence: EvidenceLog,
     /// The conduct state. Under rules 1 it keeps its initial value.
-    conduct: Conduct,
+    conduct: ConductState,
     /// The shards that need a new head at the end of the current block.
-    owed_heads: BTreeSet<usize>,
+    pending_heads: BTreeSet<usize>,
 }
 
 /// The changes that one command made to the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedChanges {
     /// The changes, in the order in which they happened.
-    pub changes: Vec<Change>,
+    pub changes: Vec<FoldChange>,
 }
 
-impl Applied {
+impl AppliedChanges {
     /// Returns the windows that closed, oldest first. Detectors process all of them.
-    pub fn closed(&self) -> impl Iterator<Item = &ClosedWindow> {
+    pub fn closed(&self) -> impl Iterator<Item = &MergedWindow> {
         self.changes.iter().filter_map(as_closed)
     }
 
     /// Returns the newest window that closed. Only this window may produce plans.
     #[must_use]
-    pub fn newest_closed(&self) -> Option<&ClosedWindow> {
+    pub fn newest_closed(&self) -> Option<&MergedWindow> {
         self.changes.iter().rev().find_map(as_closed)
     }
 }
 
-const fn as_closed(change: &Change) -> Option<&ClosedWindow> {
+const fn as_closed(change: &FoldChange) -> Option<&MergedWindow> {
     match change {
-        Change::WindowClosed(closed) => Some(closed),
-        Change::TimeMoved(_)
-        | Change::Gap { .. }
-        | Change::Found { .. }
-        | Change::PlanLogged(_)
-        | Change::PlanRefused { .. }
-        | Change::HeadDerived(_)
-        | Change::ReceiptLogged { .. }
-        | Change::ReceiptRefused { .. }
-        | Change::EffectSettled { .. }
-        | Change::AdviceScored { .. }
-        | Change::ReportRefused { .. }
-        | Change::OperatorRequestLogged { .. }
-        | Change::OperatorRequestRefused { .. }
-        | Change::PoliciesChanged(_)
-        | Change::EvidenceLogged(_)
-        | Change::EvidenceRefused { .. }
-        | Change::Conduct(_)
-        | Change::EpochEnded(_)
-        | Change::RootRefused(_)
-        | Change::Target { .. }
-        | Change::Malformed => None,
+        FoldChange::WindowClosed(closed) => Some(closed),
+        FoldChange::TimeMoved(_)
+        | FoldChange::Gap { .. }
+        | FoldChange::Found { .. }
+        | FoldChange::PlanLogged(_)
+        | FoldChange::PlanRefused { .. }
+        | FoldChange::HeadDerived(_)
+        | FoldChange::ReceiptLogged { .. }
+        | FoldChange::ReceiptRefused { .. }
+        | FoldChange::EffectSettled { .. }
+        | FoldChange::AdviceScored { .. }
+        | FoldChange::ReportRefused { .. }
+        | FoldChange::OperatorRequestLogged { .. }
+        | FoldChange::OperatorRequestRefused { .. }
+        | FoldChange::PoliciesChanged(_)
+        | FoldChange::EvidenceLogged(_)
+        | FoldChange::EvidenceRefused { .. }
+        | FoldChange::Conduct(_)
+        | FoldChange::EpochEnded(_)
+        | FoldChange::RootRefused(_)
+        | FoldChange::Target { .. }
+        | FoldChange::Malformed => None,
     }
 }
 
-fn places_of(policies: &[Policy]) -> BTreeMap<Digest, usize> {
+fn indexes_by_digest(policies: &[Policy]) -> BTreeMap<Digest, usize> {
     policies.iter().enumerate().map(|(place, policy)| (Digest::of_value(policy), place)).collect()
 }
 
-impl State {
+impl ReplicatedState {
     /// Creates the initial state, before any command is applied.
     ///
     /// # Errors
@@ -151,36 +151,36 @@ impl State {
     pub fn new(genesis: Genesis, committee: Committee, operators: Operators) -> Result<Self, GenesisError> {
         genesis.check()?;
         Ok(Self {
-            founding: genesis.digest(),
-            policies: places_of(&genesis.policies),
+            initial_genesis_digest: genesis.digest(),
+            policies: indexes_by_digest(&genesis.policies),
             agreed: AgreedTime::new(committee.size()),
             windows: OpenWindows::default(),
             selections: Selections::new(&genesis),
-            memories: vec![IndicatorMemory::default(); genesis.indicators().count()],
-            spans: Spans::default(),
+            histories: vec![IndicatorHistory::default(); genesis.indicators().count()],
+            sliding_counts: SlidingCounts::default(),
             cycle: CycleNumber::ZERO,
-            targets: Targets::new(&genesis),
-            operations: Operations::new(&genesis),
+            targets: TargetTable::new(&genesis),
+            operations: OperatorState::new(&genesis),
             evidence: EvidenceLog::default(),
-            conduct: Conduct::new(committee.size()),
-            owed_heads: BTreeSet::new(),
+            conduct: ConductState::new(committee.size()),
+            pending_heads: BTreeSet::new(),
             genesis,
-            former: Vec::new(),
+            former_committees: Vec::new(),
             committee,
             operators,
-            next: None,
+            next_root: None,
         })
     }
 
     /// Applies a block that contains a single command, given as the head and the body that consensus carried.
-    pub fn apply(&mut self, head: &[u8], body: &SharedBody<'_>) -> Applied {
+    pub fn apply(&mut self, head: &[u8], body: &SharedBody<'_>) -> AppliedChanges {
         let mut applied = self.apply_in_block(head, body);
         applied.changes.extend(self.end_block());
         applied
     }
 
     /// Applies one command of a block. Call [`Self::end_block`] after the block's last command.
-    pub fn apply_in_block(&mut self, head: &[u8], body: &SharedBody<'_>) -> Applied {
+    pub fn apply_in_block(&mut self, head: &[u8], body: &SharedBody<'_>) -> AppliedChanges {
         let mut changes = Vec::new();
         // Reuse the decoded summary of an identical report. Such reports are large and arrive in consecutive
         // blocks.
@@ -197,50 +197,51 @@ impl State {
                 | ControlCommand::Conduct(_))
                 | Err(_)
         ) {
-            self.targets.recount_all();
+            self.targets.invalidate_changing();
         }
         match command {
             Ok(ControlCommand::Report { report, summary })
-                if !report.header.is_of(self.genesis.rules) || !summary.is_of(self.genesis.rules) =>
+                if !report.header.is_valid_under(self.genesis.rules)
+                    || !summary.is_valid_under(self.genesis.rules) =>
             {
-                changes.push(Change::Malformed); // FOLD-C1
+                changes.push(FoldChange::Malformed); // FOLD-C1
             }
             Ok(ControlCommand::Report { report, summary }) => {
-                self.report(&report, summary, body, &mut changes);
+                self.apply_report(&report, summary, body, &mut changes);
             }
-            Ok(ControlCommand::Tick(tick)) => self.tick(&tick, &mut changes),
-            Ok(ControlCommand::Certified { envelope }) => self.certified(&envelope, &mut changes),
-            Ok(ControlCommand::Receipt { envelope }) => self.receipt(envelope, &mut changes),
+            Ok(ControlCommand::Tick(tick)) => self.apply_tick(&tick, &mut changes),
+            Ok(ControlCommand::Certified { envelope }) => self.apply_certified_plan(&envelope, &mut changes),
+            Ok(ControlCommand::Receipt { envelope }) => self.apply_receipt(envelope, &mut changes),
             Ok(ControlCommand::StateReport { .. }) if !self.genesis.rules.observes_targets() => {
-                changes.push(Change::Malformed); // FOLD-C1
+                changes.push(FoldChange::Malformed); // FOLD-C1
             }
-            Ok(ControlCommand::StateReport { envelope }) => self.state_report(&envelope, &mut changes),
+            Ok(ControlCommand::StateReport { envelope }) => self.apply_state_report(&envelope, &mut changes),
             Ok(ControlCommand::OperatorRequest { envelope }) => {
-                self.operator_request(&envelope, &mut changes);
+                self.apply_operator_request(&envelope, &mut changes);
             }
             Ok(ControlCommand::EvidenceAt { .. })
                 if !self.genesis.rules.evidence_names_the_false_signature() =>
             {
-                changes.push(Change::Malformed); // FOLD-C1
+                changes.push(FoldChange::Malformed); // FOLD-C1
             }
-            Ok(ControlCommand::Conduct(_)) if !self.has_conduct() => changes.push(Change::Malformed), // FOLD-C1
-            Ok(ControlCommand::Evidence(evidence)) => self.take_evidence(evidence, 0, &mut changes),
+            Ok(ControlCommand::Conduct(_)) if !self.has_conduct() => changes.push(FoldChange::Malformed), // FOLD-C1
+            Ok(ControlCommand::Evidence(evidence)) => self.apply_evidence(evidence, 0, &mut changes),
             Ok(ControlCommand::EvidenceAt { evidence, place }) => {
-                self.take_evidence(evidence, place, &mut changes);
+                self.apply_evidence(evidence, place, &mut changes);
             }
-            Ok(ControlCommand::Conduct(statement)) => self.take_statement(&statement, &mut changes),
-            Ok(ControlCommand::Root { envelope }) => changes.push(self.take_root(&envelope)),
-            Err(_) => changes.push(Change::Malformed), // FOLD-C1
+            Ok(ControlCommand::Conduct(statement)) => self.apply_conduct_statement(&statement, &mut changes),
+            Ok(ControlCommand::Root { envelope }) => changes.push(self.apply_root(&envelope)),
+            Err(_) => changes.push(FoldChange::Malformed), // FOLD-C1
         }
-        Applied { changes }
+        AppliedChanges { changes }
     }
 
     /// Records the advice that a policy in shadow mode gave in the control cycle that just ran (FOLD-E7).
     /// Returns the score of the advice that it replaces, if any.
-    pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<Change> {
-        let place = self.genesis.place(&advice.plan().target)?;
-        let indicator = self.genesis.policy_place(policy)?;
-        let seen = newest_values(&self.memories)(indicator); // FOLD-E3
+    pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
+        let place = self.genesis.target_index(&advice.plan().target)?;
+        let indicator = self.genesis.policy_index(policy)?;
+        let seen = newest_values(&self.histories)(indicator); // FOLD-E3
         self.targets.advise(place, policy, advice, seen)
     }
 
@@ -253,13 +254,13 @@ impl State {
     /// Returns the newest plan of the target at this index, if that plan has no logged receipt.
     #[must_use]
     pub fn unreported(&self, place: usize) -> Option<&Certified<Plan>> {
-        self.targets.unreported(place)
+        self.targets.plan_without_receipt(place)
     }
 
     /// Returns the view of the state that a control cycle reads after this window. If one command closes
     /// several windows, detectors get a snapshot for each, but only the newest is used for planning.
     #[must_use]
-    pub fn snapshot(&self, closed: &ClosedWindow) -> Snapshot<'_> {
+    pub fn snapshot(&self, closed: &MergedWindow) -> Snapshot<'_> {
         let states = self.targets.states(closed.closed_at, &self.genesis, &self.operations);
         let targets = self.genesis.targets.iter().zip(states);
         let targets = targets.filter(|(target, _)| target.kind != TargetKind::Removed); // FOLD-F7
@@ -273,16 +274,16 @@ impl State {
             reporters: closed.reporters.clone(),
             readings: closed.readings.clone(),
             targets: targets.map(|(target, state)| (target.id.clone(), state)).collect(),
-            stopped: self.stopped(),
-            awaiting: self.awaiting(closed.closed_at),
+            stopped: self.stopped_targets(),
+            awaiting: self.targets_awaiting_approval(closed.closed_at),
             genesis: &self.genesis,
-            restraints: self.targets.restraints(&self.genesis, &self.spans),
+            restraints: self.targets.restraints(&self.genesis, &self.sliding_counts),
         }
     }
 
     /// Returns the stopped targets, each with the names of the operators who stopped it, ordered by key
     /// (FOLD-O8).
-    fn stopped(&self) -> BTreeMap<TargetId, Vec<String>> {
+    fn stopped_targets(&self) -> BTreeMap<TargetId, Vec<String>> {
         let permits = self.genesis.targets.iter().zip(0..);
         let stopped = permits.filter_map(|(target, place)| {
             let permit = self.operations.target(place).filter(|permit| permit.is_stopped())?;
@@ -294,7 +295,7 @@ impl State {
 
     /// Returns the targets whose newest plan is waiting for approvals at agreed time `now`, each with its
     /// deadline.
-    fn awaiting(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
+    fn targets_awaiting_approval(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
         let permits = self.genesis.targets.iter().zip(0..);
         let awaiting = permits.filter_map(|(target, place)| {
             let until = self.operations.target(place)?.consent()?.awaited(now)?;
@@ -304,11 +305,11 @@ impl State {
     }
 
     /// Returns whether the replica should submit a tick now (rule FOLD-W10). `clock` is its local time, and
-    /// `told` is the newest time that it has submitted.
+    /// `reported` is the newest time that it has submitted.
     #[must_use]
-    pub fn wants_tick(&self, replica: ReplicaIndex, told: UnixMillis, clock: UnixMillis) -> bool {
+    pub fn wants_tick(&self, replica: ReplicaIndex, reported: UnixMillis, clock: UnixMillis) -> bool {
         let (size, parameters) = (self.committee.size(), &self.genesis.parameters);
-        self.windows.wants_tick(replica, told, clock, size, &self.agreed, parameters)
+        self.windows.wants_tick(replica, reported, clock, size, &self.agreed, parameters)
     }
 
     /// Returns the state root: the digest of the canonical encoding of the whole state.
@@ -325,7 +326,7 @@ impl State {
     /// Returns a target's newest logged plan.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> Option<&Arc<Certified<Plan>>> {
-        self.targets.newest_plan(self.genesis.place(target)?)
+        self.targets.newest_plan(self.genesis.target_index(target)?)
     }
 
     /// Returns the newest window that was closed or skipped, or `None` if there is no agreed time yet.
@@ -344,7 +345,7 @@ impl State {
     /// if the target is not in the genesis.
     #[must_use]
     pub fn newest_seq(&self, target: &TargetId) -> Option<CycleNumber> {
-        self.targets.newest_seq(self.genesis.place(target)?)
+        self.targets.newest_seq(self.genesis.target_index(target)?)
     }
 
     /// Returns whether the target has a logged plan with this sequence number or a higher one.
@@ -368,12 +369,12 @@ impl State {
     /// Returns the selection of series that the current policies and targets refer to.
     #[must_use]
     pub const fn selection(&self) -> &Arc<SeriesSelection> {
-        self.selections.in_force()
+        self.selections.current()
     }
 
     /// Returns the state that operators control: stops, agent keys, approvals and policy signatures.
     #[must_use]
-    pub const fn operations(&self) -> &Operations {
+    pub const fn operations(&self) -> &OperatorState {
         &self.operations
     }
 
@@ -395,7 +396,7 @@ impl State {
         &self.committee
     }
 
-    fn operator_request(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {
+    fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let (cluster, epoch) = (self.committee.cluster(), self.committee.epoch());
         let request = match VerifiedOperatorRequest::verify_under(
             self.genesis.rules,
@@ -407,27 +408,35 @@ impl State {
             Ok(request) => request,
             Err(error) => {
                 let why = OperatorRefusal::NotVerified(error.to_string());
-                changes.push(Change::OperatorRequestRefused { request: None, why }); // FOLD-O1
+                changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
                 return;
             }
         };
         let parties =
-            Parties { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
+            EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         let has_plan = |place| self.targets.newest_seq(place).is_some_and(|seq| seq > CycleNumber::ZERO);
-        if let Err(why) = judge_form(&request, self.genesis.rules) {
-            changes.push(Change::OperatorRequestRefused { request: None, why }); // FOLD-O1
+        if let Err(why) = check_supported_by_rules(&request, self.genesis.rules) {
+            changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
             return;
         }
-        let check = |motion: &Motion| self.conduct.check(motion, request.operator(), parties);
-        match self.operations.take(&request, parties, check, (self.agreed.now(), self.cycle), has_plan) {
-            Ok(Consequences { places, adopted }) => {
+        let check = |motion: &Motion| self.conduct.check_motion(motion, request.operator(), parties);
+        match self.operations.apply_request(
+            &request,
+            parties,
+            check,
+            (self.agreed.now(), self.cycle),
+            has_plan,
+        ) {
+            Ok(RequestEffects { target_indexes, adopted }) => {
                 let mut facts = Vec::new();
                 match &request.request().request {
                     OperatorAction::Conduct { motion } => {
-                        facts = self.conduct.second(motion, &request, parties, self.agreed.now());
+                        facts = self.conduct.sign_motion(motion, &request, parties, self.agreed.now());
                     }
-                    OperatorAction::Resume { .. } => self.resume(&places),
-                    OperatorAction::Approve { .. } => places.iter().for_each(|place| self.begin(*place)), // FOLD-G6
+                    OperatorAction::Resume { .. } => self.resume(&target_indexes),
+                    OperatorAction::Approve { .. } => {
+                        target_indexes.iter().for_each(|place| self.start_verification(*place))
+                    } // FOLD-G6
                     OperatorAction::Stop { .. }
                     | OperatorAction::BindAgent { .. }
                     | OperatorAction::UnbindAgent { .. }
@@ -436,7 +445,8 @@ impl State {
                     | OperatorAction::ChangePolicies { .. }
                     | OperatorAction::WithdrawPolicies {} => {}
                 }
-                let shards: BTreeSet<usize> = places.iter().map(|place| place / SHARD_TARGETS).collect(); // FOLD-H1
+                let shards: BTreeSet<usize> =
+                    target_indexes.iter().map(|place| place / SHARD_TARGETS).collect(); // FOLD-H1
                 let changes_keys = matches!(
                     request.request().request,
                     OperatorAction::BindAgent { .. }
@@ -446,11 +456,13 @@ impl State {
                 let now = self.agreed.now();
                 let mut heads = Vec::new();
                 let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect(); // FOLD-O9
-                changes.push(Change::OperatorRequestLogged { request: Box::new(request), heads: numbers });
-                changes.extend(heads.into_iter().chain(facts.into_iter().map(Change::from)));
-                let denied = |place: &&usize| self.operations.target(**place).is_some_and(Permit::is_denied);
-                for place in places.iter().filter(denied) {
-                    changes.extend(self.targets.give_up(*place, now, &self.genesis)); // FOLD-G4, FOLD-G5
+                changes
+                    .push(FoldChange::OperatorRequestLogged { request: Box::new(request), heads: numbers });
+                changes.extend(heads.into_iter().chain(facts.into_iter().map(FoldChange::from)));
+                let denied =
+                    |place: &&usize| self.operations.target(**place).is_some_and(TargetControls::is_denied);
+                for place in target_indexes.iter().filter(denied) {
+                    changes.extend(self.targets.abandon_plan(*place, now, &self.genesis)); // FOLD-G4, FOLD-G5
                 }
                 if let Some((wanted, requests)) = adopted {
                     self.change_policies(wanted, &requests, changes);
@@ -461,30 +473,30 @@ impl State {
             }
             Err(why) => {
                 let request = Some((request.digest(), request.operator().name.clone()));
-                changes.push(Change::OperatorRequestRefused { request, why });
+                changes.push(FoldChange::OperatorRequestRefused { request, why });
             }
         }
     }
 
     /// Starts the verification period of the target's newest plan if the plan is now fully approved
     /// (FOLD-G6).
-    fn begin(&mut self, place: usize) {
+    fn start_verification(&mut self, place: usize) {
         let may_act = self.operations.target(place).is_some_and(|permit| permit.mode() == Mode::Act);
         if let Some(now) = self.agreed.now().filter(|_| may_act) {
-            self.targets.begin(place, now, &self.genesis, newest_values(&self.memories));
+            self.targets.start_evaluation(place, now, &self.genesis, newest_values(&self.histories));
         }
     }
 
     /// Returns whether the genesis has a target with this name.
     #[must_use]
     pub fn has_target(&self, name: &str) -> bool {
-        TargetId::new(name).is_ok_and(|target| self.genesis.place(&target).is_some())
+        TargetId::new(name).is_ok_and(|target| self.genesis.target_index(&target).is_some())
     }
 
     /// Returns whether the genesis has a policy with this name.
     #[must_use]
     pub fn has_policy(&self, name: &str) -> bool {
-        self.genesis.policy_place(name).is_some()
+        self.genesis.policy_index(name).is_some()
     }
 
     /// Returns whether a shard with this name exists (FOLD-H1).
@@ -497,6 +509,6 @@ impl State {
 }
 
 /// Returns a function that maps an indicator's index to its newest values, oldest first.
-fn newest_values(memories: &[IndicatorMemory]) -> impl Fn(usize) -> Vec<Seen> {
-    |place| memories.get(place).map_or_else(Vec::new, IndicatorMemory::newest)
+fn newest_values(memories: &[IndicatorHistory]) -> impl Fn(usize) -> Vec<IndicatorObservation> {
+    |place| memories.get(place).map_or_else(Vec::new, IndicatorHistory::newest)
 }

@@ -3,7 +3,7 @@
 //! FOLD-E4 to FOLD-E10, FOLD-F3, FOLD-F4). This module verifies no signatures: its input types guarantee that
 //! they are already verified.
 
-mod observed;
+mod observations;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -15,33 +15,33 @@ use std::{
 };
 
 use super::{
-    claim::{self, Claimed},
-    effect::{Pending, has_grown, judge},
-    operations::Operations,
-    permit::Permit,
-    record::{ANSWERABLE_PLANS, RECEIPTS_HEARD, TargetRecord},
+    claim::{self, AgentClaim},
+    effect::{UnjudgedPlan, has_worsened, judge_symptom},
+    operations::OperatorState,
+    record::{ANSWERABLE_PLANS, MAX_RECEIPT_DIGESTS, TargetRecord},
     restore_error::RestoreError,
     roster::roster,
     setbacks::Setbacks,
+    target_controls::TargetControls,
 };
 use crate::{
     log::{
-        change::{Change, ClosedWindow, Effect, Regret, Turn},
+        change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect, ReceiptOrder},
         refusal::{PlanRefusal, ReceiptRefusal},
     },
     windows::{
         selection::SeriesLookup,
-        snapshot::{RecentPlan, Seen, StandingAdvice, TargetState},
+        snapshot::{IndicatorObservation, PendingAdvice, RecentPlan, TargetState},
     },
 };
 use quorate_documents::{
     advice::Advice,
     certified::Certified,
-    genesis::{Changing, Genesis, MAX_PLANS_PER_HOUR, REMEMBERED},
+    genesis::{ChangingTargets, Genesis, MAX_PLANS_PER_HOUR, PLAN_HISTORY_RETENTION},
     head::{Head, HeadEntry, Mode, SHARD_TARGETS},
-    plan::{DesiredState, Plan, Reason},
+    plan::{DesiredState, Plan, PlanReason},
     policy::{Policy, Selector, Target, TargetKind, notice_name},
-    receipt::{Outcome, Receipt},
+    receipt::{Receipt, ReceiptOutcome},
 };
 use quorate_types::{
     Committee, CommitteeSize, CycleNumber, Digest, HeadNumber, MerkleTree, Millis, Shard, TargetId,
@@ -50,7 +50,7 @@ use quorate_types::{
 
 /// The records of all targets in genesis order, together with the plan log and the head numbers.
 #[derive(Clone, Debug)]
-pub(super) struct Targets {
+pub(super) struct TargetTable {
     records: Vec<TargetRecord>,
     log: MerkleTree,
     /// The number of each shard's newest head.
@@ -59,7 +59,7 @@ pub(super) struct Targets {
     slot: Option<u64>,
     /// A cache of which targets have a change in progress (FOLD-P6), reused between plans. It is derived from
     /// the rest of the state and is not encoded.
-    changing: Option<Changing>,
+    changing: Option<ChangingTargets>,
     /// A cache of each shard's roster digest, filled when a head first needs it. It is derived from the rest
     /// of the state and is not encoded.
     rosters: Vec<OnceLock<Digest>>,
@@ -68,9 +68,9 @@ pub(super) struct Targets {
 
 /// The encoding of the targets in a snapshot. The envelopes of the newest plans are stored separately from
 /// the records.
-type Encoded = (Vec<TargetRecord>, Vec<Option<Vec<u8>>>, MerkleTree, Vec<HeadNumber>, Option<u64>);
+type EncodedTargetTable = (Vec<TargetRecord>, Vec<Option<Vec<u8>>>, MerkleTree, Vec<HeadNumber>, Option<u64>);
 
-impl BorshSerialize for Targets {
+impl BorshSerialize for TargetTable {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         self.records.serialize(writer)?;
         // Same encoding as a `Vec`, but without holding every envelope's JSON in memory at once.
@@ -82,9 +82,9 @@ impl BorshSerialize for Targets {
     }
 }
 
-impl Targets {
+impl TargetTable {
     pub(super) fn new(genesis: &Genesis) -> Self {
-        let records: Vec<TargetRecord> = genesis.targets.iter().map(TargetRecord::first).collect();
+        let records: Vec<TargetRecord> = genesis.targets.iter().map(TargetRecord::initial).collect();
         let shards = records.len().div_ceil(SHARD_TARGETS);
         Self {
             records,
@@ -99,22 +99,22 @@ impl Targets {
 
     /// Adds records for the targets that were appended to the genesis (FOLD-F5).
     pub(super) fn add_targets(&mut self, genesis: &Genesis) {
-        self.records.extend(genesis.targets.iter().skip(self.records.len()).map(TargetRecord::first));
+        self.records.extend(genesis.targets.iter().skip(self.records.len()).map(TargetRecord::initial));
         self.numbers.resize(self.records.len().div_ceil(SHARD_TARGETS), HeadNumber::ZERO);
     }
 
     /// Reinitializes the record at index `place` for a removed target that was added again (FOLD-F7). Returns
     /// whether the target had plans before.
-    pub(super) fn begin_again(&mut self, place: usize, target: &Target) -> bool {
+    pub(super) fn reinstate(&mut self, place: usize, target: &Target) -> bool {
         let Some(record) = self.records.get_mut(place) else { return false };
-        record.begin_again(target);
+        record.readd(target);
         record.newest.is_some()
     }
 
     /// Clears all state of the target that previously used this slot (FOLD-F9).
     pub(super) fn reset(&mut self, place: usize, target: &Target) {
         if let Some(record) = self.records.get_mut(place) {
-            *record = TargetRecord::first(target);
+            *record = TargetRecord::initial(target);
         }
     }
 
@@ -126,7 +126,7 @@ impl Targets {
         committees: impl Fn() -> C,
     ) -> Result<Self, RestoreError> {
         let malformed = |error: io::Error| RestoreError::Malformed(error.to_string());
-        let (mut records, envelopes, log, numbers, slot): Encoded =
+        let (mut records, envelopes, log, numbers, slot): EncodedTargetTable =
             BorshDeserialize::deserialize_reader(reader).map_err(malformed)?;
         let shards = genesis.targets.len().div_ceil(SHARD_TARGETS);
         if records.len() != genesis.targets.len() || envelopes.len() != records.len() {
@@ -146,7 +146,7 @@ impl Targets {
                 }
                 None => None,
             };
-            if !record.fits(target, genesis) {
+            if !record.is_consistent_with(target, genesis) {
                 return Err(RestoreError::Unsound(
                     "a target's record does not match its newest plan, or has too many plans",
                 ));
@@ -166,11 +166,11 @@ impl Targets {
         &self,
         now: UnixMillis,
         genesis: &Genesis,
-        operations: &Operations,
+        operations: &OperatorState,
     ) -> impl Iterator<Item = TargetState> {
         self.records.iter().zip(&genesis.targets).enumerate().map(move |(place, (record, target))| {
             let mut state = record.state.clone();
-            forget(&mut state.recent_plans, now);
+            drop_old_plans(&mut state.recent_plans, now);
             state.judging = record.judging(genesis);
             state.changing_until = record.changing_until(target, operations.target(place), now);
             state
@@ -183,7 +183,7 @@ impl Targets {
     }
 
     /// Returns the newest plan of the target at index `place`, if no receipt for that plan has been logged.
-    pub(super) fn unreported(&self, place: usize) -> Option<&Certified<Plan>> {
+    pub(super) fn plan_without_receipt(&self, place: usize) -> Option<&Certified<Plan>> {
         let record = self.records.get(place)?;
         record.newest.as_deref().filter(|newest| record.reported < newest.document().seq)
     }
@@ -199,7 +199,7 @@ impl Targets {
     /// Converts the stored window indexes to a new window length (FOLD-N9).
     pub(super) fn resize_windows(&mut self, resized: impl Fn(WindowIndex) -> WindowIndex) {
         for record in &mut self.records {
-            let pending = record.pending.iter_mut().flat_map(|pending| &mut pending.seen);
+            let pending = record.pending.iter_mut().flat_map(|pending| &mut pending.baseline);
             let advice = record.state.advice.values_mut().filter_map(|advice| advice.standing.as_mut());
             let advice = advice.flat_map(|advice| &mut advice.seen);
             pending.chain(advice).for_each(|seen| seen.window = resized(seen.window));
@@ -226,7 +226,7 @@ impl Targets {
         shard: usize,
         genesis: &Genesis,
         committee: &Committee,
-        operations: &Operations,
+        operations: &OperatorState,
         now: UnixMillis,
     ) -> Option<Head> {
         let number = self.numbers.get(shard)?;
@@ -238,7 +238,7 @@ impl Targets {
             seq: record.state.newest_seq,
             plan: record.state.newest_plan,
             // Fail safe: a target without a permit is on hold.
-            mode: operations.target(place).map_or(Mode::Hold, Permit::mode),
+            mode: operations.target(place).map_or(Mode::Hold, TargetControls::mode),
         });
         let digest = || roster(shard, genesis, operations).digest();
         let roster = || self.rosters.get(shard).map_or_else(digest, |kept| *kept.get_or_init(digest));
@@ -259,12 +259,18 @@ impl Targets {
     }
 
     /// Clears the cached roster digests, because the rosters may have changed (FOLD-H4). Returns all shards.
-    pub(super) fn forget_rosters(&mut self) -> Range<usize> {
+    pub(super) fn invalidate_rosters(&mut self) -> Range<usize> {
         self.rosters = vec![OnceLock::new(); self.numbers.len()];
         0..self.numbers.len()
     }
 
-    fn is_changing(&self, place: usize, genesis: &Genesis, operations: &Operations, now: UnixMillis) -> bool {
+    fn is_changing(
+        &self,
+        place: usize,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) -> bool {
         let known = self.records.get(place).zip(genesis.targets.get(place));
         known.is_some_and(|(record, target)| {
             record.changing_until(target, operations.target(place), now).is_some()
@@ -273,9 +279,14 @@ impl Targets {
 
     /// Returns the targets that have a change in progress (FOLD-P6). The result is cached, so only the first
     /// plan of a batch scans all targets.
-    fn changing(&mut self, genesis: &Genesis, operations: &Operations, now: UnixMillis) -> &Changing {
+    fn changing(
+        &mut self,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) -> &ChangingTargets {
         let changing = self.changing.take().unwrap_or_else(|| {
-            Changing::new(
+            ChangingTargets::new(
                 genesis,
                 (0..self.records.len()).filter(|place| self.is_changing(*place, genesis, operations, now)),
             )
@@ -284,11 +295,11 @@ impl Targets {
     }
 
     /// Updates the cache of changing targets after one target received a new plan or receipt (FOLD-P6).
-    pub(super) fn recount(
+    pub(super) fn update_changing(
         &mut self,
         place: usize,
         genesis: &Genesis,
-        operations: &Operations,
+        operations: &OperatorState,
         now: UnixMillis,
     ) {
         let is_changing = self.is_changing(place, genesis, operations, now);
@@ -299,26 +310,26 @@ impl Targets {
 
     /// Clears the cache of changing targets, because any target may have started or stopped changing
     /// (FOLD-P6).
-    pub(super) fn recount_all(&mut self) {
+    pub(super) fn invalidate_changing(&mut self) {
         self.changing = None;
     }
 
     /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
     ///
-    /// `place` and `policy` are the genesis indexes of the plan's target and policy. `seen` holds the newest
+    /// `place` and `policy` are the genesis indexes of the plan's target and policy. `baseline` holds the newest
     /// values of the policy's indicator. Returns the effect of the superseded plan, if that plan had not been
     /// evaluated yet (FOLD-E1).
     pub(super) fn log_plan(
         &mut self,
         place: usize,
-        (policy, seen): (usize, Vec<Seen>),
+        (policy, baseline): (usize, Vec<IndicatorObservation>),
         certified: &Certified<Plan>,
         genesis: &Genesis,
-        operations: &Operations,
+        operations: &OperatorState,
         now: UnixMillis,
-    ) -> Result<Option<Change>, PlanRefusal> {
+    ) -> Result<Option<FoldChange>, PlanRefusal> {
         let by = genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        let too_many = self.changing(genesis, operations, now).too_many(genesis, by, place);
+        let too_many = self.changing(genesis, operations, now).exceeded_limit(genesis, by, place);
         let record = self.records.get_mut(place).ok_or(PlanRefusal::UnknownTarget)?;
         let (plan, digest) = (certified.document(), certified.digest());
         if digest == record.state.newest_plan {
@@ -330,34 +341,34 @@ impl Targets {
         if now > plan.issued_at.plus(genesis.parameters.activation_limit) {
             return Err(PlanRefusal::Late); // FOLD-P3
         }
-        let waits = plan.reason != Reason::Rollback && !matches!(plan.desired, DesiredState::Told { .. });
+        let waits = plan.reason != PlanReason::Rollback && !matches!(plan.desired, DesiredState::Told { .. });
         if waits && too_many.is_some() {
             return Err(PlanRefusal::TooManyChanging); // FOLD-P6
         }
         self.log.append(certified.envelope().unverified_body()); // FOLD-P4
         record.track_plan(now);
         let superseded = record.pending.take().map(|pending| {
-            record.remember(&pending, Effect::Inconclusive, genesis); // FOLD-E4
-            settled(&plan.target, &pending, Effect::Inconclusive)
+            record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
+            effect_settled(&plan.target, &pending, PlanEffect::Inconclusive)
         });
         record.state.failed = None; // FOLD-E5
-        if plan.reason != Reason::Rollback {
-            record.in_vain = 0;
+        if plan.reason != PlanReason::Rollback {
+            record.unapplied_rollbacks = 0;
         }
         record.newest = Some(Arc::new(certified.clone()));
         record.state.newest_plan = digest;
         record.state.newest_seq = plan.seq;
-        record.pending = Some(Pending {
+        record.pending = Some(UnjudgedPlan {
             seq: plan.seq,
             plan: digest,
             by: plan.verify.by,
             policy,
             applied: false,
             answered: false,
-            seen,
+            baseline,
         });
         push_bounded(&mut record.answerable, (plan.seq, digest), ANSWERABLE_PLANS);
-        forget(&mut record.state.recent_plans, now);
+        drop_old_plans(&mut record.state.recent_plans, now);
         let (from, to) = (plan.preconditions.state, plan.desired);
         record.state.recent_plans.push(RecentPlan {
             at: now,
@@ -394,29 +405,35 @@ impl Targets {
     }
 
     /// Returns whether a receipt with this body digest was logged recently, under any key (FOLD-A3).
-    pub(super) fn has_heard(&self, place: usize, body: Digest) -> bool {
-        self.records.get(place).is_some_and(|record| record.heard.contains(&body))
+    pub(super) fn has_recent_receipt(&self, place: usize, body: Digest) -> bool {
+        self.records.get(place).is_some_and(|record| record.receipt_digests.contains(&body))
     }
 
     /// Records a receipt that has passed FOLD-A1 to FOLD-A3 (FOLD-A4). `body` is the digest of its body.
     /// Returns `true` if this receipt changes the newest plan from not applied to applied.
-    pub(super) fn log_receipt(&mut self, place: usize, receipt: &Receipt, body: Digest, turn: Turn) -> bool {
+    pub(super) fn log_receipt(
+        &mut self,
+        place: usize,
+        receipt: &Receipt,
+        body: Digest,
+        turn: ReceiptOrder,
+    ) -> bool {
         let Some(record) = self.records.get_mut(place) else { return false };
-        push_bounded(&mut record.heard, body, RECEIPTS_HEARD);
+        push_bounded(&mut record.receipt_digests, body, MAX_RECEIPT_DIGESTS);
         match turn {
-            Turn::Newest => {}
+            ReceiptOrder::Newest => {}
             // A newer receipt has already reported the target's state and the plan's outcome.
-            Turn::Late => return false,
+            ReceiptOrder::Late => return false,
         }
         if receipt.seq >= record.reported {
             record.reported = receipt.seq;
-            record.claimed = match record.claimed {
+            record.claim = match record.claim {
                 Some(claimed) if record.state.state == receipt.after => {
                     Some(claimed.repeated(receipt.seq, body)) // FOLD-D2
                 }
                 Some(_) | None => {
                     record.state.contradiction = None; // FOLD-D2
-                    Some(Claimed::new(receipt.seq, body))
+                    Some(AgentClaim::new(receipt.seq, body))
                 }
             };
             record.state.state = receipt.after; // FOLD-A4
@@ -428,7 +445,7 @@ impl Targets {
             record.told = Some(since); // FOLD-A5
         }
         if receipt.plan == record.state.newest_plan
-            && matches!(receipt.outcome, Outcome::Applied {} | Outcome::Noop {})
+            && matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {})
             && let Some(plan) = record.state.recent_plans.last_mut()
         {
             plan.applied = true; // FOLD-P5
@@ -438,12 +455,14 @@ impl Targets {
         };
         let was_applied = pending.applied;
         match receipt.outcome {
-            Outcome::Applied {} | Outcome::Noop {} => (pending.applied, pending.answered) = (true, true),
-            Outcome::Reverted {} => (pending.applied, pending.answered) = (false, true),
+            ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => {
+                (pending.applied, pending.answered) = (true, true)
+            }
+            ReceiptOutcome::Reverted {} => (pending.applied, pending.answered) = (false, true),
             // An applied plan stays in force, even if another agent or a later attempt refuses it.
-            Outcome::Refused { .. } => pending.answered = true,
+            ReceiptOutcome::Refused { .. } => pending.answered = true,
             // The rest of the plan may still be applied.
-            Outcome::Partial {} => {}
+            ReceiptOutcome::Partial {} => {}
         }
         pending.applied && !was_applied
     }
@@ -451,12 +470,12 @@ impl Targets {
     /// Postpones the evaluation of the target's newest plan if it was applied late (FOLD-E10). `seen` returns
     /// a policy's newest indicator values, which become the baseline if the symptom has grown in the
     /// meantime.
-    pub(super) fn begin_late(
+    pub(super) fn postpone_evaluation(
         &mut self,
         place: usize,
         now: UnixMillis,
         genesis: &Genesis,
-        seen: impl Fn(usize) -> Vec<Seen>,
+        seen: impl Fn(usize) -> Vec<IndicatorObservation>,
     ) {
         let Some(record) = self.records.get_mut(place) else { return };
         let (Some(pending), Some(newest)) = (&mut record.pending, &record.newest) else { return };
@@ -467,8 +486,8 @@ impl Targets {
         if by > pending.by.plus(genesis.parameters.window) {
             pending.by = by;
             let newest = seen(pending.policy);
-            if has_grown(&policy.condition, &pending.seen, &newest) {
-                pending.seen = newest;
+            if has_worsened(&policy.condition, &pending.baseline, &newest) {
+                pending.baseline = newest;
             }
         }
     }
@@ -476,37 +495,40 @@ impl Targets {
     /// Evaluates the effect of each plan that is due in this closed window (FOLD-E1).
     pub(super) fn settle_effects(
         &mut self,
-        closed: &ClosedWindow,
+        closed: &MergedWindow,
         genesis: &Genesis,
-        operations: &Operations,
-    ) -> Vec<Change> {
+        operations: &OperatorState,
+    ) -> Vec<FoldChange> {
         let end = closed.window.close(genesis.parameters.window);
         let mut changes = Vec::new();
         for (place, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
             let permit = operations.target(place);
-            let is_due = record.due(permit).is_some_and(|due| end >= due);
+            let is_due = record.judgement_due_at(permit).is_some_and(|due| end >= due);
             let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
-            let effect =
-                if record.fell_back() { Effect::Inconclusive } else { pending.judge(closed, genesis) };
+            let effect = if record.newest_is_fallback() {
+                PlanEffect::Inconclusive
+            } else {
+                pending.judge(closed, genesis)
+            };
             let is_rollback =
-                record.newest.as_ref().is_some_and(|plan| plan.document().reason == Reason::Rollback);
-            if effect == Effect::Worse && !is_rollback && genesis.rules.halts_templates() {
+                record.newest.as_ref().is_some_and(|plan| plan.document().reason == PlanReason::Rollback);
+            if effect == PlanEffect::Worse && !is_rollback && genesis.rules.halts_templates() {
                 let policy = &genesis.policies[pending.policy].name;
                 self.setbacks.record(policy, &target.id, closed.closed_at, genesis); // FOLD-S9
             }
-            record.remember(&pending, effect, genesis);
-            record.try_again(permit); // FOLD-E4
-            changes.push(settled(&target.id, &pending, effect));
+            record.record_effect(&pending, effect, genesis);
+            record.retry_rollback(permit); // FOLD-E4
+            changes.push(effect_settled(&target.id, &pending, effect));
         }
         changes
     }
 
     /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect
     /// for each pending plan whose policy was changed or removed.
-    pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<Change> {
+    pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<FoldChange> {
         let place_now = |place: usize| {
             let policy = before.get(place)?;
-            genesis.policy_place(&policy.name).filter(|place| genesis.policies[*place] == *policy)
+            genesis.policy_index(&policy.name).filter(|place| genesis.policies[*place] == *policy)
         };
         let staying: BTreeSet<&String> =
             (0..before.len()).filter_map(place_now).map(|place| &genesis.policies[place].name).collect();
@@ -516,13 +538,13 @@ impl Targets {
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
             if let Some(pending) = record.pending.take() {
                 match place_now(pending.policy) {
-                    Some(policy) => record.pending = Some(Pending { policy, ..pending }),
-                    None => changes.push(settled(&target.id, &pending, Effect::Inconclusive)), // FOLD-F3
+                    Some(policy) => record.pending = Some(UnjudgedPlan { policy, ..pending }),
+                    None => changes.push(effect_settled(&target.id, &pending, PlanEffect::Inconclusive)), // FOLD-F3
                 }
             }
             record.state.records.retain(|name, _| stays(name)); // FOLD-F4
             record.state.advice.retain(|name, _| stays(name)); // FOLD-F4
-            record.tracking.answered.retain(|name, _| genesis.policy_place(name).is_some()); // FOLD-S6
+            record.tracking.answered.retain(|name, _| genesis.policy_index(name).is_some()); // FOLD-S6
             record.state.failed =
                 record.state.failed.take().filter(|failed| digests.contains(&failed.policy)); // FOLD-F4
         }
@@ -536,11 +558,11 @@ impl Targets {
         place: usize,
         policy: &str,
         advice: &Advice,
-        seen: Vec<Seen>,
-    ) -> Option<Change> {
+        seen: Vec<IndicatorObservation>,
+    ) -> Option<FoldChange> {
         let plan = advice.plan();
         let record = self.records.get_mut(place)?.state.advice.entry(policy.to_owned()).or_default();
-        let standing = StandingAdvice {
+        let standing = PendingAdvice {
             seq: plan.seq,
             digest: Digest::of(&advice.to_bytes()),
             by: plan.verify.by,
@@ -550,25 +572,25 @@ impl Targets {
             seen,
         };
         let superseded = record.standing.replace(standing)?;
-        record.count(Regret::Unknown);
-        Some(scored(policy, &plan.target, superseded, Regret::Unknown))
+        record.count(AdviceOutcome::Unknown);
+        Some(advice_scored(policy, &plan.target, superseded, AdviceOutcome::Unknown))
     }
 
     /// Scores the shadow-mode advice that is due in this closed window (FOLD-E8).
-    pub(super) fn score_advice(&mut self, closed: &ClosedWindow, genesis: &Genesis) -> Vec<Change> {
+    pub(super) fn score_advice(&mut self, closed: &MergedWindow, genesis: &Genesis) -> Vec<FoldChange> {
         let end = closed.window.close(genesis.parameters.window);
         let mut changes = Vec::new();
         for (TargetRecord { state, .. }, target) in self.records.iter_mut().zip(&genesis.targets) {
             let present = (state.state, state.newest_plan, state.contradiction);
             for (name, record) in &mut state.advice {
                 let Some(advice) = record.standing.take_if(|advice| end >= advice.by) else { continue };
-                let place = genesis.policy_place(name);
+                let place = genesis.policy_index(name);
                 let is_untouched = present == (advice.from, advice.newest_plan, None);
-                let regret = place
-                    .filter(|_| is_untouched)
-                    .map_or(Regret::Unknown, |place| judge(closed, genesis, place, &advice.seen).into());
+                let regret = place.filter(|_| is_untouched).map_or(AdviceOutcome::Unknown, |place| {
+                    judge_symptom(closed, genesis, place, &advice.seen).into()
+                });
                 record.count(regret);
-                changes.push(scored(name, &target.id, advice, regret));
+                changes.push(advice_scored(name, &target.id, advice, regret));
             }
         }
         changes
@@ -578,23 +600,24 @@ impl Targets {
     /// contradiction (FOLD-D1 to FOLD-D4).
     pub(super) fn compare_claims(
         &mut self,
-        closed: &ClosedWindow,
+        closed: &MergedWindow,
         genesis: &Genesis,
         size: CommitteeSize,
         is_too_new: impl Fn(&Selector) -> bool,
-    ) -> Vec<Change> {
+    ) -> Vec<FoldChange> {
         let series = LazyCell::new(|| SeriesLookup::new(genesis.rules, &closed.series));
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
-            let (Some(claimed), state) = (&mut record.claimed, &mut record.state) else { continue };
+            let (Some(claimed), state) = (&mut record.claim, &mut record.state) else { continue };
             let before = state.contradiction;
-            let is_told = !target.seen.is_empty() && !target.seen.iter().any(&is_too_new); // MERGE-12
-            let seen = is_told.then(|| claim::seen(&target.seen, &series, closed, size)).flatten();
+            let is_reported = !target.seen.is_empty() && !target.seen.iter().any(&is_too_new); // MERGE-12
+            let seen =
+                is_reported.then(|| claim::observed_sum(&target.seen, &series, closed, size)).flatten();
             state.contradiction =
                 claimed.compare(state.state, before, seen, target, closed, &genesis.parameters);
             if let Some(contradiction) = &state.contradiction {
                 let finding = claimed.finding(contradiction, state.state, target, closed);
-                changes.push(Change::Found { cycle: closed.cycle, finding }); // FOLD-D4
+                changes.push(FoldChange::Found { cycle: closed.cycle, finding }); // FOLD-D4
             }
         }
         changes
@@ -602,12 +625,12 @@ impl Targets {
 
     /// Starts the evaluation period of the target's newest plan once it is approved (FOLD-G6). `seen` returns
     /// a policy's newest indicator values, which become the baseline.
-    pub(super) fn begin(
+    pub(super) fn start_evaluation(
         &mut self,
         place: usize,
         now: UnixMillis,
         genesis: &Genesis,
-        seen: impl Fn(usize) -> Vec<Seen>,
+        seen: impl Fn(usize) -> Vec<IndicatorObservation>,
     ) {
         let Some(pending) = self.records.get_mut(place).and_then(|record| record.pending.as_mut()) else {
             return;
@@ -615,25 +638,25 @@ impl Targets {
         let action = genesis.policies.get(pending.policy).and_then(|policy| policy.action.as_ref());
         if let Some(action) = action {
             pending.by = pending.by.min(now.plus(action.verify_within));
-            pending.seen = seen(pending.policy);
+            pending.baseline = seen(pending.policy);
         }
     }
 
     /// Marks the effect of the target's newest plan as inconclusive, because the plan can no longer be
     /// applied (FOLD-G4).
-    pub(super) fn give_up(
+    pub(super) fn abandon_plan(
         &mut self,
         place: usize,
         now: Option<UnixMillis>,
         genesis: &Genesis,
-    ) -> Option<Change> {
+    ) -> Option<FoldChange> {
         let (record, target) = self.records.get_mut(place).zip(genesis.targets.get(place))?;
         let pending = record.pending.take()?;
         if let Some((plan, now)) = record.state.recent_plans.last_mut().zip(now) {
             plan.at = now;
         }
-        record.remember(&pending, Effect::Inconclusive, genesis);
-        Some(settled(&target.id, &pending, Effect::Inconclusive))
+        record.record_effect(&pending, PlanEffect::Inconclusive, genesis);
+        Some(effect_settled(&target.id, &pending, PlanEffect::Inconclusive))
     }
 
     /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).
@@ -644,18 +667,23 @@ impl Targets {
     }
 
     /// Clears the target's failures and contradictions after an operator resumes it (FOLD-E6).
-    pub(super) fn forgive(&mut self, place: usize) {
+    pub(super) fn clear_on_resume(&mut self, place: usize) {
         let Some(record) = self.records.get_mut(place) else { return };
         record.state.failed = None;
         record.tracking.resume(); // FOLD-S10
         record.state.contradiction = None;
-        record.claimed.iter_mut().for_each(Claimed::forgive);
+        record.claim.iter_mut().for_each(AgentClaim::clear_dispute);
         record.state.records.values_mut().for_each(|record| record.failures_in_a_row = 0);
     }
 }
 
-fn scored(policy: &str, target: &TargetId, advice: StandingAdvice, regret: Regret) -> Change {
-    Change::AdviceScored {
+fn advice_scored(
+    policy: &str,
+    target: &TargetId,
+    advice: PendingAdvice,
+    regret: AdviceOutcome,
+) -> FoldChange {
+    FoldChange::AdviceScored {
         policy: policy.to_owned(),
         target: target.clone(),
         advice: Box::new(advice),
@@ -663,8 +691,8 @@ fn scored(policy: &str, target: &TargetId, advice: StandingAdvice, regret: Regre
     }
 }
 
-fn settled(target: &TargetId, pending: &Pending, effect: Effect) -> Change {
-    Change::EffectSettled { target: target.clone(), seq: pending.seq, plan: pending.plan, effect }
+fn effect_settled(target: &TargetId, pending: &UnjudgedPlan, effect: PlanEffect) -> FoldChange {
+    FoldChange::EffectSettled { target: target.clone(), seq: pending.seq, plan: pending.plan, effect }
 }
 
 /// Returns the number of the slot that contains `now`. Slots are counted from the Unix epoch, so that all
@@ -677,8 +705,8 @@ const fn slot_of(now: UnixMillis, slot: Millis) -> u64 {
 }
 
 /// Drops the plans that were logged at least an hour ago (FOLD-P5).
-fn forget(plans: &mut Vec<RecentPlan>, now: UnixMillis) {
-    plans.retain(|plan| now.since(plan.at) < REMEMBERED);
+fn drop_old_plans(plans: &mut Vec<RecentPlan>, now: UnixMillis) {
+    plans.retain(|plan| now.since(plan.at) < PLAN_HISTORY_RETENTION);
 }
 
 fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, most: usize) {

@@ -3,15 +3,15 @@
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Applied, State};
+use super::{AppliedChanges, ReplicatedState};
 use crate::{
     log::{
-        change::{Change, ClosedWindow, Turn},
+        change::{FoldChange, MergedWindow, ReceiptOrder},
         command::{ControlCommand, SharedBody},
         refusal::{PlanRefusal, ReceiptRefusal, ReportRefusal},
     },
     windows::{
-        merge::{CountedReports, Weighted},
+        merge::{CountedReports, ReportGroup},
         snapshot::{Finality, RecentPlan},
     },
 };
@@ -19,17 +19,17 @@ use quorate_documents::{
     fixtures::operators,
     genesis::{Genesis, Parameters},
     head::{Head, Mode},
-    observation::{Missed, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary},
+    observation::{MissedSamples, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary},
     plan::{
-        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
-        VerifyOp,
+        DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
+        Preconditions, VerifyElse, VerifyOp,
     },
     policy::{
-        Action, Change as Doing, Combine, Condition, Controls, Indicator, Policy, Risk, Selector, Side,
-        Statistic, Target, TargetKind,
+        ActionKind as Doing, Condition, Indicator, Policy, PolicyAction, PolicyControls, Risk, Selector,
+        SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
-    reading::Reading,
-    receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
+    reading::IndicatorReading,
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome, Refusal},
     rules::Rules,
 };
 use quorate_types::{
@@ -42,7 +42,7 @@ mod claims;
 mod conduct;
 mod effects;
 mod epochs;
-mod missed;
+mod missed_sources;
 mod offences;
 mod operators;
 mod plans;
@@ -57,16 +57,16 @@ mod windows;
 
 const WINDOW: Millis = Millis::from_secs(10);
 /// The first agreed time in most tests, in seconds. It opens window 100.
-const BEGIN: u64 = 1000;
+const START_SECS: u64 = 1000;
 
 /// A test harness: a committee's keys, one fold state, and helpers that apply commands to it.
 #[derive(Clone)]
-struct Replicas {
+struct FoldHarness {
     keys: Vec<SecretKey>,
-    state: State,
+    state: ReplicatedState,
 }
 
-impl Replicas {
+impl FoldHarness {
     fn new(n: u8) -> Self {
         Self::with(n, genesis())
     }
@@ -75,31 +75,34 @@ impl Replicas {
         let keys: Vec<SecretKey> = (0..n).map(|seed| SecretKey::from_seed(&[seed + 1; 32])).collect();
         let members = keys.iter().map(SecretKey::public).collect();
         let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("keys differ");
-        Self { keys, state: State::new(genesis, committee, operators()).expect("the genesis is checked") }
+        Self {
+            keys,
+            state: ReplicatedState::new(genesis, committee, operators()).expect("the genesis is checked"),
+        }
     }
 
-    /// Creates a committee of `n` replicas that have all ticked at [`BEGIN`].
-    fn begun(n: u8) -> Self {
+    /// Creates a committee of `n` replicas that have all ticked at [`START_SECS`].
+    fn started(n: u8) -> Self {
         let mut replicas = Self::new(n);
-        replicas.all_tick(BEGIN);
+        replicas.all_tick(START_SECS);
         replicas
     }
 
-    fn all_tick(&mut self, seconds: u64) -> Vec<Applied> {
+    fn all_tick(&mut self, seconds: u64) -> Vec<AppliedChanges> {
         (0..self.keys.len()).map(|replica| self.tick(replica, seconds)).collect()
     }
 
-    fn apply(&mut self, command: ControlCommand) -> Applied {
+    fn apply(&mut self, command: ControlCommand) -> AppliedChanges {
         let encoded = command.encode();
         self.state.apply(&encoded.head, &SharedBody::of(&encoded.body))
     }
 
     fn tick_command(&self, replica: usize, time: UnixMillis) -> ControlCommand {
-        let tick = Tick { replica: place(replica), signed_at: time };
+        let tick = Tick { replica: replica_index(replica), signed_at: time };
         ControlCommand::Tick(tick.sign(&self.state.committee().domain(0), &self.keys[replica]))
     }
 
-    fn tick(&mut self, replica: usize, seconds: u64) -> Applied {
+    fn tick(&mut self, replica: usize, seconds: u64) -> AppliedChanges {
         self.apply(self.tick_command(replica, at(seconds)))
     }
 
@@ -119,12 +122,18 @@ impl Replicas {
         ControlCommand::Report { report, summary: summary.clone().into() }
     }
 
-    fn report(&mut self, replica: usize, window: u64, seconds: u64, summary: &WindowSummary) -> Applied {
+    fn report(
+        &mut self,
+        replica: usize,
+        window: u64,
+        seconds: u64,
+        summary: &WindowSummary,
+    ) -> AppliedChanges {
         self.apply(self.report_command(replica, window, seconds, summary))
     }
 
     /// Submits a report from every replica two seconds after the window ends, and returns the closed window.
-    fn full_window(&mut self, window: u64, summary: &WindowSummary) -> ClosedWindow {
+    fn full_window(&mut self, window: u64, summary: &WindowSummary) -> MergedWindow {
         let seconds = (window + 1) * 10 + 2;
         let applied = (0..self.keys.len()).map(|replica| self.report(replica, window, seconds, summary));
         let last = applied.last().expect("there is a replica");
@@ -138,12 +147,12 @@ impl Replicas {
         Envelope::new(PLAN_TYPE, body, self.keys.iter().take(signers).map(sign).collect()).to_json()
     }
 
-    fn log(&mut self, plan: &Plan) -> Applied {
+    fn log(&mut self, plan: &Plan) -> AppliedChanges {
         let envelope = self.certify(plan, self.state.committee().size().quorum());
         self.apply(ControlCommand::Certified { envelope })
     }
 
-    fn answer(&mut self, receipt: &Receipt) -> Applied {
+    fn submit_receipt(&mut self, receipt: &Receipt) -> AppliedChanges {
         self.apply(ControlCommand::Receipt { envelope: signed_receipt(receipt, &agent()) })
     }
 }
@@ -152,7 +161,7 @@ fn agent() -> SecretKey {
     SecretKey::from_seed(&[99; 32])
 }
 
-fn place(replica: usize) -> ReplicaIndex {
+fn replica_index(replica: usize) -> ReplicaIndex {
     ReplicaIndex::new(u16::try_from(replica).expect("a small number"))
 }
 
@@ -162,10 +171,10 @@ const fn at(seconds: u64) -> UnixMillis {
 
 fn header(replica: usize, window: u64, seconds: u64, summary: &WindowSummary) -> ReportHeader {
     ReportHeader {
-        replica: place(replica),
+        replica: replica_index(replica),
         window: WindowIndex::new(window),
         selection: None,
-        missed: Missed::Nothing,
+        missed: MissedSamples::Nothing,
         signed_at: at(seconds),
         body: Digest::of_value(summary),
     }
@@ -177,11 +186,11 @@ fn target_id(name: &str) -> TargetId {
 
 fn indicator(name: &str) -> Indicator {
     let selector = Selector { source: None, name: name.to_owned(), attributes: Default::default() };
-    Indicator { selector, statistic: Statistic::Last, combine: Combine::Sum }
+    Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum }
 }
 
 fn genesis() -> Genesis {
-    let action = Action {
+    let action = PolicyAction {
         target: target_id("pool"),
         change: Doing::AddSlots(4),
         cooldown: Millis::from_secs(60),
@@ -189,11 +198,11 @@ fn genesis() -> Genesis {
         risk: Risk::Low,
         on_stale: OnStale::Hold,
         verify_within: Millis::from_secs(20),
-        controls: Controls::ACTING,
+        controls: PolicyControls::ACTING,
         witnesses: Vec::new(),
     };
     let threshold = Condition::Threshold {
-        side: Side::Above,
+        side: ThresholdSide::Above,
         enter: Quantity::from_i64(100),
         leave: Quantity::from_i64(50),
         hold: Millis::ZERO,
@@ -225,7 +234,7 @@ fn genesis() -> Genesis {
         agent: agent().public(),
         seen: Vec::new(),
         labels: Default::default(),
-        mode: quorate_documents::policy::Mode::Act,
+        mode: quorate_documents::policy::PolicyMode::Act,
     };
     let pool = TargetKind::Pool { initial: 8, min: 1, max: 64, max_step: 16 };
     let switch = TargetKind::Switch { initially_paused: false };
@@ -253,7 +262,7 @@ fn summary(values: &[(&str, i64)]) -> WindowSummary {
     WindowSummary { series: series.collect() }
 }
 
-fn plan(state: &State, seq: u64, prev: Digest, issued: u64) -> Plan {
+fn plan(state: &ReplicatedState, seq: u64, prev: Digest, issued: u64) -> Plan {
     Plan {
         v: 1,
         cluster: state.committee().cluster(),
@@ -267,10 +276,10 @@ fn plan(state: &State, seq: u64, prev: Digest, issued: u64) -> Plan {
         desired: DesiredState::Slots { slots: 12 },
         preconditions: Preconditions { state: DesiredState::Slots { slots: 8 } },
         limits: Limits::Slots { min: 1, max: 64, max_step: 16 },
-        verify: Verify {
+        verify: PlanVerification {
             series: "queue".to_owned(),
             op: VerifyOp::AtMost,
-            value: Measure { value: 50, scale: 0, unit: String::new() },
+            value: DecimalValue { value: 50, scale: 0, unit: String::new() },
             by: at(issued + 20),
             otherwise: VerifyElse::Finding,
         },
@@ -279,7 +288,7 @@ fn plan(state: &State, seq: u64, prev: Digest, issued: u64) -> Plan {
         evidence: Digest::ZERO,
         policy: Digest::of_value(&state.genesis().policies[0]),
         risk: Risk::Low,
-        reason: Reason::Threshold,
+        reason: PlanReason::Threshold,
     }
 }
 
@@ -290,7 +299,7 @@ fn receipt(plan: &Plan, counter: u64) -> Receipt {
         target: plan.target.clone(),
         seq: plan.seq,
         plan: Digest::of(&plan.to_bytes()),
-        outcome: Outcome::Applied {},
+        outcome: ReceiptOutcome::Applied {},
         before: DesiredState::Slots { slots: 8 },
         after: plan.desired,
         at: plan.issued_at,
@@ -310,41 +319,41 @@ fn digest(plan: &Plan) -> Digest {
     Digest::of(&plan.to_bytes())
 }
 
-fn heads(applied: &Applied) -> Vec<&Head> {
+fn heads(applied: &AppliedChanges) -> Vec<&Head> {
     let mut heads = Vec::new();
     for change in &applied.changes {
-        if let Change::HeadDerived(head) = change {
+        if let FoldChange::HeadDerived(head) = change {
             heads.push(&**head);
         }
     }
     heads
 }
 
-fn refusal(applied: &Applied) -> Option<ReportRefusal> {
+fn refusal(applied: &AppliedChanges) -> Option<ReportRefusal> {
     applied.changes.iter().find_map(|change| {
-        let Change::ReportRefused { why, .. } = change else { return None };
+        let FoldChange::ReportRefused { why, .. } = change else { return None };
         Some(*why)
     })
 }
 
 // P and H: plans and heads
 
-fn plan_refusal(applied: &Applied) -> Option<&PlanRefusal> {
+fn plan_refusal(applied: &AppliedChanges) -> Option<&PlanRefusal> {
     applied.changes.iter().find_map(|change| {
-        let Change::PlanRefused { why, .. } = change else { return None };
+        let FoldChange::PlanRefused { why, .. } = change else { return None };
         Some(why)
     })
 }
 
-fn gaps(applied: &Applied) -> Vec<(u64, u64, u64)> {
-    let gap = |change: &Change| {
-        let Change::Gap { first, last, cycle } = change else { return None };
+fn gaps(applied: &AppliedChanges) -> Vec<(u64, u64, u64)> {
+    let gap = |change: &FoldChange| {
+        let FoldChange::Gap { first, last, cycle } = change else { return None };
         Some((first.index(), last.index(), cycle.number()))
     };
     applied.changes.iter().filter_map(gap).collect()
 }
 
-fn closed(applied: &Applied) -> Vec<(u64, u64, Finality)> {
+fn closed(applied: &AppliedChanges) -> Vec<(u64, u64, Finality)> {
     applied.closed().map(|closed| (closed.window.index(), closed.cycle.number(), closed.finality)).collect()
 }
 
@@ -352,10 +361,10 @@ fn closed(applied: &Applied) -> Vec<(u64, u64, Finality)> {
 
 /// FOLD-C1.
 #[test]
-fn bytes_that_are_no_command_change_nothing() {
-    let mut replicas = Replicas::begun(4);
+fn malformed_commands_change_nothing() {
+    let mut replicas = FoldHarness::started(4);
     let root = replicas.state.root();
-    let tick = replicas.tick_command(0, at(BEGIN + 1)).encode();
+    let tick = replicas.tick_command(0, at(START_SECS + 1)).encode();
     let cases: [(&[u8], &[u8]); 5] = [
         (b"", b""),
         (b"\xff", b""),
@@ -364,34 +373,34 @@ fn bytes_that_are_no_command_change_nothing() {
         (&tick.head, b"a tick has no body"),
     ];
     for (head, body) in cases {
-        assert_eq!(replicas.state.apply(head, &SharedBody::of(body)).changes, [Change::Malformed]);
+        assert_eq!(replicas.state.apply(head, &SharedBody::of(body)).changes, [FoldChange::Malformed]);
         assert_eq!(replicas.state.root(), root);
     }
 }
 
 /// FOLD-C1.
 #[test]
-fn a_body_in_a_second_encoding_is_no_command() {
-    let mut replicas = Replicas::begun(1);
+fn a_non_canonical_body_is_malformed() {
+    let mut replicas = FoldHarness::started(1);
     let seen = summary(&[("heartbeat", 1), ("queue", 1)]);
     let reversed: Vec<_> = seen.series.iter().rev().collect();
     let body = borsh::to_vec(&reversed).expect("writing to memory does not fail");
     let header = ReportHeader { body: Digest::of(&body), ..header(0, 100, 1012, &seen) };
     let encoded = replicas.signed_report(header, &seen).encode();
     assert_eq!(encoded.body.len(), body.len());
-    assert_eq!(replicas.state.apply(&encoded.head, &SharedBody::of(&body)).changes, [Change::Malformed]);
+    assert_eq!(replicas.state.apply(&encoded.head, &SharedBody::of(&body)).changes, [FoldChange::Malformed]);
     assert_eq!(replicas.report(0, 100, 1012, &seen).closed().count(), 1);
 }
 
 /// FOLD-C2.
 #[test]
 fn a_wrong_signature_changes_nothing_not_even_time() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let root = replicas.state.root();
     let seen = summary(&[]);
     let other_protocol = replicas.state.committee().domain(1);
-    let tick = Tick { replica: place(0), signed_at: at(2000) };
-    let stranger = Tick { replica: place(4), signed_at: at(2000) };
+    let tick = Tick { replica: replica_index(0), signed_at: at(2000) };
+    let stranger = Tick { replica: replica_index(4), signed_at: at(2000) };
     let commands = [
         ControlCommand::Tick(tick.clone().sign(&other_protocol, &replicas.keys[0])),
         ControlCommand::Tick(tick.sign(&replicas.state.committee().domain(0), &replicas.keys[1])),
@@ -409,8 +418,8 @@ fn a_wrong_signature_changes_nothing_not_even_time() {
 
 /// FOLD-C3.
 #[test]
-fn a_body_that_is_not_the_headers_is_refused_and_the_time_counts() {
-    let mut replicas = Replicas::begun(1);
+fn a_body_that_does_not_match_its_header_is_refused_but_advances_time() {
+    let mut replicas = FoldHarness::started(1);
     let header = header(0, 100, 1012, &summary(&[("queue", 1)]));
     let forged = replicas.signed_report(header.clone(), &summary(&[("queue", 2)]));
     assert_eq!(refusal(&replicas.apply(forged)), Some(ReportRefusal::BadBody));
@@ -424,8 +433,8 @@ fn a_body_that_is_not_the_headers_is_refused_and_the_time_counts() {
 fn a_report_with_too_many_series_is_refused() {
     let mut genesis = genesis();
     genesis.parameters.series_limit = 1;
-    let mut replicas = Replicas::with(1, genesis);
-    replicas.all_tick(BEGIN);
+    let mut replicas = FoldHarness::with(1, genesis);
+    replicas.all_tick(START_SECS);
     let two = summary(&[("queue", 1), ("heartbeat", 1)]);
     assert_eq!(refusal(&replicas.report(0, 100, 1012, &two)), Some(ReportRefusal::BadBody));
     assert_eq!(refusal(&replicas.report(0, 100, 1012, &summary(&[("queue", 1)]))), None);
@@ -463,7 +472,7 @@ fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
         (7, &[(0, 500, 0), (1, 400, 0), (2, 300, 0), (3, 290, 0), (4, 295, 300)]),
     ];
     for (n, steps) in tables {
-        let mut replicas = Replicas::new(n);
+        let mut replicas = FoldHarness::new(n);
         for &(replica, time, agreed) in steps {
             replicas.tick(replica, time);
             let now = replicas.state.now().map_or(0, |now| now.as_millis() / 1000);
@@ -474,9 +483,9 @@ fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
 
 /// FOLD-T3.
 #[test]
-fn moved_time_is_told_once() {
-    let mut replicas = Replicas::begun(4);
+fn an_advance_of_agreed_time_is_reported_once() {
+    let mut replicas = FoldHarness::started(4);
     assert_eq!(replicas.tick(0, 1001).changes, []);
-    assert_eq!(replicas.tick(1, 1001).changes, [Change::TimeMoved(at(1001))]);
+    assert_eq!(replicas.tick(1, 1001).changes, [FoldChange::TimeMoved(at(1001))]);
     assert_eq!(replicas.tick(2, 1001).changes, []);
 }

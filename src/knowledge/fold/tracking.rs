@@ -9,7 +9,7 @@ use quorate_documents::{
     genesis::Genesis,
     plan::DesiredState,
     policy::TargetKind,
-    state_report::{Found, Observation},
+    state_report::{TargetObservation, TargetReadResult},
 };
 use quorate_types::{CycleNumber, Millis, UnixMillis};
 
@@ -18,7 +18,7 @@ const LONGEST_BACKOFF: Millis = Millis::from_secs(600);
 
 /// The part of a target's record that exists only under rules 3.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub(super) struct Tracking {
+pub(super) struct TargetTrackingState {
     /// The time of the newest accepted observation or receipt, by the agent's clock.
     pub(super) as_of: UnixMillis,
     /// Whether an agent has ever reported the target's state.
@@ -64,13 +64,15 @@ pub struct Belief {
 impl Belief {
     /// Returns whether an observation would change the stored state (FOLD-S2).
     #[must_use]
-    pub fn is_news(&self, kind: &TargetKind, observation: &Observation) -> bool {
+    pub fn is_news(&self, kind: &TargetKind, observation: &TargetObservation) -> bool {
         let is_unreadable = self.unreadable_since.is_some();
         let follows_withdrawal = self.withdrawn == Some(observation.seq);
         let differs = match observation.found {
-            Found::Unreadable => !is_unreadable,
-            Found::Served => is_unreadable || follows_withdrawal && !kind.first_state().is_lasting(),
-            Found::State(state) => {
+            TargetReadResult::Unreadable => !is_unreadable,
+            TargetReadResult::Served => {
+                is_unreadable || follows_withdrawal && !kind.first_state().is_lasting()
+            }
+            TargetReadResult::State(state) => {
                 let differs = is_unreadable || follows_withdrawal || self.state != Some(state);
                 differs && state.is_lasting() && kind.can_be(state)
             }
@@ -81,14 +83,14 @@ impl Belief {
 
 /// The time of an agent's observation or receipt, in agreed time and by the agent's clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct When {
+pub(super) struct ObservationTime {
     pub(super) agreed: UnixMillis,
     /// The time by the agent's clock, capped shortly after agreed time so that one wrong timestamp cannot
     /// block all later observations.
     pub(super) stated: UnixMillis,
 }
 
-impl When {
+impl ObservationTime {
     pub(super) fn new(agreed: UnixMillis, stated: UnixMillis, genesis: &Genesis) -> Self {
         let parameters = &genesis.parameters;
         Self {
@@ -103,7 +105,7 @@ impl When {
     }
 }
 
-impl Tracking {
+impl TargetTrackingState {
     /// Returns the time until which a target with a withdrawn plan counts as changing.
     pub(super) fn withdrawn_until(&self) -> Option<UnixMillis> {
         self.withdrawal.map(|withdrawal| withdrawal.until)

@@ -11,13 +11,13 @@ use super::{agreed_time::AgreedTime, selections::Selections};
 use crate::{
     log::refusal::ReportRefusal,
     windows::{
-        merge::{Weighted, says_something},
+        merge::{ReportGroup, has_enough_reports},
         report::AwaitedSeries,
     },
 };
 use quorate_documents::{
     genesis::{Genesis, Parameters},
-    observation::{Missed, MissedSources, ReportHeader, Unheard, WindowSummary},
+    observation::{MissedSamples, MissedSources, ReportHeader, UnconfirmedSources, WindowSummary},
     policy::Selector,
     rules::Rules,
 };
@@ -41,7 +41,7 @@ pub(super) type Reports = BTreeMap<ReplicaIndex, HeldReport>;
 
 /// A window that has just closed, with its reports and any gap that precedes it.
 #[derive(Debug)]
-pub(super) struct Closing {
+pub(super) struct ClosingWindow {
     /// The first and last index of the windows without reports that directly precede this window.
     pub(super) gap: Option<(WindowIndex, WindowIndex)>,
     pub(super) window: WindowIndex,
@@ -59,7 +59,7 @@ pub(super) struct OpenWindows {
 
 impl OpenWindows {
     /// Opens the first window, unless one has already been opened (FOLD-W1).
-    pub(super) fn begin(&mut self, first: WindowIndex) {
+    pub(super) fn open_first(&mut self, first: WindowIndex) {
         self.next.get_or_insert(first);
     }
 
@@ -70,7 +70,7 @@ impl OpenWindows {
     }
 
     /// Stores a report whose signature and body have been checked.
-    pub(super) fn keep(
+    pub(super) fn insert_report(
         &mut self,
         mut report: HeldReport,
         agreed: &AgreedTime,
@@ -78,7 +78,7 @@ impl OpenWindows {
     ) -> Result<(), ReportRefusal> {
         let (replica, window) = (report.header.replica, report.header.window);
         let closed = self.next.is_none_or(|next| window < next);
-        if closed || agreed.has_passed(due(window, parameters)) {
+        if closed || agreed.has_passed(window_deadline(window, parameters)) {
             return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W2
         }
         if report.header.signed_at < window.close(parameters.window) {
@@ -95,7 +95,7 @@ impl OpenWindows {
             if window < oldest {
                 return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W5
             }
-            self.displace(replica, oldest); // FOLD-W5
+            self.evict(replica, oldest); // FOLD-W5
         }
         let reports = self.reported.entry(window).or_default();
         if let Some(equal) = reports.values().find(|held| held.header.body == report.header.body) {
@@ -106,7 +106,7 @@ impl OpenWindows {
     }
 
     /// Drops all stored reports when the epoch changes (FOLD-N2).
-    pub(super) fn forget_reports(&mut self) {
+    pub(super) fn clear_reports(&mut self) {
         self.reported.clear();
     }
 
@@ -116,7 +116,7 @@ impl OpenWindows {
         self.next = self.newest_closed().map(|closed| resized(closed).next()).or(self.next);
     }
 
-    fn displace(&mut self, replica: ReplicaIndex, window: WindowIndex) {
+    fn evict(&mut self, replica: ReplicaIndex, window: WindowIndex) {
         if let Some(reports) = self.reported.get_mut(&window) {
             reports.remove(&replica);
             if reports.is_empty() {
@@ -131,11 +131,11 @@ impl OpenWindows {
         size: CommitteeSize,
         agreed: &AgreedTime,
         parameters: &Parameters,
-    ) -> Vec<Closing> {
+    ) -> Vec<ClosingWindow> {
         let is_final = |window: WindowIndex, reports: &Reports| {
             reports.len() == size.replicas() // FOLD-W6a
-                || (reports.len() >= size.quorum() && agreed.has_passed(settled(window, parameters))) // FOLD-W6b
-                || agreed.has_passed(due(window, parameters)) // FOLD-W6c
+                || (reports.len() >= size.quorum() && agreed.has_passed(settle_time(window, parameters))) // FOLD-W6b
+                || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
         };
         let newest_final = self.reported.iter().rev().find(|(window, reports)| is_final(**window, reports));
         let (Some((&last, _)), Some(mut next)) = (newest_final, self.next) else {
@@ -148,7 +148,7 @@ impl OpenWindows {
             let before = window.index().checked_sub(1).map(WindowIndex::new);
             let gap = before.filter(|before| next <= *before).map(|before| (next, before));
             next = window.next();
-            Closing { gap, window, reports }
+            ClosingWindow { gap, window, reports }
         });
         let closings = closings.collect();
         self.next = Some(last.next());
@@ -156,27 +156,27 @@ impl OpenWindows {
     }
 
     /// Returns whether `replica` should submit a tick, because a window with a quorum of reports is only
-    /// waiting for agreed time to advance (FOLD-W10). `told` is the newest time that the replica has already
+    /// waiting for agreed time to advance (FOLD-W10). `reported` is the newest time that the replica has already
     /// submitted.
     pub(super) fn wants_tick(
         &self,
         replica: ReplicaIndex,
-        told: UnixMillis,
+        reported: UnixMillis,
         clock: UnixMillis,
         size: CommitteeSize,
         agreed: &AgreedTime,
         parameters: &Parameters,
     ) -> bool {
-        let newest = agreed.of(replica).max(Some(told));
+        let newest = agreed.replica_time(replica).max(Some(reported));
         self.reported.iter().any(|(window, reports)| {
-            let point = settled(*window, parameters);
+            let point = settle_time(*window, parameters);
             let waits = (size.quorum()..size.replicas()).contains(&reports.len());
             waits && clock >= point && !agreed.has_passed(point) && newest < Some(point)
         })
     }
 
     /// Returns whether the stored reports satisfy the module's invariants for a committee of this size.
-    pub(super) fn fits(&self, size: CommitteeSize) -> bool {
+    pub(super) fn is_valid_for(&self, size: CommitteeSize) -> bool {
         let mut held: BTreeMap<ReplicaIndex, usize> = BTreeMap::new();
         let opens = |window: &WindowIndex| self.next.is_some_and(|next| next <= *window);
         for (window, reports) in &self.reported {
@@ -230,34 +230,34 @@ impl BorshDeserialize for OpenWindows {
 }
 
 /// Returns the time from which a quorum of reports is enough to close the window.
-fn settled(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
+fn settle_time(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
     window.close(parameters.window).plus(parameters.grace).plus(parameters.settle)
 }
 
 /// Returns the deadline at which the window closes, however few reports it has.
-fn due(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
+fn window_deadline(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
     window.close(parameters.window).plus(parameters.deadline)
 }
 
 /// Returns the distinct summaries of the reports that count for at least one source (MERGE-1, MERGE-9,
 /// MERGE-12). Each is weighted by the number of reports with the same body, missed sources and selection.
-pub(super) fn counted<'a>(
+pub(super) fn weighted_summaries<'a>(
     reports: &'a Reports,
     genesis: &Genesis,
     selections: &'a Selections,
-) -> Vec<Weighted<'a>> {
+) -> Vec<ReportGroup<'a>> {
     let known = LazyCell::new(|| Digest::of_value(&genesis.named_sources()));
     let counts = |held: &&HeldReport| match &held.header.missed {
-        Missed::Nothing => true,
-        Missed::Anything => false,
-        Missed::Of(MissedSources { unnamed, .. }) => unnamed.is_none_or(|meant| meant == *known),
+        MissedSamples::Nothing => true,
+        MissedSamples::Anything => false,
+        MissedSamples::Of(MissedSources { unnamed, .. }) => unnamed.is_none_or(|meant| meant == *known),
     };
-    let mut distinct: BTreeMap<_, Weighted<'_>> = BTreeMap::new();
+    let mut distinct: BTreeMap<_, ReportGroup<'_>> = BTreeMap::new();
     for held in reports.values().filter(counts) {
-        let Ok(earlier) = selections.named(held.header.selection) else { continue };
+        let Ok(earlier) = selections.lookup(held.header.selection) else { continue };
         let (summary, missed) = (&held.summary, &held.header.missed);
         let weighted = distinct.entry((held.header.body, missed, held.header.selection));
-        weighted.or_insert(Weighted { summary, reports: 0, missed, earlier }).reports += 1;
+        weighted.or_insert(ReportGroup { summary, reports: 0, missed, earlier }).reports += 1;
     }
     distinct.into_values().collect()
 }
@@ -271,15 +271,15 @@ pub(super) fn is_too_new(
     size: CommitteeSize,
 ) -> bool {
     let has_it = |held: &&HeldReport| {
-        let named = selections.named(held.header.selection);
+        let named = selections.lookup(held.header.selection);
         named.is_ok_and(|earlier| earlier.is_none_or(|earlier| earlier.has_selector(selector)))
     };
     let with_it = reports.values().filter(has_it).count();
-    with_it < reports.len() && !says_something(size, with_it)
+    with_it < reports.len() && !has_enough_reports(size, with_it)
 }
 
 /// Returns, for each report, the series that the reporting replica was still waiting for.
-pub(super) fn awaited(reports: &Reports, rules: Rules) -> Vec<AwaitedSeries<'_>> {
+pub(super) fn awaited_series(reports: &Reports, rules: Rules) -> Vec<AwaitedSeries<'_>> {
     reports.values().map(|held| AwaitedSeries::new(rules, &held.summary)).collect()
 }
 
@@ -294,12 +294,12 @@ pub(super) fn is_incomplete(
 ) -> bool {
     let source = selector.source.as_ref();
     let is_complete = |held: &HeldReport| match &held.header.missed {
-        Missed::Nothing => true,
-        Missed::Anything => false,
-        Missed::Of(MissedSources { unheard, .. }) => {
+        MissedSamples::Nothing => true,
+        MissedSamples::Anything => false,
+        MissedSamples::Of(MissedSources { unheard, .. }) => {
             // Resolving is slow, and rarely needed.
             !unheard.includes(source)
-                || matches!(unheard, Unheard::Marked { .. })
+                || matches!(unheard, UnconfirmedSources::Marked { .. })
                     && !unheard.resolved(&genesis.named_sources()).includes(source)
         }
     };
@@ -307,5 +307,5 @@ pub(super) fn is_incomplete(
         .values()
         .zip(awaited)
         .filter(|(held, awaited)| is_complete(held) && !awaited.includes(selector));
-    genesis.rules.partial_values_are_bounds() && !says_something(size, whole.count())
+    genesis.rules.partial_values_are_bounds() && !has_enough_reports(size, whole.count())
 }

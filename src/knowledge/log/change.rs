@@ -9,23 +9,23 @@ use super::refusal::{
     EvidenceRefusal, OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal, RootRefusal,
 };
 use crate::{
-    conduct::Fact,
+    conduct::ConductFact,
     evidence::VerifiedEvidence,
     operator_request::VerifiedOperatorRequest,
     windows::{
-        merge::ByReport,
-        snapshot::{Finality, StandingAdvice},
-        uneven::Uneven,
+        merge::PerReportValues,
+        snapshot::{Finality, PendingAdvice},
+        uneven_telemetry::UnevenTelemetry,
     },
 };
 use quorate_documents::{
     certified::Certified,
     finding::{Finding, Interval},
     head::Head,
-    observation::{Missed, SeriesKey},
+    observation::{MissedSamples, SeriesKey},
     plan::{DesiredState, Plan},
     policy::{Policy, Statistic},
-    reading::Reading,
+    reading::IndicatorReading,
     receipt::Receipt,
     root::VerifiedRoot,
 };
@@ -35,7 +35,7 @@ use quorate_types::{
 
 /// A closed window with the merged values of its reports.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct ClosedWindow {
+pub struct MergedWindow {
     /// The index of the window.
     pub window: WindowIndex,
     /// The control cycle that started when the window closed.
@@ -45,22 +45,22 @@ pub struct ClosedWindow {
     /// Whether the window closed with a quorum of reports.
     pub finality: Finality,
     /// The replicas whose reports were logged, and the sources from which each may have missed samples.
-    pub reporters: Vec<(ReplicaIndex, Missed)>,
+    pub reporters: Vec<(ReplicaIndex, MissedSamples)>,
     /// One reading for each indicator of the current policies, in order. The policies' main indicators come
     /// first.
-    pub readings: Vec<Reading>,
+    pub readings: Vec<IndicatorReading>,
     /// Every series in the counted reports, with each statistic merged separately.
     pub series: BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>,
     /// The per-report values for each policy that compares several series, keyed by policy index. Present
     /// only if the reports differ.
-    pub by_report: BTreeMap<usize, ByReport>,
+    pub by_report: BTreeMap<usize, PerReportValues>,
     /// The replicas that received less or more telemetry than the others. This is for display only, so it is
     /// never encoded.
     #[borsh(skip)]
-    pub uneven: Vec<Uneven>,
+    pub uneven: Vec<UnevenTelemetry>,
 }
 
-impl ClosedWindow {
+impl MergedWindow {
     /// Returns a copy with only the data that planning needs. It omits the per-series values, which can take
     /// megabytes.
     #[must_use]
@@ -79,7 +79,7 @@ impl ClosedWindow {
 
 /// How a receipt's counter compares with those already logged for the same agent key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum ReceiptOrder {
     /// The counter is the highest so far, so the receipt gives the target's current state.
     Newest,
     /// A higher counter is already logged. The receipt was committed late and describes only a past state.
@@ -91,7 +91,7 @@ pub enum Turn {
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, IntoStaticStr,
 )]
 #[strum(serialize_all = "snake_case")]
-pub enum Effect {
+pub enum PlanEffect {
     /// The symptom has ended.
     Better,
     /// The symptom persists and is no weaker than when the plan was logged.
@@ -101,7 +101,7 @@ pub enum Effect {
     Inconclusive,
 }
 
-impl Effect {
+impl PlanEffect {
     /// All variants.
     pub const ALL: [Self; 3] = [Self::Better, Self::Worse, Self::Inconclusive];
 
@@ -132,7 +132,7 @@ pub struct PolicyChange {
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, IntoStaticStr,
 )]
 #[strum(serialize_all = "snake_case")]
-pub enum Regret {
+pub enum AdviceOutcome {
     /// The symptom ended without intervention, so the advised action was unnecessary.
     Needless,
     /// The symptom is no weaker than when the advice was given, so not acting counts as a mistake.
@@ -141,7 +141,7 @@ pub enum Regret {
     Unknown,
 }
 
-impl Regret {
+impl AdviceOutcome {
     /// Returns the name used in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -149,13 +149,13 @@ impl Regret {
     }
 }
 
-impl From<Effect> for Regret {
+impl From<PlanEffect> for AdviceOutcome {
     /// Interprets `effect` as the effect of taking no action.
-    fn from(effect: Effect) -> Self {
+    fn from(effect: PlanEffect) -> Self {
         match effect {
-            Effect::Better => Self::Needless,
-            Effect::Worse => Self::Regretted,
-            Effect::Inconclusive => Self::Unknown,
+            PlanEffect::Better => Self::Needless,
+            PlanEffect::Worse => Self::Regretted,
+            PlanEffect::Inconclusive => Self::Unknown,
         }
     }
 }
@@ -185,11 +185,11 @@ pub enum TargetFact {
 
 /// One state change caused by a committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum FoldChange {
     /// Agreed time advanced to this value.
     TimeMoved(UnixMillis),
     /// A window closed, and its values are final.
-    WindowClosed(ClosedWindow),
+    WindowClosed(MergedWindow),
     /// A range of windows without reports was skipped. The gap produces one finding and uses one cycle
     /// number, but runs no control cycle.
     Gap {
@@ -225,7 +225,7 @@ pub enum Change {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
         /// Whether this is the newest receipt from the agent's key.
-        turn: Turn,
+        turn: ReceiptOrder,
     },
     /// A receipt was refused.
     ReceiptRefused {
@@ -243,7 +243,7 @@ pub enum Change {
         /// The SHA-256 digest of the plan's body.
         plan: Digest,
         /// The plan's effect on the symptom.
-        effect: Effect,
+        effect: PlanEffect,
     },
     /// Advice that was not followed reached the verification deadline of the advised plan, and was scored.
     AdviceScored {
@@ -252,9 +252,9 @@ pub enum Change {
         /// The target that the advice was for.
         target: TargetId,
         /// The advice that was scored.
-        advice: Box<StandingAdvice>,
+        advice: Box<PendingAdvice>,
         /// The outcome of not following the advice.
-        regret: Regret,
+        regret: AdviceOutcome,
     },
     /// A report, tick or conduct statement was refused.
     ReportRefused {
@@ -298,7 +298,7 @@ pub enum Change {
         why: EvidenceRefusal,
     },
     /// The agreed conduct state changed.
-    Conduct(Box<Fact>),
+    Conduct(Box<ConductFact>),
     /// The epoch ends with this block, and this root starts the next epoch.
     EpochEnded(Box<VerifiedRoot>),
     /// A root for the next epoch was refused.
@@ -307,7 +307,7 @@ pub enum Change {
     Malformed,
 }
 
-impl Change {
+impl FoldChange {
     /// Returns whether this change may affect the conduct state.
     #[must_use]
     pub const fn touches_conduct(&self) -> bool {
@@ -321,8 +321,8 @@ impl Change {
     }
 }
 
-impl From<Fact> for Change {
-    fn from(fact: Fact) -> Self {
+impl From<ConductFact> for FoldChange {
+    fn from(fact: ConductFact) -> Self {
         Self::Conduct(Box::new(fact))
     }
 }

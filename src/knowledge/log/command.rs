@@ -82,12 +82,12 @@ impl<'a> SharedBody<'a> {
     /// Wraps the bytes and computes their digest.
     #[must_use]
     pub fn of(bytes: &'a [u8]) -> Self {
-        Self::known(bytes, Digest::of(bytes))
+        Self::with_digest(bytes, Digest::of(bytes))
     }
 
     /// Wraps the bytes with a precomputed digest. The caller must ensure that the digest is correct.
     #[must_use]
-    pub const fn known(bytes: &'a [u8], digest: Digest) -> Self {
+    pub const fn with_digest(bytes: &'a [u8], digest: Digest) -> Self {
         Self { bytes, digest, summary: OnceCell::new() }
     }
 
@@ -207,6 +207,15 @@ impl ControlCommand {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<'a> SharedBody<'a> {
+    #[must_use]
+    pub const fn known(bytes: &'a [u8], digest: Digest) -> Self {
+        Self::with_digest(bytes, digest)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -214,7 +223,7 @@ mod tests {
     use super::{ControlCommand, SharedBody};
     use quorate_documents::{
         fixtures::{committee, replica_keys},
-        observation::{Missed, ReportHeader, WindowSummary},
+        observation::{MissedSamples, ReportHeader, WindowSummary},
     };
     use quorate_types::{Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
@@ -224,7 +233,7 @@ mod tests {
             replica: ReplicaIndex::new(replica),
             window: WindowIndex::new(7),
             selection: None,
-            missed: Missed::Nothing,
+            missed: MissedSamples::Nothing,
             signed_at: UnixMillis::new(80_000),
             body: Digest::of_value(&summary),
         };

@@ -3,7 +3,7 @@
 
 use strum::IntoStaticStr;
 
-use crate::evidence::{MAX_PROOFS, Slot};
+use crate::evidence::{MAX_PROOFS, StatementSlot};
 use quorate_types::{Digest, Epoch, KeyError, KeyId, TargetId, UnixMillis, Utc};
 
 /// The reason that a certified plan was refused.
@@ -188,7 +188,7 @@ pub enum OperatorRefusal {
         /// The plan's target.
         target: TargetId,
         /// The reason that the plan is not awaiting approval.
-        why: NotAwaited,
+        why: ApprovalRefusal,
     },
     /// An operator of the same owner has already approved the plan.
     #[error(
@@ -283,7 +283,7 @@ impl OperatorRefusal {
 
 /// The reason that a plan cannot be approved or rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotAwaited {
+pub enum ApprovalRefusal {
     /// The newest plan needs no approval, or there is no plan.
     #[error("no plan is awaiting approval")]
     NoneNeeded,
@@ -396,7 +396,7 @@ pub enum EvidenceRefusal {
     NotVerified(String),
     /// The evidence is about a target or shard that does not exist in the cluster.
     #[error("the evidence is about a target or shard that does not exist in this cluster: {0}")]
-    UnknownSubject(Slot),
+    UnknownSubject(StatementSlot),
     /// The same offence has already been proven.
     #[error("the same offence has already been proven")]
     Duplicate,

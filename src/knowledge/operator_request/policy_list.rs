@@ -15,10 +15,10 @@ use quorate_documents::{genesis::MAX_POLICIES, policy::Policy, rules::Rules};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
-pub struct PolicyList(Vec<Item>);
+pub struct PolicyList(Vec<PolicyListEntry>);
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-enum Item {
+enum PolicyListEntry {
     /// The current policy at this index.
     Kept(u16),
     /// A new or changed policy.
@@ -33,9 +33,9 @@ pub struct PolicyListError(String);
 impl PolicyList {
     /// Returns a setting in the list that programs limited to these rules cannot decode, if there is one.
     pub(crate) fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
-        self.0
-            .iter()
-            .find_map(|item| if let Item::New(policy) = item { policy.newer_setting(rules) } else { None })
+        self.0.iter().find_map(|item| {
+            if let PolicyListEntry::New(policy) = item { policy.newer_setting(rules) } else { None }
+        })
     }
 
     /// Encodes the `wanted` policies relative to the current ones.
@@ -44,7 +44,7 @@ impl PolicyList {
         let item = |policy: &Policy| {
             let place = in_force.iter().position(|known| known == policy);
             let place = place.and_then(|place| u16::try_from(place).ok());
-            place.map_or_else(|| Item::New(Box::new(policy.clone())), Item::Kept)
+            place.map_or_else(|| PolicyListEntry::New(Box::new(policy.clone())), PolicyListEntry::Kept)
         };
         Self(wanted.iter().map(item).collect())
     }
@@ -53,9 +53,9 @@ impl PolicyList {
     /// exist.
     #[must_use]
     pub fn policies(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
-        let policy = |item: &Item| match item {
-            Item::Kept(place) => in_force.get(usize::from(*place)).cloned(),
-            Item::New(policy) => Some(Policy::clone(policy)),
+        let policy = |item: &PolicyListEntry| match item {
+            PolicyListEntry::Kept(place) => in_force.get(usize::from(*place)).cloned(),
+            PolicyListEntry::New(policy) => Some(Policy::clone(policy)),
         };
         self.0.iter().map(policy).collect()
     }
@@ -63,7 +63,7 @@ impl PolicyList {
     /// Returns the number of unchanged policies and the number of new or changed ones.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
-        let kept = self.0.iter().filter(|item| matches!(item, Item::Kept(_))).count();
+        let kept = self.0.iter().filter(|item| matches!(item, PolicyListEntry::Kept(_))).count();
         (kept, self.0.len() - kept)
     }
 }
@@ -79,7 +79,7 @@ impl TryFrom<String> for PolicyList {
 
     fn try_from(text: String) -> Result<Self, PolicyListError> {
         let bytes = STANDARD.decode(text).map_err(|error| PolicyListError(error.to_string()))?;
-        let items: Vec<Item> =
+        let items: Vec<PolicyListEntry> =
             borsh::from_slice(&bytes).map_err(|error| PolicyListError(error.to_string()))?;
         // Each reference takes only three bytes but expands to a whole policy, so the number of entries must
         // be limited.
@@ -95,14 +95,14 @@ impl TryFrom<String> for PolicyList {
 mod tests {
     use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-    use super::{Item, PolicyList};
+    use super::{PolicyList, PolicyListEntry};
     use quorate_documents::{
         fixtures::finding_policy,
         genesis::{MAX_POLICIES, policies_digest},
     };
 
     #[test]
-    fn a_list_gives_the_wanted_policies_back_in_their_order() {
+    fn a_list_round_trips_the_policies_in_order() {
         let [one, two, three] = ["one", "two", "three"].map(finding_policy);
         let in_force = [one.clone(), two.clone()];
         for wanted in [vec![], vec![two.clone(), one.clone()], vec![three, one, two]] {
@@ -116,16 +116,16 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_a_policy_that_is_not_there_gives_none() {
+    fn a_reference_to_a_missing_policy_returns_none() {
         let in_force = [finding_policy("one")];
-        assert_eq!(PolicyList(vec![Item::Kept(1)]).policies(&in_force), None);
+        assert_eq!(PolicyList(vec![PolicyListEntry::Kept(1)]).policies(&in_force), None);
     }
 
     #[test]
-    fn a_list_that_is_too_long_or_in_another_form_is_refused() {
-        let long = PolicyList((0..=MAX_POLICIES).map(|_| Item::Kept(0)).collect());
+    fn an_oversized_or_malformed_list_is_refused() {
+        let long = PolicyList((0..=MAX_POLICIES).map(|_| PolicyListEntry::Kept(0)).collect());
         let and_more = {
-            let mut bytes = borsh::to_vec(&vec![Item::Kept(0)]).expect("in memory");
+            let mut bytes = borsh::to_vec(&vec![PolicyListEntry::Kept(0)]).expect("in memory");
             bytes.push(0);
             STANDARD.encode(bytes)
         };

@@ -36,10 +36,19 @@ impl SourceChange {
 
     /// Returns the owners that lose or gain a source, and therefore must sign.
     #[must_use]
-    pub fn owners_asked(&self, in_force: &[BoundSource]) -> BTreeSet<String> {
+    pub fn required_owners(&self, in_force: &[BoundSource]) -> BTreeSet<String> {
         let wanted = self.sources();
         let lost = in_force.iter().filter(|source| !wanted.contains(source));
         let gained = wanted.iter().filter(|source| !in_force.contains(source));
         lost.chain(gained).map(|source| source.owner.clone()).collect()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SourceChange {
+    #[must_use]
+    pub fn owners_asked(&self, in_force: &[BoundSource]) -> BTreeSet<String> {
+        self.required_owners(in_force)
     }
 }

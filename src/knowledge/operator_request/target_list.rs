@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_documents::{
-    policy::{Labels, Mode, Target, TargetKind},
+    policy::{PolicyMode, Target, TargetKind, TargetLabels},
     rules::Rules,
 };
 use quorate_types::{Digest, TargetId};
@@ -39,7 +39,7 @@ pub struct TargetListError(String);
 
 /// The owners whose operators must sign a change to the targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OwnersAsked {
+pub struct RequiredOwners {
     /// The owners of targets that are added or removed, or whose limits are relaxed.
     pub of_wider: BTreeSet<String>,
     /// The owners of targets whose limits are only tightened.
@@ -60,12 +60,13 @@ impl TargetList {
     /// none.
     #[must_use]
     pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
-        let (known, stay) = (places(in_force), places(wanted));
+        let (known, stay) = (indexes_by_id(in_force), indexes_by_id(wanted));
         let is_gone = |known: &&Target| known.kind != TargetKind::Removed && !stay.contains_key(&known.id);
         let differs =
             |target: &&Target| known.get(&target.id).is_none_or(|place| in_force[*place] != **target);
         let differing = wanted.iter().filter(differs).cloned();
-        let differing: Vec<Target> = differing.chain(in_force.iter().filter(is_gone).map(removed)).collect();
+        let differing: Vec<Target> =
+            differing.chain(in_force.iter().filter(is_gone).map(tombstone)).collect();
         (!differing.is_empty()).then_some(Self(differing))
     }
 
@@ -76,11 +77,11 @@ impl TargetList {
     /// Returns a message if the change removes an unknown target or alters a field that cannot change.
     pub fn targets(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
         let (mut wanted, mut new) = (in_force.to_vec(), Vec::new());
-        let places = places(in_force);
+        let places = indexes_by_id(in_force);
         for target in &self.0 {
             match places.get(&target.id).map(|place| &mut wanted[*place]) {
-                Some(known) if target.kind == TargetKind::Removed => *known = removed(known),
-                Some(known) if known.kind == TargetKind::Removed || is_same_thing(known, target) => {
+                Some(known) if target.kind == TargetKind::Removed => *known = tombstone(known),
+                Some(known) if known.kind == TargetKind::Removed || has_same_identity(known, target) => {
                     *known = target.clone();
                 }
                 Some(_) => {
@@ -131,7 +132,7 @@ impl TargetList {
     /// Returns each listed target, sorted by name, paired with the current definition that it replaces.
     #[must_use]
     pub fn replaced<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
-        let places = places(in_force);
+        let places = indexes_by_id(in_force);
         let before = |target: &Target| places.get(&target.id).map(|place| &in_force[*place]);
         let mut replaced: Vec<_> = self.0.iter().map(|target| (before(target), target)).collect();
         replaced.sort_unstable_by(|(_, one), (_, other)| one.id.cmp(&other.id));
@@ -140,14 +141,14 @@ impl TargetList {
 
     /// Returns the owners whose operators must sign the change.
     #[must_use]
-    pub fn owners(&self, in_force: &[Target]) -> OwnersAsked {
-        let mut asked = OwnersAsked::default();
+    pub fn owners(&self, in_force: &[Target]) -> RequiredOwners {
+        let mut asked = RequiredOwners::default();
         for (before, target) in self.replaced(in_force) {
             let is_there = |target: &Target| target.kind != TargetKind::Removed;
             // A removal needs the target's current owner, regardless of the owner named in the request.
             let owner = &before.filter(|before| is_there(before)).unwrap_or(target).owner;
             let before = before.filter(|before| is_there(before) && is_there(target));
-            let is_narrower = before.is_some_and(|before| is_within(target, before));
+            let is_narrower = before.is_some_and(|before| is_at_least_as_strict(target, before));
             let owners = if is_narrower { &mut asked.of_narrower } else { &mut asked.of_wider };
             owners.insert(owner.clone());
         }
@@ -160,17 +161,17 @@ impl TargetList {
     }
 }
 
-fn places(targets: &[Target]) -> BTreeMap<&TargetId, usize> {
+fn indexes_by_id(targets: &[Target]) -> BTreeMap<&TargetId, usize> {
     targets.iter().map(|target| &target.id).zip(0..).collect()
 }
 
 /// Returns the tombstone that replaces a removed target.
-fn removed(target: &Target) -> Target {
-    Target { kind: TargetKind::Removed, seen: Vec::new(), labels: Labels::new(), ..target.clone() }
+fn tombstone(target: &Target) -> Target {
+    Target { kind: TargetKind::Removed, seen: Vec::new(), labels: TargetLabels::new(), ..target.clone() }
 }
 
 /// Returns whether two targets have the same kind, unit, owner and agent, so that one can replace the other.
-fn is_same_thing(one: &Target, other: &Target) -> bool {
+fn has_same_identity(one: &Target, other: &Target) -> bool {
     let is_alike = match (&one.kind, &other.kind) {
         (TargetKind::Number { unit, .. }, TargetKind::Number { unit: other, .. }) => unit == other,
         (TargetKind::Pool { .. }, TargetKind::Pool { .. })
@@ -193,7 +194,7 @@ fn is_same_thing(one: &Target, other: &Target) -> bool {
 }
 
 /// Returns whether the limits of `one` are at least as strict as those of `other`.
-fn is_within(one: &Target, other: &Target) -> bool {
+fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
     let limits = |kind: &TargetKind| match kind {
         TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. } => {
             Some((*min, *max, *max_step))
@@ -220,7 +221,7 @@ fn is_within(one: &Target, other: &Target) -> bool {
         && one.plans_per_hour <= other.plans_per_hour
         && one.seen == other.seen
         && one.labels == other.labels
-        && (one.mode == Mode::Shadow || other.mode == Mode::Act)
+        && (one.mode == PolicyMode::Shadow || other.mode == PolicyMode::Act)
 }
 
 impl From<Vec<Target>> for TargetList {
@@ -248,7 +249,7 @@ impl TryFrom<String> for TargetList {
 
 #[cfg(test)]
 mod tests {
-    use super::{OwnersAsked, TargetList};
+    use super::{RequiredOwners, TargetList};
     use quorate_documents::{
         fixtures::agent_key,
         policy::{Target, TargetKind},
@@ -265,12 +266,12 @@ mod tests {
             agent: agent_key().public(),
             seen: Vec::new(),
             labels: Default::default(),
-            mode: super::Mode::Act,
+            mode: super::PolicyMode::Act,
         }
     }
 
     #[test]
-    fn targets_keep_their_places_and_new_ones_come_after_them() {
+    fn targets_keep_their_indexes_and_new_ones_are_appended() {
         let in_force = [pool("m", "acme", 12), pool("z", "bolt", 12)];
         let wanted =
             [pool("z", "bolt", 20), pool("b", "core", 5), pool("m", "acme", 12), pool("a", "acme", 5)];
@@ -290,11 +291,11 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_is_removed_leaves_its_place_and_may_come_back_as_another() {
+    fn a_removed_target_leaves_a_tombstone_and_can_be_added_with_another_owner() {
         let in_force = [pool("m", "acme", 12), pool("z", "bolt", 12)];
         let list = TargetList::between(&in_force, &in_force[1..]).expect("one is gone");
         assert_eq!(list.owners(&in_force).of_wider, ["acme".to_owned()].into());
-        let misnamed = TargetList(vec![super::removed(&pool("m", "bolt", 12))]);
+        let misnamed = TargetList(vec![super::tombstone(&pool("m", "bolt", 12))]);
         assert_eq!(misnamed.owners(&in_force), list.owners(&in_force));
         let without = list.targets(&in_force).expect("it was there");
         assert_eq!((&without[0].kind, &without[1]), (&TargetKind::Removed, &in_force[1]));
@@ -307,11 +308,11 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_asked_follows_from_whether_more_or_less_may_be_done() {
+    fn required_owners_depend_on_whether_limits_are_relaxed_or_tightened() {
         let before = pool("m", "acme", 12);
         type Change = fn(&mut Target);
         let rows: [(Change, bool); 10] = [
-            (|target| target.mode = super::Mode::Shadow, true),
+            (|target| target.mode = super::PolicyMode::Shadow, true),
             (|target| target.labels = [("pool".to_owned(), "other".to_owned())].into(), false),
             (|target| target.kind = TargetKind::Pool { initial: 3, min: 2, max: 9, max_step: 1 }, true),
             (|target| target.kind = TargetKind::Pool { initial: 3, min: 0, max: 9, max_step: 1 }, false),
@@ -326,7 +327,7 @@ mod tests {
             let mut after = before.clone();
             change(&mut after);
             let list = TargetList::between(std::slice::from_ref(&before), &[after]).expect("it differs");
-            let OwnersAsked { of_wider, of_narrower } = list.owners(std::slice::from_ref(&before));
+            let RequiredOwners { of_wider, of_narrower } = list.owners(std::slice::from_ref(&before));
             assert_eq!(
                 (of_wider.is_empty(), of_narrower.len()),
                 (is_narrower, usize::from(is_narrower)),
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn no_target_becomes_another_thing_or_another_ones() {
+    fn a_target_cannot_change_its_kind_or_owner() {
         let before = [pool("m", "acme", 12)];
         let other_kind = Target { kind: TargetKind::Notice, ..before[0].clone() };
         for after in [other_kind, pool("m", "bolt", 12)] {

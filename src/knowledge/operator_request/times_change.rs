@@ -12,14 +12,15 @@ use quorate_types::Digest;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub struct TimesChange {
+#[cfg_attr(feature = "schema", schemars(rename = "TimesChange"))]
+pub struct TimingChange {
     /// The digest of the current parameters, as seen by the signer.
     pub before: Digest,
     /// The requested parameters.
     pub after: Parameters,
 }
 
-impl TimesChange {
+impl TimingChange {
     /// Returns the change from the current parameters to the `wanted` ones, or `None` if they are equal.
     #[must_use]
     pub fn between(in_force: &Parameters, wanted: &Parameters) -> Option<Self> {

@@ -8,14 +8,14 @@ use sqlx::{Connection as _, PgConnection};
 use std::sync::Arc;
 
 use crate::{
-    applied::{APPLY_TIMEOUT, Newest, lock_applied_height, move_applied_height},
-    connect::Writer,
-    decisions::{self, Refusals},
+    applied_height::{APPLY_TIMEOUT, NewestStoredBlock, lock_applied_height, update_applied_height},
+    connect::StoreWriter,
+    decisions::{self, RefusalRows},
     error::{ApplyError, StatementError},
-    values::{Place, Row, counter},
-    windows::{self, Findings},
+    values::{ChangePosition, RowDecoder, counter_column},
+    windows::{self, FindingRows},
 };
-use quorate_knowledge::log::change::Change;
+use quorate_knowledge::log::change::FoldChange;
 use quorate_types::{Digest, Height, Millis, ReplicaIndex, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::knowledge::store::apply";
@@ -43,7 +43,7 @@ pub struct AppliedBlock {
     /// The block's consensus metadata.
     pub header: BlockHeader,
     /// The changes caused by the block's commands, in order.
-    pub changes: Vec<Change>,
+    pub changes: Vec<FoldChange>,
     /// The encoded evidence bundles of the plans derived at this block.
     pub bundles: Vec<Arc<[u8]>>,
 }
@@ -57,7 +57,7 @@ pub enum ApplyOutcome {
     AlreadyApplied,
 }
 
-impl Writer {
+impl StoreWriter {
     /// Stores one block. See [`Self::apply_all`].
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Writer {
     /// shows a lower view, it has lost data.
     ///
     /// # Errors
-    /// Returns an [`ApplyError`], in which case nothing is stored. Use [`trouble`](ApplyError::trouble) to
+    /// Returns an [`ApplyError`], in which case nothing is stored. Use [`trouble`](ApplyError::failure_kind) to
     /// decide whether to retry the same blocks on a new connection.
     #[tracing::instrument(
         target = LOG_TARGET,
@@ -83,18 +83,19 @@ impl Writer {
         blocks: &[&AppliedBlock],
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
-        tokio::time::timeout(APPLY_TIMEOUT, self.apply_in_time(blocks, signed))
+        tokio::time::timeout(APPLY_TIMEOUT, self.apply_without_timeout(blocks, signed))
             .await
             .unwrap_or(Err(ApplyError::TimedOut(APPLY_TIMEOUT)))
     }
 
-    async fn apply_in_time(
+    async fn apply_without_timeout(
         &mut self,
         blocks: &[&AppliedBlock],
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
-        let applied = self.applied_signing(signed);
-        let mut transaction = self.connection.begin().await.map_err(StatementError::on("applied_height"))?;
+        let applied = self.applied_with_signed_view(signed);
+        let mut transaction =
+            self.connection.begin().await.map_err(StatementError::for_table("applied_height"))?;
         let mut newest = lock_applied_height(&mut transaction, self.generation).await?;
         let mut next = Vec::with_capacity(blocks.len());
         for block in blocks {
@@ -123,9 +124,9 @@ impl Writer {
                 decisions::insert_bundle(&mut transaction, block.header.height, bundle).await?;
             }
         }
-        let applied = applied.moved_to(newest);
-        move_applied_height(&mut transaction, &applied).await?;
-        transaction.commit().await.map_err(StatementError::on("applied_height"))?;
+        let applied = applied.advanced_to(newest);
+        update_applied_height(&mut transaction, &applied).await?;
+        transaction.commit().await.map_err(StatementError::for_table("applied_height"))?;
         self.applied = applied;
         Ok(ApplyOutcome::Applied)
     }
@@ -135,7 +136,7 @@ impl Writer {
 /// Any other block is an error.
 async fn is_next(
     connection: &mut PgConnection,
-    newest: &Newest,
+    newest: &NewestStoredBlock,
     header: &BlockHeader,
 ) -> Result<bool, ApplyError> {
     let BlockHeader { height, digest, parent, .. } = *header;
@@ -161,25 +162,27 @@ async fn is_next(
 }
 
 async fn read_digest(connection: &mut PgConnection, height: Height) -> Result<Option<Digest>, ApplyError> {
-    let height = counter("block_headers", "height", height.number())?;
+    let height = counter_column("block_headers", "height", height.number())?;
     let stored = sqlx::query_scalar!("SELECT digest FROM block_headers WHERE height = $1", height)
         .fetch_optional(connection)
         .await
-        .map_err(StatementError::on("block_headers"))?;
-    let row = Row::new("block_headers", height);
+        .map_err(StatementError::for_table("block_headers"))?;
+    let row = RowDecoder::new("block_headers", height);
     Ok(stored.map(|stored| row.digest("digest", &stored)).transpose()?)
 }
 
 async fn insert_headers(connection: &mut PgConnection, blocks: &[&AppliedBlock]) -> Result<(), ApplyError> {
     let headers = || blocks.iter().map(|block| &block.header);
     let counters = |column, of: fn(&BlockHeader) -> u64| {
-        headers().map(|header| counter("block_headers", column, of(header))).collect::<Result<Vec<_>, _>>()
+        headers()
+            .map(|header| counter_column("block_headers", column, of(header)))
+            .collect::<Result<Vec<_>, _>>()
     };
     let digests =
         |of: fn(&BlockHeader) -> Digest| headers().map(|header| of(header).as_bytes().to_vec()).collect();
     let (digests, parents): (Vec<_>, Vec<_>) =
         (digests(|header| header.digest), digests(|header| header.parent));
-    let proposers: Vec<_> = headers().map(|header| i32::from(header.proposer.place())).collect();
+    let proposers: Vec<_> = headers().map(|header| i32::from(header.proposer.as_u16())).collect();
     sqlx::query!(
         "INSERT INTO block_headers (height, view, digest, parent, proposer, commands)
          SELECT height, view, digest, parent, proposer, commands
@@ -194,7 +197,7 @@ async fn insert_headers(connection: &mut PgConnection, blocks: &[&AppliedBlock])
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("block_headers"))?;
+    .map_err(StatementError::for_table("block_headers"))?;
     Ok(())
 }
 
@@ -206,55 +209,57 @@ async fn insert_changes(
     window: Millis,
     may_pack: bool,
 ) -> Result<UnixMillis, ApplyError> {
-    let height = counter("block_headers", "height", block.header.height.number())?;
-    let mut findings = Findings::default();
-    let mut refusals = Refusals::default();
-    let mut place = Place { height, ordinal: 0, agreed_time, window };
+    let height = counter_column("block_headers", "height", block.header.height.number())?;
+    let mut findings = FindingRows::default();
+    let mut refusals = RefusalRows::default();
+    let mut place = ChangePosition { height, ordinal: 0, agreed_time, window };
     for (change, ordinal) in block.changes.iter().zip(0..) {
         place.ordinal = ordinal;
         match change {
-            Change::TimeMoved(time) => place.agreed_time = *time,
-            Change::WindowClosed(closed) => {
+            FoldChange::TimeMoved(time) => place.agreed_time = *time,
+            FoldChange::WindowClosed(closed) => {
                 windows::insert_window(connection, place, closed, may_pack).await?;
             }
-            Change::Gap { first, last, cycle } => {
+            FoldChange::Gap { first, last, cycle } => {
                 windows::insert_gap(connection, place, *first, *last, *cycle).await?;
             }
-            Change::Found { cycle, finding } => findings.push(place, *cycle, finding)?,
-            Change::PlanLogged(certified) => decisions::insert_plan(connection, place, certified).await?,
-            Change::HeadDerived(head) => decisions::insert_head(connection, place, head).await?,
-            Change::ReceiptLogged { receipt, envelope, turn } => {
+            FoldChange::Found { cycle, finding } => findings.push(place, *cycle, finding)?,
+            FoldChange::PlanLogged(certified) => decisions::insert_plan(connection, place, certified).await?,
+            FoldChange::HeadDerived(head) => decisions::insert_head(connection, place, head).await?,
+            FoldChange::ReceiptLogged { receipt, envelope, turn } => {
                 decisions::insert_receipt(connection, place, receipt, envelope, *turn).await?;
             }
-            Change::EffectSettled { target: _, seq: _, plan, effect } => {
-                decisions::settle_effect(connection, place, *plan, *effect).await?;
+            FoldChange::EffectSettled { target: _, seq: _, plan, effect } => {
+                decisions::update_plan_effect(connection, place, *plan, *effect).await?;
             }
-            Change::AdviceScored { policy, target, advice, regret } => {
+            FoldChange::AdviceScored { policy, target, advice, regret } => {
                 decisions::insert_advice(connection, place, (policy, target), advice, *regret).await?;
             }
-            Change::PlanRefused { plan, why } => refusals.push_plan(place, *plan, why),
-            Change::ReceiptRefused { target, why } => refusals.push_receipt(place, target.as_ref(), why),
-            Change::ReportRefused { replica, why } => refusals.push_report(place, *replica, *why),
-            Change::OperatorRequestLogged { request, heads: _ } => {
+            FoldChange::PlanRefused { plan, why } => refusals.push_plan(place, *plan, why),
+            FoldChange::ReceiptRefused { target, why } => refusals.push_receipt(place, target.as_ref(), why),
+            FoldChange::ReportRefused { replica, why } => refusals.push_report(place, *replica, *why),
+            FoldChange::OperatorRequestLogged { request, heads: _ } => {
                 decisions::insert_operator_request(connection, place, request).await?;
             }
-            Change::PoliciesChanged(change) => {
+            FoldChange::PoliciesChanged(change) => {
                 // A change that affects only targets needs no row here, because it is stored in full with its
                 // request.
                 if change.targets.is_empty() || change.before != change.after {
                     decisions::insert_policy_change(connection, place, change).await?;
                 }
             }
-            Change::OperatorRequestRefused { request: _, why } => refusals.push_operator_request(place, why),
-            Change::EvidenceLogged(evidence) => {
+            FoldChange::OperatorRequestRefused { request: _, why } => {
+                refusals.push_operator_request(place, why)
+            }
+            FoldChange::EvidenceLogged(evidence) => {
                 decisions::insert_evidence(connection, place, evidence).await?;
             }
-            Change::EvidenceRefused { offender, why } => refusals.push_evidence(place, *offender, why),
-            Change::Conduct(fact) => decisions::insert_fact(connection, place, fact).await?,
-            Change::EpochEnded(next) => decisions::insert_epoch(connection, place, next).await?,
-            Change::RootRefused(why) => refusals.push_root(place, why),
-            Change::Target { .. } => {}
-            Change::Malformed => refusals.push_malformed(place),
+            FoldChange::EvidenceRefused { offender, why } => refusals.push_evidence(place, *offender, why),
+            FoldChange::Conduct(fact) => decisions::insert_fact(connection, place, fact).await?,
+            FoldChange::EpochEnded(next) => decisions::insert_epoch(connection, place, next).await?,
+            FoldChange::RootRefused(why) => refusals.push_root(place, why),
+            FoldChange::Target { .. } => {}
+            FoldChange::Malformed => refusals.push_malformed(place),
         }
     }
     findings.insert(connection, height).await?;

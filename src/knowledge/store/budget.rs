@@ -1,4 +1,4 @@
-//! The disk space limit of a database. See [`Budget`].
+//! The disk space limit of a database. See [`StorageBudget`].
 //!
 //! Invariant: under rules 1, no window is packed, and no day is dropped early unless an operator sets a
 //! limit. The replica may still be downgraded to a program that supports only rules 1.
@@ -12,14 +12,14 @@ const DEFAULT_GB: u32 = 15;
 
 /// The disk space limit of a database, and whether it may use compact storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Budget {
+pub struct StorageBudget {
     /// Whether large windows are stored as arrays.
     pub may_pack: bool,
     /// The limit on the total size of all tables, in bytes. `None` means no limit.
     pub most_bytes: Option<i64>,
 }
 
-impl Budget {
+impl StorageBudget {
     /// Creates the budget for these rules and the operator's configured limit, if any.
     #[must_use]
     pub fn new(rules: Rules, max_gb: Option<NonZeroU32>) -> Self {
@@ -30,13 +30,13 @@ impl Budget {
 
     /// Returns the size above which the oldest day is dropped. This is 90% of the limit, which leaves
     /// headroom until the next sweep.
-    pub(crate) fn drops_above(self) -> Option<i64> {
+    pub(crate) fn drop_threshold(self) -> Option<i64> {
         self.most_bytes.map(|most| most / 10 * 9)
     }
 
     /// Returns the limit on the total size of stored heads, in bytes. It is small because each head lists its
     /// whole shard and is superseded by the next.
-    pub(crate) fn head_bytes(self) -> i64 {
+    pub(crate) fn max_head_bytes(self) -> i64 {
         self.most_bytes.map_or(i64::MAX, |most| most / 100)
     }
 }

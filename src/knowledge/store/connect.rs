@@ -12,10 +12,10 @@ use sqlx::{
 use std::{env, sync::LazyLock, time::Duration};
 
 use crate::{
-    applied::{AppliedHeight, LogGap, read_applied, read_newest_gap},
-    budget::Budget,
-    error::{ConnectError, ReadError, StatementError},
-    values::{Row, column_i64},
+    applied_height::{AppliedHeight, LogGap, read_applied, read_newest_gap},
+    budget::StorageBudget,
+    error::{ConnectError, StatementError, StoreReadError},
+    values::{RowDecoder, column_i64},
 };
 use quorate_types::{Digest, Epoch, Height, KeyId, Millis, ReplicaIndex, View};
 
@@ -125,7 +125,7 @@ pub struct StoreIdentity {
 /// After any error that is not caused by the block itself, the caller drops it and reconnects. A broken
 /// connection holds the writer lock until its session ends, so it cannot race with the new one.
 #[derive(Debug)]
-pub struct Writer {
+pub struct StoreWriter {
     pub(crate) connection: PgConnection,
     pub(crate) window: Millis,
     pub(crate) generation: i64,
@@ -136,10 +136,10 @@ pub struct Writer {
     /// See [`Self::note_signed`].
     signed: (View, Height),
     pub(crate) gap: Option<LogGap>,
-    pub(crate) budget: Budget,
+    pub(crate) budget: StorageBudget,
 }
 
-impl Writer {
+impl StoreWriter {
     /// Connects, checks that the database belongs to this replica, runs pending migrations and claims the
     /// database for this process. From then on, an earlier process of the same replica cannot apply blocks.
     ///
@@ -154,7 +154,7 @@ impl Writer {
         window: Millis,
         process: &str,
     ) -> Result<Self, ConnectError> {
-        Self::connect_to(url, identity, window, process, Found::Anything).await
+        Self::connect_to(url, identity, window, process, ExpectedContents::Anything).await
     }
 
     /// Connects like [`Self::connect`], but requires that the database already has its tables.
@@ -168,7 +168,7 @@ impl Writer {
         window: Millis,
         process: &str,
     ) -> Result<Self, ConnectError> {
-        Self::connect_to(url, identity, window, process, Found::Tables).await
+        Self::connect_to(url, identity, window, process, ExpectedContents::Tables).await
     }
 
     async fn connect_to(
@@ -176,27 +176,31 @@ impl Writer {
         identity: StoreIdentity,
         window: Millis,
         process: &str,
-        found: Found,
+        found: ExpectedContents,
     ) -> Result<Self, ConnectError> {
         let options = connect_options(url)?.application_name(process);
-        let connection =
-            within(CONNECT_TIMEOUT, async { options.connect().await.map_err(ConnectError::connecting) });
+        let connection = with_timeout(CONNECT_TIMEOUT, async {
+            options.connect().await.map_err(ConnectError::from_connect_error)
+        });
         let mut connection = connection.await?;
-        within(CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &options)).await?;
+        with_timeout(CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &options)).await?;
         let settled = async {
-            sqlx::raw_sql(SESSION_SETTINGS).execute(&mut connection).await.map_err(ConnectError::connecting)
+            sqlx::raw_sql(SESSION_SETTINGS)
+                .execute(&mut connection)
+                .await
+                .map_err(ConnectError::from_connect_error)
         };
-        within(CHECK_TIMEOUT, settled).await?;
-        let pending = within(CHECK_TIMEOUT, check(&mut connection, identity, found)).await?;
+        with_timeout(CHECK_TIMEOUT, settled).await?;
+        let pending = with_timeout(CHECK_TIMEOUT, check_and_lock(&mut connection, identity, found)).await?;
         if pending {
-            within(MIGRATE_TIMEOUT, migrate(&mut connection)).await?;
+            with_timeout(MIGRATE_TIMEOUT, migrate(&mut connection)).await?;
         }
-        within(CHECK_TIMEOUT, async {
+        with_timeout(CHECK_TIMEOUT, async {
             let generation = claim(&mut connection, identity).await?;
-            begin_epoch(&mut connection, identity).await?;
+            link_epoch_genesis(&mut connection, identity).await?;
             let refused = |error| match error {
-                ReadError::Statement(error) => ConnectError::Statement(error),
-                ReadError::Corrupt(row) => ConnectError::Corrupt(row),
+                StoreReadError::Statement(error) => ConnectError::Statement(error),
+                StoreReadError::Corrupt(row) => ConnectError::Corrupt(row),
             };
             let applied = read_applied(&mut connection).await.map_err(refused)?;
             let gap = read_newest_gap(&mut connection).await.map_err(refused)?;
@@ -205,7 +209,7 @@ impl Writer {
         .await
         .map(|(generation, applied, gap)| Self {
             connection,
-            budget: Budget::default(),
+            budget: StorageBudget::default(),
             window,
             generation,
             epoch: identity.epoch,
@@ -235,7 +239,7 @@ impl Writer {
 
     /// Returns the stored row, updated with the view and height signed since it was written. These never
     /// decrease within an epoch.
-    pub(crate) fn applied_signing(&self, signed: View) -> AppliedHeight {
+    pub(crate) fn applied_with_signed_view(&self, signed: View) -> AppliedHeight {
         let stored = Some(self.applied).filter(|stored| stored.signed_epoch == self.epoch);
         let stored = stored.map(|it| (it.signed_view, it.signed_height)).unwrap_or_default();
         let (signed_view, signed_height) = stored.max(self.signed).max((signed, Height::ZERO));
@@ -247,8 +251,10 @@ impl Writer {
     /// # Errors
     /// Returns a [`ConnectError`] if the server does not respond.
     pub async fn ping(&mut self) -> Result<(), ConnectError> {
-        within(CONNECT_TIMEOUT, async { self.connection.ping().await.map_err(ConnectError::connecting) })
-            .await
+        with_timeout(CONNECT_TIMEOUT, async {
+            self.connection.ping().await.map_err(ConnectError::from_connect_error)
+        })
+        .await
     }
 
     /// Closes the connection, gracefully if the server responds in time.
@@ -258,7 +264,7 @@ impl Writer {
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, ConnectError>>,
 ) -> Result<T, ConnectError> {
@@ -271,7 +277,7 @@ async fn within<T>(
 /// Returns [`ConnectError::Url`] if the URL is malformed, or [`ConnectError::UrlParameter`] if it has an
 /// unknown parameter.
 pub fn connect_options(url: &str) -> Result<PgConnectOptions, ConnectError> {
-    options(url, system_user())
+    parse_url(url, system_user())
 }
 
 /// Returns the user name that libpq uses if the URL has none. sqlx would use `anonymous`.
@@ -279,7 +285,7 @@ fn system_user() -> Option<String> {
     ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(|name| env::var(name).ok())
 }
 
-fn options(url: &str, nobody_named: Option<String>) -> Result<PgConnectOptions, ConnectError> {
+fn parse_url(url: &str, nobody_named: Option<String>) -> Result<PgConnectOptions, ConnectError> {
     let (address, parameters) = url.split_once('?').unwrap_or((url, ""));
     let mut used = Vec::new();
     for pair in parameters.split('&').filter(|pair| !pair.is_empty()) {
@@ -310,18 +316,18 @@ async fn refuse_transaction_pooler(
     connection: &mut PgConnection,
     options: &PgConnectOptions,
 ) -> Result<(), ConnectError> {
-    let ours = server_process(connection).await.map_err(ConnectError::connecting)?;
+    let ours = backend_pid(connection).await.map_err(ConnectError::from_connect_error)?;
     let second = async {
         let mut second = options.connect().await.ok()?;
         sqlx::raw_sql("BEGIN").execute(&mut second).await.ok()?;
-        let theirs = server_process(&mut second).await.ok()?;
+        let theirs = backend_pid(&mut second).await.ok()?;
         Some((second, theirs))
     };
     let Ok(Some((second, theirs))) = tokio::time::timeout(POOLER_TIMEOUT, second).await else {
         return Ok(());
     };
     let is_shared =
-        theirs == ours || server_process(connection).await.map_err(ConnectError::connecting)? != ours;
+        theirs == ours || backend_pid(connection).await.map_err(ConnectError::from_connect_error)? != ours;
     // Errors are ignored, because the server ends the session when the socket closes.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, second.close()).await;
     if is_shared { Err(ConnectError::TransactionPooler) } else { Ok(()) }
@@ -329,34 +335,38 @@ async fn refuse_transaction_pooler(
 
 /// Returns the PID of the backend that serves this connection. It avoids a prepared statement, which a pooler
 /// might lose.
-async fn server_process(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
+async fn backend_pid(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
     sqlx::raw_sql("SELECT pg_backend_pid()").fetch_one(connection).await?.try_get(0)
 }
 
 /// Runs all checks without modifying the database, and takes the writer lock. Returns whether migrations are
 /// pending.
-async fn check(
+async fn check_and_lock(
     connection: &mut PgConnection,
     identity: StoreIdentity,
-    found: Found,
+    found: ExpectedContents,
 ) -> Result<bool, ConnectError> {
     check_server(connection).await?;
     check_complete(connection, found).await?;
     check_owner(connection, identity).await?;
-    let pending = has_pending(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?
-        | has_pending(connection, &ADDITIONS, ADDITIONS_TABLE).await?;
+    let pending = has_pending_migrations(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?
+        | has_pending_migrations(connection, &ADDITIONS, ADDITIONS_TABLE).await?;
     // A backend that waits for a lock then notices within 2 s that its client is gone. Not every system can.
     let _ = sqlx::raw_sql("SET client_connection_check_interval = '2s'").execute(&mut *connection).await;
     let is_free = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "free!""#, WRITER_LOCK)
         .fetch_one(&mut *connection)
         .await
-        .map_err(StatementError::on("replica_meta"))?;
-    if is_free { Ok(pending) } else { Err(ConnectError::InUse { holder: holder(connection).await? }) }
+        .map_err(StatementError::for_table("replica_meta"))?;
+    if is_free {
+        Ok(pending)
+    } else {
+        Err(ConnectError::InUse { holder: describe_lock_holder(connection).await? })
+    }
 }
 
 /// What a database is required to contain when connecting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum ExpectedContents {
     /// The database may be new and empty.
     Anything,
     /// The database was in use a moment ago, so its tables must exist.
@@ -365,14 +375,16 @@ enum Found {
 
 /// Rejects a database that was emptied or is being restored. `pg_restore` adds primary keys last, so a
 /// missing key indicates a restore in progress.
-async fn check_complete(connection: &mut PgConnection, found: Found) -> Result<(), ConnectError> {
+async fn check_complete(connection: &mut PgConnection, found: ExpectedContents) -> Result<(), ConnectError> {
     if !has_table(connection, "replica_meta").await? {
-        return if found == Found::Anything { Ok(()) } else { Err(ConnectError::Emptied) };
+        return if found == ExpectedContents::Anything { Ok(()) } else { Err(ConnectError::Emptied) };
     }
     let query =
         "SELECT EXISTS (SELECT FROM pg_index WHERE indrelid = 'replica_meta'::regclass AND indisprimary)";
-    let has_key: bool =
-        sqlx::query_scalar(query).fetch_one(connection).await.map_err(StatementError::on("pg_index"))?;
+    let has_key: bool = sqlx::query_scalar(query)
+        .fetch_one(connection)
+        .await
+        .map_err(StatementError::for_table("pg_index"))?;
     if has_key { Ok(()) } else { Err(ConnectError::Restoring) }
 }
 
@@ -384,7 +396,7 @@ async fn check_server(connection: &mut PgConnection) -> Result<(), ConnectError>
     )
     .fetch_one(connection)
     .await
-    .map_err(ConnectError::connecting)?;
+    .map_err(ConnectError::from_connect_error)?;
     if server.number < SERVER_VERSION_MIN {
         return Err(ConnectError::TooOld { version: server.version });
     }
@@ -406,9 +418,9 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
     )
     .fetch_optional(connection)
     .await
-    .map_err(StatementError::on("replica_meta"))?;
+    .map_err(StatementError::for_table("replica_meta"))?;
     let Some(owner) = owner else { return Ok(()) };
-    let row = Row::new("replica_meta", "singleton");
+    let row = RowDecoder::new("replica_meta", "singleton");
     let cluster = row.digest("cluster", &owner.cluster)?;
     let epoch = Epoch::new(row.counter("epoch", owner.epoch)?);
     let replica = row.replica("replica", owner.replica)?;
@@ -422,7 +434,7 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
 
 /// Returns whether any of these migrations are pending. Rejects a schema from a different build, or from a
 /// newer program unless that only made additions.
-async fn has_pending(
+async fn has_pending_migrations(
     connection: &mut PgConnection,
     migrations: &Migrator,
     table: &'static str,
@@ -434,7 +446,7 @@ async fn has_pending(
     // sqlx creates this table, so it does not exist in the database used for compile-time query checks.
     let query = AssertSqlSafe(format!("SELECT version, success, checksum FROM {table} ORDER BY version"));
     let mut stored: Vec<(i64, bool, Vec<u8>)> =
-        sqlx::query_as(query).fetch_all(connection).await.map_err(StatementError::on(table))?;
+        sqlx::query_as(query).fetch_all(connection).await.map_err(StatementError::for_table(table))?;
     if migrations.ignore_missing {
         stored.retain(|(version, ..)| *version <= known);
     }
@@ -454,13 +466,13 @@ async fn has_table(connection: &mut PgConnection, table: &'static str) -> Result
     sqlx::query_scalar!(r#"SELECT to_regclass($1) IS NOT NULL AS "there!""#, table)
         .fetch_one(connection)
         .await
-        .map_err(StatementError::on(table))
+        .map_err(StatementError::for_table(table))
         .map_err(ConnectError::from)
 }
 
 /// Describes the session that holds the writer lock. Details may be missing, because Postgres hides other
 /// users' sessions.
-async fn holder(connection: &mut PgConnection) -> Result<String, ConnectError> {
+async fn describe_lock_holder(connection: &mut PgConnection) -> Result<String, ConnectError> {
     let session = sqlx::query!(
         r#"SELECT a.pid AS "pid!", coalesce(a.application_name, '') AS "name!",
                   coalesce(host(a.client_addr), 'this machine') AS "from!",
@@ -473,7 +485,7 @@ async fn holder(connection: &mut PgConnection) -> Result<String, ConnectError> {
     )
     .fetch_optional(connection)
     .await
-    .map_err(StatementError::on("pg_locks"))?;
+    .map_err(StatementError::for_table("pg_locks"))?;
     Ok(session.map_or_else(
         || "a process that has just exited".to_owned(),
         |session| {
@@ -498,7 +510,10 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
 
 /// Sets the stored digest to the new epoch's genesis block. That block is never committed, but it replaces
 /// the previous epoch's last block as the parent of the first new block.
-async fn begin_epoch(connection: &mut PgConnection, identity: StoreIdentity) -> Result<(), ConnectError> {
+async fn link_epoch_genesis(
+    connection: &mut PgConnection,
+    identity: StoreIdentity,
+) -> Result<(), ConnectError> {
     let Some((height, block)) = identity.begins else { return Ok(()) };
     sqlx::query!(
         "UPDATE applied_height SET digest = $1 WHERE height = $2",
@@ -507,14 +522,14 @@ async fn begin_epoch(connection: &mut PgConnection, identity: StoreIdentity) -> 
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("applied_height"))?;
+    .map_err(StatementError::for_table("applied_height"))?;
     Ok(())
 }
 
 /// Records or verifies the database's owner, and returns this process's generation number.
 async fn claim(connection: &mut PgConnection, identity: StoreIdentity) -> Result<i64, ConnectError> {
     let cluster = identity.cluster.as_bytes().as_slice();
-    let replica = i32::from(identity.replica.place());
+    let replica = i32::from(identity.replica.as_u16());
     // An epoch above 2^63 is rejected by the comparison below, like any other mismatched epoch.
     let epoch = column_i64(identity.epoch.number());
     let generation = sqlx::query_scalar!(
@@ -532,7 +547,7 @@ async fn claim(connection: &mut PgConnection, identity: StoreIdentity) -> Result
     )
     .fetch_optional(&mut *connection)
     .await
-    .map_err(StatementError::on("replica_meta"))?;
+    .map_err(StatementError::for_table("replica_meta"))?;
     match generation {
         Some(generation) => Ok(generation),
         // Another process claimed the database after the ownership check.
@@ -544,12 +559,12 @@ async fn claim(connection: &mut PgConnection, identity: StoreIdentity) -> Result
 
 #[cfg(test)]
 mod tests {
-    use super::options;
+    use super::parse_url;
 
     #[test]
-    fn whoever_is_not_named_is_the_systems_user() {
+    fn a_url_without_a_user_defaults_to_the_system_user() {
         let user = |url| {
-            let options = options(url, Some("quorate".to_owned())).expect("it is a URL");
+            let options = parse_url(url, Some("quorate".to_owned())).expect("it is a URL");
             options.get_username().to_owned()
         };
         assert_eq!(user("postgres:///history?host=/run/postgresql"), "quorate");

@@ -4,30 +4,30 @@ use sqlx::PgConnection;
 use std::collections::BTreeMap;
 
 use crate::{
-    applied::APPLY_TIMEOUT,
-    connect::Writer,
+    applied_height::APPLY_TIMEOUT,
+    connect::StoreWriter,
     error::{ApplyError, RecordHeadError, StatementError},
-    values::{Place, Row, column_i64, counter, state_json, text, time_ms},
+    values::{ChangePosition, RowDecoder, column_i64, counter_column, sanitize_text, state_json, time_ms},
 };
 use quorate_documents::{
     certified::Certified,
     genesis::policies_digest,
     head::Head,
     plan::Plan,
-    receipt::{Outcome, Receipt},
+    receipt::{Receipt, ReceiptOutcome},
     root::VerifiedRoot,
 };
 use quorate_knowledge::{
-    conduct::Fact,
+    conduct::ConductFact,
     evidence::VerifiedEvidence,
     log::{
-        change::{Effect, PolicyChange, Regret, Turn},
+        change::{AdviceOutcome, PlanEffect, PolicyChange, ReceiptOrder},
         refusal::{
             EvidenceRefusal, OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal, RootRefusal,
         },
     },
     operator_request::VerifiedOperatorRequest,
-    windows::snapshot::StandingAdvice,
+    windows::snapshot::PendingAdvice,
 };
 use quorate_types::{Digest, Height, ReplicaIndex, TargetId};
 
@@ -38,7 +38,7 @@ const DETAIL_CHARACTERS_MAX: usize = 500;
 /// Stores a logged plan, its envelope and each signature.
 pub(crate) async fn insert_plan(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     certified: &Certified<Plan>,
 ) -> Result<(), ApplyError> {
     let (plan, envelope) = (certified.document(), certified.envelope());
@@ -51,8 +51,8 @@ pub(crate) async fn insert_plan(
                  from_unix_ms($11), from_unix_ms($12), $13, from_unix_ms($14), $15)",
         digest,
         plan.target.as_str(),
-        counter("plans", "seq", plan.seq.number())?,
-        counter("plans", "epoch", plan.epoch.number())?,
+        counter_column("plans", "seq", plan.seq.number())?,
+        counter_column("plans", "epoch", plan.epoch.number())?,
         plan.prev.as_bytes().as_slice(),
         plan.policy.as_bytes().as_slice(),
         plan.evidence.as_bytes().as_slice(),
@@ -67,11 +67,11 @@ pub(crate) async fn insert_plan(
     )
     .execute(&mut *connection)
     .await
-    .map_err(StatementError::on("plans"))?;
+    .map_err(StatementError::for_table("plans"))?;
     sqlx::query!("INSERT INTO certificates (plan, envelope) VALUES ($1, $2)", digest, envelope.to_json())
         .execute(&mut *connection)
         .await
-        .map_err(StatementError::on("certificates"))?;
+        .map_err(StatementError::for_table("certificates"))?;
     let (keys, signatures): (Vec<_>, Vec<_>) = envelope
         .signatures()
         .iter()
@@ -86,7 +86,7 @@ pub(crate) async fn insert_plan(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("certificate_signatures"))?;
+    .map_err(StatementError::for_table("certificate_signatures"))?;
     Ok(())
 }
 
@@ -100,12 +100,12 @@ pub(crate) async fn insert_bundle(
     sqlx::query!(
         "INSERT INTO evidence_bundles (digest, height, bundle) VALUES ($1, $2, $3) ON CONFLICT (digest) DO NOTHING",
         digest.as_bytes().as_slice(),
-        counter("evidence_bundles", "height", height.number())?,
+        counter_column("evidence_bundles", "height", height.number())?,
         bundle,
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("evidence_bundles"))?;
+    .map_err(StatementError::for_table("evidence_bundles"))?;
     Ok(())
 }
 
@@ -115,13 +115,13 @@ pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Res
         r#"SELECT EXISTS (SELECT FROM plans WHERE digest = $1) AS "stored!""#,
         plan.as_bytes().as_slice()
     );
-    Ok(stored.fetch_one(connection).await.map_err(StatementError::on("plans"))?)
+    Ok(stored.fetch_one(connection).await.map_err(StatementError::for_table("plans"))?)
 }
 
 /// Stores a derived head. If its certificate was stored first, the existing row must have the same digest.
 pub(crate) async fn insert_head(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     head: &Head,
 ) -> Result<(), ApplyError> {
     let body = head.to_bytes();
@@ -131,9 +131,9 @@ pub(crate) async fn insert_head(
          VALUES ($1, $2, $3, $4, from_unix_ms($5), $6, $7)
          ON CONFLICT (shard, epoch, number) DO UPDATE SET height = excluded.height
          RETURNING h.digest",
-        counter("heads", "epoch", head.epoch.number())?,
+        counter_column("heads", "epoch", head.epoch.number())?,
         i32::from(head.shard.number()),
-        counter("heads", "number", head.number.number())?,
+        counter_column("heads", "number", head.number.number())?,
         digest.as_bytes().as_slice(),
         time_ms(head.time),
         body,
@@ -141,8 +141,8 @@ pub(crate) async fn insert_head(
     )
     .fetch_one(connection)
     .await
-    .map_err(StatementError::on("heads"))?;
-    let stored = Row::new("heads", head.number).digest("digest", &stored)?;
+    .map_err(StatementError::for_table("heads"))?;
+    let stored = RowDecoder::new("heads", head.number).digest("digest", &stored)?;
     if stored == digest {
         return Ok(());
     }
@@ -150,7 +150,7 @@ pub(crate) async fn insert_head(
     Err(ApplyError::Diverged { what: "the derived head", height, stored, got: digest })
 }
 
-impl Writer {
+impl StoreWriter {
     /// Stores a head's certificate, even if the block that derives the head is not applied yet. A second
     /// certificate for the same head is ignored.
     ///
@@ -161,12 +161,15 @@ impl Writer {
         &mut self,
         certified: &Certified<Head>,
     ) -> Result<(), RecordHeadError> {
-        tokio::time::timeout(APPLY_TIMEOUT, self.record_in_time(certified))
+        tokio::time::timeout(APPLY_TIMEOUT, self.record_head_without_timeout(certified))
             .await
             .unwrap_or(Err(RecordHeadError::TimedOut(APPLY_TIMEOUT)))
     }
 
-    async fn record_in_time(&mut self, certified: &Certified<Head>) -> Result<(), RecordHeadError> {
+    async fn record_head_without_timeout(
+        &mut self,
+        certified: &Certified<Head>,
+    ) -> Result<(), RecordHeadError> {
         let head = certified.document();
         let digest = certified.digest();
         let counter = |column, value: u64| {
@@ -191,7 +194,7 @@ impl Writer {
         )
         .fetch_one(&mut self.connection)
         .await
-        .map_err(StatementError::on("heads"))?;
+        .map_err(StatementError::for_table("heads"))?;
         if same { Ok(()) } else { Err(RecordHeadError::Diverged { certified: digest }) }
     }
 }
@@ -200,15 +203,18 @@ impl Writer {
 /// already applied or rolled back, because it comes from another agent or a later attempt.
 pub(crate) async fn insert_receipt(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     receipt: &Receipt,
     envelope: &[u8],
-    turn: Turn,
+    turn: ReceiptOrder,
 ) -> Result<(), ApplyError> {
     let outcome = receipt.outcome.as_str();
     let refusal = match &receipt.outcome {
-        Outcome::Refused { why } => Some(why.as_str()),
-        Outcome::Applied {} | Outcome::Noop {} | Outcome::Reverted {} | Outcome::Partial {} => None,
+        ReceiptOutcome::Refused { why } => Some(why.as_str()),
+        ReceiptOutcome::Applied {}
+        | ReceiptOutcome::Noop {}
+        | ReceiptOutcome::Reverted {}
+        | ReceiptOutcome::Partial {} => None,
     };
     sqlx::query!(
         "INSERT INTO receipts (height, ordinal, target, seq, plan, outcome, refusal, state_before, state_after,
@@ -231,11 +237,11 @@ pub(crate) async fn insert_receipt(
     )
     .execute(&mut *connection)
     .await
-    .map_err(StatementError::on("receipts"))?;
+    .map_err(StatementError::for_table("receipts"))?;
     match turn {
-        Turn::Newest => {}
+        ReceiptOrder::Newest => {}
         // A newer receipt from this agent has already set the plan's state.
-        Turn::Late => return Ok(()),
+        ReceiptOrder::Late => return Ok(()),
     }
     // Once a plan is applied, a refused or partial result from another agent or a later attempt does not
     // change its state.
@@ -248,14 +254,14 @@ pub(crate) async fn insert_receipt(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("plans"))?;
+    .map_err(StatementError::for_table("plans"))?;
     Ok(())
 }
 
 /// Stores an operator's request that took effect.
 pub(crate) async fn insert_operator_request(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     request: &VerifiedOperatorRequest,
 ) -> Result<(), ApplyError> {
     let (signed, digest) = (request.request(), request.digest());
@@ -274,21 +280,21 @@ pub(crate) async fn insert_operator_request(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("operator_requests"))?;
+    .map_err(StatementError::for_table("operator_requests"))?;
     Ok(())
 }
 
 /// Stores a policy change: the old digest, the new policies and the operators who signed it.
 pub(crate) async fn insert_policy_change(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     change: &PolicyChange,
 ) -> Result<(), ApplyError> {
     let PolicyChange { before, after, signed_by, .. } = change;
     let (replaced, in_force) = (policies_digest(before), policies_digest(after));
-    let names: Vec<String> = after.iter().map(|policy| text(&policy.name)).collect();
+    let names: Vec<String> = after.iter().map(|policy| sanitize_text(&policy.name)).collect();
     let (operators, requests): (Vec<String>, Vec<Vec<u8>>) =
-        signed_by.iter().map(|(name, request)| (text(name), request.as_bytes().to_vec())).unzip();
+        signed_by.iter().map(|(name, request)| (sanitize_text(name), request.as_bytes().to_vec())).unzip();
     sqlx::query!(
         "INSERT INTO policy_changes (height, ordinal, agreed_time, replaced, in_force, names, policies, operators, requests)
          VALUES ($1, $2, from_unix_ms($3), $4, $5, $6, $7, $8, $9)",
@@ -304,24 +310,24 @@ pub(crate) async fn insert_policy_change(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("policy_changes"))?;
+    .map_err(StatementError::for_table("policy_changes"))?;
     Ok(())
 }
 
 /// Stores verified evidence against a replica.
 pub(crate) async fn insert_evidence(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     evidence: &VerifiedEvidence,
 ) -> Result<(), ApplyError> {
-    let (about, digest) = (text(&evidence.slot().to_string()), evidence.digest());
+    let (about, digest) = (sanitize_text(&evidence.slot().to_string()), evidence.digest());
     sqlx::query!(
         "INSERT INTO evidence (height, ordinal, digest, offender, kind, about, agreed_time, document)
          VALUES ($1, $2, $3, $4, $5, $6, from_unix_ms($7), $8)",
         place.height,
         place.ordinal,
         digest.as_bytes().as_slice(),
-        i32::from(evidence.offender().place()),
+        i32::from(evidence.offender().as_u16()),
         evidence.kind().as_str(),
         about,
         time_ms(place.agreed_time),
@@ -329,14 +335,14 @@ pub(crate) async fn insert_evidence(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("evidence"))?;
+    .map_err(StatementError::for_table("evidence"))?;
     Ok(())
 }
 
 pub(crate) async fn insert_fact(
     connection: &mut PgConnection,
-    place: Place,
-    fact: &Fact,
+    place: ChangePosition,
+    fact: &ConductFact,
 ) -> Result<(), ApplyError> {
     let detail = serde_json::to_string(fact).expect("integers and strings are valid JSON");
     sqlx::query!(
@@ -346,27 +352,27 @@ pub(crate) async fn insert_fact(
         place.ordinal,
         time_ms(place.agreed_time),
         fact.kind(),
-        fact.replica().map(|replica| i32::from(replica.place())),
-        text(&fact.to_string()),
+        fact.replica().map(|replica| i32::from(replica.as_u16())),
+        sanitize_text(&fact.to_string()),
         detail,
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("conduct_facts"))?;
+    .map_err(StatementError::for_table("conduct_facts"))?;
     Ok(())
 }
 
 /// Stores the root that starts the next epoch.
 pub(crate) async fn insert_epoch(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     next: &VerifiedRoot,
 ) -> Result<(), ApplyError> {
     let committee = next.committee();
     sqlx::query!(
         "INSERT INTO epochs (epoch, last_height, agreed_time, replicas, root)
          VALUES ($1, $2, from_unix_ms($3), $4, $5)",
-        counter("epochs", "epoch", committee.epoch().number())?,
+        counter_column("epochs", "epoch", committee.epoch().number())?,
         place.height,
         time_ms(place.agreed_time),
         i32::try_from(committee.size().replicas()).unwrap_or(i32::MAX),
@@ -374,16 +380,16 @@ pub(crate) async fn insert_epoch(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("epochs"))?;
+    .map_err(StatementError::for_table("epochs"))?;
     Ok(())
 }
 
 /// Stores the evaluated effect of a plan.
-pub(crate) async fn settle_effect(
+pub(crate) async fn update_plan_effect(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     plan: Digest,
-    effect: Effect,
+    effect: PlanEffect,
 ) -> Result<(), ApplyError> {
     sqlx::query!(
         "UPDATE plans SET effect = $2, settled_at = from_unix_ms($3) WHERE digest = $1",
@@ -393,17 +399,17 @@ pub(crate) async fn settle_effect(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("plans"))?;
+    .map_err(StatementError::for_table("plans"))?;
     Ok(())
 }
 
 /// Stores the outcome of advice that was not followed.
 pub(crate) async fn insert_advice(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     (policy, target): (&str, &TargetId),
-    advice: &StandingAdvice,
-    regret: Regret,
+    advice: &PendingAdvice,
+    regret: AdviceOutcome,
 ) -> Result<(), ApplyError> {
     sqlx::query!(
         "INSERT INTO advice (height, ordinal, digest, policy, target, seq, state_before, desired, regret, scored_at)
@@ -411,9 +417,9 @@ pub(crate) async fn insert_advice(
         place.height,
         place.ordinal,
         advice.digest.as_bytes().as_slice(),
-        text(policy),
+        sanitize_text(policy),
         target.as_str(),
-        counter("advice", "seq", advice.seq.number())?,
+        counter_column("advice", "seq", advice.seq.number())?,
         state_json(&advice.from),
         state_json(&advice.to),
         regret.as_str(),
@@ -421,99 +427,127 @@ pub(crate) async fn insert_advice(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("advice"))?;
+    .map_err(StatementError::for_table("advice"))?;
     Ok(())
 }
 
 /// The refused commands of one block, batched into one SQL statement. Identical refusals share a row, because
 /// a replica can submit thousands per block.
 #[derive(Default)]
-pub(crate) struct Refusals(BTreeMap<Refused, Counted>);
+pub(crate) struct RefusalRows(BTreeMap<RefusalKey, RefusalCount>);
 
 /// The columns that identify a group of identical refusals.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Refused {
+struct RefusalKey {
     command: &'static str,
     reason: &'static str,
     detail: Option<String>,
-    subject: Subject,
+    subject: RefusalSubject,
 }
 
 /// The position of the first refusal of a group in its block, and the number of refusals in the group.
-struct Counted {
+struct RefusalCount {
     first: i32,
     commands: i32,
 }
 
 /// The plan, target or replica that a refused command refers to, if it could be decoded.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Subject {
+struct RefusalSubject {
     plan: Option<Vec<u8>>,
     target: Option<String>,
     replica: Option<i32>,
 }
 
-impl Refusals {
-    pub(crate) fn push_plan(&mut self, place: Place, plan: Option<Digest>, why: &PlanRefusal) {
+impl RefusalRows {
+    pub(crate) fn push_plan(&mut self, place: ChangePosition, plan: Option<Digest>, why: &PlanRefusal) {
         let detail = if let PlanRefusal::NotCertified(detail) = why { Some(detail) } else { None };
         let plan = plan.map(|digest| digest.as_bytes().to_vec());
-        self.push(place, "plan", why.as_str(), detail, Subject { plan, ..Subject::default() });
+        self.push(place, "plan", why.as_str(), detail, RefusalSubject { plan, ..RefusalSubject::default() });
     }
 
-    pub(crate) fn push_receipt(&mut self, place: Place, target: Option<&TargetId>, why: &ReceiptRefusal) {
+    pub(crate) fn push_receipt(
+        &mut self,
+        place: ChangePosition,
+        target: Option<&TargetId>,
+        why: &ReceiptRefusal,
+    ) {
         let detail = match why {
             ReceiptRefusal::NotVerified(detail) => Some(detail.clone()),
             ReceiptRefusal::UnboundKey(key) => Some(key.to_string()),
             ReceiptRefusal::UnknownTarget | ReceiptRefusal::UnknownPlan | ReceiptRefusal::Replayed => None,
         };
         let target = target.map(|target| target.as_str().to_owned());
-        self.push(place, "receipt", why.as_str(), detail.as_ref(), Subject { target, ..Subject::default() });
+        self.push(
+            place,
+            "receipt",
+            why.as_str(),
+            detail.as_ref(),
+            RefusalSubject { target, ..RefusalSubject::default() },
+        );
     }
 
-    pub(crate) fn push_operator_request(&mut self, place: Place, why: &OperatorRefusal) {
+    pub(crate) fn push_operator_request(&mut self, place: ChangePosition, why: &OperatorRefusal) {
         let detail = why.to_string();
-        self.push(place, "operator_request", why.as_str(), Some(&detail), Subject::default());
+        self.push(place, "operator_request", why.as_str(), Some(&detail), RefusalSubject::default());
     }
 
-    pub(crate) fn push_report(&mut self, place: Place, replica: ReplicaIndex, why: ReportRefusal) {
-        let replica = Some(i32::from(replica.place()));
-        self.push(place, "report", why.as_str(), None, Subject { replica, ..Subject::default() });
+    pub(crate) fn push_report(&mut self, place: ChangePosition, replica: ReplicaIndex, why: ReportRefusal) {
+        let replica = Some(i32::from(replica.as_u16()));
+        self.push(
+            place,
+            "report",
+            why.as_str(),
+            None,
+            RefusalSubject { replica, ..RefusalSubject::default() },
+        );
     }
 
-    pub(crate) fn push_evidence(&mut self, place: Place, offender: ReplicaIndex, why: &EvidenceRefusal) {
-        let replica = Some(i32::from(offender.place()));
+    pub(crate) fn push_evidence(
+        &mut self,
+        place: ChangePosition,
+        offender: ReplicaIndex,
+        why: &EvidenceRefusal,
+    ) {
+        let replica = Some(i32::from(offender.as_u16()));
         let detail = why.to_string();
-        self.push(place, "evidence", why.as_str(), Some(&detail), Subject { replica, ..Subject::default() });
+        self.push(
+            place,
+            "evidence",
+            why.as_str(),
+            Some(&detail),
+            RefusalSubject { replica, ..RefusalSubject::default() },
+        );
     }
 
     /// Adds a refused root. It is stored as an `operator_request`, because the schema has no command kind for
     /// roots.
-    pub(crate) fn push_root(&mut self, place: Place, why: &RootRefusal) {
-        self.push(place, "operator_request", why.as_str(), Some(&why.to_string()), Subject::default());
+    pub(crate) fn push_root(&mut self, place: ChangePosition, why: &RootRefusal) {
+        self.push(place, "operator_request", why.as_str(), Some(&why.to_string()), RefusalSubject::default());
     }
 
-    pub(crate) fn push_malformed(&mut self, place: Place) {
-        self.push(place, "malformed", "malformed", None, Subject::default());
+    pub(crate) fn push_malformed(&mut self, place: ChangePosition) {
+        self.push(place, "malformed", "malformed", None, RefusalSubject::default());
     }
 
     fn push(
         &mut self,
-        place: Place,
+        place: ChangePosition,
         command: &'static str,
         reason: &'static str,
         detail: Option<&String>,
-        subject: Subject,
+        subject: RefusalSubject,
     ) {
-        let detail = detail.map(|detail| text(detail).chars().take(DETAIL_CHARACTERS_MAX).collect());
-        let counted = self.0.entry(Refused { command, reason, detail, subject });
-        counted.or_insert(Counted { first: place.ordinal, commands: 0 }).commands += 1;
+        let detail = detail.map(|detail| sanitize_text(detail).chars().take(DETAIL_CHARACTERS_MAX).collect());
+        let counted = self.0.entry(RefusalKey { command, reason, detail, subject });
+        counted.or_insert(RefusalCount { first: place.ordinal, commands: 0 }).commands += 1;
     }
 
     pub(crate) async fn insert(self, connection: &mut PgConnection, height: i64) -> Result<(), ApplyError> {
         if self.0.is_empty() {
             return Ok(());
         }
-        let column = |of: fn(&Refused) -> String| self.0.keys().map(of).collect::<Vec<_>>();
+        let column = |of: fn(&RefusalKey) -> String| self.0.keys().map(of).collect::<Vec<_>>();
         let subjects = || self.0.keys().map(|refused| &refused.subject);
         sqlx::query!(
             "INSERT INTO refusals (height, ordinal, commands, command, reason, detail, plan, target, replica)
@@ -533,7 +567,7 @@ impl Refusals {
         )
         .execute(connection)
         .await
-        .map_err(StatementError::on("refusals"))?;
+        .map_err(StatementError::for_table("refusals"))?;
         Ok(())
     }
 }

@@ -4,8 +4,8 @@
 use sqlx::{migrate::MigrateError, postgres::PgDatabaseError};
 use std::time::Duration;
 
-use crate::trouble::classify;
-use quorate_knowledge::StoreTrouble;
+use crate::classify::classify;
+use quorate_knowledge::StoreFailureKind;
 use quorate_types::{Digest, Epoch, Height, ReplicaIndex};
 
 /// The error returned when a SQL statement fails.
@@ -138,34 +138,36 @@ pub enum ConnectError {
 impl ConnectError {
     /// Returns the kind of database failure.
     #[must_use]
-    pub fn trouble(&self) -> StoreTrouble {
+    pub fn failure_kind(&self) -> StoreFailureKind {
         match self {
-            Self::TimedOut(_) => StoreTrouble::Timeout,
+            Self::TimedOut(_) => StoreFailureKind::Timeout,
             Self::Unreachable(error) | Self::Refused(error) | Self::Pooler(error) => classify(error),
             Self::Migrate(MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) => {
                 classify(error)
             }
-            Self::Statement(error) => error.trouble(),
+            Self::Statement(error) => error.failure_kind(),
             Self::Url(_)
             | Self::UrlParameter(_)
             | Self::TransactionPooler
             | Self::TooOld { .. }
-            | Self::Encoding(_) => StoreTrouble::Refused,
-            Self::NewerTables { .. } | Self::OtherTables(_) | Self::Migrate(_) => StoreTrouble::RefusedTables,
-            Self::WrongReplica { .. } => StoreTrouble::RefusedIdentity,
-            Self::Restoring | Self::Emptied => StoreTrouble::NotWriting,
-            Self::InUse { .. } => StoreTrouble::InUse,
-            Self::Corrupt(_) => StoreTrouble::Faulty,
+            | Self::Encoding(_) => StoreFailureKind::Refused,
+            Self::NewerTables { .. } | Self::OtherTables(_) | Self::Migrate(_) => {
+                StoreFailureKind::RefusedTables
+            }
+            Self::WrongReplica { .. } => StoreFailureKind::RefusedIdentity,
+            Self::Restoring | Self::Emptied => StoreFailureKind::NotWriting,
+            Self::InUse { .. } => StoreFailureKind::InUse,
+            Self::Corrupt(_) => StoreFailureKind::Faulty,
         }
     }
 
     /// Classifies an error that occurred while establishing a connection, for use with `map_err`.
-    pub(crate) fn connecting(error: sqlx::Error) -> Self {
+    pub(crate) fn from_connect_error(error: sqlx::Error) -> Self {
         let refusal = error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
         if refusal.is_some_and(|refusal| refusal.routine().is_none()) {
             // Errors from Postgres itself always name a source routine, so this one is from a pooler.
             Self::Pooler(error)
-        } else if classify(&error).passes() {
+        } else if classify(&error).is_transient() {
             Self::Unreachable(error)
         } else {
             Self::Refused(error)
@@ -225,13 +227,13 @@ pub enum ApplyError {
 impl ApplyError {
     /// Returns the kind of database failure.
     #[must_use]
-    pub fn trouble(&self) -> StoreTrouble {
+    pub fn failure_kind(&self) -> StoreFailureKind {
         match self {
-            Self::Statement(error) => error.trouble(),
-            Self::TimedOut(_) => StoreTrouble::Timeout,
-            Self::Diverged { .. } => StoreTrouble::Diverged,
-            Self::Superseded => StoreTrouble::InUse,
-            Self::OutOfOrder { .. } | Self::OutOfRange { .. } | Self::Corrupt(_) => StoreTrouble::Faulty,
+            Self::Statement(error) => error.failure_kind(),
+            Self::TimedOut(_) => StoreFailureKind::Timeout,
+            Self::Diverged { .. } => StoreFailureKind::Diverged,
+            Self::Superseded => StoreFailureKind::InUse,
+            Self::OutOfOrder { .. } | Self::OutOfRange { .. } | Self::Corrupt(_) => StoreFailureKind::Faulty,
         }
     }
 }
@@ -266,10 +268,10 @@ pub enum RecordHeadError {
 impl RecordHeadError {
     /// Returns the kind of database failure, or `None` if the database works and only this head was rejected.
     #[must_use]
-    pub fn trouble(&self) -> Option<StoreTrouble> {
+    pub fn failure_kind(&self) -> Option<StoreFailureKind> {
         match self {
-            Self::Statement(error) => Some(error.trouble()).filter(|trouble| trouble.passes()),
-            Self::TimedOut(_) => Some(StoreTrouble::Timeout),
+            Self::Statement(error) => Some(error.failure_kind()).filter(|failure| failure.is_transient()),
+            Self::TimedOut(_) => Some(StoreFailureKind::Timeout),
             Self::Diverged { .. } | Self::OutOfRange { .. } => None,
         }
     }
@@ -277,7 +279,7 @@ impl RecordHeadError {
 
 /// The reason that the stored log position could not be read.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum StoreReadError {
     /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
@@ -303,20 +305,56 @@ pub struct CorruptRow {
 impl StatementError {
     /// Returns the kind of database failure.
     #[must_use]
-    pub fn trouble(&self) -> StoreTrouble {
+    pub fn failure_kind(&self) -> StoreFailureKind {
         match self {
             Self::Unavailable { source, .. } | Self::Refused { source, .. } => classify(source),
         }
     }
 
     /// Returns a closure for `map_err` that classifies the error of a statement on this table.
-    pub(crate) fn on(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
+    pub(crate) fn for_table(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
         move |source| {
-            if classify(&source).passes() {
+            if classify(&source).is_transient() {
                 Self::Unavailable { table, source }
             } else {
                 Self::Refused { table, source }
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConnectError {
+    #[must_use]
+    pub fn trouble(&self) -> StoreFailureKind {
+        self.failure_kind()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ApplyError {
+    #[must_use]
+    pub fn trouble(&self) -> StoreFailureKind {
+        self.failure_kind()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl RecordHeadError {
+    #[must_use]
+    pub fn trouble(&self) -> Option<StoreFailureKind> {
+        self.failure_kind()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StatementError {
+    #[must_use]
+    pub fn trouble(&self) -> StoreFailureKind {
+        self.failure_kind()
     }
 }

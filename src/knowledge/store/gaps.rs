@@ -7,12 +7,12 @@ use sqlx::{Connection as _, PgConnection};
 use std::sync::Arc;
 
 use crate::{
-    applied::{APPLY_TIMEOUT, LogGap, Newest, lock_applied_height, move_applied_height},
+    applied_height::{APPLY_TIMEOUT, LogGap, NewestStoredBlock, lock_applied_height, update_applied_height},
     apply::ApplyOutcome,
-    connect::Writer,
+    connect::StoreWriter,
     decisions,
     error::{ApplyError, StatementError},
-    values::{Place, counter, time_ms},
+    values::{ChangePosition, counter_column, time_ms},
 };
 use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_types::{Digest, Height, UnixMillis, View};
@@ -21,7 +21,7 @@ const LOG_TARGET: &str = "quorate::knowledge::store::gaps";
 
 /// The checkpoint data from which a database continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreBase {
+pub struct StoreCheckpoint {
     /// The height of the checkpoint.
     pub height: Height,
     /// The digest of the block at the checkpoint's height.
@@ -34,7 +34,7 @@ pub struct StoreBase {
     pub plans: Vec<Arc<Certified<Plan>>>,
 }
 
-impl Writer {
+impl StoreWriter {
     /// Advances the database to a checkpoint above the applied height, in one transaction. The heights in
     /// between remain missing.
     ///
@@ -44,32 +44,42 @@ impl Writer {
         target = LOG_TARGET,
         name = "begin at a checkpoint", skip_all, fields(height = %base.height)
     )]
-    pub async fn begin_at(&mut self, base: &StoreBase, signed: View) -> Result<ApplyOutcome, ApplyError> {
-        tokio::time::timeout(APPLY_TIMEOUT, self.begin_in_time(base, signed))
+    pub async fn skip_to_checkpoint(
+        &mut self,
+        base: &StoreCheckpoint,
+        signed: View,
+    ) -> Result<ApplyOutcome, ApplyError> {
+        tokio::time::timeout(APPLY_TIMEOUT, self.skip_without_timeout(base, signed))
             .await
             .unwrap_or(Err(ApplyError::TimedOut(APPLY_TIMEOUT)))
     }
 
-    async fn begin_in_time(&mut self, base: &StoreBase, signed: View) -> Result<ApplyOutcome, ApplyError> {
-        let applied = self.applied_signing(signed);
-        let mut transaction = self.connection.begin().await.map_err(StatementError::on("applied_height"))?;
+    async fn skip_without_timeout(
+        &mut self,
+        base: &StoreCheckpoint,
+        signed: View,
+    ) -> Result<ApplyOutcome, ApplyError> {
+        let applied = self.applied_with_signed_view(signed);
+        let mut transaction =
+            self.connection.begin().await.map_err(StatementError::for_table("applied_height"))?;
         let below = lock_applied_height(&mut transaction, self.generation).await?;
         if base.height <= below.height {
             return Ok(ApplyOutcome::AlreadyApplied);
         }
         let gap = LogGap { first: below.height.next(), last: base.height };
         insert_gap(&mut transaction, gap.first, base).await?;
-        let height = counter("log_gaps", "last_height", base.height.number())?;
-        let place = Place { height, ordinal: 0, agreed_time: base.agreed_time, window: self.window };
+        let height = counter_column("log_gaps", "last_height", base.height.number())?;
+        let place = ChangePosition { height, ordinal: 0, agreed_time: base.agreed_time, window: self.window };
         for plan in &base.plans {
             if !decisions::has_plan(&mut transaction, plan.digest()).await? {
                 decisions::insert_plan(&mut transaction, place, plan).await?;
             }
         }
-        let newest = Newest { height: base.height, digest: base.block, agreed_time: base.agreed_time };
-        let applied = applied.moved_to(newest);
-        move_applied_height(&mut transaction, &applied).await?;
-        transaction.commit().await.map_err(StatementError::on("applied_height"))?;
+        let newest =
+            NewestStoredBlock { height: base.height, digest: base.block, agreed_time: base.agreed_time };
+        let applied = applied.advanced_to(newest);
+        update_applied_height(&mut transaction, &applied).await?;
+        transaction.commit().await.map_err(StatementError::for_table("applied_height"))?;
         self.applied = applied;
         self.gap = Some(gap);
         Ok(ApplyOutcome::Applied)
@@ -79,19 +89,31 @@ impl Writer {
 async fn insert_gap(
     connection: &mut PgConnection,
     first: Height,
-    base: &StoreBase,
+    base: &StoreCheckpoint,
 ) -> Result<(), ApplyError> {
     sqlx::query!(
         "INSERT INTO log_gaps (first_height, last_height, block, state, agreed_time)
          VALUES ($1, $2, $3, $4, from_unix_ms($5))",
-        counter("log_gaps", "first_height", first.number())?,
-        counter("log_gaps", "last_height", base.height.number())?,
+        counter_column("log_gaps", "first_height", first.number())?,
+        counter_column("log_gaps", "last_height", base.height.number())?,
         base.block.as_bytes().as_slice(),
         base.state.as_bytes().as_slice(),
         time_ms(base.agreed_time),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("log_gaps"))?;
+    .map_err(StatementError::for_table("log_gaps"))?;
     Ok(())
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StoreWriter {
+    pub async fn begin_at(
+        &mut self,
+        base: &StoreCheckpoint,
+        signed: View,
+    ) -> Result<ApplyOutcome, ApplyError> {
+        self.skip_to_checkpoint(base, signed).await
+    }
 }

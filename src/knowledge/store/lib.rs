@@ -13,27 +13,27 @@
 //! Text from telemetry or from an agent can never prevent a block from being stored. Human-readable columns
 //! hold it with U+0000 replaced, and another column holds the exact bytes.
 
-mod applied;
+mod applied_height;
 mod apply;
 mod budget;
+mod classify;
 mod connect;
 mod decisions;
 mod error;
 mod gaps;
-mod newest;
-mod packed;
+mod packed_windows;
 mod reader;
+mod recent_documents;
 mod retention;
-mod trouble;
 mod values;
 mod windows;
 
-pub use applied::{AppliedHeight, LogGap};
+pub use applied_height::{AppliedHeight, LogGap};
 pub use apply::{AppliedBlock, ApplyOutcome, BlockHeader};
-pub use budget::Budget;
-pub use connect::{StoreIdentity, Writer, connect_options};
-pub use error::{ApplyError, ConnectError, CorruptRow, ReadError, RecordHeadError, StatementError};
-pub use gaps::StoreBase;
-pub use newest::NewestDocuments;
+pub use budget::StorageBudget;
+pub use connect::{StoreIdentity, StoreWriter, connect_options};
+pub use error::{ApplyError, ConnectError, CorruptRow, RecordHeadError, StatementError, StoreReadError};
+pub use gaps::StoreCheckpoint;
 pub use reader::ArchiveReader;
-pub use retention::{AHEAD_DAYS, Swept};
+pub use recent_documents::NewestDocuments;
+pub use retention::{AHEAD_DAYS, SweepOutcome};

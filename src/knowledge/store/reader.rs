@@ -28,18 +28,18 @@ const BACKOFF: Duration = Duration::from_secs(5);
 /// A read-only client of a replica's database. It connects on first use.
 pub struct ArchiveReader {
     url: String,
-    session: Mutex<Session>,
+    session: Mutex<ReaderSession>,
 }
 
 #[derive(Default)]
-struct Session {
+struct ReaderSession {
     connection: Option<PgConnection>,
     timed_out_at: Option<Instant>,
 }
 
 /// A query on the archive. Each kind returns a single column of bytes.
 #[derive(Clone, Copy)]
-enum Query<'a> {
+enum ArchiveQuery<'a> {
     Plans { target: &'a TargetId, before: CycleNumber, limit: usize },
     Bundle(Digest),
 }
@@ -62,7 +62,7 @@ impl ArchiveReader {
         before: CycleNumber,
         limit: usize,
     ) -> Result<Vec<Vec<u8>>, ConnectError> {
-        self.read(Query::Plans { target, before, limit }).await
+        self.read(ArchiveQuery::Plans { target, before, limit }).await
     }
 
     /// Reads the evidence bundle with this digest, if it is stored.
@@ -70,10 +70,10 @@ impl ArchiveReader {
     /// # Errors
     /// [`ConnectError`] if the database fails or is too slow.
     pub async fn bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
-        Ok(self.read(Query::Bundle(digest)).await?.pop())
+        Ok(self.read(ArchiveQuery::Bundle(digest)).await?.pop())
     }
 
-    async fn read(&self, query: Query<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {
+    async fn read(&self, query: ArchiveQuery<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {
         let (deadline, timed_out) = (Instant::now() + READ_TIMEOUT, || ConnectError::TimedOut(READ_TIMEOUT));
         let mut session = timeout_at(deadline, self.session.lock()).await.map_err(|_| timed_out())?;
         if session.timed_out_at.is_some_and(|at| at.elapsed() < BACKOFF) {
@@ -92,7 +92,7 @@ impl ArchiveReader {
     async fn run(
         &self,
         idle: Option<PgConnection>,
-        query: Query<'_>,
+        query: ArchiveQuery<'_>,
     ) -> Result<(PgConnection, Vec<Vec<u8>>), ConnectError> {
         // The server may have closed an idle connection, so a failure on it gets a second try.
         if let Some(mut connection) = idle
@@ -101,8 +101,11 @@ impl ArchiveReader {
             return Ok((connection, rows));
         }
         let options = connect_options(&self.url)?.application_name("quorate archive reader");
-        let mut connection = options.connect().await.map_err(ConnectError::connecting)?;
-        sqlx::raw_sql(SESSION_SETTINGS).execute(&mut connection).await.map_err(ConnectError::connecting)?;
+        let mut connection = options.connect().await.map_err(ConnectError::from_connect_error)?;
+        sqlx::raw_sql(SESSION_SETTINGS)
+            .execute(&mut connection)
+            .await
+            .map_err(ConnectError::from_connect_error)?;
         let rows = query.fetch(&mut connection).await?;
         Ok((connection, rows))
     }
@@ -115,7 +118,7 @@ impl fmt::Debug for ArchiveReader {
     }
 }
 
-impl Query<'_> {
+impl ArchiveQuery<'_> {
     async fn fetch(self, connection: &mut PgConnection) -> Result<Vec<Vec<u8>>, StatementError> {
         match self {
             Self::Plans { target, before, limit } => sqlx::query_scalar!(
@@ -129,14 +132,14 @@ impl Query<'_> {
             )
             .fetch_all(connection)
             .await
-            .map_err(StatementError::on("plans")),
+            .map_err(StatementError::for_table("plans")),
             Self::Bundle(digest) => sqlx::query_scalar!(
                 "SELECT bundle FROM evidence_bundles WHERE digest = $1",
                 digest.as_bytes().as_slice(),
             )
             .fetch_all(connection)
             .await
-            .map_err(StatementError::on("evidence_bundles")),
+            .map_err(StatementError::for_table("evidence_bundles")),
         }
     }
 }

@@ -13,9 +13,9 @@ use sqlx::AssertSqlSafe;
 use std::num::NonZeroU32;
 
 use crate::{
-    applied::APPLY_TIMEOUT,
-    budget::Budget,
-    connect::Writer,
+    applied_height::APPLY_TIMEOUT,
+    budget::StorageBudget,
+    connect::StoreWriter,
     error::{ApplyError, StatementError},
     values::time_ms,
 };
@@ -38,7 +38,7 @@ const ROWS_PER_SWEEP: i64 = 10_000;
 const HEADS_PER_SWEEP: i64 = 500;
 
 /// The regular expression for the names of daily partitions. Its only capture group is the date.
-const DAY_TABLES: &str =
+const DAY_PARTITION_PATTERN: &str =
     "^(?:merged_windows|window_values|readings|findings|packed_values|packed_readings)_([0-9]{8})$";
 
 /// The length of a day. Days are in UTC and have no leap seconds.
@@ -46,7 +46,7 @@ const DAY: Millis = Millis::from_secs(86_400);
 
 /// The result of a retention sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepOutcome {
     /// The number of tables dropped.
     pub dropped: u64,
     /// Whether an immediate further sweep may find more to delete.
@@ -59,9 +59,9 @@ struct OldTable {
     is_pending: bool,
 }
 
-impl Writer {
+impl StoreWriter {
     /// Sets the storage budget for subsequent writes and sweeps.
-    pub const fn set_budget(&mut self, budget: Budget) {
+    pub const fn set_budget(&mut self, budget: StorageBudget) {
         self.budget = budget;
     }
 
@@ -77,36 +77,40 @@ impl Writer {
     /// on an old day causes a lock timeout. The connection remains usable. Returns [`ApplyError::TimedOut`]
     /// if the server does not respond. A later sweep completes any unfinished work.
     #[tracing::instrument(target = LOG_TARGET, name = "sweep days", skip_all)]
-    pub async fn sweep(&mut self, keep_days: NonZeroU32, now: UnixMillis) -> Result<Swept, ApplyError> {
-        in_time(self.make_days(now)).await?;
+    pub async fn sweep(
+        &mut self,
+        keep_days: NonZeroU32,
+        now: UnixMillis,
+    ) -> Result<SweepOutcome, ApplyError> {
+        with_apply_timeout(self.create_day_partitions(now)).await?;
         let mut oldest = now.minus(DAY.times(u64::from(keep_days.get())));
         let mut swept = self.drop_before(oldest).await?;
-        let heads = in_time(self.remove_heads(oldest)).await?;
+        let heads = with_apply_timeout(self.remove_heads(oldest)).await?;
         if !swept.has_more
-            && let Some(day) = in_time(self.day_over_budget(now)).await?
+            && let Some(day) = with_apply_timeout(self.day_over_budget(now)).await?
         {
             oldest = oldest.max(day.plus(DAY));
             let dropped = self.drop_before(oldest).await?.dropped;
-            swept = Swept { dropped: swept.dropped + dropped, has_more: dropped > 0 };
+            swept = SweepOutcome { dropped: swept.dropped + dropped, has_more: dropped > 0 };
         }
-        let rows = in_time(self.remove_old_rows(oldest.plus(DAY))).await?;
-        let series = in_time(self.remove_unused_series()).await?;
+        let rows = with_apply_timeout(self.remove_old_rows(oldest.plus(DAY))).await?;
+        let series = with_apply_timeout(self.remove_unused_series()).await?;
         swept.has_more |= rows.max(series) == ROWS_PER_SWEEP || heads == HEADS_PER_SWEEP.unsigned_abs();
         Ok(swept)
     }
 
     /// Returns the start of the oldest day if the tables are over budget. It never returns the current day.
     async fn day_over_budget(&mut self, now: UnixMillis) -> Result<Option<UnixMillis>, StatementError> {
-        let Some(most) = self.budget.drops_above() else { return Ok(None) };
+        let Some(most) = self.budget.drop_threshold() else { return Ok(None) };
         let found = sqlx::query!(
             r#"SELECT sum(pg_total_relation_size(oid))::bigint AS "bytes!",
                       to_date(min(substring(relname::text, $1::text)), 'YYYYMMDD') - date '1970-01-01' AS day
                FROM pg_class WHERE relkind = 'r' AND relnamespace = current_schema()::regnamespace"#,
-            DAY_TABLES,
+            DAY_PARTITION_PATTERN,
         )
         .fetch_one(&mut self.connection)
         .await
-        .map_err(StatementError::on("merged_windows"))?;
+        .map_err(StatementError::for_table("merged_windows"))?;
         if found.bytes <= most {
             return Ok(None);
         }
@@ -144,12 +148,12 @@ impl Writer {
                      WHERE bytes > $2 ORDER BY agreed_time DESC LIMIT 1))
                  ORDER BY agreed_time LIMIT $3)",
             time_ms(oldest),
-            self.budget.head_bytes(),
+            self.budget.max_head_bytes(),
             HEADS_PER_SWEEP,
         )
         .execute(&mut self.connection)
         .await
-        .map_err(StatementError::on("heads"))?;
+        .map_err(StatementError::for_table("heads"))?;
         Ok(removed.rows_affected())
     }
 
@@ -189,7 +193,7 @@ impl Writer {
         )
         .fetch_one(&mut self.connection)
         .await
-        .map_err(StatementError::on("refusals, conduct_facts, advice, window_gaps or block_headers"))
+        .map_err(StatementError::for_table("refusals, conduct_facts, advice, window_gaps or block_headers"))
     }
 
     /// Deletes series that no remaining window uses, and returns their number. It deletes none while a window
@@ -205,7 +209,7 @@ impl Writer {
         )
         .execute(&mut self.connection)
         .await
-        .map_err(StatementError::on("series"))?;
+        .map_err(StatementError::for_table("series"))?;
         Ok(removed.rows_affected().cast_signed())
     }
 
@@ -214,22 +218,22 @@ impl Writer {
     ///
     /// # Errors
     /// The same as [`Self::sweep`].
-    pub async fn drop_leftovers(&mut self) -> Result<Swept, ApplyError> {
+    pub async fn drop_leftovers(&mut self) -> Result<SweepOutcome, ApplyError> {
         self.drop_before(UnixMillis::ZERO).await
     }
 
-    async fn drop_before(&mut self, day: UnixMillis) -> Result<Swept, ApplyError> {
-        let old = in_time(self.tables_to_drop(day)).await?;
+    async fn drop_before(&mut self, day: UnixMillis) -> Result<SweepOutcome, ApplyError> {
+        let old = with_apply_timeout(self.tables_to_drop(day)).await?;
         let has_more = i64::try_from(old.len()).is_ok_and(|count| count == TABLES_PER_SWEEP);
         let mut dropped = 0;
         for table in old {
             self.drop_day(table).await?;
             dropped += 1;
         }
-        Ok(Swept { dropped, has_more })
+        Ok(SweepOutcome { dropped, has_more })
     }
 
-    async fn make_days(&mut self, now: UnixMillis) -> Result<(), StatementError> {
+    async fn create_day_partitions(&mut self, now: UnixMillis) -> Result<(), StatementError> {
         sqlx::query!(
             "SELECT ensure_day_partitions(from_unix_ms($1) + day * interval '24 hours')
              FROM generate_series(0, $2::integer) AS day",
@@ -238,7 +242,7 @@ impl Writer {
         )
         .execute(&mut self.connection)
         .await
-        .map_err(StatementError::on("merged_windows"))?;
+        .map_err(StatementError::for_table("merged_windows"))?;
         Ok(())
     }
 
@@ -259,35 +263,38 @@ impl Writer {
                ORDER BY right(c.relname, 8), c.relname LIMIT $2"#,
             time_ms(day),
             TABLES_PER_SWEEP,
-            DAY_TABLES,
+            DAY_PARTITION_PATTERN,
         )
         .fetch_all(&mut self.connection)
         .await
-        .map_err(StatementError::on("merged_windows"))
+        .map_err(StatementError::for_table("merged_windows"))
     }
 
     async fn drop_day(&mut self, table: OldTable) -> Result<(), ApplyError> {
         let OldTable { name, parent, is_pending } = table;
         if let Some(parent) = parent {
             let how = if is_pending { "FINALIZE" } else { "CONCURRENTLY" };
-            in_time(self.run(format!("ALTER TABLE {parent} DETACH PARTITION {name} {how}"))).await?;
+            with_apply_timeout(
+                self.execute_ddl(format!("ALTER TABLE {parent} DETACH PARTITION {name} {how}")),
+            )
+            .await?;
         }
         // The table is detached, so queries on the parent table no longer use it.
-        in_time(self.run(format!("DROP TABLE {name}"))).await
+        with_apply_timeout(self.execute_ddl(format!("DROP TABLE {name}"))).await
     }
 
     /// Runs a dynamically built statement. Its identifiers must come from the system catalog and match a
     /// strict pattern.
-    async fn run(&mut self, statement: String) -> Result<(), StatementError> {
+    async fn execute_ddl(&mut self, statement: String) -> Result<(), StatementError> {
         sqlx::raw_sql(AssertSqlSafe(statement))
             .execute(&mut self.connection)
             .await
-            .map_err(StatementError::on("merged_windows"))?;
+            .map_err(StatementError::for_table("merged_windows"))?;
         Ok(())
     }
 }
 
-pub(crate) async fn in_time<T>(
+pub(crate) async fn with_apply_timeout<T>(
     work: impl Future<Output = Result<T, StatementError>>,
 ) -> Result<T, ApplyError> {
     match tokio::time::timeout(APPLY_TIMEOUT, work).await {

@@ -8,17 +8,17 @@ use quorate_documents::{
     finding::Interval,
     observation::{AttributeValue, Attributes},
     plan::DesiredState,
-    reading::Reading,
+    reading::IndicatorReading,
 };
 use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
 /// The last millisecond of the year 9999. Later times come only from a broken or malicious clock, and are
 /// clamped to this value so that the block can still be stored.
-const LATEST_MS: u64 = 253_402_300_799_999;
+const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
 
 /// The position of a change in the log and in agreed time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ChangePosition {
     pub(crate) height: i64,
     pub(crate) ordinal: i32,
     pub(crate) agreed_time: UnixMillis,
@@ -27,7 +27,7 @@ pub(crate) struct Place {
 
 /// Converts a time to Unix milliseconds for a timestamp column, clamped to the year 9999.
 pub(crate) fn time_ms(time: UnixMillis) -> i64 {
-    column_i64(time.as_millis().min(LATEST_MS))
+    column_i64(time.as_millis().min(MAX_TIMESTAMP_MS))
 }
 
 /// Converts an untrusted number for a `bigint` column, saturating at the maximum.
@@ -37,12 +37,16 @@ pub(crate) fn column_i64(number: u64) -> i64 {
 
 /// Converts a log counter for a `bigint` column. It fails on overflow, because counters must be stored
 /// exactly.
-pub(crate) fn counter(table: &'static str, column: &'static str, value: u64) -> Result<i64, ApplyError> {
+pub(crate) fn counter_column(
+    table: &'static str,
+    column: &'static str,
+    value: u64,
+) -> Result<i64, ApplyError> {
     i64::try_from(value).map_err(|_| ApplyError::OutOfRange { table, column, value })
 }
 
 /// Converts text for a human-readable column. U+0000, which Postgres cannot store, is replaced with U+FFFD.
-pub(crate) fn text(text: &str) -> String {
+pub(crate) fn sanitize_text(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }
 
@@ -52,11 +56,11 @@ pub(crate) fn attributes_json(attributes: &Attributes) -> String {
         .iter()
         .map(|(name, value)| {
             let value = match value {
-                AttributeValue::Text(value) | AttributeValue::Other(value) => text(value).into(),
+                AttributeValue::Text(value) | AttributeValue::Other(value) => sanitize_text(value).into(),
                 AttributeValue::Bool(value) => (*value).into(),
                 AttributeValue::Integer(value) => (*value).into(),
             };
-            (text(name), value)
+            (sanitize_text(name), value)
         })
         .collect();
     serde_json::Value::Object(object).to_string()
@@ -92,26 +96,26 @@ pub(crate) struct ReadingRow<'a> {
 }
 
 impl<'a> ReadingRow<'a> {
-    pub(crate) fn of(reading: &'a Reading) -> Self {
+    pub(crate) fn of(reading: &'a IndicatorReading) -> Self {
         let (kind, value, since, learned) = match reading {
-            Reading::Fresh(value) => ("fresh", Some(value), None, None),
-            Reading::Held { value, since } => ("held", Some(value), Some(*since), None),
-            Reading::NoSamples { since, learned_interval_ms } => {
+            IndicatorReading::Fresh(value) => ("fresh", Some(value), None, None),
+            IndicatorReading::Held { value, since } => ("held", Some(value), Some(*since), None),
+            IndicatorReading::NoSamples { since, learned_interval_ms } => {
                 ("no_samples", None, *since, Some(column_i64(*learned_interval_ms)))
             }
-            Reading::Unknown => ("unknown", None, None, None),
+            IndicatorReading::Unknown => ("unknown", None, None, None),
         };
         Self { kind, value, since_ms: since.map(time_ms), learned_interval_ms: learned }
     }
 }
 
 /// A decoder for the columns of one row. Its errors name the table and the row.
-pub(crate) struct Row {
+pub(crate) struct RowDecoder {
     table: &'static str,
     key: String,
 }
 
-impl Row {
+impl RowDecoder {
     pub(crate) fn new(table: &'static str, key: impl Display) -> Self {
         Self { table, key: key.to_string() }
     }

@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     error::{ApplyError, StatementError},
-    packed,
-    values::{IntervalColumns, Place, ReadingRow, attributes_json, counter, text, time_ms},
+    packed_windows,
+    values::{
+        ChangePosition, IntervalColumns, ReadingRow, attributes_json, counter_column, sanitize_text, time_ms,
+    },
 };
 use quorate_documents::{
-    finding::{Claim, Finding, Interval},
-    observation::{Missed, SeriesKey},
+    finding::{ContradictedClaim, Finding, Interval},
+    observation::{MissedSamples, SeriesKey},
     policy::Statistic,
-    reading::Reading,
+    reading::IndicatorReading,
 };
-use quorate_knowledge::log::change::ClosedWindow;
+use quorate_knowledge::log::change::MergedWindow;
 use quorate_types::{CycleNumber, Digest, WindowIndex};
 
 /// The maximum number of rows per statement. A report can have 10,000 series. A statement holds several
@@ -23,32 +25,33 @@ const ROWS_PER_STATEMENT: usize = 2_000;
 
 /// The number of values above which a window's values are packed, if packing is allowed. As plain rows, this
 /// many take 2 GB a day with 10 s windows.
-const MOST_VALUE_ROWS: usize = 2_000;
+const MAX_UNPACKED_VALUES: usize = 2_000;
 
 /// The number of readings above which a window's readings are packed, if packing is allowed. As plain rows,
 /// this many take 0.4 GB a day.
-const MOST_READING_ROWS: usize = 512;
+const MAX_UNPACKED_READINGS: usize = 512;
 
 /// Stores a closed window with its readings and values. Creates the day's partitions if they do not exist
 /// yet.
 pub(crate) async fn insert_window(
     connection: &mut PgConnection,
-    place: Place,
-    closed: &ClosedWindow,
+    place: ChangePosition,
+    closed: &MergedWindow,
     may_pack: bool,
 ) -> Result<(), ApplyError> {
     let start_ms = time_ms(closed.window.start(place.window));
     sqlx::query!("SELECT ensure_day_partitions(from_unix_ms($1))", start_ms)
         .execute(&mut *connection)
         .await
-        .map_err(StatementError::on("merged_windows"))?;
+        .map_err(StatementError::for_table("merged_windows"))?;
     let places = |partial: bool| -> Vec<i32> {
-        let of_kind = closed.reporters.iter().filter(|(_, missed)| (*missed == Missed::Anything) == partial);
-        of_kind.map(|(replica, _)| i32::from(replica.place())).collect()
+        let of_kind =
+            closed.reporters.iter().filter(|(_, missed)| (*missed == MissedSamples::Anything) == partial);
+        of_kind.map(|(replica, _)| i32::from(replica.as_u16())).collect()
     };
     let missed = closed.reporters.iter().filter_map(|(replica, missed)| match missed {
-        Missed::Of(sources) => Some((replica.to_string(), sources.names())),
-        Missed::Nothing | Missed::Anything => None,
+        MissedSamples::Of(sources) => Some((replica.to_string(), sources.names())),
+        MissedSamples::Nothing | MissedSamples::Anything => None,
     });
     let missed: BTreeMap<String, Vec<String>> = missed.collect();
     let missed = (!missed.is_empty()).then(|| serde_json::to_string(&missed).expect("names are valid JSON"));
@@ -58,8 +61,8 @@ pub(crate) async fn insert_window(
               marks_series)
          VALUES (from_unix_ms($1), $2, $3, from_unix_ms($4), $5, $6, $7, $8::text::jsonb, $9, true)",
         start_ms,
-        counter("merged_windows", "window_index", closed.window.index())?,
-        counter("merged_windows", "cycle", closed.cycle.number())?,
+        counter_column("merged_windows", "window_index", closed.window.index())?,
+        counter_column("merged_windows", "cycle", closed.cycle.number())?,
         time_ms(closed.closed_at),
         closed.finality.as_str(),
         &places(false),
@@ -69,9 +72,9 @@ pub(crate) async fn insert_window(
     )
     .execute(&mut *connection)
     .await
-    .map_err(StatementError::on("merged_windows"))?;
-    if may_pack && closed.readings.len() > MOST_READING_ROWS {
-        packed::insert_readings(connection, start_ms, &closed.readings).await?;
+    .map_err(StatementError::for_table("merged_windows"))?;
+    if may_pack && closed.readings.len() > MAX_UNPACKED_READINGS {
+        packed_windows::insert_readings(connection, start_ms, &closed.readings).await?;
     } else {
         insert_readings(connection, start_ms, &closed.readings).await?;
     }
@@ -90,7 +93,7 @@ struct ReadingColumns {
 async fn insert_readings(
     connection: &mut PgConnection,
     start_ms: i64,
-    readings: &[Reading],
+    readings: &[IndicatorReading],
 ) -> Result<(), ApplyError> {
     let mut rows = ReadingColumns::default();
     for (reading, policy) in readings.iter().zip(0..) {
@@ -118,7 +121,7 @@ async fn insert_readings(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("readings"))?;
+    .map_err(StatementError::for_table("readings"))?;
     Ok(())
 }
 
@@ -137,12 +140,12 @@ async fn insert_values(
         statistics.iter().map(move |(statistic, interval)| (id, *statistic, interval))
     });
     let mut values: Vec<_> = values.collect();
-    if may_pack && values.len() > MOST_VALUE_ROWS {
+    if may_pack && values.len() > MAX_UNPACKED_VALUES {
         // Keep one value of each statistic as a plain row, because dashboards list the statistics from
         // `window_values`.
         let mut listed = BTreeSet::new();
         let others = values.extract_if(.., |(_, statistic, _)| !listed.insert(*statistic)).collect();
-        packed::insert_values(connection, start_ms, others).await?;
+        packed_windows::insert_values(connection, start_ms, others).await?;
     }
     for rows in values.chunks(ROWS_PER_STATEMENT) {
         insert_value_rows(connection, start_ms, rows).await?;
@@ -177,7 +180,7 @@ async fn insert_value_rows(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("window_values"))?;
+    .map_err(StatementError::for_table("window_values"))?;
     Ok(())
 }
 
@@ -209,7 +212,7 @@ async fn series_ids(
         )
         .fetch_all(&mut *connection)
         .await
-        .map_err(StatementError::on("series"))?;
+        .map_err(StatementError::for_table("series"))?;
         let unknown: Vec<_> =
             keys.iter().zip(&ids).filter(|(_, id)| id.is_none()).map(|(key, _)| *key).collect();
         if unknown.is_empty() {
@@ -227,8 +230,8 @@ async fn insert_series(
     for (digest, key) in unknown {
         rows.digest.push(digest.as_bytes().to_vec());
         rows.key.push(borsh::to_vec(key).expect("writing to memory does not fail"));
-        rows.source.push(text(key.source.as_str()));
-        rows.name.push(text(&key.name));
+        rows.source.push(sanitize_text(key.source.as_str()));
+        rows.name.push(sanitize_text(&key.name));
         rows.attributes.push(attributes_json(&key.attributes));
         rows.resource.push(attributes_json(&key.resource));
     }
@@ -246,7 +249,7 @@ async fn insert_series(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("series"))?;
+    .map_err(StatementError::for_table("series"))?;
     Ok(())
 }
 
@@ -263,33 +266,33 @@ struct SeriesColumns {
 /// Stores a range of windows for which there were no reports.
 pub(crate) async fn insert_gap(
     connection: &mut PgConnection,
-    place: Place,
+    place: ChangePosition,
     first: WindowIndex,
     last: WindowIndex,
     cycle: CycleNumber,
 ) -> Result<(), ApplyError> {
     sqlx::query!(
         "INSERT INTO window_gaps (cycle, first_window, last_window, height) VALUES ($1, $2, $3, $4)",
-        counter("window_gaps", "cycle", cycle.number())?,
-        counter("window_gaps", "first_window", first.index())?,
-        counter("window_gaps", "last_window", last.index())?,
+        counter_column("window_gaps", "cycle", cycle.number())?,
+        counter_column("window_gaps", "first_window", first.index())?,
+        counter_column("window_gaps", "last_window", last.index())?,
         place.height,
     )
     .execute(connection)
     .await
-    .map_err(StatementError::on("window_gaps"))?;
+    .map_err(StatementError::for_table("window_gaps"))?;
     Ok(())
 }
 
 /// Serializes a claim as a JSON object.
-fn claim_json(claim: &Claim) -> String {
-    let claim = Claim { series: text(&claim.series), ..claim.clone() };
+fn claim_json(claim: &ContradictedClaim) -> String {
+    let claim = ContradictedClaim { series: sanitize_text(&claim.series), ..claim.clone() };
     serde_json::to_string(&claim).expect("strings and integers are valid JSON")
 }
 
 /// The findings of one block, batched into one SQL statement.
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct FindingRows {
     ordinal: Vec<i32>,
     cycle: Vec<i64>,
     policy: Vec<Option<String>>,
@@ -302,18 +305,18 @@ pub(crate) struct Findings {
     claim: Vec<Option<String>>,
 }
 
-impl Findings {
+impl FindingRows {
     pub(crate) fn push(
         &mut self,
-        place: Place,
+        place: ChangePosition,
         cycle: CycleNumber,
         finding: &Finding,
     ) -> Result<(), ApplyError> {
         self.ordinal.push(place.ordinal);
-        self.cycle.push(counter("findings", "cycle", cycle.number())?);
-        self.policy.push(finding.policy.as_deref().map(text));
+        self.cycle.push(counter_column("findings", "cycle", cycle.number())?);
+        self.policy.push(finding.policy.as_deref().map(sanitize_text));
         self.symptom.push(finding.symptom.as_str().to_owned());
-        self.window_index.push(counter("findings", "window_index", finding.window.index())?);
+        self.window_index.push(counter_column("findings", "window_index", finding.window.index())?);
         self.window_start_ms.push(time_ms(finding.window.start(place.window)));
         self.since_ms.push(time_ms(finding.since));
         self.observed.push(finding.observed.as_ref());
@@ -335,7 +338,7 @@ impl Findings {
         )
         .execute(&mut *connection)
         .await
-        .map_err(StatementError::on("findings"))?;
+        .map_err(StatementError::for_table("findings"))?;
         sqlx::query!(
             "INSERT INTO findings (height, ordinal, cycle, policy, symptom, window_index, window_start, since,
                                    observed_low, observed_median, observed_high, against, claim)
@@ -362,7 +365,7 @@ impl Findings {
         )
         .execute(connection)
         .await
-        .map_err(StatementError::on("findings"))?;
+        .map_err(StatementError::for_table("findings"))?;
         Ok(())
     }
 }

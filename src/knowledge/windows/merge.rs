@@ -35,7 +35,7 @@
 //! - **MERGE-10** A selector matches attributes by their text form (rules 2), because some clients send a
 //!   status as a number and others as a string, and both look the same. Under rules 1 the types must match
 //!   too.
-//! - **MERGE-11** A report that marks a source as possibly incomplete (`Unheard`, rules 2) is counted for the
+//! - **MERGE-11** A report that marks a source as possibly incomplete (`UnconfirmedSources`, rules 2) is counted for the
 //!   series of that source for which it has samples. It is not counted for the others, because the source may
 //!   have sent samples that did not arrive.
 //! - **MERGE-12** A report that names a selection (rules 2) contains only the series of that selection. It is
@@ -70,12 +70,14 @@ use std::{
 
 pub use super::selection::selects;
 use super::{
-    report::{IndexedReport, Rises, statistic_of},
+    report::{IncreaseMode, IndexedReport, statistic_of},
     selection::EarlierSelection,
 };
 use quorate_documents::{
     finding::Interval,
-    observation::{Missed, MissedSources, SeriesKey, SeriesSummary, Unheard, WindowSummary},
+    observation::{
+        MissedSamples, MissedSources, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary,
+    },
     policy::{Indicator, Selector, Statistic},
     rules::Rules,
 };
@@ -83,7 +85,7 @@ use quorate_types::{CommitteeSize, Quantity, SourceId};
 
 /// The result of merging one value across the counted reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Merged {
+pub enum MergeOutcome {
     /// The merged value with its interval.
     Value(Interval),
     /// A majority of the reports had no samples.
@@ -97,13 +99,13 @@ pub enum Merged {
 /// Replicas that received the same samples produce byte-identical summaries, so a window usually has one
 /// group.
 #[derive(Clone, Copy, Debug)]
-pub struct Weighted<'a> {
+pub struct ReportGroup<'a> {
     /// The summary that the reports share.
     pub summary: &'a WindowSummary,
     /// The number of reports in the group.
     pub reports: usize,
     /// The sources from which the reports may have missed samples.
-    pub missed: &'a Missed,
+    pub missed: &'a MissedSamples,
     /// The earlier selection that the reports were built with, or `None` if they cover all series of the
     /// current selection.
     pub earlier: Option<EarlierSelection<'a>>,
@@ -111,7 +113,7 @@ pub struct Weighted<'a> {
 
 /// The unmerged values of several indicators in each counted report (MERGE-8).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct ByReport {
+pub struct PerReportValues {
     /// For each group of identical reports, the value of each indicator in order (`None` if it has no
     /// samples), and the number of reports in the group.
     pub reports: Vec<(Vec<Option<Quantity>>, usize)>,
@@ -125,7 +127,7 @@ pub struct CountedReports<'a> {
     rules: Rules,
     size: CommitteeSize,
     counted: usize,
-    distinct: Vec<Weighted<'a>>,
+    distinct: Vec<ReportGroup<'a>>,
     /// One index for each entry of `distinct`.
     indexed: Vec<IndexedReport<'a>>,
     /// The sources that the genesis and its policies name. All other sources count as unnamed.
@@ -138,14 +140,14 @@ impl<'a> CountedReports<'a> {
     pub fn new(
         rules: Rules,
         size: CommitteeSize,
-        distinct: Vec<Weighted<'a>>,
+        distinct: Vec<ReportGroup<'a>>,
         named: BTreeSet<&'a SourceId>,
     ) -> Self {
         let counted = distinct.iter().map(|weighted| weighted.reports).sum();
-        let index = |weighted: &Weighted<'a>| {
+        let index = |weighted: &ReportGroup<'a>| {
             let unheard = match weighted.missed {
-                Missed::Of(missed) => missed.unheard.resolved(&named),
-                Missed::Nothing | Missed::Anything => Unheard::Nobody,
+                MissedSamples::Of(missed) => missed.unheard.resolved(&named),
+                MissedSamples::Nothing | MissedSamples::Anything => UnconfirmedSources::Nobody,
             };
             IndexedReport::new(rules, weighted.summary, unheard)
         };
@@ -155,32 +157,34 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether a report with these missed sources is counted for `source`, or for all sources if it
     /// is `None` (MERGE-9).
-    fn counts(&self, missed: &Missed, source: Option<&SourceId>) -> bool {
+    fn counts_for_source(&self, missed: &MissedSamples, source: Option<&SourceId>) -> bool {
         match (missed, source) {
-            (Missed::Nothing, _) => true,
-            (Missed::Anything, _) => false,
-            (Missed::Of(MissedSources { named, unnamed, .. }), None) => named.is_empty() && unnamed.is_none(),
-            (Missed::Of(MissedSources { named, unnamed, .. }), Some(source)) => {
+            (MissedSamples::Nothing, _) => true,
+            (MissedSamples::Anything, _) => false,
+            (MissedSamples::Of(MissedSources { named, unnamed, .. }), None) => {
+                named.is_empty() && unnamed.is_none()
+            }
+            (MissedSamples::Of(MissedSources { named, unnamed, .. }), Some(source)) => {
                 !named.contains(source) && (unnamed.is_none() || self.named.contains(source))
             }
         }
     }
 
     /// Returns whether a group of reports is counted for a selector (MERGE-9 and MERGE-12).
-    fn counts_for(&self, weighted: &Weighted<'_>, selector: &Selector) -> bool {
-        self.counts(weighted.missed, selector.source.as_ref())
+    fn counts_for(&self, weighted: &ReportGroup<'_>, selector: &Selector) -> bool {
+        self.counts_for_source(weighted.missed, selector.source.as_ref())
             && weighted.earlier.is_none_or(|earlier| earlier.has_selector(selector))
     }
 
     /// Merges an indicator's value across all reports that are counted for it.
     #[must_use]
-    pub fn indicator(&self, indicator: &Indicator) -> Merged {
-        self.read(indicator, Rises::InWindow)
+    pub fn indicator(&self, indicator: &Indicator) -> MergeOutcome {
+        self.merge_indicator(indicator, IncreaseMode::InWindow)
     }
 
     /// Merges an indicator's value like [`Self::indicator`]. `rises` selects which counter increases are
     /// included.
-    pub(crate) fn read(&self, indicator: &Indicator, rises: Rises) -> Merged {
+    pub(crate) fn merge_indicator(&self, indicator: &Indicator, rises: IncreaseMode) -> MergeOutcome {
         let (mut values, mut silent) = (Vec::with_capacity(self.counted), 0);
         let reports = self.distinct.iter().zip(&self.indexed);
         for (weighted, indexed) in
@@ -199,37 +203,37 @@ impl<'a> CountedReports<'a> {
     pub(crate) fn awaits(&self, selector: &Selector) -> bool {
         let awaiting =
             self.distinct.iter().zip(&self.indexed).filter(|(_, indexed)| indexed.awaits(selector));
-        says_something(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
+        has_enough_reports(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
     }
 
     /// Returns whether these reports are enough to merge (MERGE-2) wherever `all` is, both for the window and
     /// for each indicator.
-    pub fn says_as_much_as<'i>(
+    pub fn is_as_conclusive_as<'i>(
         &self,
         all: &Self,
         mut indicators: impl Iterator<Item = &'i Indicator>,
     ) -> bool {
-        (!self.says_nothing() || all.says_nothing())
+        (!self.has_too_few_reports() || all.has_too_few_reports())
             && indicators.all(|it| self.has_enough_for(&it.selector) || !all.has_enough_for(&it.selector))
     }
 
     fn has_enough_for(&self, selector: &Selector) -> bool {
         let counted = self.distinct.iter().filter(|weighted| self.counts_for(weighted, selector));
-        says_something(self.size, counted.map(|weighted| weighted.reports).sum())
+        has_enough_reports(self.size, counted.map(|weighted| weighted.reports).sum())
     }
 
     /// Returns the groups of reports that are outlying for any of these indicators (MERGE-13).
-    pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<Weighted<'a>> {
+    pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<ReportGroup<'a>> {
         let mut outlying = BTreeSet::new();
         for indicator in indicators {
             let (merged, selector) = (self.indicator(indicator), &indicator.selector);
             let reports = self.distinct.iter().zip(&self.indexed).enumerate();
             for (place, (weighted, indexed)) in reports.filter(|(_, (it, _))| self.counts_for(it, selector)) {
-                let is_outlying = match (merged, indexed.value(indicator, Rises::InWindow)) {
-                    (Merged::Value(interval), Some(value)) => is_far_from(interval, value),
-                    (Merged::Value(_), None) => indexed.proves_silence(selector),
-                    (Merged::NoSamples, value) => value.is_some(),
-                    (Merged::Unknown, _) => false,
+                let is_outlying = match (merged, indexed.value(indicator, IncreaseMode::InWindow)) {
+                    (MergeOutcome::Value(interval), Some(value)) => is_far_from(interval, value),
+                    (MergeOutcome::Value(_), None) => indexed.proves_silence(selector),
+                    (MergeOutcome::NoSamples, value) => value.is_some(),
+                    (MergeOutcome::Unknown, _) => false,
                 };
                 if is_outlying && !outlying.contains(&place) && !self.is_excused(weighted, indexed, selector)
                 {
@@ -242,7 +246,12 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether uneven telemetry could explain a report's deviation, in which case it is not outlying
     /// (MERGE-16).
-    fn is_excused(&self, weighted: &Weighted<'_>, indexed: &IndexedReport<'_>, selector: &Selector) -> bool {
+    fn is_excused(
+        &self,
+        weighted: &ReportGroup<'_>,
+        indexed: &IndexedReport<'_>,
+        selector: &Selector,
+    ) -> bool {
         let is_rare = |key: &SeriesKey, counts: fn(&SeriesSummary) -> bool| {
             let holders =
                 self.distinct.iter().filter(|other| other.summary.series.get(key).is_some_and(counts));
@@ -260,7 +269,7 @@ impl<'a> CountedReports<'a> {
     /// Returns each report's values for these indicators (MERGE-8). Returns `None` if all reports are
     /// identical, as they are when all replicas received the same samples.
     #[must_use]
-    pub fn by_report(&self, indicators: &[&Indicator]) -> Option<ByReport> {
+    pub fn by_report(&self, indicators: &[&Indicator]) -> Option<PerReportValues> {
         if self.distinct.len() < 2 {
             return None;
         }
@@ -272,41 +281,41 @@ impl<'a> CountedReports<'a> {
             .filter(|(weighted, _)| selectors.iter().all(|selector| self.counts_for(weighted, selector)))
             .map(|(weighted, indexed)| {
                 let median = |indicator: &&Indicator| {
-                    indexed.value(indicator, Rises::InWindow).map(|value| value.median)
+                    indexed.value(indicator, IncreaseMode::InWindow).map(|value| value.median)
                 };
                 (indicators.iter().map(median).collect(), weighted.reports)
             })
             .collect();
-        Some(ByReport { reports, one_honest: self.size.one_honest() })
+        Some(PerReportValues { reports, one_honest: self.size.one_honest() })
     }
 
     /// Merges each statistic of every series separately. Statistics and series without a merged value are
     /// omitted.
     #[must_use]
     pub fn all_series(&self) -> BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>> {
-        if self.says_nothing() {
+        if self.has_too_few_reports() {
             return BTreeMap::new();
         }
         let mut merged = Vec::new();
-        let mut cursors: Vec<Cursor<'_, '_>> = self
+        let mut cursors: Vec<SeriesCursor<'_, '_>> = self
             .distinct
             .iter()
             .zip(&self.indexed)
-            .map(|(weighted, indexed)| Cursor {
+            .map(|(weighted, indexed)| SeriesCursor {
                 series: weighted.summary.series.iter().peekable(),
                 weighted,
                 indexed,
             })
             .collect();
         let (mut values, mut here) = (Vec::with_capacity(self.counted), Vec::new());
-        while let Some(key) = cursors.iter_mut().filter_map(Cursor::key).min() {
+        while let Some(key) = cursors.iter_mut().filter_map(SeriesCursor::key).min() {
             let source = Some(&key.source);
             here.clear();
             let mut silent = 0;
             for cursor in &mut cursors {
                 let (summary, weighted) = (cursor.take(key).filter(|it| !it.is_awaited()), cursor.weighted);
                 match summary {
-                    Some(_) | None if !self.counts(weighted.missed, source) => {}
+                    Some(_) | None if !self.counts_for_source(weighted.missed, source) => {}
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
                     Some(summary) => here.push((summary, weighted.reports)),
                     None if weighted.earlier.is_some_and(|earlier| !earlier.has(key)) => {} // MERGE-12
@@ -324,7 +333,7 @@ impl<'a> CountedReports<'a> {
                         None => without += reports,
                     }
                 }
-                if let Merged::Value(interval) = self.merge(&mut values, silent + without) {
+                if let MergeOutcome::Value(interval) = self.merge(&mut values, silent + without) {
                     statistics.insert(statistic, interval);
                 }
             }
@@ -335,24 +344,24 @@ impl<'a> CountedReports<'a> {
         merged.into_iter().collect()
     }
 
-    const fn says_nothing(&self) -> bool {
-        !says_something(self.size, self.counted)
+    const fn has_too_few_reports(&self) -> bool {
+        !has_enough_reports(self.size, self.counted)
     }
 
     /// Merges the values of the counted reports that have samples. `silent` is the number of counted reports
     /// without samples.
-    fn merge(&self, values: &mut [Interval], silent: usize) -> Merged {
+    fn merge(&self, values: &mut [Interval], silent: usize) -> MergeOutcome {
         let (faults, counted) = (self.size.faults(), values.len() + silent);
-        if !says_something(self.size, counted) {
-            return Merged::Unknown; // MERGE-2
+        if !has_enough_reports(self.size, counted) {
+            return MergeOutcome::Unknown; // MERGE-2
         }
         match silent.cmp(&values.len()) {
-            Ordering::Greater => return Merged::NoSamples, // MERGE-3
-            Ordering::Equal => return Merged::Unknown,     // MERGE-4
+            Ordering::Greater => return MergeOutcome::NoSamples, // MERGE-3
+            Ordering::Equal => return MergeOutcome::Unknown,     // MERGE-4
             Ordering::Less => {}
         }
         let Some(last) = values.len().checked_sub(self.size.honest_majority()) else {
-            return Merged::Unknown; // MERGE-4
+            return MergeOutcome::Unknown; // MERGE-4
         };
         let trimmed = faults.saturating_sub(self.size.replicas().saturating_sub(counted)); // MERGE-6
         let highest = values.len() - 1 - trimmed;
@@ -360,7 +369,7 @@ impl<'a> CountedReports<'a> {
             values.sort_unstable_by_key(end);
             end(&values[index])
         };
-        Merged::Value(Interval {
+        MergeOutcome::Value(Interval {
             low: nth(trimmed, |value| value.low),
             median: nth(faults + last / 2, |value| value.median), // MERGE-5
             high: nth(highest, |value| value.high),
@@ -370,7 +379,7 @@ impl<'a> CountedReports<'a> {
 
 /// Returns whether `counted` reports are enough to produce a merged result (MERGE-2).
 #[must_use]
-pub const fn says_something(size: CommitteeSize, counted: usize) -> bool {
+pub const fn has_enough_reports(size: CommitteeSize, counted: usize) -> bool {
     counted >= size.honest_majority()
 }
 
@@ -392,19 +401,27 @@ pub fn has_source<V>(series: &BTreeMap<SeriesKey, V>, source: &SourceId) -> bool
 }
 
 /// A cursor over the series of one summary that have not been merged yet, in key order.
-struct Cursor<'a, 'r> {
+struct SeriesCursor<'a, 'r> {
     series: Peekable<btree_map::Iter<'a, SeriesKey, SeriesSummary>>,
-    weighted: &'a Weighted<'a>,
+    weighted: &'a ReportGroup<'a>,
     indexed: &'a IndexedReport<'r>,
 }
 
-impl<'a> Cursor<'a, '_> {
+impl<'a> SeriesCursor<'a, '_> {
     fn key(&mut self) -> Option<&'a SeriesKey> {
         self.series.peek().map(|(key, _)| *key)
     }
 
     fn take(&mut self, key: &SeriesKey) -> Option<&'a SeriesSummary> {
         self.series.next_if(|(next, _)| *next == key).map(|(_, summary)| summary)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<'a> CountedReports<'a> {
+    pub fn says_as_much_as<'i>(&self, all: &Self, indicators: impl Iterator<Item = &'i Indicator>) -> bool {
+        self.is_as_conclusive_as(all, indicators)
     }
 }
 

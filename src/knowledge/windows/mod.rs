@@ -6,4 +6,4 @@ pub(crate) mod report;
 pub mod restraints;
 pub mod selection;
 pub mod snapshot;
-pub mod uneven;
+pub mod uneven_telemetry;

@@ -9,15 +9,17 @@ use std::{
 use super::selection::SeriesLookup;
 use quorate_documents::{
     finding::Interval,
-    observation::{Awaited, SeriesKey, SeriesSummary, Unheard, WindowSummary, buckets::Buckets},
-    policy::{Combine, Indicator, Selector, Statistic},
+    observation::{
+        PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary, buckets::Buckets,
+    },
+    policy::{Indicator, Selector, SeriesAggregation, Statistic},
     rules::Rules,
 };
 use quorate_types::{Quantity, SourceId};
 
 /// The number of series at which an indicator's value is cached. All instances of a policy may read the same
 /// sum over all targets.
-const MANY_SERIES: usize = 16;
+const CACHE_THRESHOLD_SERIES: usize = 16;
 
 /// The series of one report that are still active but did not export in this window.
 #[derive(Clone, Debug)]
@@ -31,8 +33,8 @@ impl<'a> AwaitedSeries<'a> {
     pub(crate) fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
         let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaited());
         let mut unseen: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (key, _) in
-            awaited().filter(|(key, _)| key.resource.iter().any(|(name, _)| name == Awaited::ANY_SERIES))
+        for (key, _) in awaited()
+            .filter(|(key, _)| key.resource.iter().any(|(name, _)| name == PendingSeries::ANY_SERIES))
         {
             unseen.entry(key.name.as_str()).or_default().insert(&key.source);
         }
@@ -45,7 +47,7 @@ impl<'a> AwaitedSeries<'a> {
             || self
                 .series
                 .selected(selector)
-                .any(|summary| *summary == SeriesSummary::Awaited(Awaited::Unseen))
+                .any(|summary| *summary == SeriesSummary::Awaited(PendingSeries::Unseen))
     }
 
     /// Returns whether the selector matches an awaited or unseen series, so that the window's samples may be
@@ -57,7 +59,7 @@ impl<'a> AwaitedSeries<'a> {
 
 /// Selects which counter increases a value includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Rises {
+pub(crate) enum IncreaseMode {
     /// The increases exported in the window, so that a sum over windows counts each once.
     InWindow,
     /// Like `InWindow`, but the value is only a bound while a series may be unseen. A rate from an incomplete
@@ -73,12 +75,12 @@ pub(super) struct IndexedReport<'a> {
     rules: Rules,
     series: SeriesLookup<'a, SeriesSummary>,
     awaited: AwaitedSeries<'a>,
-    unheard: Unheard,
-    cache: RefCell<BTreeMap<(Indicator, Rises), Option<Interval>>>,
+    unheard: UnconfirmedSources,
+    cache: RefCell<BTreeMap<(Indicator, IncreaseMode), Option<Interval>>>,
 }
 
 impl<'a> IndexedReport<'a> {
-    pub(super) fn new(rules: Rules, summary: &'a WindowSummary, unheard: Unheard) -> Self {
+    pub(super) fn new(rules: Rules, summary: &'a WindowSummary, unheard: UnconfirmedSources) -> Self {
         let series = SeriesLookup::new(rules, summary.series.iter().filter(|(_, it)| !it.is_awaited()));
         Self {
             rules,
@@ -120,28 +122,28 @@ impl<'a> IndexedReport<'a> {
     }
 
     /// Returns an indicator's value, or `None` if the report has no samples for it.
-    pub(super) fn value(&self, indicator: &Indicator, rises: Rises) -> Option<Interval> {
+    pub(super) fn value(&self, indicator: &Indicator, rises: IncreaseMode) -> Option<Interval> {
         let Indicator { selector, statistic, .. } = indicator;
         let selected = self.series.selected(selector);
         let awaited = self.awaited.series.selected(selector);
         let compute = || {
-            let mut value = combined(self.rules, indicator, &selected)?;
+            let mut value = combine_series(self.rules, indicator, &selected)?;
             let mut is_exact = !self.rules.partial_values_are_bounds() || self.proves_silence(selector);
             let awaits = match statistic {
                 Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => true,
-                Statistic::Increase => rises == Rises::Newest,
+                Statistic::Increase => rises == IncreaseMode::Newest,
                 Statistic::P50 | Statistic::P90 | Statistic::P99 => false,
             };
             if awaits && self.awaited.includes(selector) {
                 value = with_awaited(self.rules, indicator, &selected, &awaited)?;
             }
-            if awaits || rises == Rises::Rate {
+            if awaits || rises == IncreaseMode::Rate {
                 is_exact &= !self.awaited.may_have_unseen(selector);
             }
             Some(if is_exact { value } else { as_bound(value, indicator) })
         };
         let candidates = selected.clone().chain(awaited.clone()).size_hint().1;
-        if candidates.is_some_and(|candidates| candidates < MANY_SERIES) {
+        if candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES) {
             return compute();
         }
         *self.cache.borrow_mut().entry((indicator.clone(), rises)).or_insert_with(compute)
@@ -156,9 +158,9 @@ fn with_awaited<'a>(
     sampled: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
     awaited: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
 ) -> Option<Interval> {
-    let certain = awaited.clone().filter(|it| matches!(it, SeriesSummary::Awaited(Awaited::Level(_))));
-    let without = combined(rules, indicator, &sampled.clone().chain(certain))?;
-    let with = combined(rules, indicator, &sampled.clone().chain(awaited.clone()))?;
+    let certain = awaited.clone().filter(|it| matches!(it, SeriesSummary::Awaited(PendingSeries::Level(_))));
+    let without = combine_series(rules, indicator, &sampled.clone().chain(certain))?;
+    let with = combine_series(rules, indicator, &sampled.clone().chain(awaited.clone()))?;
     // A gauge usually keeps its value, but a counter's events have happened only once.
     let median = if indicator.statistic == Statistic::Increase { without.median } else { with.median };
     Some(Interval { low: without.low.min(with.low), median, high: without.high.max(with.high) })
@@ -167,19 +169,19 @@ fn with_awaited<'a>(
 /// Turns a value into a bound by opening the end towards which missing samples could move it (MERGE-14).
 fn as_bound(value: Interval, indicator: &Indicator) -> Interval {
     match (indicator.combine, indicator.statistic) {
-        (Combine::Sum | Combine::Max, _) => value.or_more(),
+        (SeriesAggregation::Sum | SeriesAggregation::Max, _) => value.or_more(),
         // A missing series may be smaller, and a series that is present may have increased further.
-        (Combine::Min, Statistic::Increase) => Interval { low: Quantity::ZERO, ..value.or_more() },
+        (SeriesAggregation::Min, Statistic::Increase) => Interval { low: Quantity::ZERO, ..value.or_more() },
         // A hazard gauge that is present may be too low as well.
-        (Combine::Min, _) if indicator.selector.name.starts_with("lineage.") => {
+        (SeriesAggregation::Min, _) if indicator.selector.name.starts_with("lineage.") => {
             Interval { low: Quantity::ZERO, ..value.or_more() }
         }
-        (Combine::Min, _) => value.or_less(),
+        (SeriesAggregation::Min, _) => value.or_less(),
     }
 }
 
 /// Computes an indicator's statistic and combines it across the selected series.
-fn combined<'a>(
+fn combine_series<'a>(
     rules: Rules,
     indicator: &Indicator,
     selected: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
@@ -194,23 +196,23 @@ fn combined<'a>(
         })
     };
     match (indicator.combine, indicator.statistic) {
-        (Combine::Min, _) => by_ends(Quantity::min),
-        (Combine::Max, _) => by_ends(Quantity::max),
-        (Combine::Sum, Statistic::Mean) => {
+        (SeriesAggregation::Min, _) => by_ends(Quantity::min),
+        (SeriesAggregation::Max, _) => by_ends(Quantity::max),
+        (SeriesAggregation::Sum, Statistic::Mean) => {
             let nothing = (Quantity::ZERO, 0_u64);
             let (sum, count) = matching()
                 .filter_map(mean_parts)
                 .fold(nothing, |(sum, count), part| (sum.plus(part.0), count.saturating_add(part.1)));
             sum.divided_by(count).map(Interval::point)
         }
-        (Combine::Sum, Statistic::P50 | Statistic::P90 | Statistic::P99) => {
+        (SeriesAggregation::Sum, Statistic::P50 | Statistic::P90 | Statistic::P99) => {
             let (all, count) =
                 matching().filter_map(buckets_of).fold((Buckets::default(), 0_u64), |(all, count), one| {
                     (all.plus(one.0), count.saturating_add(one.1))
                 });
             quantile(rules, indicator.statistic, &all, count)
         }
-        (Combine::Sum, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase) => {
+        (SeriesAggregation::Sum, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase) => {
             each().reduce(Interval::plus)
         }
     }
@@ -225,10 +227,10 @@ pub(super) fn statistic_of(rules: Rules, statistic: Statistic, summary: &SeriesS
         (SeriesSummary::Increase { increase, .. }, Statistic::Increase) => *increase,
         (SeriesSummary::Distribution { count, .. }, Statistic::Increase) => Quantity::from_u64(*count),
         (
-            SeriesSummary::Awaited(Awaited::Level(value) | Awaited::OverdueLevel(value)),
+            SeriesSummary::Awaited(PendingSeries::Level(value) | PendingSeries::OverdueLevel(value)),
             Statistic::Last | Statistic::Min | Statistic::Max,
         )
-        | (SeriesSummary::Awaited(Awaited::Increase(value)), Statistic::Increase) => *value,
+        | (SeriesSummary::Awaited(PendingSeries::Increase(value)), Statistic::Increase) => *value,
         (_, Statistic::Mean) => mean_parts(summary).and_then(|(sum, count)| sum.divided_by(count))?,
         (
             SeriesSummary::Distribution { buckets, count, .. },
@@ -266,10 +268,11 @@ const fn mean_parts(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
     match summary {
         SeriesSummary::Level { sum, samples, .. } => Some((*sum, *samples)),
         SeriesSummary::Distribution { count, sum, .. } => Some((*sum, *count)),
-        SeriesSummary::Awaited(Awaited::Level(value) | Awaited::OverdueLevel(value)) => Some((*value, 1)),
-        SeriesSummary::Increase { .. } | SeriesSummary::Awaited(Awaited::Increase(_) | Awaited::Unseen) => {
-            None
+        SeriesSummary::Awaited(PendingSeries::Level(value) | PendingSeries::OverdueLevel(value)) => {
+            Some((*value, 1))
         }
+        SeriesSummary::Increase { .. }
+        | SeriesSummary::Awaited(PendingSeries::Increase(_) | PendingSeries::Unseen) => None,
     }
 }
 

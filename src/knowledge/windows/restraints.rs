@@ -14,7 +14,7 @@ pub struct Restraints {
     /// The restraints of each target that has any.
     pub targets: BTreeMap<TargetId, TargetRestraints>,
     /// The halted policy templates, by name (FOLD-S9).
-    pub halts: BTreeMap<String, Halt>,
+    pub halts: BTreeMap<String, TemplateHalt>,
     /// The policies whose count reaches the threshold only if it includes events that a plan or manual change
     /// has already addressed (FOLD-S6).
     pub answered: BTreeSet<String>,
@@ -45,7 +45,7 @@ impl TargetRestraints {
 
 /// The time and cause of a policy template's halt.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Halt {
+pub struct TemplateHalt {
     /// The agreed time at which the template was halted.
     pub since: UnixMillis,
     /// Some of the targets on which the template's plans made things worse or were undone. Resuming any of

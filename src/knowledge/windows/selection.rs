@@ -39,7 +39,7 @@ pub fn selects(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
 pub struct SeriesLookup<'a, V> {
     rules: Rules,
     series: Vec<(&'a SeriesKey, &'a V)>,
-    index: Index,
+    index: TermIndex,
 }
 
 impl<'a, V> SeriesLookup<'a, V> {
@@ -50,8 +50,8 @@ impl<'a, V> SeriesLookup<'a, V> {
         let filed = series
             .iter()
             .enumerate()
-            .flat_map(|(place, (key, _))| terms_of(key).map(move |term| (term, place)));
-        Self { rules, index: Index::new(filed.collect()), series }
+            .flat_map(|(place, (key, _))| series_terms(key).map(move |term| (term, place)));
+        Self { rules, index: TermIndex::new(filed.collect()), series }
     }
 
     /// Returns the values of the series that match the selector, in insertion order.
@@ -64,7 +64,8 @@ impl<'a, V> SeriesLookup<'a, V> {
         &self,
         selector: &Selector,
     ) -> impl Iterator<Item = (&'a SeriesKey, &'a V)> + Clone {
-        let fewest = terms_asked(selector).map(|term| self.index.under(term)).min_by_key(|filed| filed.len());
+        let fewest =
+            selector_terms(selector).map(|term| self.index.lookup(term)).min_by_key(|filed| filed.len());
         let candidates = fewest.unwrap_or_default().iter().map(|(_, place)| self.series[*place]);
         candidates.filter(move |(key, _)| selects(self.rules, selector, key))
     }
@@ -77,7 +78,7 @@ pub struct SeriesSelection {
     /// The selectors, sorted and deduplicated.
     selectors: Vec<Selector>,
     /// The index of the selectors. Each is stored under its least common term.
-    index: Index,
+    index: TermIndex,
     digest: Digest,
 }
 
@@ -94,11 +95,11 @@ impl SeriesSelection {
     pub fn new<'a>(selectors: impl IntoIterator<Item = &'a Selector>) -> Self {
         let selectors: Vec<Selector> = BTreeSet::from_iter(selectors).into_iter().cloned().collect();
         let mut asked: BTreeMap<u64, usize> = BTreeMap::new();
-        selectors.iter().flat_map(terms_asked).for_each(|term| *asked.entry(term).or_default() += 1);
+        selectors.iter().flat_map(selector_terms).for_each(|term| *asked.entry(term).or_default() += 1);
         let rarest = selectors.iter().enumerate().filter_map(|(place, selector)| {
-            Some((terms_asked(selector).min_by_key(|term| asked[term])?, place))
+            Some((selector_terms(selector).min_by_key(|term| asked[term])?, place))
         });
-        Self { index: Index::new(rarest.collect()), digest: Digest::of_value(&selectors), selectors }
+        Self { index: TermIndex::new(rarest.collect()), digest: Digest::of_value(&selectors), selectors }
     }
 
     /// Returns the digest by which reports refer to this selection.
@@ -116,14 +117,14 @@ impl SeriesSelection {
     /// Returns whether reports include this series.
     #[must_use]
     pub fn has(&self, key: &SeriesKey) -> bool {
-        self.has_by(key, |_| true)
+        self.includes_filtered(key, |_| true)
     }
 
     /// Returns whether a policy or target reads this series. Unlike [`Self::has`], it returns `false` for a
     /// heartbeat that no selector matches.
     #[must_use]
     pub fn names(&self, key: &SeriesKey) -> bool {
-        self.names_by(key, |_| true)
+        self.matches_filtered(key, |_| true)
     }
 
     /// Returns whether a policy or target reads this metric from this source, ignoring attributes.
@@ -145,12 +146,12 @@ impl SeriesSelection {
     }
 
     /// Checks a series like [`Self::has`], using only the selectors whose index passes `counts`.
-    fn has_by(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
-        is_heartbeat(key) || self.names_by(key, counts)
+    fn includes_filtered(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
+        is_heartbeat(key) || self.matches_filtered(key, counts)
     }
 
-    fn names_by(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
-        let mut candidates = terms_of(key).flat_map(|term| self.index.under(term));
+    fn matches_filtered(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
+        let mut candidates = series_terms(key).flat_map(|term| self.index.lookup(term));
         candidates.any(|(_, place)| {
             counts(*place) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*place], key)
         })
@@ -177,7 +178,7 @@ impl EarlierSelection<'_> {
     /// Returns whether the earlier selection is known to have included this series.
     #[must_use]
     pub fn has(&self, key: &SeriesKey) -> bool {
-        self.in_force.has_by(key, |place| self.ages[place] >= self.age)
+        self.in_force.includes_filtered(key, |place| self.ages[place] >= self.age)
     }
 }
 
@@ -191,9 +192,9 @@ pub fn is_heartbeat(key: &SeriesKey) -> bool {
 
 /// An inverted index, stored as sorted pairs of term and entry index.
 #[derive(Clone, Debug)]
-struct Index(Vec<(u64, usize)>);
+struct TermIndex(Vec<(u64, usize)>);
 
-impl Index {
+impl TermIndex {
     fn new(mut filed: Vec<(u64, usize)>) -> Self {
         filed.sort_unstable();
         // A series and its resource may have the same attribute.
@@ -201,18 +202,18 @@ impl Index {
         Self(filed)
     }
 
-    fn under(&self, term: u64) -> &[(u64, usize)] {
+    fn lookup(&self, term: u64) -> &[(u64, usize)] {
         let from = &self.0[self.0.partition_point(|(other, _)| *other < term)..];
         &from[..from.partition_point(|(other, _)| *other == term)]
     }
 }
 
 /// Returns the terms of a series. They include every term of any selector that matches the series.
-fn terms_of(key: &SeriesKey) -> impl Iterator<Item = u64> {
+fn series_terms(key: &SeriesKey) -> impl Iterator<Item = u64> {
     terms(&key.name, Some(&key.source), key.attributes.iter().chain(&key.resource))
 }
 
-fn terms_asked(selector: &Selector) -> impl Iterator<Item = u64> {
+fn selector_terms(selector: &Selector) -> impl Iterator<Item = u64> {
     terms(&selector.name, selector.source.as_ref(), selector.attributes.iter())
 }
 
@@ -242,7 +243,7 @@ mod tests {
 
     use super::{
         AttributeValue, Attributes, Rules, Selector, SeriesKey, SeriesLookup, SeriesSelection, SourceId,
-        selects, terms_of,
+        selects, series_terms,
     };
 
     fn attributes() -> impl Strategy<Value = Attributes> {
@@ -273,7 +274,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_index_answers_as_trying_everything_does(keys in vec(key(), 0..20), selectors in vec(selector(), 0..5)) {
+        fn the_index_returns_the_same_results_as_a_linear_scan(keys in vec(key(), 0..20), selectors in vec(selector(), 0..5)) {
             for rules in [Rules::One, Rules::Two] {
                 let lookup = SeriesLookup::new(rules, keys.iter().zip(&keys));
                 for selector in &selectors {
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_and_its_series_find_each_other_without_trying_the_others() {
+    fn a_lookup_among_many_policy_instances_has_a_single_candidate() {
         let source = SourceId::new("airflow").expect("a valid name");
         let failed = ("a_state".to_owned(), AttributeValue::Text("failed".to_owned()));
         let of = |dag| {
@@ -315,7 +316,7 @@ mod tests {
             (SeriesLookup::new(Rules::Two, keys.iter().zip(&keys)), SeriesSelection::new(&selectors));
         for (key, selector) in keys.iter().zip(&selectors) {
             assert_eq!(lookup.selected(selector).size_hint().1, Some(1));
-            assert_eq!(terms_of(key).flat_map(|term| selection.index.under(term)).count(), 1);
+            assert_eq!(series_terms(key).flat_map(|term| selection.index.lookup(term)).count(), 1);
         }
     }
 }

@@ -9,9 +9,9 @@ use super::restraints::Restraints;
 use quorate_documents::{
     finding::Interval,
     genesis::Genesis,
-    observation::Missed,
-    plan::{DesiredState, Reason},
-    reading::Reading,
+    observation::MissedSamples,
+    plan::{DesiredState, PlanReason},
+    reading::IndicatorReading,
 };
 use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
 
@@ -38,7 +38,7 @@ impl Finality {
 
 /// An indicator's value in a confirmed window that had samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Seen {
+pub struct IndicatorObservation {
     /// The window in which the value was observed.
     pub window: WindowIndex,
     /// The merged value.
@@ -57,7 +57,7 @@ pub struct RecentPlan {
     /// The state that the plan requests.
     pub to: DesiredState,
     /// The reason for the plan.
-    pub reason: Reason,
+    pub reason: PlanReason,
     /// Whether a receipt has confirmed that the plan is applied.
     pub applied: bool,
 }
@@ -75,7 +75,7 @@ pub struct FailedPlan {
 
 /// A target's newest plan, while it is applied and its effect has not been evaluated yet.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Judging {
+pub struct PendingEvaluation {
     /// The name of the policy that produced the plan.
     pub policy: String,
     /// The evaluation deadline. The plan is evaluated after the first window that ends at or after this time.
@@ -112,7 +112,7 @@ pub struct TrackRecord {
 
 /// A policy's newest advice for a target, kept until it is scored.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct StandingAdvice {
+pub struct PendingAdvice {
     /// The control cycle in which the advice was given.
     pub seq: CycleNumber,
     /// The SHA-256 digest of the advice's body.
@@ -126,14 +126,14 @@ pub struct StandingAdvice {
     /// The digest of the target's newest logged plan when the advice was given.
     pub newest_plan: Digest,
     /// The most recent values of the policy's indicator when the advice was given, oldest first.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<IndicatorObservation>,
 }
 
 /// The outcomes of one policy's advice for one target (FOLD-E7 and FOLD-E8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct AdviceRecord {
     /// The newest advice, if it has not been scored yet.
-    pub standing: Option<StandingAdvice>,
+    pub standing: Option<PendingAdvice>,
     /// The number of times that the symptom ended without intervention after the advice.
     pub needless: u32,
     /// The number of times that the symptom was as bad as before, or worse, after the advice.
@@ -156,7 +156,7 @@ pub struct TargetState {
     pub recent_plans: Vec<RecentPlan>,
     /// The target's newest logged plan, if it is applied and its effect on the symptom has not been evaluated
     /// yet.
-    pub judging: Option<Judging>,
+    pub judging: Option<PendingEvaluation>,
     /// The verification deadline of the newest logged plan, while the target counts as changing (rule
     /// FOLD-P6).
     pub changing_until: Option<UnixMillis>,
@@ -187,9 +187,9 @@ pub struct Snapshot<'a> {
     pub finality: Finality,
     /// The replicas whose reports were logged before the window closed, and the sources from which each may
     /// have missed samples (MERGE-1 and MERGE-9).
-    pub reporters: Vec<(ReplicaIndex, Missed)>,
+    pub reporters: Vec<(ReplicaIndex, MissedSamples)>,
     /// One reading for each indicator in the genesis, in order. The policies' indicators come first.
-    pub readings: Vec<Reading>,
+    pub readings: Vec<IndicatorReading>,
     /// The state of each target.
     pub targets: BTreeMap<TargetId, TargetState>,
     /// The stopped targets, with the operators who stopped them. No plans are made for these targets.

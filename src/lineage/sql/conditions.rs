@@ -12,122 +12,130 @@ use sqlparser::ast::{
 use std::ops::Bound::{Excluded, Included};
 
 use super::tokens::parts;
-use crate::rows::{Key, Rows};
+use crate::rows::{NameHash, RowSet};
 
 /// The maximum depth to which a chain of `AND`, `OR` or casts is followed.
 const MAX_DEPTH: usize = 64;
 
-pub(super) fn name_of(name: &ObjectName) -> Vec<Key> {
+pub(super) fn name_of(name: &ObjectName) -> Vec<NameHash> {
     name.0.iter().filter_map(|part| part.as_ident()).flat_map(|part| parts(&part.value)).collect()
 }
 
 /// Returns a table's name and the rows that match a condition. `has_others` is true if the statement also
 /// names other tables.
-pub(super) fn selected(
+pub(super) fn selected_rows(
     table: &TableWithJoins,
     has_others: bool,
     condition: Option<&Expr>,
-) -> Option<(Vec<Key>, Rows)> {
-    matching(&table.relation, has_others || !table.joins.is_empty(), condition)
+) -> Option<(Vec<NameHash>, RowSet)> {
+    matching_rows(&table.relation, has_others || !table.joins.is_empty(), condition)
 }
 
-pub(super) fn matching(
+pub(super) fn matching_rows(
     table: &TableFactor,
     has_others: bool,
     condition: Option<&Expr>,
-) -> Option<(Vec<Key>, Rows)> {
+) -> Option<(Vec<NameHash>, RowSet)> {
     let TableFactor::Table { name, alias, .. } = table else { return None };
     let name = name_of(name);
-    let qualifier = alias.as_ref().map(|alias| Key::caseless(&alias.name.value)).or(name.last().copied());
-    let columns = Columns { qualifier, has_others };
+    let qualifier =
+        alias.as_ref().map(|alias| NameHash::caseless(&alias.name.value)).or(name.last().copied());
+    let columns = ColumnResolver { qualifier, has_others };
     Some((name, condition.map(|condition| columns.rows(condition, MAX_DEPTH)).unwrap_or_default()))
 }
 
 /// Returns the first table of a plain `SELECT`, and the rows that the query reads from it.
-pub(super) fn queried(query: &Query) -> Option<(Vec<Key>, Rows)> {
+pub(super) fn queried_rows(query: &Query) -> Option<(Vec<NameHash>, RowSet)> {
     let SetExpr::Select(select) = &*query.body else { return None };
-    selected(select.from.first()?, select.from.len() > 1, select.selection.as_ref())
+    selected_rows(select.from.first()?, select.from.len() > 1, select.selection.as_ref())
 }
 
-pub(super) fn partition(conditions: Option<&Vec<Expr>>) -> Rows {
-    let columns = Columns { qualifier: None, has_others: false };
-    conditions.into_iter().flatten().map(|it| columns.rows(it, MAX_DEPTH)).fold(Rows::default(), Rows::and)
+pub(super) fn partition(conditions: Option<&Vec<Expr>>) -> RowSet {
+    let columns = ColumnResolver { qualifier: None, has_others: false };
+    conditions
+        .into_iter()
+        .flatten()
+        .map(|it| columns.rows(it, MAX_DEPTH))
+        .fold(RowSet::default(), RowSet::and)
 }
 
 /// Returns the rows that an insert adds, constrained by the named columns that have constant values.
-pub(super) fn inserted(insert: &Insert) -> Rows {
-    let columns: Vec<Option<Key>> = insert.columns.iter().map(|column| name_of(column).pop()).collect();
+pub(super) fn inserted_rows(insert: &Insert) -> RowSet {
+    let columns: Vec<Option<NameHash>> = insert.columns.iter().map(|column| name_of(column).pop()).collect();
     let row = |values: &mut dyn Iterator<Item = &Expr>| {
         let known = columns
             .iter()
             .zip(values)
-            .filter_map(|(name, value)| Some(Rows::equal((*name)?, &constant(value)?)));
-        known.fold(Rows::default(), Rows::and)
+            .filter_map(|(name, value)| Some(RowSet::equal((*name)?, &constant(value)?)));
+        known.fold(RowSet::default(), RowSet::and)
     };
     match insert.source.as_ref().map(|query| &*query.body) {
         Some(SetExpr::Values(values)) => values
             .rows
             .iter()
             .map(|values| row(&mut values.content.iter()))
-            .reduce(Rows::or)
+            .reduce(RowSet::or)
             .unwrap_or_default(),
         Some(SetExpr::Select(select)) => row(&mut select.projection.iter().map_while(|item| match item {
             SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
             _ => None,
         })),
-        _ => Rows::default(),
+        _ => RowSet::default(),
     }
 }
 
 /// Resolves the column references in a condition that belong to one table.
-struct Columns {
-    qualifier: Option<Key>,
+struct ColumnResolver {
+    qualifier: Option<NameHash>,
     /// Whether the statement names other tables, so that an unqualified column may belong to one of them.
     has_others: bool,
 }
 
-impl Columns {
-    fn rows(&self, condition: &Expr, depth: usize) -> Rows {
+impl ColumnResolver {
+    fn rows(&self, condition: &Expr, depth: usize) -> RowSet {
         use BinaryOperator::{And, Eq, GtEq, LtEq, Or};
-        let Some(depth) = depth.checked_sub(1) else { return Rows::default() };
+        let Some(depth) = depth.checked_sub(1) else { return RowSet::default() };
         match condition {
             Expr::Nested(inner) => self.rows(inner, depth),
             Expr::BinaryOp { left, op: And, right } => self.rows(left, depth).and(self.rows(right, depth)),
             Expr::BinaryOp { left, op: Or, right } => self.rows(left, depth).or(self.rows(right, depth)),
-            Expr::BinaryOp { left, op, right } => self.compared(left, op, right),
+            Expr::BinaryOp { left, op, right } => self.comparison_rows(left, op, right),
             Expr::Between { expr, negated: false, low, high } => {
-                self.compared(expr, &GtEq, low).and(self.compared(expr, &LtEq, high))
+                self.comparison_rows(expr, &GtEq, low).and(self.comparison_rows(expr, &LtEq, high))
             }
-            Expr::In { expr, target: InTarget::List(list), negated: false, .. } => {
-                list.iter().map(|value| self.compared(expr, &Eq, value)).reduce(Rows::or).unwrap_or_default()
-            }
-            _ => Rows::default(),
+            Expr::In { expr, target: InTarget::List(list), negated: false, .. } => list
+                .iter()
+                .map(|value| self.comparison_rows(expr, &Eq, value))
+                .reduce(RowSet::or)
+                .unwrap_or_default(),
+            _ => RowSet::default(),
         }
     }
 
-    fn compared(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> Rows {
+    fn comparison_rows(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> RowSet {
         use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
         let plain = self.column(left).zip(constant(right));
         let is_mirrored = plain.is_none();
         let Some((name, value)) = plain.or_else(|| self.column(right).zip(constant(left))) else {
-            return Rows::default();
+            return RowSet::default();
         };
         match (operator, is_mirrored) {
-            (Eq, _) => Rows::equal(name, &value),
-            (Gt, false) | (Lt, true) => Rows::above(name, Excluded(&value)),
-            (GtEq, false) | (LtEq, true) => Rows::above(name, Included(&value)),
-            (Lt, false) | (Gt, true) => Rows::below(name, Excluded(&value)),
-            (LtEq, false) | (GtEq, true) => Rows::below(name, Included(&value)),
-            _ => Rows::default(),
+            (Eq, _) => RowSet::equal(name, &value),
+            (Gt, false) | (Lt, true) => RowSet::above(name, Excluded(&value)),
+            (GtEq, false) | (LtEq, true) => RowSet::above(name, Included(&value)),
+            (Lt, false) | (Gt, true) => RowSet::below(name, Excluded(&value)),
+            (LtEq, false) | (GtEq, true) => RowSet::below(name, Included(&value)),
+            _ => RowSet::default(),
         }
     }
 
-    fn column(&self, expression: &Expr) -> Option<Key> {
+    fn column(&self, expression: &Expr) -> Option<NameHash> {
         match expression {
-            Expr::Identifier(name) if !self.has_others => Some(Key::caseless(&name.value)),
+            Expr::Identifier(name) if !self.has_others => Some(NameHash::caseless(&name.value)),
             Expr::CompoundIdentifier(names) => {
                 let [table, name] = names.last_chunk()?;
-                (self.qualifier == Some(Key::caseless(&table.value))).then(|| Key::caseless(&name.value))
+                (self.qualifier == Some(NameHash::caseless(&table.value)))
+                    .then(|| NameHash::caseless(&name.value))
             }
             _ => None,
         }

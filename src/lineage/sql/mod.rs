@@ -20,10 +20,10 @@ use sqlparser::{
 use std::collections::BTreeSet;
 
 use self::{
-    conditions::{inserted, matching, name_of, partition, queried, selected},
+    conditions::{inserted_rows, matching_rows, name_of, partition, queried_rows, selected_rows},
     tokens::keyword,
 };
-use crate::rows::{Key, Rows};
+use crate::rows::{NameHash, RowSet};
 
 /// The maximum size of SQL that is parsed. Its tokens take about 100 times as much memory.
 const MAX_SQL_BYTES: usize = 256 * 1024;
@@ -51,11 +51,11 @@ pub(crate) enum Write {
 
 /// The reads and writes of one run on one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Effect {
+pub(crate) struct TableEffect {
     /// The rows read before the last write, or all rows read if there is no write. An in-place change such as
     /// `SET n = n + 1` is not a read.
-    pub(crate) read: Option<Rows>,
-    pub(crate) write: Option<(Write, Rows)>,
+    pub(crate) read: Option<RowSet>,
+    pub(crate) write: Option<(Write, RowSet)>,
     /// Whether other runs may see an intermediate state between two writes.
     pub(crate) is_stepwise: bool,
     /// Whether all accesses happen in one transaction that the SQL text starts.
@@ -64,9 +64,9 @@ pub(crate) struct Effect {
     pub(crate) is_locked: bool,
 }
 
-impl Effect {
+impl TableEffect {
     /// Adds a later write.
-    pub(crate) fn then(&mut self, how: Write, rows: Rows) {
+    pub(crate) fn add_write(&mut self, how: Write, rows: RowSet) {
         use Write::{Append, Change, Delete, Replace, Unknown};
         let Some((earlier, before)) = self.write.take() else {
             self.write = Some((how, rows));
@@ -74,8 +74,8 @@ impl Effect {
         };
         self.is_stepwise |= (earlier, how) != (Append, Append);
         self.write = Some(match (earlier, how) {
-            (Unknown, _) | (_, Unknown) => (Unknown, Rows::default()),
-            (Delete | Replace, Append | Change) => (Replace, before.refilled(rows)),
+            (Unknown, _) | (_, Unknown) => (Unknown, RowSet::default()),
+            (Delete | Replace, Append | Change) => (Replace, before.after_reinsert(rows)),
             (Append, Delete) => (Replace, before.or(rows)),
             (Append | Change | Delete | Replace, _) => (earlier.max(how), before.or(rows)),
         });
@@ -84,17 +84,17 @@ impl Effect {
 
 /// The effects of a run's statements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Script {
+pub(crate) struct SqlEffects {
     /// Whether every statement was parsed and analyzed.
-    pub(crate) is_whole: bool,
+    pub(crate) is_fully_parsed: bool,
     /// The effect on each table, keyed by the hashed parts of its name.
-    tables: Vec<(Vec<Key>, Effect)>,
+    tables: Vec<(Vec<NameHash>, TableEffect)>,
 }
 
-impl Script {
+impl SqlEffects {
     /// Returns a script that touches no table.
     pub(crate) const fn empty() -> Self {
-        Self { is_whole: true, tables: Vec::new() }
+        Self { is_fully_parsed: true, tables: Vec::new() }
     }
 
     /// Parses SQL in the named dialect, and falls back to the generic dialect if that is unknown or fails.
@@ -104,7 +104,7 @@ impl Script {
         if sql.len() > MAX_SQL_BYTES || *bytes_left == 0 {
             return Self::default();
         }
-        let datasets: BTreeSet<Vec<Key>> =
+        let datasets: BTreeSet<Vec<NameHash>> =
             datasets.iter().map(|name| tokens::parts(name).collect()).collect();
         let mut read_as = |dialect: &dyn Dialect| {
             *bytes_left = bytes_left.saturating_sub(sql.len());
@@ -114,29 +114,33 @@ impl Script {
         own.or_else(|| read_as(&GenericDialect)).unwrap_or_default()
     }
 
-    fn read_as(sql: &str, dialect: &dyn Dialect, datasets: &BTreeSet<Vec<Key>>) -> Option<Self> {
+    fn read_as(sql: &str, dialect: &dyn Dialect, datasets: &BTreeSet<Vec<NameHash>>) -> Option<Self> {
         let tokens = tokens::clean(Tokenizer::new(dialect, sql).tokenize().ok()?);
         let mut seen = BTreeSet::new();
         let namesakes =
             datasets.iter().filter_map(|name| name.last().copied()).filter(|table| !seen.insert(*table));
-        let mut reader = Reader { namesakes: namesakes.collect(), ..Reader::default() };
+        let mut reader =
+            StatementAnalyzer { ambiguous_names: namesakes.collect(), ..StatementAnalyzer::default() };
         for statement in tokens.split(|token| *token == Token::SemiColon).filter(|tokens| !tokens.is_empty())
         {
             reader.statement(statement, dialect)?;
         }
-        Some(Self { is_whole: true, tables: reader.tables.into_iter().map(Table::finish).collect() })
+        Some(Self {
+            is_fully_parsed: true,
+            tables: reader.tables.into_iter().map(TableState::finish).collect(),
+        })
     }
 
     /// Returns the combined effect of running these scripts in sequence. No transaction spans two scripts.
     pub(crate) fn join<'a>(scripts: impl Iterator<Item = &'a Self>) -> Self {
-        let mut tables: Vec<Table> = Vec::new();
+        let mut tables: Vec<TableState> = Vec::new();
         for script in scripts {
-            if !script.is_whole || tables.len() > MAX_TABLES {
+            if !script.is_fully_parsed || tables.len() > MAX_TABLES {
                 return Self::default();
             }
             for (name, effect) in &script.tables {
                 let Some(table) = tables.iter_mut().find(|table| is_same(&table.name, name)) else {
-                    tables.push(Table {
+                    tables.push(TableState {
                         name: name.clone(),
                         effect: effect.clone(),
                         read: effect.read.clone(),
@@ -144,21 +148,21 @@ impl Script {
                     });
                     continue;
                 };
-                table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(Rows::or);
+                table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(RowSet::or);
                 if let Some((how, rows)) = effect.write.clone() {
                     table.effect.read.clone_from(&table.read);
                     (table.effect.is_atomic, table.effect.is_stepwise) =
                         (false, table.effect.is_stepwise || effect.is_stepwise);
-                    table.effect.then(how, rows);
+                    table.effect.add_write(how, rows);
                 }
             }
         }
-        Self { is_whole: true, tables: tables.into_iter().map(Table::finish).collect() }
+        Self { is_fully_parsed: true, tables: tables.into_iter().map(TableState::finish).collect() }
     }
 
     /// Returns the effect on the table with this fully qualified name. The SQL may omit leading qualifiers.
-    pub(crate) fn effect(&self, name: &str) -> Option<&Effect> {
-        let name: Vec<Key> = tokens::parts(name).collect();
+    pub(crate) fn effect(&self, name: &str) -> Option<&TableEffect> {
+        let name: Vec<NameHash> = tokens::parts(name).collect();
         self.tables
             .iter()
             .filter(|(own, _)| is_same(own, &name))
@@ -171,15 +175,15 @@ impl Script {
     }
 }
 
-fn is_same(one: &[Key], other: &[Key]) -> bool {
+fn is_same(one: &[NameHash], other: &[NameHash]) -> bool {
     one.ends_with(other) || other.ends_with(one)
 }
 
 #[derive(Default)]
-struct Reader {
-    tables: Vec<Table>,
+struct StatementAnalyzer {
+    tables: Vec<TableState>,
     /// The unqualified table names that several of the run's data sets share.
-    namesakes: BTreeSet<Key>,
+    ambiguous_names: BTreeSet<NameHash>,
     /// The number of the open transaction.
     transaction: Option<usize>,
     transactions: usize,
@@ -187,16 +191,16 @@ struct Reader {
     is_serial: bool,
 }
 
-struct Table {
-    name: Vec<Key>,
-    effect: Effect,
-    read: Option<Rows>,
+struct TableState {
+    name: Vec<NameHash>,
+    effect: TableEffect,
+    read: Option<RowSet>,
     /// The transaction in which the table was first accessed.
     transaction: Option<usize>,
 }
 
-impl Table {
-    fn finish(mut self) -> (Vec<Key>, Effect) {
+impl TableState {
+    fn finish(mut self) -> (Vec<NameHash>, TableEffect) {
         if self.effect.write.is_none() {
             self.effect.read = self.read;
         }
@@ -206,7 +210,7 @@ impl Table {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the parser's enums have hundreds of variants")]
-impl Reader {
+impl StatementAnalyzer {
     fn statement(&mut self, tokens: &[Token], dialect: &dyn Dialect) -> Option<()> {
         use Keyword as K;
         let first = keyword(tokens.first()?);
@@ -231,7 +235,7 @@ impl Reader {
             _ => None,
         };
         // The condition narrows only one reference to its table. Any other reference reads all rows.
-        let mut narrowed = query.and_then(|query| queried(query));
+        let mut narrowed = query.and_then(|query| queried_rows(query));
         for name in tokens::sources(tokens) {
             let rows = narrowed.take_if(|(own, _)| *own == name).map(|(_, rows)| rows);
             self.read(name, rows.unwrap_or_default(), locks)?;
@@ -240,26 +244,30 @@ impl Reader {
     }
 
     fn writes(&mut self, statement: &Statement) -> Option<()> {
-        let all = |name| (name_of(name), Rows::default());
+        let all = |name| (name_of(name), RowSet::default());
         match statement {
             Statement::Query(query) => self.query(query)?,
             Statement::Insert(insert) => self.insert(insert)?,
             Statement::Update(update) => {
-                let (name, rows) = selected(&update.table, update.from.is_some(), update.selection.as_ref())?;
+                let (name, rows) =
+                    selected_rows(&update.table, update.from.is_some(), update.selection.as_ref())?;
                 let columns = update.assignments.iter().flat_map(|assignment| match &assignment.target {
                     AssignmentTarget::ColumnName(column) => std::slice::from_ref(column),
                     AssignmentTarget::Tuple(columns) => columns,
                 });
-                let rows = columns.filter_map(|column| name_of(column).pop()).fold(rows, Rows::without);
+                let rows = columns.filter_map(|column| name_of(column).pop()).fold(rows, RowSet::without);
                 self.write(Write::Change, (name, rows))?;
             }
             Statement::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
                 let has_others = from.len() > 1 || delete.using.is_some();
-                self.write(Write::Delete, selected(from.first()?, has_others, delete.selection.as_ref())?)?;
+                self.write(
+                    Write::Delete,
+                    selected_rows(from.first()?, has_others, delete.selection.as_ref())?,
+                )?;
             }
             Statement::Merge(merge) => {
-                let (name, rows) = matching(&merge.table, true, Some(&merge.on))?;
+                let (name, rows) = matching_rows(&merge.table, true, Some(&merge.on))?;
                 // Two concurrent merges may both find that a row is missing.
                 if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
                     self.read(name.clone(), rows.clone(), false)?;
@@ -334,41 +342,41 @@ impl Reader {
         if insert.overwrite {
             self.write(Write::Replace, (name_of(name), rows))
         } else if only_adds && !insert.replace_into {
-            self.write(Write::Append, (name_of(name), rows.and(inserted(insert))))
+            self.write(Write::Append, (name_of(name), rows.and(inserted_rows(insert))))
         } else {
             // The updated row may differ from the inserted one in every column except its key.
             self.write(Write::Change, (name_of(name), rows))
         }
     }
 
-    fn read(&mut self, name: Vec<Key>, rows: Rows, locks: bool) -> Option<()> {
+    fn read(&mut self, name: Vec<NameHash>, rows: RowSet, locks: bool) -> Option<()> {
         let table = self.table(name, locks)?;
-        table.read = table.read.take().into_iter().chain([rows]).reduce(Rows::or);
+        table.read = table.read.take().into_iter().chain([rows]).reduce(RowSet::or);
         Some(())
     }
 
-    fn write(&mut self, how: Write, (name, rows): (Vec<Key>, Rows)) -> Option<()> {
+    fn write(&mut self, how: Write, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
         let transaction = self.transaction;
         let table = self.table(name, false)?;
         table.effect.read.clone_from(&table.read);
         table.effect.is_atomic = transaction.is_some() && transaction == table.transaction;
-        table.effect.then(how, rows);
+        table.effect.add_write(how, rows);
         Some(())
     }
 
     /// Returns the state of the named table, creating it if needed. Only a lock taken at the first access
     /// protects the table.
-    fn table(&mut self, name: Vec<Key>, locks: bool) -> Option<&mut Table> {
-        let is_unique = !self.namesakes.contains(name.last()?);
-        let is_it = |table: &Table| table.name == name || (is_unique && is_same(&table.name, &name));
+    fn table(&mut self, name: Vec<NameHash>, locks: bool) -> Option<&mut TableState> {
+        let is_unique = !self.ambiguous_names.contains(name.last()?);
+        let is_it = |table: &TableState| table.name == name || (is_unique && is_same(&table.name, &name));
         if let Some(place) = self.tables.iter().position(is_it) {
             return self.tables.get_mut(place);
         }
         if self.tables.len() >= MAX_TABLES {
             return None;
         }
-        let effect = Effect { is_locked: locks || self.is_serial, ..Effect::default() };
-        self.tables.push(Table { name, effect, read: None, transaction: self.transaction });
+        let effect = TableEffect { is_locked: locks || self.is_serial, ..TableEffect::default() };
+        self.tables.push(TableState { name, effect, read: None, transaction: self.transaction });
         self.tables.last_mut()
     }
 }

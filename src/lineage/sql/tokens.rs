@@ -5,7 +5,7 @@
 
 use sqlparser::{keywords::Keyword, tokenizer::Token};
 
-use crate::rows::Key;
+use crate::rows::NameHash;
 
 /// The maximum number of tokens in a statement, excluding subqueries. A chain of operators parses to a tree
 /// half that deep, which is dropped recursively.
@@ -22,8 +22,8 @@ pub(super) fn keyword(token: &Token) -> Keyword {
 }
 
 /// Returns the hashed parts of a dotted name. BigQuery puts the whole name in one pair of quotes.
-pub(super) fn parts(name: &str) -> impl Iterator<Item = Key> {
-    name.split('.').map(Key::caseless)
+pub(super) fn parts(name: &str) -> impl Iterator<Item = NameHash> {
+    name.split('.').map(NameHash::caseless)
 }
 
 /// Removes whitespace, and converts the `%s` and `%(name)s` parameters of Python drivers into placeholders.
@@ -51,7 +51,7 @@ pub(super) fn clean(tokens: Vec<Token>) -> Vec<Token> {
 
 /// Returns the names in a statement's `FROM` clauses, at any depth. Some may not be tables, which is harmless
 /// because only data sets are looked up.
-pub(super) fn sources(statement: &[Token]) -> Vec<Vec<Key>> {
+pub(super) fn sources(statement: &[Token]) -> Vec<Vec<NameHash>> {
     use Keyword as K;
     let (mut names, mut is_in_from, mut outer) = (Vec::new(), false, Vec::new());
     for (place, token) in statement.iter().enumerate() {
@@ -74,7 +74,7 @@ pub(super) fn sources(statement: &[Token]) -> Vec<Vec<Key>> {
     names
 }
 
-fn name_at(tokens: &[Token]) -> Vec<Key> {
+fn name_at(tokens: &[Token]) -> Vec<NameHash> {
     let mut name = Vec::new();
     // Server, database, schema and table.
     for pair in tokens.chunks(2).take(4) {

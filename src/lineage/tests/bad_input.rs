@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{Edit as _, REBUILD, at, decoded, end, event, examined, found, start};
+use super::{Edit as _, REBUILD, analyze_events, at, decode_events, end, event, hazard_summary, start};
 use crate::{BadBody, BadEvent, Confidence, Flaw, decode};
 
 #[test]
-fn flawed_runs_are_named_and_race_with_nobody() {
+fn flawed_runs_are_reported_and_cause_no_observed_race() {
     let a = |second| start(second, "a", REBUILD);
     let workflow = |from| [event(from, "START", "w"), event(from + 20, "FAIL", "w")];
     let beside = [a(3_990).task("w", "a", "[]"), end(4_020, "a")];
@@ -29,7 +29,8 @@ fn flawed_runs_are_named_and_race_with_nobody() {
         (vec![a(4_001).with("outputs", Value::Null), end(4_005, "a")], Flaw::NoOutputs),
     ];
     for (events, flaw) in rows {
-        let examined = examined(&[&events[..], &[start(4_000, "b", REBUILD), end(4_010, "b")]].concat());
+        let examined =
+            analyze_events(&[&events[..], &[start(4_000, "b", REBUILD), end(4_010, "b")]].concat());
         assert!(
             examined.hazards.iter().all(|it| it.confidence == Confidence::Possible),
             "{flaw:?}: {examined:?}"
@@ -47,7 +48,7 @@ fn flawed_runs_are_named_and_race_with_nobody() {
 fn a_task_that_ends_after_its_workflow_counts_until_its_own_end() {
     let events =
         [start(0, "a", REBUILD).within("w"), end(5, "w"), start(6, "b", REBUILD), end(7, "a"), end(9, "b")];
-    assert_eq!(found(&events), "observed two_writers");
+    assert_eq!(hazard_summary(&events), "observed two_writers");
 }
 
 #[test]
@@ -66,13 +67,13 @@ fn two_names_are_one_data_set_only_where_that_is_certain() {
     ];
     for (other, races, flaw) in rows {
         let b = start(1, "b", REBUILD).with("outputs", json!([other, null, other]));
-        let examined = examined(&[start(0, "a", REBUILD), b, end(5, "a"), end(6, "b")]);
+        let examined = analyze_events(&[start(0, "a", REBUILD), b, end(5, "a"), end(6, "b")]);
         assert_eq!((examined.hazards.len(), examined.flaws.count(flaw)), (races, 1), "{other}");
     }
 }
 
 #[test]
-fn what_no_rule_asks_for_may_have_any_form_and_depth() {
+fn unused_fields_may_have_any_type_and_depth() {
     let plain = event(0, "START", "a");
     let odd = plain
         .clone()
@@ -80,12 +81,12 @@ fn what_no_rule_asks_for_may_have_any_form_and_depth() {
         .with("job.facets", 7)
         .with("run.facets", json!({"parent": [], "x": "@"}));
     let deep = odd.to_string().replace("\"@\"", &("[".repeat(100_000) + &"]".repeat(100_000)));
-    assert_eq!(decode(deep.as_bytes()), Ok(vec![Ok(decoded(&[plain]).pop())]));
+    assert_eq!(decode(deep.as_bytes()), Ok(vec![Ok(decode_events(&[plain]).pop())]));
     assert_eq!(decode("[".repeat(100_000).as_bytes()), Err(BadBody::NotJson(1, 100_000)));
 }
 
 #[test]
-fn a_bad_event_stops_no_other() {
+fn an_invalid_event_does_not_block_other_events() {
     let with = |path, value: Value| event(0, "START", "a").with(path, value);
     let body = json!([
         with("eventTime", json!("today")),
@@ -122,7 +123,7 @@ fn no_sql_overflows_the_stack() {
         for times in [4, 15, 31, 1_000, 2_000] {
             for before in ["", "SELECT * FROM ", "SELECT 1 FROM t WHERE "] {
                 let sql = format!("{before}{} t; FROBNICATE", piece.repeat(times));
-                assert_eq!(examined(&[start(0, "a", &sql)]).flaws.count(Flaw::UnreadableSql), 1);
+                assert_eq!(analyze_events(&[start(0, "a", &sql)]).flaws.count(Flaw::UnreadableSql), 1);
             }
         }
     }

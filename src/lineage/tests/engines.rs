@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use super::{
-    APPEND, Edit as _, READ, REBUILD, at, decoded, end, event, examined, found,
+    APPEND, Edit as _, READ, REBUILD, analyze_events, at, decode_events, end, event, hazard_summary,
     live::{sum, windows},
     start,
 };
-use crate::{Flaw, Inbox, Tracker, Untimely, Version};
+use crate::{EventInbox, EventTimeError, Flaw, Tracker, Version};
 
 /// Returns the events of a dbt node with one child run per statement.
 fn node(name: &str, second: u64, kind: &str, statements: &[&str]) -> Vec<Value> {
@@ -22,7 +22,7 @@ fn node(name: &str, second: u64, kind: &str, statements: &[&str]) -> Vec<Value> 
 }
 
 #[test]
-fn the_statements_of_a_dbt_node_say_what_it_does() {
+fn the_statements_of_a_dbt_node_determine_its_effect() {
     let rows: [(&str, &[&str], &str); 5] = [
         ("MODEL", &[APPEND], ""),
         ("MODEL", &[READ, APPEND], "observed two_writers"),
@@ -32,8 +32,8 @@ fn the_statements_of_a_dbt_node_say_what_it_does() {
     ];
     for (kind, statements, expected) in rows {
         let events = [node("a", 1, kind, statements), node("b", 2, kind, statements)].concat();
-        assert_eq!(found(&events), expected, "{kind} {statements:?}");
-        assert_eq!(examined(&events).flaws.count(Flaw::NoOutputs), 0);
+        assert_eq!(hazard_summary(&events), expected, "{kind} {statements:?}");
+        assert_eq!(analyze_events(&events).flaws.count(Flaw::NoOutputs), 0);
     }
 }
 
@@ -64,12 +64,12 @@ fn the_two_runs_of_a_spark_statement_are_one_access() {
             end(6, &outer),
         ]
     };
-    assert_eq!(found(&statement("a", 1)), "");
+    assert_eq!(hazard_summary(&statement("a", 1)), "");
     let mut longer = statement("a", 1);
     longer[2]["eventTime"] = end(100, "")["eventTime"].clone();
-    assert_eq!(found(&longer), "observed two_writers", "it is not within the command");
+    assert_eq!(hazard_summary(&longer), "observed two_writers", "it is not within the command");
     for other in [statement("a", 2), statement("b", 1)] {
-        assert_eq!(found(&[statement("a", 1), other].concat()), "observed two_writers");
+        assert_eq!(hazard_summary(&[statement("a", 1), other].concat()), "observed two_writers");
     }
 }
 
@@ -83,10 +83,10 @@ fn a_silent_run_under_a_failed_ancestor_races_only_if_it_reports_again() {
         start(12, "next", REBUILD),
         end(15, "next"),
     ];
-    assert_eq!(found(&events), "possible two_writers");
+    assert_eq!(hazard_summary(&events), "possible two_writers");
     assert_eq!(windows(&events, "writers_at_once"), [0; 4]);
     events.extend([event(25, "RUNNING", "killed"), event(35, "RUNNING", "killed")]);
-    assert_eq!(found(&events), "observed two_writers");
+    assert_eq!(hazard_summary(&events), "observed two_writers");
     assert_eq!(windows(&events, "writers_at_once"), [0, 0, 2, 0]);
 }
 
@@ -112,24 +112,25 @@ fn a_job_may_outlive_its_parent() {
         end(950, "b"),
         end(999, "a"),
     ];
-    assert_eq!(found(&events), "observed two_writers");
+    assert_eq!(hazard_summary(&events), "observed two_writers");
     assert_eq!(windows::<100>(&events, "writers_at_once")[99], 2);
 }
 
 #[test]
-fn events_that_dbt_sends_at_its_end_are_late_and_not_wrong() {
+fn events_that_dbt_sends_on_exit_are_accepted_as_late() {
     let model = |name: &str, second, command| {
         [start(second, name, REBUILD).within(command), end(second + 20, name).within(command)]
     };
     for (version, has_ended, expected) in
         [(Version::Three, false, 2), (Version::Three, true, 2), (Version::Two, false, 0)]
     {
-        let (mut inbox, mut tracker) = (Inbox::default(), Tracker::default());
+        let (mut inbox, mut tracker) = (EventInbox::default(), Tracker::default());
         tracker.use_rules(version);
         let mut window = |events: &[Value], second| {
             inbox.follow(&tracker);
-            let refused =
-                Vec::from_iter(decoded(events).into_iter().filter_map(|it| inbox.add(it, at(second)).err()));
+            let refused = Vec::from_iter(
+                decode_events(events).into_iter().filter_map(|it| inbox.add(it, at(second)).err()),
+            );
             (refused, tracker.advance(inbox.take_before(at(second + 1)), at(second + 1)))
         };
         window(&[event(1_000, "START", "long"), event(1_000, "START", "short")], 1_000);
@@ -142,6 +143,6 @@ fn events_that_dbt_sends_at_its_end_are_late_and_not_wrong() {
             "{version:?}"
         );
         let (refused, _) = window(&[start(20, "before its parent", REBUILD).within("long")], 3_020);
-        assert_eq!(refused, [Untimely::Late(3_000)]);
+        assert_eq!(refused, [EventTimeError::Late(3_000)]);
     }
 }

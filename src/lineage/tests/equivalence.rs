@@ -8,16 +8,16 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 use super::{
-    APPEND, Edit as _, READ, REBUILD, TAKE, at, decoded, end, event,
-    lost::{Replica, unknown},
+    APPEND, Edit as _, READ, REBUILD, TAKE, at, decode_events, end, event,
+    lost::{LineagePipeline, unknown},
     start,
 };
-use crate::{Confidence, Hazard, HazardKind, examine, offline::examine_by, races::Search};
+use crate::{Confidence, Hazard, HazardKind, examine, offline::examine_by, races::RaceSearch};
 
 const SQL: [&str; 7] = [REBUILD, TAKE, APPEND, READ, "", "DELETE FROM t", "UPDATE t SET n = 1 WHERE day = 1"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shape {
+enum WorkflowShape {
     Plain,
     /// A run that names its data set only in its end event.
     NamedAtEnd,
@@ -38,7 +38,7 @@ enum Shape {
 
 #[derive(Clone, Debug)]
 struct Workflow {
-    shape: Shape,
+    shape: WorkflowShape,
     begin: u64,
     length: u64,
     sql: [&'static str; 2],
@@ -49,7 +49,7 @@ struct Workflow {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum DeliveryFault {
     None,
     Repeated(u64),
     Delayed(u64),
@@ -67,13 +67,13 @@ impl Workflow {
         let within = |(second, event): (u64, Value), parent| (second, event.within(parent));
         let (opens, closes) = ((t0, event(t0, "START", name)), (t3, end(t3, name)));
         let mut events = match self.shape {
-            Shape::Plain => {
+            WorkflowShape::Plain => {
                 return [Some(starts(t0, &a, first)), last(t3, &a)].into_iter().flatten().collect();
             }
-            Shape::NamedAtEnd => {
+            WorkflowShape::NamedAtEnd => {
                 return vec![opens, (t3, start(t3, name, first).with("eventType", "COMPLETE"))];
             }
-            Shape::Versioned => {
+            WorkflowShape::Versioned => {
                 let table = |version| {
                     let table = start(0, "", "")["outputs"].clone();
                     table.with("0.facets.version.datasetVersion", version)
@@ -81,14 +81,14 @@ impl Workflow {
                 let ends = end(t3, &a).with("outputs", table(name));
                 return vec![(t0, start(t0, &a, TAKE).with("inputs", table("1"))), (t3, ends)];
             }
-            Shape::Tasks => {
+            WorkflowShape::Tasks => {
                 vec![
                     task(starts(t0, &a, first), "a", "[]"),
                     (t1, end(t1, &a)),
                     task(starts(t2, &b, second), "b", "['a']"),
                 ]
             }
-            Shape::Retried => {
+            WorkflowShape::Retried => {
                 let attempt = |(second, event): (u64, Value)| {
                     (second, event.with("job.name", "retried").task(name, "a", "[]"))
                 };
@@ -96,23 +96,23 @@ impl Workflow {
                 let events = events.into_iter().chain(last(t3, &a)).map(attempt);
                 return [opens].into_iter().chain(events).chain([closes]).collect();
             }
-            Shape::Wrapped => {
+            WorkflowShape::Wrapped => {
                 vec![
                     task(starts(t0, &b, ""), "b", "[]"),
                     within(starts(t0, &a, first), &b),
                     (t1, end(t1, &a)),
                 ]
             }
-            Shape::Dbt | Shape::DbtAtEnd => {
+            WorkflowShape::Dbt | WorkflowShape::DbtAtEnd => {
                 let models = [start(t0, &a, first), start(t2, &b, second), end(t1, &a), end(t3, &b)];
                 let late = models.into_iter().map(|event| (t3, event.within(name)));
-                let opens = (if self.shape == Shape::Dbt { t0 } else { t3 }, opens.1);
+                let opens = (if self.shape == WorkflowShape::Dbt { t0 } else { t3 }, opens.1);
                 let events = [opens].into_iter().chain(late).chain([closes]);
                 return events
                     .map(|(at, it)| (at, it.with("job.facets.jobType.integration", "DBT")))
                     .collect();
             }
-            Shape::DbtStatements => {
+            WorkflowShape::DbtStatements => {
                 let statement = |second, run: &str, sql| {
                     (second, event(second, "START", run).within(&b).with("job.facets.sql.query", sql))
                 };
@@ -133,7 +133,9 @@ impl Workflow {
 }
 
 fn workflow() -> impl Strategy<Value = Workflow> {
-    use Shape::{Dbt, DbtAtEnd, DbtStatements, NamedAtEnd, Plain, Retried, Tasks, Versioned, Wrapped};
+    use WorkflowShape::{
+        Dbt, DbtAtEnd, DbtStatements, NamedAtEnd, Plain, Retried, Tasks, Versioned, Wrapped,
+    };
     let shapes =
         select(&[Plain, NamedAtEnd, Versioned, Tasks, Retried, Wrapped, Dbt, DbtAtEnd, DbtStatements][..]);
     let endings = select(&[Some("COMPLETE"), Some("COMPLETE"), Some("FAIL"), None][..]);
@@ -143,30 +145,30 @@ fn workflow() -> impl Strategy<Value = Workflow> {
     )
 }
 
-fn faults() -> impl Strategy<Value = Vec<Fault>> {
-    let repeated = || (0..8_000_u64).prop_map(Fault::Repeated);
-    let harmless = prop_oneof![4 => Just(Fault::None), 1 => repeated()];
+fn faults() -> impl Strategy<Value = Vec<DeliveryFault>> {
+    let repeated = || (0..8_000_u64).prop_map(DeliveryFault::Repeated);
+    let harmless = prop_oneof![4 => Just(DeliveryFault::None), 1 => repeated()];
     let any = prop_oneof![
-        16 => Just(Fault::None), 1 => repeated(), 2 => (0..2_000_u64).prop_map(Fault::Delayed), 1 => Just(Fault::Invalid)
+        16 => Just(DeliveryFault::None), 1 => repeated(), 2 => (0..2_000_u64).prop_map(DeliveryFault::Delayed), 1 => Just(DeliveryFault::Invalid)
     ];
     prop_oneof![vec(harmless, 32), vec(any, 32)]
 }
 
 /// The kind of a race, and its two runs.
-type Race = (HazardKind, BTreeSet<Option<String>>);
+type RaceIdentity = (HazardKind, BTreeSet<Option<String>>);
 
-fn races(hazards: &[Hazard]) -> BTreeSet<Race> {
+fn races(hazards: &[Hazard]) -> BTreeSet<RaceIdentity> {
     hazards
         .iter()
         .map(|it| (it.kind, it.runs.iter().take(2).map(|run| run.run_id.clone()).collect()))
         .collect()
 }
 
-fn restart(replica: &Replica) -> Replica {
+fn restart(replica: &LineagePipeline) -> LineagePipeline {
     let state = (&replica.inbox, &replica.tracker, replica.tracker.history(), replica.inbox.seen());
     let bytes = borsh::to_vec(&state).expect("it is in memory");
     let (inbox, tracker, history, seen) = borsh::from_slice(&bytes).expect("it is whole");
-    let mut replica = Replica { inbox, tracker };
+    let mut replica = LineagePipeline { inbox, tracker };
     replica.tracker.restore_history(history);
     replica.inbox.restore_seen(seen);
     replica.inbox.follow(&replica.tracker);
@@ -187,24 +189,24 @@ proptest! {
         let (mut sent, mut arrivals, mut is_within_limits) = (Vec::new(), Vec::new(), true);
         for (number, workflow) in workflows.iter().enumerate() {
             // A command's end must arrive within ten minutes of its time, and its models with it.
-            let is_dbt = matches!(workflow.shape, Shape::Dbt | Shape::DbtAtEnd);
+            let is_dbt = matches!(workflow.shape, WorkflowShape::Dbt | WorkflowShape::DbtAtEnd);
             let delay = if is_dbt { workflow.delay.min(40) } else { workflow.delay };
-            is_within_limits &= workflow.shape != Shape::DbtAtEnd || 3 * workflow.length * scale < 3 * 3_600;
+            is_within_limits &= workflow.shape != WorkflowShape::DbtAtEnd || 3 * workflow.length * scale < 3 * 3_600;
             for (second, event) in workflow.events(&format!("w{number}"), scale) {
                 let (second, fault) = (second + delay, faults[sent.len() % faults.len()]);
-                is_within_limits &= matches!(fault, Fault::None | Fault::Repeated(_));
+                is_within_limits &= matches!(fault, DeliveryFault::None | DeliveryFault::Repeated(_));
                 match fault {
-                    Fault::None => arrivals.push((second, event.clone())),
-                    Fault::Repeated(after) => arrivals.extend([second, second + after].map(|at| (at, event.clone()))),
-                    Fault::Delayed(by) => arrivals.push((second + by, event.clone())),
-                    Fault::Invalid => arrivals.push((second, event.clone().with("eventTime", json!(null)))),
+                    DeliveryFault::None => arrivals.push((second, event.clone())),
+                    DeliveryFault::Repeated(after) => arrivals.extend([second, second + after].map(|at| (at, event.clone()))),
+                    DeliveryFault::Delayed(by) => arrivals.push((second + by, event.clone())),
+                    DeliveryFault::Invalid => arrivals.push((second, event.clone().with("eventTime", json!(null)))),
                 }
                 sent.push(event);
             }
         }
         // Windows in which nothing can change are joined, to keep the test fast.
         let closes = arrivals.iter().flat_map(|(second, _)| [10, 20, 30, 330, 620].map(|after| second / 10 * 10 + after));
-        let (mut replica, mut counted, mut live, mut was_unknown) = (Replica::new(), Vec::new(), BTreeSet::new(), false);
+        let (mut replica, mut counted, mut live, mut was_unknown) = (LineagePipeline::new(), Vec::new(), BTreeSet::new(), false);
         let mut previous = 0;
         for (window, close) in closes.collect::<BTreeSet<u64>>().into_iter().enumerate() {
             let mut due = Vec::from_iter(arrivals.iter().filter(|(second, _)| (previous..close).contains(second)));
@@ -223,13 +225,13 @@ proptest! {
             let (new, is_unknown) = (races(&measured.witnesses), !unknown(&measured).is_empty());
             prop_assert!(!is_unknown || !is_within_limits, "unknown at {close} s");
             if !new.is_empty() && !is_unknown {
-                let so_far = examine_by(counted.clone(), Search { least: Confidence::Observed, is_live: true });
+                let so_far = examine_by(counted.clone(), RaceSearch { least: Confidence::Observed, is_live: true });
                 prop_assert!(new.is_subset(&races(&so_far.hazards)), "{new:?} is a false race at {close} s");
             }
             was_unknown |= is_unknown;
             live.extend(new);
         }
-        let offline = races(&examine(decoded(&sent), Confidence::Observed).hazards);
+        let offline = races(&examine(decode_events(&sent), Confidence::Observed).hazards);
         prop_assert!(was_unknown || offline.is_subset(&live), "{:?} is missed", offline.difference(&live));
     }
 }

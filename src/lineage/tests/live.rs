@@ -4,27 +4,27 @@ use serde_json::Value;
 
 use super::{
     APPEND, Edit as _, READ, REBUILD, TAKE, at,
-    circles::{asked, pool, sensor},
-    decoded, end, event,
+    deadlocks::{pool, pool_snapshot, sensor},
+    decode_events, end, event,
     locks::steps,
     start,
 };
 use crate::{
-    Flaw, Inbox, Measured, Tracker, Untimely,
+    EventInbox, EventTimeError, Flaw, LineageMeasurement, Tracker,
     live::{MAX_DATASETS, MAX_KEPT},
-    rows::Key,
+    rows::NameHash,
 };
 
 /// Returns the sum of a metric's series. Panics if the metric has none.
-pub(super) fn sum(measured: &Measured, name: &str) -> usize {
+pub(super) fn sum(measured: &LineageMeasurement, name: &str) -> usize {
     let gauges = measured.gauges.iter().filter(|gauge| gauge.name.strip_prefix("lineage.") == Some(name));
     gauges.map(|gauge| gauge.value).reduce(|all, one| all + one).expect("the metric has a series")
 }
 
 /// Returns a metric's values in the first `N` ten-second windows.
 pub(super) fn windows<const N: usize>(events: &[Value], name: &str) -> [usize; N] {
-    let (mut inbox, mut tracker) = (Inbox::default(), Tracker::default());
-    for event in decoded(events) {
+    let (mut inbox, mut tracker) = (EventInbox::default(), Tracker::default());
+    for event in decode_events(events) {
         inbox.add(event.clone(), event.at()).expect("it is on time");
     }
     std::array::from_fn(|window| {
@@ -53,7 +53,7 @@ fn a_hazard_counts_while_it_lasts_and_is_zero_otherwise() {
         [0, 1, 0]
     );
     assert_eq!(windows(&steps("a!x b!x"), "unsafe_accesses"), [1, 0]);
-    let pools = |second, slots| asked(second, &[pool("p", slots, &["s"], &["a.t"])]);
+    let pools = |second, slots| pool_snapshot(second, &[pool("p", slots, &["s"], &["a.t"])]);
     assert_eq!(windows(&[sensor("s", "a", "t"), pools(5, 1), pools(25, 2)], "waiting_circles"), [1, 1, 0]);
     for (pools, expected) in [(["p", "p"], 0), (["p", "q"], 2), (["default_pool"; 2], 2)] {
         let writer = |place: usize| {
@@ -84,34 +84,34 @@ fn a_killed_task_is_closed_30_seconds_after_its_workflow_and_races_with_nothing_
 
 #[test]
 fn neither_a_refused_end_nor_a_repeated_start_leaves_a_run_open() {
-    let (mut inbox, mut tracker) = (Inbox::default(), Tracker::default());
-    let events = decoded(&[start(1, "a", TAKE), end(3_605, "a"), start(8, "b", TAKE), end(9, "b")]);
+    let (mut inbox, mut tracker) = (EventInbox::default(), Tracker::default());
+    let events = decode_events(&[start(1, "a", TAKE), end(3_605, "a"), start(8, "b", TAKE), end(9, "b")]);
     let refused: Vec<_> = events.into_iter().filter_map(|event| inbox.add(event, at(5)).err()).collect();
-    assert_eq!(refused, [Untimely::Future(3_600)]);
+    assert_eq!(refused, [EventTimeError::Future(3_600)]);
     let measured = tracker.advance(inbox.take_before(at(10)), at(10));
     assert_eq!((sum(&measured, "writers_at_once"), measured.flaws.count(Flaw::ClockOff)), (0, 1));
     tracker.advance(Vec::new(), at(700));
-    assert_eq!(sum(&tracker.advance(decoded(&[start(8, "b", TAKE)]), at(710)), "open_runs"), 0);
+    assert_eq!(sum(&tracker.advance(decode_events(&[start(8, "b", TAKE)]), at(710)), "open_runs"), 0);
 }
 
 #[test]
 fn a_run_whose_end_was_missed_is_dropped_after_an_hour() {
     let mut tracker = Tracker::default();
-    tracker.advance(decoded(&[start(1, "a", TAKE)]), at(10));
+    tracker.advance(decode_events(&[start(1, "a", TAKE)]), at(10));
     tracker.miss(at(15));
     assert!([20, 30, 3_610].map(|now| tracker.advance(Vec::new(), at(now)).is_partial) == [true; 3]);
-    let measured = tracker.advance(decoded(&[start(3_615, "b", TAKE)]), at(3_620));
+    let measured = tracker.advance(decode_events(&[start(3_615, "b", TAKE)]), at(3_620));
     assert_eq!((measured.is_partial, sum(&measured, "writers_at_once")), (false, 0));
 }
 
 #[test]
 fn open_runs_are_bounded_in_number_and_in_bytes() {
     for (name, kept) in [("a".to_owned(), MAX_KEPT..=MAX_KEPT), ("a".repeat(1_024), 7_000..=8_192)] {
-        let mut events = vec![decoded(&[event(1, "START", &name)]).remove(0); MAX_KEPT + 5];
+        let mut events = vec![decode_events(&[event(1, "START", &name)]).remove(0); MAX_KEPT + 5];
         events
             .iter_mut()
             .enumerate()
-            .for_each(|(number, event)| event.run.key = Key::exact(&number.to_string()));
+            .for_each(|(number, event)| event.run.key = NameHash::exact(&number.to_string()));
         let measured = Tracker::default().advance(events, at(10));
         assert!(kept.contains(&sum(&measured, "open_runs")));
         assert_eq!(sum(&measured, "open_runs") + sum(&measured, "runs_dropped"), MAX_KEPT + 5);
@@ -119,12 +119,12 @@ fn open_runs_are_bounded_in_number_and_in_bytes() {
 }
 
 #[test]
-fn data_sets_beyond_the_bound_are_counted_and_one_with_a_race_is_never_among_them() {
+fn data_sets_over_the_limit_are_counted_and_those_with_races_keep_their_series() {
     let quiet = (0..MAX_DATASETS + 7).map(|it| start(1, &it.to_string(), "").with("outputs.0.name", it));
     let mut tracker = Tracker::default();
-    tracker.advance(decoded(&quiet.collect::<Vec<_>>()), at(10));
+    tracker.advance(decode_events(&quiet.collect::<Vec<_>>()), at(10));
     let crowd: Vec<Value> = (0..300).map(|it| start(11, &format!("r{it}"), "")).collect();
-    let measured = tracker.advance(decoded(&crowd), at(20));
+    let measured = tracker.advance(decode_events(&crowd), at(20));
     assert_eq!(
         measured.gauges.iter().filter(|gauge| gauge.name == "lineage.lost_updates").count(),
         MAX_DATASETS

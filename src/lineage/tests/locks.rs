@@ -3,7 +3,7 @@
 use proptest::{collection::vec, prop_assert_eq, proptest};
 use serde_json::Value;
 
-use super::{Edit as _, end, event, examined, found};
+use super::{Edit as _, analyze_events, end, event, hazard_summary};
 
 /// Parses a compact notation into steps one second apart. Run `a` acquires with `a+L`, releases with `a-L`,
 /// reads with `a?x`, writes with `a!x`, starts as a child of `b` with `a<b`, and ends with `a.`.
@@ -24,7 +24,7 @@ pub(super) fn steps(text: &str) -> Vec<Value> {
 }
 
 #[test]
-fn happens_before_decides() {
+fn happens_before_determines_the_hazards() {
     let rows = [
         ("a!x b!x", "observed unprotected_access"),
         ("a?x b!x", "observed unprotected_access"),
@@ -47,17 +47,17 @@ fn happens_before_decides() {
         ("a+L a!x b+L b!x b-L", ""),
     ];
     for (text, expected) in rows {
-        assert_eq!(found(&steps(text)), expected, "{text}");
+        assert_eq!(hazard_summary(&steps(text)), expected, "{text}");
     }
 }
 
 #[test]
-fn the_witness_is_the_interleaving() {
-    let hazard = examined(&steps("a+L a?x a-L b+L b!x b-L a+L a!x a-L")).hazards.remove(0);
-    let told: Vec<_> =
+fn the_timeline_shows_the_interleaving() {
+    let hazard = analyze_events(&steps("a+L a?x a-L b+L b!x b-L a+L a!x a-L")).hazards.remove(0);
+    let reported: Vec<_> =
         hazard.timeline.iter().map(|it| format!("{} {}", hazard.runs[it.run].job, it.what)).collect();
     assert_eq!(
-        told,
+        reported,
         ["a acquires L", "a reads x", "b acquires L", "b writes x", "a acquires L", "a writes x"]
     );
 }
@@ -76,6 +76,6 @@ proptest! {
             has_race |= earlier().any(|(it, (_, did))| *did.max(what) == 1 && before[place] & 1 << it == 0);
         }
         let text: Vec<String> = program.iter().map(|(run, what)| words[*what].replace('@', &run.to_string())).collect();
-        prop_assert_eq!(found(&steps(&text.join(" "))).contains("unprotected"), has_race);
+        prop_assert_eq!(hazard_summary(&steps(&text.join(" "))).contains("unprotected"), has_race);
     }
 }

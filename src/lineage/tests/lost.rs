@@ -2,20 +2,22 @@
 
 use serde_json::{Value, json};
 
-use super::{APPEND, Edit as _, READ, REBUILD, at, decoded, end, event, found, live::sum, start};
+use super::{
+    APPEND, Edit as _, READ, REBUILD, at, decode_events, end, event, hazard_summary, live::sum, start,
+};
 use crate::{
-    Flaw, Inbox, Measured, RejectionCause, Tracker, UNKNOWN_METRIC, Version, decode_by, live::MAX_KEPT,
-    rows::Key,
+    EventInbox, Flaw, LineageMeasurement, RejectionCause, Tracker, UNKNOWN_METRIC, Version, decode_by,
+    live::MAX_KEPT, rows::NameHash,
 };
 
 /// An inbox and a tracker, as a replica connects them.
 #[derive(Default)]
-pub(super) struct Replica {
-    pub(super) inbox: Inbox,
+pub(super) struct LineagePipeline {
+    pub(super) inbox: EventInbox,
     pub(super) tracker: Tracker,
 }
 
-impl Replica {
+impl LineagePipeline {
     pub(super) fn new() -> Self {
         let mut replica = Self::default();
         replica.inbox.follow(&replica.tracker);
@@ -33,7 +35,7 @@ impl Replica {
         rejected
     }
 
-    fn close(&mut self, second: u64) -> Measured {
+    fn close(&mut self, second: u64) -> LineageMeasurement {
         let measured = self.tracker.advance(self.inbox.take_before(at(second)), at(second));
         self.inbox.follow(&self.tracker);
         measured
@@ -45,7 +47,7 @@ impl Replica {
     }
 }
 
-pub(super) fn unknown(measured: &Measured) -> Vec<&str> {
+pub(super) fn unknown(measured: &LineageMeasurement) -> Vec<&str> {
     let flags = measured.gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value == 1);
     flags.map(|gauge| gauge.attributes[0].1.as_str()).chain(measured.is_partial.then_some("*")).collect()
 }
@@ -75,7 +77,7 @@ fn a_lost_event_makes_only_the_data_sets_of_its_run_unknown() {
         (json!(7), ""),
     ];
     for (lost, expected) in rows {
-        let mut replica = Replica::new();
+        let mut replica = LineagePipeline::new();
         replica.post(1, &[on_u(start(1, "open", APPEND))]);
         assert_eq!(replica.unknown(10), "");
         assert_eq!(replica.post(12, std::slice::from_ref(&lost)), 1);
@@ -86,7 +88,7 @@ fn a_lost_event_makes_only_the_data_sets_of_its_run_unknown() {
 #[test]
 fn a_data_set_is_unknown_until_the_run_ends_or_for_an_hour() {
     for has_end in [true, false] {
-        let mut replica = Replica::new();
+        let mut replica = LineagePipeline::new();
         replica.post(1, &[start(1, "a", REBUILD).with("eventTime", "")]);
         assert_eq!([10, 1_000, 2_000].map(|second| replica.unknown(second)), ["t"; 3]);
         replica.post(2_001, &Vec::from_iter(has_end.then(|| end(2_001, "a"))));
@@ -96,8 +98,8 @@ fn a_data_set_is_unknown_until_the_run_ends_or_for_an_hour() {
 }
 
 #[test]
-fn a_lost_end_invents_no_race_and_other_races_still_count() {
-    let mut replica = Replica::new();
+fn a_lost_end_causes_no_false_race_and_other_races_still_count() {
+    let mut replica = LineagePipeline::new();
     replica.post(1, &[start(1, "a", REBUILD), end(2, "a").with("eventTime", ""), start(5, "b", REBUILD)]);
     replica.post(6, &[on_u(start(6, "c", "")), on_u(start(6, "d", ""))]);
     let measured = replica.close(10);
@@ -106,8 +108,8 @@ fn a_lost_end_invents_no_race_and_other_races_still_count() {
 }
 
 #[test]
-fn a_duplicate_marks_nothing_however_late_it_is() {
-    let (mut replica, events) = (Replica::new(), [start(1, "a", REBUILD), end(2, "a")]);
+fn a_late_duplicate_marks_no_data_set_as_unknown() {
+    let (mut replica, events) = (LineagePipeline::new(), [start(1, "a", REBUILD), end(2, "a")]);
     for second in [5, 15, 1_000, 80_000] {
         assert_eq!((replica.post(second, &events), replica.unknown(second + 5)), (0, String::new()));
     }
@@ -120,7 +122,7 @@ fn a_lost_step_or_pool_makes_its_resource_unknown() {
     let pools = |second| {
         event(second, "OTHER", "p").with("run.facets.quorate_pools.pools", json!([{"name": "shared"}]))
     };
-    let mut replica = Replica::new();
+    let mut replica = LineagePipeline::new();
     replica.post(1, &[step(1), pools(1)]);
     let lock = |second| event(second, "ACQUIRE", "a").with("resource", "lock");
     for (second, lost, expected) in [
@@ -136,11 +138,11 @@ fn a_lost_step_or_pool_makes_its_resource_unknown() {
 
 #[test]
 fn a_run_that_overlaps_forgotten_ones_makes_its_data_sets_unknown() {
-    let mut ended = vec![decoded(&[end(5, "x")]).remove(0); MAX_KEPT + 1];
-    ended.iter_mut().enumerate().for_each(|(number, event)| event.run.key = Key::of(&number));
+    let mut ended = vec![decode_events(&[end(5, "x")]).remove(0); MAX_KEPT + 1];
+    ended.iter_mut().enumerate().for_each(|(number, event)| event.run.key = NameHash::of(&number));
     for (ended, expected) in [(&ended[..], "t"), (&ended[1..], "")] {
-        let mut replica = Replica::new();
-        replica.tracker.advance([&decoded(&[event(1, "START", "a")]), ended].concat(), at(10));
+        let mut replica = LineagePipeline::new();
+        replica.tracker.advance([&decode_events(&[event(1, "START", "a")]), ended].concat(), at(10));
         replica.post(12, &[start(12, "a", REBUILD).with("eventType", "COMPLETE")]);
         assert_eq!(replica.unknown(20), expected);
     }
@@ -148,7 +150,7 @@ fn a_run_that_overlaps_forgotten_ones_makes_its_data_sets_unknown() {
 
 #[test]
 fn late_starts_wait_for_the_ends_that_follow_them() {
-    let mut replica = Replica::new();
+    let mut replica = LineagePipeline::new();
     replica.post(1, &[event(1, "START", "dbt")]);
     replica.close(90);
     replica.post(99, &[start(10, "model", REBUILD).within("dbt"), start(30, "next", READ).within("dbt")]);
@@ -159,14 +161,14 @@ fn late_starts_wait_for_the_ends_that_follow_them() {
 }
 
 #[test]
-fn a_recording_with_times_of_arrival_takes_late_dbt_events() {
+fn a_recording_with_arrival_times_accepts_late_dbt_events() {
     let received = |second, event: Value| json!({"received": at(second).as_millis() / 1_000, "event": event});
     let model = |name: &str| [start(10, name, REBUILD).within("dbt"), end(20, name).within("dbt")];
     let mut events =
         Vec::from_iter([model("a"), model("b")].concat().into_iter().map(|it| received(900, it)));
-    assert_eq!(found(&events), "");
+    assert_eq!(hazard_summary(&events), "");
     events.push(received(1, event(1, "START", "dbt")));
-    assert_eq!(found(&events), "observed two_writers");
+    assert_eq!(hazard_summary(&events), "observed two_writers");
 }
 
 #[test]
@@ -179,7 +181,7 @@ fn a_request_has_a_limit_on_its_sql() {
     };
     assert_eq!(causes(Version::Three), [RejectionCause::TooMuchSql; 2]);
     assert_eq!(causes(Version::Two), []);
-    let mut replica = Replica::new();
+    let mut replica = LineagePipeline::new();
     replica.post(2, &events);
     let measured = replica.close(10);
     assert_eq!((measured.flaws.count(Flaw::UnreadableSql), unknown(&measured)), (0, vec!["shop.public.t"]));
@@ -197,7 +199,7 @@ fn a_lost_statement_leaves_its_model_out() {
             end(25, name),
         ]
     };
-    let (mut replica, mut events) = (Replica::new(), [model("a"), model("b")].concat());
+    let (mut replica, mut events) = (LineagePipeline::new(), [model("a"), model("b")].concat());
     events[1]["eventTime"] = json!("");
     replica.post(3, &events);
     for second in [10, 20, 30] {
@@ -209,7 +211,7 @@ fn a_lost_statement_leaves_its_model_out() {
 
 #[test]
 fn a_run_that_may_overlap_a_left_out_one_makes_their_data_set_unknown() {
-    let mut replica = Replica::new();
+    let mut replica = LineagePipeline::new();
     replica.post(1, &[event(1, "START", "b"), start(1, "a", REBUILD).with("eventTime", ""), end(5, "a")]);
     assert_eq!([10, 20].map(|second| replica.unknown(second)), ["t", ""]);
     replica.post(500, &[start(500, "b", REBUILD).with("eventType", "COMPLETE")]);
@@ -228,7 +230,7 @@ fn a_dbt_command_may_send_even_its_start_at_its_end() {
     let command =
         [event(1, "START", "dbt"), start(10, "a", REBUILD).within("dbt"), end(30, "a").within("dbt")];
     for (ends_at, expected) in [(3_000, (2, 0)), (40, (0, 1))] {
-        let mut replica = Replica::new();
+        let mut replica = LineagePipeline::new();
         replica.post(20, &[start(10, "b", REBUILD), end(20, "b")]);
         replica.close(30);
         replica.close(2_980);
@@ -248,7 +250,7 @@ fn a_dbt_command_may_send_even_its_start_at_its_end() {
 #[test]
 fn missed_events_neither_hide_nor_invent_nor_repeat_a_race() {
     let model = |name: &str| start(1, name, "").with("job.facets", json!({})).within("dbt");
-    let mut replica = Replica::new();
+    let mut replica = LineagePipeline::new();
     replica.post(
         1,
         &[model("model.a"), model("model.b"), on_u(start(1, "c", "")), on_u(start(1, "d", "")), end(2, "d")],

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{Edit as _, at, decoded, end, event, examined, found};
-use crate::{Flaw, Gauge, Measured, Tracker, Version, names::canonical, respell};
+use super::{Edit as _, analyze_events, at, decode_events, end, event, hazard_summary};
+use crate::{Flaw, Gauge, LineageMeasurement, Tracker, Version, names::canonical, respell};
 
 const WRITERS: &str = "observed two_writers";
 
@@ -41,14 +41,17 @@ fn spellings_of_one_data_set_race() {
         ["hdfs://nn wh/t", "hdfs://nn:8020 /wh/t"],
         ["file:// /wh/t", "file /wh/t"],
     ] {
-        assert_eq!(found(&writers(pair.map(dataset))), WRITERS, "{pair:?}");
+        assert_eq!(hazard_summary(&writers(pair.map(dataset))), WRITERS, "{pair:?}");
     }
     let table = "hive://meta wh.t";
-    assert_eq!(found(&writers([linked("s3://lake t-1", table), linked("s3://lake t-2", table)])), WRITERS);
+    assert_eq!(
+        hazard_summary(&writers([linked("s3://lake t-1", table), linked("s3://lake t-2", table)])),
+        WRITERS
+    );
 }
 
 #[test]
-fn names_that_may_be_one_data_set_are_pointed_out() {
+fn similar_data_set_names_are_reported() {
     for (pair, similar) in [
         (["snowflake://a wh.s.t", "snowflake://a wh.s.\"t\""], 1),
         (["postgres://db wh.s.t", "postgres://db:6432 wh.s.t"], 1),
@@ -57,7 +60,7 @@ fn names_that_may_be_one_data_set_are_pointed_out() {
         (["s3://lake wh/t/day=1", "s3://lake wh/t/day=2"], 0),
         (["kafka://broker t", "kafka://broker t"], 0),
     ] {
-        let examined = examined(&writers(pair.map(dataset)));
+        let examined = analyze_events(&writers(pair.map(dataset)));
         assert_eq!(
             (examined.hazards.len(), examined.flaws.count(Flaw::SimilarNames)),
             (0, similar),
@@ -72,27 +75,27 @@ fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
         let tables = ends.map(|end| linked(&format!("s3://lake data/{end}"), &format!("hive://meta {end}")));
         let mut events = writers(ends.map(|end| dataset(&format!("hive://meta {end}")))).to_vec();
         events.push(event(9, "COMPLETE", "reader").with("inputs", json!(tables)));
-        assert_eq!(found(&events), "", "{ends:?}");
+        assert_eq!(hazard_summary(&events), "", "{ends:?}");
     }
     let path = "s3://lake data/env=prod";
-    assert_eq!(found(&writers([linked(path, "hive://meta t"), dataset(path)])), WRITERS);
+    assert_eq!(hazard_summary(&writers([linked(path, "hive://meta t"), dataset(path)])), WRITERS);
     assert_eq!(
-        found(&writers([1, 2].map(|day| linked(&format!("bigquery p.d.t${day}"), "hive://meta t")))),
+        hazard_summary(&writers([1, 2].map(|day| linked(&format!("bigquery p.d.t${day}"), "hive://meta t")))),
         ""
     );
     let table = || linked("s3://lake warehouse/t", "s3://lake/warehouse wh.t");
     let appends =
         writers([table(), table()]).map(|it| it.with("job.facets.sql.query", "INSERT INTO wh.t VALUES (1)"));
-    assert_eq!(found(&appends), "");
+    assert_eq!(hazard_summary(&appends), "");
     let days = [1, 2].map(|day| linked(&format!("s3://lake t/day={day}"), "hive://meta t"));
-    assert_eq!(found(&writers(days.clone())), "");
-    assert_eq!(found(&writers([table(), dataset("s3a://lake/warehouse wh.t")])), WRITERS);
+    assert_eq!(hazard_summary(&writers(days.clone())), "");
+    assert_eq!(hazard_summary(&writers([table(), dataset("s3a://lake/warehouse wh.t")])), WRITERS);
     let mut events = writers(["s3://lake t/day=1", "s3://lake t"].map(dataset)).to_vec();
     events.push(event(9, "COMPLETE", "reader").with("inputs", json!(days)));
-    assert_eq!(found(&events), WRITERS, "a linked read changes nothing");
+    assert_eq!(hazard_summary(&events), WRITERS, "a linked read changes nothing");
     let mut events = writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset));
     events[2]["outputs"] = json!([dataset("s3://lake t")]);
-    assert_eq!(found(&events), WRITERS);
+    assert_eq!(hazard_summary(&events), WRITERS);
 }
 
 #[test]
@@ -108,7 +111,7 @@ fn rules_2_keep_their_names() {
 }
 
 #[test]
-fn all_four_kinds_of_subset_tell_rows_apart() {
+fn all_four_kinds_of_subset_distinguish_rows() {
     let day = |comparison: &str, day: u8| json!({"comparison": comparison, "left": {"field": "day"}, "right": {"value": day}});
     let both = |operator: &str, left, right| json!({"operator": operator, "left": left, "right": right});
     let location = |path: &str| json!({"locations": [format!("s3://lake/{path}")]});
@@ -129,11 +132,11 @@ fn all_four_kinds_of_subset_tell_rows_apart() {
     ] {
         let outputs =
             pair.clone().map(|it| dataset("s3://lake t").with("outputFacets.subset.outputCondition", it));
-        assert_eq!(found(&writers(outputs)), expected, "{pair:?}");
+        assert_eq!(hazard_summary(&writers(outputs)), expected, "{pair:?}");
     }
 }
 
-fn racing(measured: &Measured) -> Vec<String> {
+fn racing(measured: &LineageMeasurement) -> Vec<String> {
     let races = measured.gauges.iter().filter(|it| it.name == "lineage.writers_at_once" && it.value == 2);
     races.map(|Gauge { attributes, .. }| format!("{} {}", attributes[1].1, attributes[0].1)).collect()
 }
@@ -142,10 +145,10 @@ fn racing(measured: &Measured) -> Vec<String> {
 fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
     let (mut tracker, table) = (Tracker::default(), "hive://meta:9083 wh.t");
     let read = event(1, "COMPLETE", "spark").with("inputs", json!([linked("s3://lake wh/t", table)]));
-    tracker.advance(decoded(&[read]), at(10));
+    tracker.advance(decode_events(&[read]), at(10));
     tracker.advance(Vec::new(), at(20_000));
     let writes = |run| event(20_001, "START", run).with("outputs", json!([dataset(table)]));
-    let mut measured = tracker.advance(decoded(&[writes("a"), writes("b")]), at(20_010));
+    let mut measured = tracker.advance(decode_events(&[writes("a"), writes("b")]), at(20_010));
     assert_eq!(racing(&measured), [table, "s3://lake wh/t"]);
     let wanted = [
         (None, Some("WH.T")),
@@ -153,9 +156,16 @@ fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
         (Some("s3a://lake"), None),
         (Some("hive://other"), Some("wh.t")),
     ];
-    tracker.advance(decoded(&[event(20_011, "COMPLETE", "a"), event(20_011, "COMPLETE", "b")]), at(20_020));
+    tracker.advance(
+        decode_events(&[event(20_011, "COMPLETE", "a"), event(20_011, "COMPLETE", "b")]),
+        at(20_020),
+    );
     let read = event(20_021, "COMPLETE", "later").with("inputs", json!([linked("gs://lake t", table)]));
-    assert_eq!(racing(&tracker.advance(decoded(&[read]), at(20_030))), [""; 0], "a new name repeats no race");
+    assert_eq!(
+        racing(&tracker.advance(decode_events(&[read]), at(20_030))),
+        [""; 0],
+        "a new name repeats no race"
+    );
     respell(&mut measured.gauges, &wanted.into());
     assert_eq!(racing(&measured)[2..], ["hive://meta:9083 WH.T", "s3a://lake wh/t"]);
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{APPEND, Edit as _, READ, REBUILD, TAKE, end, event, examined, found, start};
+use super::{APPEND, Edit as _, READ, REBUILD, TAKE, analyze_events, end, event, hazard_summary, start};
 
 const WRITERS: &str = "observed two_writers";
 const LOST: &str = "observed lost_update";
@@ -12,7 +12,7 @@ fn overlapping(a: &str, b: &str) -> [Value; 4] {
 }
 
 #[test]
-fn what_the_sql_does_decides_whether_an_overlap_harms() {
+fn the_sql_determines_whether_an_overlap_is_harmful() {
     let in_place = "UPDATE public.t SET n = n - %(count)s";
     let only_new = "INSERT INTO t SELECT * FROM u WHERE id NOT IN (SELECT id FROM v, \"t\")";
     let merge = "MERGE INTO t USING u ON t.id = u.id WHEN NOT MATCHED THEN INSERT VALUES (u.id)";
@@ -47,12 +47,12 @@ fn what_the_sql_does_decides_whether_an_overlap_harms() {
     ];
     for (a, b, expected) in rows {
         assert_eq!(
-            [found(&overlapping(a, b)), found(&overlapping(b, a))],
+            [hazard_summary(&overlapping(a, b)), hazard_summary(&overlapping(b, a))],
             [*expected; 2],
             "{a:.99} beside {b:.99}"
         );
     }
-    assert_eq!(found(&[start(0, "a", TAKE), end(5, "a"), start(5, "b", TAKE), end(9, "b")]), "");
+    assert_eq!(hazard_summary(&[start(0, "a", TAKE), end(5, "a"), start(5, "b", TAKE), end(9, "b")]), "");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_task_without_autocommit_is_one_transaction() {
     {
         let events =
             overlapping(sql, sql).map(|event| event.with("run.facets.airflow.task.autocommit", autocommit));
-        assert_eq!(found(&events), expected);
+        assert_eq!(hazard_summary(&events), expected);
     }
 }
 
@@ -71,7 +71,10 @@ fn a_task_without_autocommit_is_one_transaction() {
 fn a_staging_table_of_the_same_name_is_another_table() {
     let staging = json!([{"namespace": "postgres://db:5432", "name": "shop.staging.t"}]);
     let load = "INSERT INTO t SELECT * FROM staging.t";
-    assert_eq!(found(&overlapping(load, load).map(|event| event.with("inputs", staging.clone()))), "");
+    assert_eq!(
+        hazard_summary(&overlapping(load, load).map(|event| event.with("inputs", staging.clone()))),
+        ""
+    );
 }
 
 #[test]
@@ -94,7 +97,7 @@ fn replacements_race_unless_their_rows_are_certainly_disjoint() {
     ];
     for (a, b, expected) in rows {
         let [one, other] = [a, b].map(|rows| format!("DELETE FROM t WHERE {rows}; {APPEND}"));
-        assert_eq!(found(&overlapping(&one, &other)), expected, "{a} beside {b}");
+        assert_eq!(hazard_summary(&overlapping(&one, &other)), expected, "{a} beside {b}");
     }
     let partition = |event: Value, day| {
         event.with(
@@ -104,13 +107,13 @@ fn replacements_race_unless_their_rows_are_certainly_disjoint() {
     };
     for (day, expected) in [("tue", ""), ("mon", WRITERS)] {
         let [a, b, a_end, b_end] = overlapping("", "");
-        assert_eq!(found(&[partition(a, "mon"), partition(b, day), a_end, b_end]), expected);
+        assert_eq!(hazard_summary(&[partition(a, "mon"), partition(b, day), a_end, b_end]), expected);
     }
 }
 
 #[test]
-fn a_finding_says_where_sql_cannot_be_read_and_never_repeats_it() {
-    let examined = examined(&overlapping("FROBNICATE 'Ada Private'", ""));
+fn a_hazard_notes_unparsable_sql_and_never_quotes_it() {
+    let examined = analyze_events(&overlapping("FROBNICATE 'Ada Private'", ""));
     let notes = [
         "A has SQL that cannot be read, so this may be harmless",
         "B reports no SQL, so this may be harmless",
@@ -120,7 +123,7 @@ fn a_finding_says_where_sql_cannot_be_read_and_never_repeats_it() {
 }
 
 #[test]
-fn what_the_task_graph_orders_is_no_race_whatever_the_clocks_say() {
+fn runs_ordered_by_the_task_graph_never_race() {
     let [a, b, a_end, b_end] = overlapping(REBUILD, REBUILD);
     let (a, b) = (a.task("w", "a", "[]"), || b.clone());
     let after = |dependency| b().with("run.facets.jobDependencies.upstream", json!([dependency]));
@@ -137,7 +140,11 @@ fn what_the_task_graph_orders_is_no_race_whatever_the_clocks_say() {
     ];
     for (b, expected) in rows {
         let middle = event(1, "START", "middle").task("w", "middle", "['a']");
-        assert_eq!(found(&[a.clone(), middle, b.clone(), a_end.clone(), b_end.clone()]), expected, "{b}");
+        assert_eq!(
+            hazard_summary(&[a.clone(), middle, b.clone(), a_end.clone(), b_end.clone()]),
+            expected,
+            "{b}"
+        );
     }
 }
 
@@ -155,15 +162,17 @@ fn a_change_that_spans_two_tasks_races_though_no_tasks_overlap() {
     };
     for (tasks, expected) in [([READ, "UPDATE t SET n = 99"], LOST), (["DELETE FROM t", APPEND], WRITERS)] {
         assert!(
-            found(&[workflow("a", 0, tasks), workflow("b", 2, tasks)].concat()).matches(expected).count()
+            hazard_summary(&[workflow("a", 0, tasks), workflow("b", 2, tasks)].concat())
+                .matches(expected)
+                .count()
                 == 1
         );
-        assert_eq!(found(&[workflow("a", 0, tasks), workflow("b", 12, tasks)].concat()), "");
+        assert_eq!(hazard_summary(&[workflow("a", 0, tasks), workflow("b", 12, tasks)].concat()), "");
     }
 }
 
 #[test]
-fn two_writes_from_one_version_are_proven() {
+fn two_writes_from_one_version_are_a_proven_lost_update() {
     let table = |version: u8| json!([{"namespace": "file", "name": "/delta/t", "facets": {"version": {"datasetVersion": version}}}]);
     let run = |name, second, from, ending, to| {
         [
@@ -179,6 +188,6 @@ fn two_writes_from_one_version_are_proven() {
         (run("b", 1, 1, "FAIL", 3), "possible lost_update"),
     ];
     for (b, expected) in rows {
-        assert_eq!(found(&[run("a", 0, 1, "COMPLETE", 2), b.clone()].concat()), expected, "{b:?}");
+        assert_eq!(hazard_summary(&[run("a", 0, 1, "COMPLETE", 2), b.clone()].concat()), expected, "{b:?}");
     }
 }

@@ -1,19 +1,19 @@
 //! Tests of what a relay's heartbeats confirm when bodies are queued, dropped or refused.
 
-use super::{Batch, Delivered, Progress, SourceId, UnixMillis};
-use crate::{Measure, MetricKind, Sample, UnixNanos};
+use super::{Batch, DeliveryConfirmation, SenderProgress, SourceId, UnixMillis};
+use crate::{MetricKind, MetricSample, SampleValue, UnixNanos};
 use quorate_documents::observation::{Attributes, SeriesKey};
 use quorate_types::{Millis, Quantity};
 
-type Carried = super::Carried<&'static str>;
-type Delivery = super::Delivery<&'static str>;
+type TestRelayedSources = super::RelayedSources<&'static str>;
+type TestDeliveryTracker = super::DeliveryTracker<&'static str>;
 
 fn at(second: u64) -> UnixMillis {
     UnixMillis::ZERO.plus(Millis::from_secs(second))
 }
 
 /// Sends the relay one point whose source has the same name as the sender.
-fn give(carried: &mut Carried, sender: &'static str, second: u64) {
+fn send_point(carried: &mut TestRelayedSources, sender: &'static str, second: u64) {
     let source = SourceId::new(sender).expect("a valid name");
     let key = SeriesKey {
         source,
@@ -21,32 +21,32 @@ fn give(carried: &mut Carried, sender: &'static str, second: u64) {
         attributes: Attributes::new(),
         resource: Attributes::new(),
     };
-    let (start, time, measure) = (UnixNanos::ZERO, UnixNanos::new(5), Measure::Level(Quantity::ONE));
+    let (start, time, measure) = (UnixNanos::ZERO, UnixNanos::new(5), SampleValue::Level(Quantity::ONE));
     let mut batch = Batch::default();
-    batch.push(&key, Sample { kind: MetricKind::Gauge, start, time, measure });
+    batch.push(&key, MetricSample { kind: MetricKind::Gauge, start, time, measure });
     carried.note(&batch, &sender, at(second));
 }
 
 /// Returns the confirmed period of each named source, in seconds before now. An empty name represents all
 /// unlisted sources.
 fn confirmed<const N: usize>(
-    delivery: &mut Delivery,
-    carried: &mut Carried,
+    delivery: &mut TestDeliveryTracker,
+    carried: &mut TestRelayedSources,
     (second, durable): (u64, u64),
     senders: [(&'static str, u64, u64); N],
     names: [&str; N],
 ) -> [(u64, u64); N] {
-    let progress = senders.map(|(sender, next, lost)| Progress { sender, next, lost }).into();
+    let progress = senders.map(|(sender, next, lost)| SenderProgress { sender, next, lost }).into();
     let heartbeat = delivery.heartbeat("a", at(second), durable, progress, carried);
     let of = |name: &str| heartbeat.sources.get(name).map_or(heartbeat.delivered, |source| source.delivered);
-    names.map(of).map(|Delivered { since_ms, until_ms }| (since_ms / 1_000, until_ms / 1_000))
+    names.map(of).map(|DeliveryConfirmation { since_ms, until_ms }| (since_ms / 1_000, until_ms / 1_000))
 }
 
 #[test]
 fn a_time_is_delivered_once_every_body_before_it_is_answered() {
-    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
+    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
     let names = ["quick", "slow"];
-    names.into_iter().for_each(|name| give(&mut carried, name, 101));
+    names.into_iter().for_each(|name| send_point(&mut carried, name, 101));
     let mut confirmed = |moment, next: [u64; 2], lost| {
         confirmed(
             &mut delivery,
@@ -73,10 +73,10 @@ fn a_time_is_delivered_once_every_body_before_it_is_answered() {
 }
 
 #[test]
-fn a_lost_request_restarts_the_period_of_each_source_that_it_may_have_held() {
-    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
+fn a_lost_request_restarts_the_period_of_each_source_it_may_have_contained() {
+    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
     let names = ["quiet", "loud"];
-    names.into_iter().for_each(|name| give(&mut carried, name, 101));
+    names.into_iter().for_each(|name| send_point(&mut carried, name, 101));
     let senders = names.map(|name| (name, 6, 0));
     carried.miss(Some(&"loud"), at(108));
     assert_eq!(confirmed(&mut delivery, &mut carried, (110, 5), senders, names), [(10, 0), (2, 0)]);
@@ -87,9 +87,9 @@ fn a_lost_request_restarts_the_period_of_each_source_that_it_may_have_held() {
 }
 
 #[test]
-fn what_waits_from_before_a_restart_holds_back_the_sources_that_are_not_known_yet() {
-    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
-    give(&mut carried, "new", 105);
+fn bodies_queued_before_a_restart_delay_confirmation_of_unlisted_sources() {
+    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
+    send_point(&mut carried, "new", 105);
     let mut confirmed = |second, next| {
         confirmed(&mut delivery, &mut carried, (second, 9), [("new", 10, 0), ("old", next, 0)], ["new", ""])
     };
@@ -99,7 +99,7 @@ fn what_waits_from_before_a_restart_holds_back_the_sources_that_are_not_known_ye
 
 #[test]
 fn a_relay_confirms_only_as_far_as_it_has_read_its_topic() {
-    let (mut delivery, mut carried) = (Delivery::new(at(0)), Carried::default());
+    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(0)), TestRelayedSources::default());
     for (read, now, behind_ms) in [(4, 5, 1_000), (4, 60, 56_000), (61, 61, 0)] {
         carried.topic_read_until(at(read));
         delivery.note_topic(&carried);
@@ -112,8 +112,8 @@ fn a_relay_confirms_only_as_far_as_it_has_read_its_topic() {
 
 #[test]
 fn a_suspended_relay_confirms_nothing_from_before_it_resumed() {
-    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
-    give(&mut carried, "engine", 101);
+    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
+    send_point(&mut carried, "engine", 101);
     let mut confirmed =
         |second| confirmed(&mut delivery, &mut carried, (second, 5), [("engine", 6, 0)], ["engine"]);
     assert_eq!([105, 130, 131].map(&mut confirmed), [[(5, 0)], [(0, 0)], [(1, 0)]]);

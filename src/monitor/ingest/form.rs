@@ -8,16 +8,16 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::{
     body::DecodeError,
     lineage,
-    otlp::{self, Format, METRICS_PATHS},
+    otlp::{self, METRICS_PATHS, OtlpFormat},
     plain_json,
-    remote_write::{self, Context},
+    remote_write::{self, DecodeContext},
 };
 use quorate_monitor::Batch;
 use quorate_runtime::http::server::LINEAGE_PATHS;
 
 /// A telemetry protocol, selected by the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Protocol {
+pub enum IngestProtocol {
     /// OTLP metrics.
     Otlp,
     /// Prometheus remote write 1.0.
@@ -28,7 +28,7 @@ pub enum Protocol {
     Lineage,
 }
 
-impl Protocol {
+impl IngestProtocol {
     /// All supported protocols.
     pub const ALL: [Self; 4] = [Self::Otlp, Self::RemoteWrite, Self::Samples, Self::Lineage];
 
@@ -47,21 +47,21 @@ impl Protocol {
     ///
     /// # Errors
     /// Returns [`DecodeError::UnsupportedType`] if the protocol does not support the content type.
-    pub fn form(self, content_type: Option<&str>) -> Result<Form, DecodeError> {
+    pub fn form(self, content_type: Option<&str>) -> Result<BodyFormat, DecodeError> {
         match self {
-            Self::Otlp => Format::of_content_type(content_type).map(Form::Otlp),
-            Self::RemoteWrite => remote_write::check_type(content_type).map(|()| Form::RemoteWrite),
-            Self::Samples => plain_json::check_type(content_type).map(|()| Form::Samples),
-            Self::Lineage => plain_json::check_type(content_type).map(|()| Form::Lineage),
+            Self::Otlp => OtlpFormat::of_content_type(content_type).map(BodyFormat::Otlp),
+            Self::RemoteWrite => remote_write::check_type(content_type).map(|()| BodyFormat::RemoteWrite),
+            Self::Samples => plain_json::check_type(content_type).map(|()| BodyFormat::Samples),
+            Self::Lineage => plain_json::check_type(content_type).map(|()| BodyFormat::Lineage),
         }
     }
 }
 
 /// The format of a request body, which also determines the format of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum BodyFormat {
     /// OTLP metrics in protobuf or JSON.
-    Otlp(Format),
+    Otlp(OtlpFormat),
     /// Prometheus remote write 1.0.
     RemoteWrite,
     /// Plain samples in JSON.
@@ -70,15 +70,15 @@ pub enum Form {
     Lineage,
 }
 
-impl Form {
+impl BodyFormat {
     /// Returns the protocol that uses this format.
     #[must_use]
-    pub const fn protocol(self) -> Protocol {
+    pub const fn protocol(self) -> IngestProtocol {
         match self {
-            Self::Otlp(_) => Protocol::Otlp,
-            Self::RemoteWrite => Protocol::RemoteWrite,
-            Self::Samples => Protocol::Samples,
-            Self::Lineage => Protocol::Lineage,
+            Self::Otlp(_) => IngestProtocol::Otlp,
+            Self::RemoteWrite => IngestProtocol::RemoteWrite,
+            Self::Samples => IngestProtocol::Samples,
+            Self::Lineage => IngestProtocol::Lineage,
         }
     }
 
@@ -87,8 +87,8 @@ impl Form {
     pub const fn content_type(self) -> &'static str {
         match self {
             Self::Otlp(format) => format.content_type(),
-            Self::RemoteWrite => Format::Protobuf.content_type(),
-            Self::Samples | Self::Lineage => Format::Json.content_type(),
+            Self::RemoteWrite => OtlpFormat::Protobuf.content_type(),
+            Self::Samples | Self::Lineage => OtlpFormat::Json.content_type(),
         }
     }
 
@@ -103,7 +103,7 @@ impl Form {
         content_encoding: Option<&str>,
         most: usize,
     ) -> Result<Batch, DecodeError> {
-        let batch = self.decode_in(&Context::default(), body, content_encoding, most)?;
+        let batch = self.decode_with_context(&DecodeContext::default(), body, content_encoding, most)?;
         match &batch.invalid_event {
             Some(why) => Err(lineage::malformed(why)),
             None => Ok(batch),
@@ -111,9 +111,9 @@ impl Form {
     }
 
     /// Decodes a body like [`Self::decode`], using the rules version and metric types in `context`.
-    pub(crate) fn decode_in(
+    pub(crate) fn decode_with_context(
         self,
-        context: &Context,
+        context: &DecodeContext,
         body: &[u8],
         content_encoding: Option<&str>,
         most: usize,

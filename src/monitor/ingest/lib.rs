@@ -1,19 +1,19 @@
 //! Telemetry ingest: the HTTP endpoint, a decoder for each format, and the task that owns the monitor.
 //!
-//! [`door`] receives a request, [`form`] selects its decoder, and [`task`] passes the decoded batch to the
+//! [`endpoint`] receives a request, [`form`] selects its decoder, and [`task`] passes the decoded batch to the
 //! monitor. [`recording`] reads requests that were saved earlier. This crate does not analyze the telemetry.
 
 pub mod body;
-pub mod door;
+mod dropped;
+pub mod endpoint;
 pub mod form;
 pub mod lineage;
 pub mod origins;
 pub mod otlp;
-pub mod places;
+pub mod permits;
 mod plain_json;
 pub mod recording;
 pub mod relays;
 mod remote_write;
 pub mod task;
 pub mod totals;
-mod turned_away;

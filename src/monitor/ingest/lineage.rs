@@ -15,9 +15,9 @@ use std::{
 
 use crate::{
     body::{DecodeError, Encoding, decompress},
-    form::Protocol,
+    form::IngestProtocol,
     origins::SharedOrigins,
-    places::SpeaksFor,
+    permits::AllowedSources,
 };
 use quorate_documents::{
     observation::{AttributeValue, Attributes, SeriesKey},
@@ -25,11 +25,12 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_lineage::{
-    BadEvent, Event, Flaws, Gauge, Inbox, LAG, LossSummary, Rejection, RejectionCause, Tracker,
-    UNKNOWN_METRIC, Untimely, Version, respell,
+    BadEvent, EventInbox, EventTimeError, Flaws, Gauge, LAG, LineageEvent, LossSummary, Rejection,
+    RejectionCause, Tracker, UNKNOWN_METRIC, Version, respell,
 };
 use quorate_monitor::{
-    Batch, Ingested, LINEAGE_SOURCE, Measure, MetricKind, Monitor, Reason, Sample, UnixNanos,
+    Batch, IngestOutcome, LINEAGE_SOURCE, MetricKind, MetricSample, Monitor, RefusalReason, SampleValue,
+    UnixNanos,
 };
 use quorate_types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex};
 
@@ -67,11 +68,11 @@ pub(crate) fn decode(
             Ok(event) => batch.events.extend(event),
             Err(Rejection { cause, placeholder }) => {
                 let reason = match cause {
-                    RejectionCause::Invalid(BadEvent::Time) => Reason::NoTime,
-                    RejectionCause::Invalid(BadEvent::Type) => Reason::UnknownKind,
-                    RejectionCause::Invalid(BadEvent::Name(_)) => Reason::BadName,
-                    RejectionCause::Invalid(BadEvent::List(_)) => Reason::IdentityTooLarge,
-                    RejectionCause::TooMuchSql => Reason::TooManyPoints,
+                    RejectionCause::Invalid(BadEvent::Time) => RefusalReason::NoTime,
+                    RejectionCause::Invalid(BadEvent::Type) => RefusalReason::UnknownKind,
+                    RejectionCause::Invalid(BadEvent::Name(_)) => RefusalReason::BadName,
+                    RejectionCause::Invalid(BadEvent::List(_)) => RefusalReason::IdentityTooLarge,
+                    RejectionCause::TooMuchSql => RefusalReason::TooManyPoints,
                 };
                 batch.refuse(Some(&source()), reason, 1, || format!("event {number}: {cause}"));
                 batch.events.extend(placeholder.map(|event| *event));
@@ -83,14 +84,14 @@ pub(crate) fn decode(
 
 /// Returns whether a request that could not be read may have held lineage events that its sender may post.
 #[must_use]
-pub fn may_hold_events(protocol: Protocol, speaker: Option<&SpeaksFor>) -> bool {
-    protocol == Protocol::Lineage && speaker.is_none_or(|SpeaksFor(own)| own.contains(&source()))
+pub fn may_hold_events(protocol: IngestProtocol, client: Option<&AllowedSources>) -> bool {
+    protocol == IngestProtocol::Lineage && client.is_none_or(|AllowedSources(own)| own.contains(&source()))
 }
 
 /// Appends the effect on lineage to the error message of an unreadable request.
 pub fn explain_unreadable(why: &mut String) {
     let mut losses = LossSummary::default();
-    losses.add(&Event::gap());
+    losses.add(&LineageEvent::gap());
     *why = format!("{why}; {losses}");
 }
 
@@ -102,7 +103,7 @@ pub(crate) fn malformed(why: &impl ToString) -> DecodeError {
 #[derive(Clone, Debug)]
 pub struct EventsOutcome {
     /// The number of accepted events, and the reasons for rejected ones.
-    pub ingested: Ingested,
+    pub ingested: IngestOutcome,
     /// The error to return if the request consists of a single invalid event.
     pub invalid: Option<DecodeError>,
     /// The data sets whose hazards are unknown because events in this request were lost.
@@ -116,7 +117,7 @@ impl EventsOutcome {
         let mut losses = LossSummary::default();
         batch.events.iter().filter(|event| event.is_placeholder()).for_each(|event| losses.add(event));
         let invalid = batch.invalid_event.as_ref().map(malformed);
-        Self { ingested: Ingested::as_decoded(batch), invalid, losses }
+        Self { ingested: IngestOutcome::as_decoded(batch), invalid, losses }
     }
 }
 
@@ -129,9 +130,9 @@ pub struct Lineage {
 
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Arrivals {
-    inbox: Inbox,
+    inbox: EventInbox,
     /// The last time that events could not be received. This counts as a loss unless a relay redelivers them.
-    turned_away_at: Option<UnixMillis>,
+    last_unavailable_at: Option<UnixMillis>,
 }
 
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -152,7 +153,7 @@ type GaugeAttributes = Vec<(&'static str, String)>;
 
 /// Whether the replica was still accepting events when its lineage state was saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Saved {
+pub enum SavePoint {
     /// The ingest endpoint was accepting events, so a crash may have lost later ones.
     Running,
     /// The ingest endpoint had stopped.
@@ -171,14 +172,14 @@ impl Lineage {
     pub fn restore(bytes: &[u8], now: UnixMillis) -> Option<Self> {
         let (digest, state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
         let mut state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
-        let (saved, mut analysis, mut arrivals): (Saved, Analysis, Arrivals) =
+        let (saved, mut analysis, mut arrivals): (SavePoint, Analysis, Arrivals) =
             BorshDeserialize::deserialize(&mut state).ok()?;
         let (history, seen) = (!state.is_empty()).then(|| borsh::from_slice(state)).transpose().ok()?.unzip();
         analysis.tracker.restore_history(history);
         arrivals.inbox.restore_seen(seen.unwrap_or_default());
         match saved {
-            Saved::Running => analysis.tracker.miss(now),
-            Saved::Stopped => arrivals.turned_away_at = Some(now),
+            SavePoint::Running => analysis.tracker.miss(now),
+            SavePoint::Stopped => arrivals.last_unavailable_at = Some(now),
         }
         Some(Self { arrivals: Arc::new(arrivals.into()), analysis: Arc::new(analysis.into()) })
     }
@@ -188,7 +189,7 @@ impl Lineage {
     /// # Panics
     /// Never panics, because writing to memory cannot fail.
     #[must_use]
-    pub fn save(&self, saved: Saved) -> Option<Vec<u8>> {
+    pub fn save(&self, saved: SavePoint) -> Option<Vec<u8>> {
         let state = {
             let (analysis, arrivals) = (lock(&self.analysis), lock(&self.arrivals));
             let has_events = analysis.tracker.has_events() || !arrivals.inbox.is_empty();
@@ -214,7 +215,12 @@ impl Lineage {
 
     /// Moves a batch's events to the inbox, and counts rejected events in the batch. Returns `None` if the
     /// inbox is full.
-    pub(crate) fn take(&self, batch: &mut Batch, now: UnixMillis, rules: Rules) -> Option<EventsOutcome> {
+    pub(crate) fn accept_events(
+        &self,
+        batch: &mut Batch,
+        now: UnixMillis,
+        rules: Rules,
+    ) -> Option<EventsOutcome> {
         let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::as_decoded(batch);
         let inbox = &mut lock(&self.arrivals).inbox;
         let mut accepted = inbox.has_room(&batch.events).then_some(ingested.accepted)?;
@@ -226,14 +232,14 @@ impl Lineage {
             }
             let Err(why) = inbox.add(event, now) else { continue };
             let reason = match why {
-                Untimely::Late(_) => Reason::Late,
-                Untimely::Future(_) => Reason::Future,
+                EventTimeError::Late(_) => RefusalReason::Late,
+                EventTimeError::Future(_) => RefusalReason::Future,
             };
             batch.refuse(Some(&source()), reason, 1, || why.to_string());
             accepted -= 1;
         }
         Some(EventsOutcome {
-            ingested: Ingested { accepted, ..Ingested::as_decoded(batch) },
+            ingested: IngestOutcome { accepted, ..IngestOutcome::as_decoded(batch) },
             invalid,
             losses,
         })
@@ -242,11 +248,11 @@ impl Lineage {
     /// Records the loss of a request that could not be read. Requires rules version 3.
     pub(crate) fn note_unreadable(&self, now: UnixMillis) {
         // A placeholder is never rejected as late or early, and at most one is stored per second.
-        let _ = lock(&self.arrivals).inbox.add(Event::gap(), now);
+        let _ = lock(&self.arrivals).inbox.add(LineageEvent::gap(), now);
     }
 
-    pub(crate) fn turn_away(&self, now: UnixMillis) {
-        lock(&self.arrivals).turned_away_at = Some(now);
+    pub(crate) fn note_overload(&self, now: UnixMillis) {
+        lock(&self.arrivals).last_unavailable_at = Some(now);
     }
 
     /// Adds the lineage gauges to a window that is about to close. Returns whether lineage is partial in that
@@ -260,7 +266,7 @@ impl Lineage {
         let mut arrivals = lock(&self.arrivals);
         let events = arrivals.inbox.take_before(close.minus(LAG));
         let is_behind = analysis.note_losses(
-            &mut arrivals.turned_away_at,
+            &mut arrivals.last_unavailable_at,
             origins.with(|it| it.delivered(&source())),
             close,
         );
@@ -277,11 +283,13 @@ impl Lineage {
                 selection.selectors().iter().filter(|selector| selector.name.starts_with("lineage."));
             respell(
                 &mut measured.gauges,
-                &of_lineage.map(|it| (text(it, "namespace"), text(it, "dataset"))).collect(),
+                &of_lineage
+                    .map(|it| (text_attribute(it, "namespace"), text_attribute(it, "dataset")))
+                    .collect(),
             );
         }
         let is_partial = measured.is_partial || is_behind;
-        analysis.tell(measured.flaws, is_partial);
+        analysis.log_changes(measured.flaws, is_partial);
         if is_partial {
             // Under rules version 3, a confirmed race still counts, unless a relay is lagging: it may hold
             // the end event of any run.
@@ -347,7 +355,7 @@ impl Analysis {
         self.unknown = unknown;
     }
 
-    fn tell(&mut self, flaws: Flaws, is_partial: bool) {
+    fn log_changes(&mut self, flaws: Flaws, is_partial: bool) {
         for flawed in flaws.iter().filter(|flawed| self.flaws.count(flawed.flaw) == 0) {
             tracing::warn!(target: LOG_TARGET, %flawed, "lineage events have a flaw");
         }
@@ -364,7 +372,7 @@ impl Analysis {
     }
 }
 
-fn text<'a>(selector: &'a Selector, attribute: &str) -> Option<&'a str> {
+fn text_attribute<'a>(selector: &'a Selector, attribute: &str) -> Option<&'a str> {
     if let Some(AttributeValue::Text(text)) = selector.attributes.get(attribute) { Some(text) } else { None }
 }
 
@@ -385,9 +393,9 @@ fn points(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
     let mut batch = Batch::default();
     for Gauge { name, attributes, value } in gauges {
         let series = series(name, attributes);
-        let measure = Measure::Level(Quantity::from_i64(value.try_into().unwrap_or(i64::MAX)));
+        let measure = SampleValue::Level(Quantity::from_i64(value.try_into().unwrap_or(i64::MAX)));
         let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(at));
-        batch.push(&series, Sample { kind: MetricKind::Gauge, start, time, measure });
+        batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });
     }
     batch
 }

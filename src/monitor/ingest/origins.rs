@@ -11,10 +11,10 @@ use std::{
 use tokio::sync::Notify;
 
 use crate::{
-    places::SpeaksFor,
+    permits::AllowedSources,
     relays::{MAX_RELAY_BYTES, RELAY_HEADER},
 };
-use quorate_monitor::{Client, Origins};
+use quorate_monitor::{Origins, RequestOrigin};
 use quorate_runtime::{durable::replace_private_file, http::server::ClientName};
 use quorate_types::SourceId;
 
@@ -23,10 +23,10 @@ const LOG_TARGET: &str = "quorate::monitor::origins";
 const FILE: &str = "origins";
 
 /// The minimum interval between writes, so that a flood of new clients cannot keep the disk busy.
-const SAVE_PAUSE: Duration = Duration::from_millis(100);
+const MIN_SAVE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The delay before a failed write is retried.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A handle to one [`Origins`]. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -81,40 +81,40 @@ impl SharedOrigins {
                 );
             }
             has_failed = error.is_some();
-            tokio::time::sleep(if has_failed { RETRY_PAUSE } else { SAVE_PAUSE }).await;
+            tokio::time::sleep(if has_failed { RETRY_DELAY } else { MIN_SAVE_INTERVAL }).await;
         }
     }
 
     /// Returns the sources that an unreadable request may contain: those that its token permits, or otherwise
     /// those that its client sent earlier.
     #[must_use]
-    pub fn suspects(&self, client: &Client, speaker: Option<&SpeaksFor>) -> BTreeSet<SourceId> {
-        self.with(|origins| origins.suspects(client, speaker.map(|SpeaksFor(sources)| &**sources)))
+    pub fn suspects(&self, client: &RequestOrigin, tenant: Option<&AllowedSources>) -> BTreeSet<SourceId> {
+        self.with(|origins| origins.suspects(client, tenant.map(|AllowedSources(sources)| &**sources)))
     }
 }
 
 /// Identifies the client of a request.
 #[must_use]
-pub fn client_of(headers: &HeaderMap, extensions: &Extensions) -> Client {
+pub fn client_of(headers: &HeaderMap, extensions: &Extensions) -> RequestOrigin {
     let relay = headers.get(RELAY_HEADER).and_then(|relay| relay.to_str().ok());
     match relay.filter(|relay| (1..=MAX_RELAY_BYTES).contains(&relay.len())) {
-        Some(relay) => Client::Relay(relay.to_owned()),
+        Some(relay) => RequestOrigin::Relay(relay.to_owned()),
         None => direct_client(extensions),
     }
 }
 
 /// Identifies the client of a request by its token or address, even if it is a relay.
 #[must_use]
-pub fn direct_client(extensions: &Extensions) -> Client {
-    Client::Direct(extensions.get().map(|ClientName(name)| name.to_string()).unwrap_or_default())
+pub fn direct_client(extensions: &Extensions) -> RequestOrigin {
+    RequestOrigin::Direct(extensions.get().map(|ClientName(name)| name.to_string()).unwrap_or_default())
 }
 
 /// A guard that records a loss when dropped, unless it was disarmed. A request handler is dropped when its
 /// client stalls or disconnects.
 #[derive(Debug)]
-pub struct UnlessTaken<F: FnOnce()>(Option<F>);
+pub struct LossGuard<F: FnOnce()>(Option<F>);
 
-impl<F: FnOnce()> UnlessTaken<F> {
+impl<F: FnOnce()> LossGuard<F> {
     /// Creates an armed guard that calls `mark_loss` when dropped.
     pub const fn new(mark_loss: F) -> Self {
         Self(Some(mark_loss))
@@ -126,7 +126,7 @@ impl<F: FnOnce()> UnlessTaken<F> {
     }
 }
 
-impl<F: FnOnce()> Drop for UnlessTaken<F> {
+impl<F: FnOnce()> Drop for LossGuard<F> {
     fn drop(&mut self) {
         if let Some(mark_loss) = self.0.take() {
             mark_loss();

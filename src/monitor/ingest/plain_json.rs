@@ -28,7 +28,7 @@ use std::{borrow::Cow, fmt, marker::PhantomData};
 
 use crate::body::{
     DecodeError, Encoding, MAX_ATTRIBUTES,
-    assemble::{Assembler, Attribute, Head, Number, SERVICE_NAME, Shape},
+    assemble::{Assembler, DecodedAttribute, MetricShape, PointHeader, PointValue, SERVICE_NAME},
     decompress,
 };
 use quorate_monitor::{Batch, MAX_POINTS, MetricKind, Temporality};
@@ -39,7 +39,7 @@ use quorate_types::{Quantity, SourceId};
 const MAX_COLONS: usize = 10 * MAX_POINTS;
 
 /// The maximum length of an error message. Only messages that quote client input reach it.
-const MAX_TOLD_CHARACTERS: usize = 240;
+const MAX_ERROR_CHARACTERS: usize = 240;
 
 const MEDIA_TYPE: &str = "application/json";
 const EXPECTED: &str = "a list of samples in JSON";
@@ -68,8 +68,8 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
         )));
     }
     let text = String::from_utf8_lossy(&plain);
-    let Object(request) =
-        serde_json::from_str::<Object<SampleBatch>>(&text).map_err(|error| malformed(told(&error)))?;
+    let Object(request) = serde_json::from_str::<Object<SampleBatch>>(&text)
+        .map_err(|error| malformed(describe_json_error(&error)))?;
     let mut assembler = Assembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
     request.read(&mut assembler);
     Ok(assembler.finish())
@@ -77,11 +77,11 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
 
 /// Formats a JSON error with its line and column. The message is truncated, because it may quote long client
 /// input.
-fn told(error: &serde_json::Error) -> String {
+fn describe_json_error(error: &serde_json::Error) -> String {
     let (line, column) = (error.line(), error.column());
     let text = error.to_string();
     let why = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
-    let why: String = why.chars().take(MAX_TOLD_CHARACTERS).collect();
+    let why: String = why.chars().take(MAX_ERROR_CHARACTERS).collect();
     format!("line {line}, column {column}: {why}")
 }
 
@@ -89,38 +89,40 @@ fn told(error: &serde_json::Error) -> String {
 #[serde(deny_unknown_fields)]
 struct SampleBatch {
     source: SourceId,
-    samples: Samples,
+    samples: PlainSampleList,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Sample {
+struct PlainSample {
     name: String,
-    at_ms: Whole,
+    at_ms: JsonTimestamp,
     #[serde(default)]
-    start_ms: Option<Whole>,
-    value: Value,
-    kind: SampleKind,
+    start_ms: Option<JsonTimestamp>,
+    value: PlainSampleValue,
+    kind: PlainSampleKind,
     #[serde(default)]
-    attributes: Attributes,
+    attributes: PlainAttributes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum SampleKind {
+enum PlainSampleKind {
     Gauge,
     Counter,
     Increase,
 }
 
-impl SampleKind {
-    const fn shape(self) -> Shape {
+impl PlainSampleKind {
+    const fn shape(self) -> MetricShape {
         match self {
-            Self::Gauge => Shape::GAUGE,
+            Self::Gauge => MetricShape::GAUGE,
             Self::Counter => {
-                Shape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
+                MetricShape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
             }
-            Self::Increase => Shape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Delta) },
+            Self::Increase => {
+                MetricShape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Delta) }
+            }
         }
     }
 }
@@ -128,20 +130,20 @@ impl SampleKind {
 impl SampleBatch {
     fn read<'a>(&'a self, into: &mut Assembler<'a>) {
         into.begin_attributes();
-        into.attribute(SERVICE_NAME, &Attribute::Text(self.source.as_str()));
+        into.attribute(SERVICE_NAME, &DecodedAttribute::Text(self.source.as_str()));
         into.end_resource();
         for Object(sample) in &self.samples.0 {
             into.metric(&sample.name);
             into.begin_attributes();
-            if sample.attributes.is_flawed {
-                into.flawed_attribute();
+            if sample.attributes.has_duplicate {
+                into.mark_invalid_attribute();
             }
-            for (name, value) in &sample.attributes.known {
+            for (name, value) in &sample.attributes.entries {
                 into.attribute(name, &value.read());
             }
-            let nanos = |whole: &Whole| whole.0.saturating_mul(NANOS_PER_MILLI);
+            let nanos = |whole: &JsonTimestamp| whole.0.saturating_mul(NANOS_PER_MILLI);
             let start = sample.start_ms.as_ref().map_or(0, nanos);
-            let head = Head { start, time: nanos(&sample.at_ms), flags: 0 };
+            let head = PointHeader { start, time: nanos(&sample.at_ms), flags: 0 };
             into.number(sample.kind.shape(), head, Some(sample.value.0));
         }
     }
@@ -151,21 +153,21 @@ impl SampleBatch {
 /// fields.
 struct Object<T>(T);
 
-impl<'de, T: Deserialize<'de> + Described> Deserialize<'de> for Object<T> {
+impl<'de, T: Deserialize<'de> + JsonObjectSchema> Deserialize<'de> for Object<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(ObjectVisitor(PhantomData))
     }
 }
 
 /// A struct that is parsed from a JSON object, with a description for error messages and a validation step.
-trait Described {
+trait JsonObjectSchema {
     const EXPECTED: &'static str;
 
     /// Checks that the fields are consistent with each other.
     fn check(&self) -> Result<(), &'static str>;
 }
 
-impl Described for SampleBatch {
+impl JsonObjectSchema for SampleBatch {
     const EXPECTED: &'static str = "an object with source and samples";
 
     fn check(&self) -> Result<(), &'static str> {
@@ -173,22 +175,24 @@ impl Described for SampleBatch {
     }
 }
 
-impl Described for Sample {
+impl JsonObjectSchema for PlainSample {
     const EXPECTED: &'static str = "a sample: an object with name, at_ms, value and kind";
 
     fn check(&self) -> Result<(), &'static str> {
         match (self.kind, &self.start_ms) {
-            (SampleKind::Gauge, Some(_)) => {
+            (PlainSampleKind::Gauge, Some(_)) => {
                 Err("start_ms is not allowed on a gauge, only on a counter or an increase")
             }
-            (SampleKind::Gauge, None) | (SampleKind::Counter | SampleKind::Increase, _) => Ok(()),
+            (PlainSampleKind::Gauge, None) | (PlainSampleKind::Counter | PlainSampleKind::Increase, _) => {
+                Ok(())
+            }
         }
     }
 }
 
 struct ObjectVisitor<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de> + Described> Visitor<'de> for ObjectVisitor<T> {
+impl<'de, T: Deserialize<'de> + JsonObjectSchema> Visitor<'de> for ObjectVisitor<T> {
     type Value = Object<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -202,9 +206,9 @@ impl<'de, T: Deserialize<'de> + Described> Visitor<'de> for ObjectVisitor<T> {
 }
 
 /// The samples of a request, limited to `MAX_POINTS`.
-struct Samples(Vec<Object<Sample>>);
+struct PlainSampleList(Vec<Object<PlainSample>>);
 
-impl<'de> Deserialize<'de> for Samples {
+impl<'de> Deserialize<'de> for PlainSampleList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_seq(SamplesVisitor)
     }
@@ -213,12 +217,12 @@ impl<'de> Deserialize<'de> for Samples {
 struct SamplesVisitor;
 
 impl<'de> Visitor<'de> for SamplesVisitor {
-    type Value = Samples;
+    type Value = PlainSampleList;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a list of samples")
     }
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Samples, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<PlainSampleList, A::Error> {
         let mut samples = Vec::new();
         while let Some(sample) = seq.next_element()? {
             if samples.len() >= MAX_POINTS {
@@ -228,41 +232,41 @@ impl<'de> Visitor<'de> for SamplesVisitor {
             }
             samples.push(sample);
         }
-        Ok(Samples(samples))
+        Ok(PlainSampleList(samples))
     }
 }
 
 /// A Unix timestamp in milliseconds, written as an unsigned integer or a string of digits.
-struct Whole(u64);
+struct JsonTimestamp(u64);
 
-impl<'de> Deserialize<'de> for Whole {
+impl<'de> Deserialize<'de> for JsonTimestamp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(WholeVisitor)
+        deserializer.deserialize_any(JsonTimestampVisitor)
     }
 }
 
-struct WholeVisitor;
+struct JsonTimestampVisitor;
 
-impl Visitor<'_> for WholeVisitor {
-    type Value = Whole;
+impl Visitor<'_> for JsonTimestampVisitor {
+    type Value = JsonTimestamp;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("milliseconds since 1970, as an integer or a string of digits")
     }
-    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<Whole, E> {
-        Ok(Whole(number))
+    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<JsonTimestamp, E> {
+        Ok(JsonTimestamp(number))
     }
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Whole, E> {
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<JsonTimestamp, E> {
         let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
         let number = is_plain.then(|| text.parse().ok()).flatten();
-        number.map(Whole).ok_or_else(|| E::invalid_value(serde::de::Unexpected::Str(text), &self))
+        number.map(JsonTimestamp).ok_or_else(|| E::invalid_value(serde::de::Unexpected::Str(text), &self))
     }
 }
 
 /// A sample's value.
-struct Value(Number);
+struct PlainSampleValue(PointValue);
 
-impl<'de> Deserialize<'de> for Value {
+impl<'de> Deserialize<'de> for PlainSampleValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(ValueVisitor)
     }
@@ -271,34 +275,34 @@ impl<'de> Deserialize<'de> for Value {
 struct ValueVisitor;
 
 impl Visitor<'_> for ValueVisitor {
-    type Value = Value;
+    type Value = PlainSampleValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a number or a decimal string")
     }
-    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<Value, E> {
-        Ok(Value(Number::Exact(Quantity::from_u64(number))))
+    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<PlainSampleValue, E> {
+        Ok(PlainSampleValue(PointValue::Exact(Quantity::from_u64(number))))
     }
-    fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<Value, E> {
-        Ok(Value(Number::Integer(number)))
+    fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<PlainSampleValue, E> {
+        Ok(PlainSampleValue(PointValue::Integer(number)))
     }
-    fn visit_f64<E: serde::de::Error>(self, number: f64) -> Result<Value, E> {
-        Ok(Value(Number::Double(number)))
+    fn visit_f64<E: serde::de::Error>(self, number: f64) -> Result<PlainSampleValue, E> {
+        Ok(PlainSampleValue(PointValue::Double(number)))
     }
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Value, E> {
-        text.parse().map(|number| Value(Number::Exact(number))).map_err(E::custom)
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<PlainSampleValue, E> {
+        text.parse().map(|number| PlainSampleValue(PointValue::Exact(number))).map_err(E::custom)
     }
 }
 
 /// A sample's attributes.
 #[derive(Default)]
-struct Attributes {
-    known: Vec<(String, AttributeValue)>,
+struct PlainAttributes {
+    entries: Vec<(String, PlainAttributeValue)>,
     /// Whether a key appears twice, which makes its value ambiguous.
-    is_flawed: bool,
+    has_duplicate: bool,
 }
 
-impl<'de> Deserialize<'de> for Attributes {
+impl<'de> Deserialize<'de> for PlainAttributes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(AttributesVisitor)
     }
@@ -307,43 +311,43 @@ impl<'de> Deserialize<'de> for Attributes {
 struct AttributesVisitor;
 
 impl<'de> Visitor<'de> for AttributesVisitor {
-    type Value = Attributes;
+    type Value = PlainAttributes;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object of attributes")
     }
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Attributes, A::Error> {
-        let mut attributes = Attributes::default();
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<PlainAttributes, A::Error> {
+        let mut attributes = PlainAttributes::default();
         while let Some(name) = map.next_key::<String>()? {
-            attributes.is_flawed |= attributes.known.iter().any(|(known, _)| *known == name);
-            if attributes.known.len() >= MAX_ATTRIBUTES {
+            attributes.has_duplicate |= attributes.entries.iter().any(|(known, _)| *known == name);
+            if attributes.entries.len() >= MAX_ATTRIBUTES {
                 return Err(A::Error::custom(format_args!(
                     "a sample may have at most {MAX_ATTRIBUTES} attributes"
                 )));
             }
-            attributes.known.push((name, map.next_value()?));
+            attributes.entries.push((name, map.next_value()?));
         }
         Ok(attributes)
     }
 }
 
-enum AttributeValue {
+enum PlainAttributeValue {
     Text(String),
     Bool(bool),
     Integer(i64),
 }
 
-impl AttributeValue {
-    fn read(&self) -> Attribute<'_> {
+impl PlainAttributeValue {
+    fn read(&self) -> DecodedAttribute<'_> {
         match self {
-            Self::Text(text) => Attribute::Text(text),
-            Self::Bool(truth) => Attribute::Bool(*truth),
-            Self::Integer(number) => Attribute::Integer(*number),
+            Self::Text(text) => DecodedAttribute::Text(text),
+            Self::Bool(truth) => DecodedAttribute::Bool(*truth),
+            Self::Integer(number) => DecodedAttribute::Integer(*number),
         }
     }
 }
 
-impl<'de> Deserialize<'de> for AttributeValue {
+impl<'de> Deserialize<'de> for PlainAttributeValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(AttributeVisitor)
     }
@@ -352,24 +356,24 @@ impl<'de> Deserialize<'de> for AttributeValue {
 struct AttributeVisitor;
 
 impl Visitor<'_> for AttributeVisitor {
-    type Value = AttributeValue;
+    type Value = PlainAttributeValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a string, a boolean or a 64-bit integer")
     }
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<AttributeValue, E> {
-        Ok(AttributeValue::Text(text.to_owned()))
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<PlainAttributeValue, E> {
+        Ok(PlainAttributeValue::Text(text.to_owned()))
     }
-    fn visit_bool<E: serde::de::Error>(self, truth: bool) -> Result<AttributeValue, E> {
-        Ok(AttributeValue::Bool(truth))
+    fn visit_bool<E: serde::de::Error>(self, truth: bool) -> Result<PlainAttributeValue, E> {
+        Ok(PlainAttributeValue::Bool(truth))
     }
-    fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<AttributeValue, E> {
-        Ok(AttributeValue::Integer(number))
+    fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<PlainAttributeValue, E> {
+        Ok(PlainAttributeValue::Integer(number))
     }
-    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<AttributeValue, E> {
+    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<PlainAttributeValue, E> {
         let whole = i64::try_from(number);
         let refused = |_| E::invalid_value(serde::de::Unexpected::Unsigned(number), &self);
-        whole.map(AttributeValue::Integer).map_err(refused)
+        whole.map(PlainAttributeValue::Integer).map_err(refused)
     }
 }
 

@@ -76,17 +76,17 @@ pub enum RecordingError {
     },
 }
 
-const CUT: &str = "the recording is truncated";
+const TRUNCATED: &str = "the recording is truncated";
 
 #[derive(Serialize, Deserialize)]
-struct Header {
+struct RecordingHeader {
     format: String,
 }
 
 /// The JSON line that describes one request. In a directory's index, it also names the file that holds the
 /// body.
 #[derive(Serialize, Deserialize)]
-struct Line {
+struct RecordingEntry {
     n: u64,
     received_at_ms: u64,
     path: String,
@@ -99,7 +99,7 @@ struct Line {
     notes: serde_json::Map<String, serde_json::Value>,
 }
 
-impl Line {
+impl RecordingEntry {
     fn with_body(self, body: Vec<u8>) -> RecordedRequest {
         RecordedRequest {
             n: self.n,
@@ -118,31 +118,31 @@ impl Line {
 /// # Errors
 /// Returns [`RecordingError`] if a file is unreadable or malformed.
 pub fn read(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
-    if path.is_dir() { read_folder(path) } else { read_packed(path) }
+    if path.is_dir() { read_directory(path) } else { read_packed(path) }
 }
 
-fn read_folder(folder: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
-    let index = folder.join("index.jsonl");
-    let bytes = std::fs::read(&index).map_err(in_file(&index))?;
+fn read_directory(directory: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
+    let index = directory.join("index.jsonl");
+    let bytes = std::fs::read(&index).map_err(file_error(&index))?;
     // Editors and shells may add a byte order mark or write UTF-16.
     let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let request = |(number, line): (usize, &str)| {
         let at_line = |why: String| malformed(&index, format!("line {}: {why}", number + 1));
-        let line: Line = serde_json::from_str(line).map_err(|error| at_line(error.to_string()))?;
+        let line: RecordingEntry = serde_json::from_str(line).map_err(|error| at_line(error.to_string()))?;
         let name = line.file.clone().ok_or_else(|| at_line("`file` is missing".to_owned()))?;
         if name.contains(['/', '\\']) || name == ".." {
             return Err(at_line(format!("file {name:?} is outside the recording's directory")));
         }
-        let file = folder.join(name);
-        let body = std::fs::read(&file).map_err(in_file(&file))?;
+        let file = directory.join(name);
+        let body = std::fs::read(&file).map_err(file_error(&file))?;
         Ok(line.with_body(body))
     };
     lines.map(request).collect()
 }
 
 fn read_packed(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
-    let file = File::open(path).map_err(in_file(path))?;
+    let file = File::open(path).map_err(file_error(path))?;
     parse(path, BufReader::new(file))
 }
 
@@ -152,7 +152,7 @@ fn read_packed(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
 /// Returns [`RecordingError`] if the input is unreadable or malformed.
 pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedRequest>, RecordingError> {
     let refused = |why: &str| malformed(path, why.to_owned());
-    let first = packed.fill_buf().map_err(in_file(path))?.first().copied();
+    let first = packed.fill_buf().map_err(file_error(path))?.first().copied();
     let mut reader: Box<dyn BufRead + '_> = match first {
         None => return Err(refused("the file is empty")),
         Some(GZIP) => Box::new(BufReader::new(MultiGzDecoder::new(packed))),
@@ -162,13 +162,14 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
     };
     let header = read_line(&mut reader, path)?.ok_or_else(|| refused("the file is empty"))?;
     match serde_json::from_slice(&header) {
-        Ok(Header { format }) if format == FORMAT => {}
+        Ok(RecordingHeader { format }) if format == FORMAT => {}
         Ok(_) | Err(_) => return Err(refused(&format!("it is not a recording of format {FORMAT}"))),
     }
     let mut requests = Vec::new();
     while let Some(line) = read_line(&mut reader, path)? {
         let at_request = |why: String| malformed(path, format!("request {}: {why}", requests.len() + 1));
-        let line: Line = serde_json::from_slice(&line).map_err(|error| at_request(error.to_string()))?;
+        let line: RecordingEntry =
+            serde_json::from_slice(&line).map_err(|error| at_request(error.to_string()))?;
         if line.bytes > MAX_BODY_BYTES {
             return Err(at_request(format!(
                 "the body has {} bytes; at most {MAX_BODY_BYTES} are allowed",
@@ -178,7 +179,7 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
         let mut body = vec![0; line.bytes];
         reader.read_exact(&mut body).map_err(|error| {
             let is_cut = error.kind() == ErrorKind::UnexpectedEof;
-            at_request(if is_cut { CUT.to_owned() } else { error.to_string() })
+            at_request(if is_cut { TRUNCATED.to_owned() } else { error.to_string() })
         })?;
         requests.push(line.with_body(body));
     }
@@ -190,7 +191,7 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
     let mut line = Vec::new();
     let read = reader.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).map_err(|error| {
         if error.kind() == ErrorKind::UnexpectedEof {
-            malformed(path, CUT.to_owned())
+            malformed(path, TRUNCATED.to_owned())
         } else {
             RecordingError::File { path: path.to_owned(), source: error }
         }
@@ -211,10 +212,10 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
 /// Returns any I/O error from `writer`.
 pub fn pack(requests: &[RecordedRequest], writer: impl Write) -> std::io::Result<()> {
     let mut writer = GzEncoder::new(writer, Compression::best());
-    serde_json::to_writer(&mut writer, &Header { format: FORMAT.to_owned() })?;
+    serde_json::to_writer(&mut writer, &RecordingHeader { format: FORMAT.to_owned() })?;
     writer.write_all(b"\n")?;
     for request in requests {
-        let line = Line {
+        let line = RecordingEntry {
             n: request.n,
             received_at_ms: request.received_at_ms,
             path: request.path.clone(),
@@ -231,7 +232,7 @@ pub fn pack(requests: &[RecordedRequest], writer: impl Write) -> std::io::Result
     writer.finish().map(drop)
 }
 
-fn in_file(path: &Path) -> impl FnOnce(std::io::Error) -> RecordingError + use<> {
+fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> RecordingError + use<> {
     let path = path.to_owned();
     move |source| RecordingError::File { path, source }
 }
@@ -260,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_recording_reads_back_as_it_was() {
-        let folder = tempfile::tempdir().expect("a temporary directory can be created");
-        let file = folder.path().join("packed.gz");
+    fn a_packed_recording_round_trips() {
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let file = directory.path().join("packed.gz");
         let mut bytes = Vec::new();
         pack(&requests(), &mut bytes).expect("memory can be written");
         std::fs::write(&file, &bytes).expect("the file can be written");
@@ -274,34 +275,34 @@ mod tests {
 
         std::fs::write(&file, &bytes[..bytes.len() / 2]).expect("the file can be written");
         let cut = read(&file).expect_err("half of it is missing").to_string();
-        assert!(cut.contains("packed.gz: ") && cut.ends_with(super::CUT), "{cut}");
+        assert!(cut.contains("packed.gz: ") && cut.ends_with(super::TRUNCATED), "{cut}");
         std::fs::write(&file, b"").expect("the file can be written");
         let empty = read(&file).expect_err("there is nothing in it").to_string();
         assert!(empty.ends_with("packed.gz: the file is empty"), "{empty}");
     }
 
     #[test]
-    fn what_is_no_recording_is_refused_with_its_name() {
-        let folder = tempfile::tempdir().expect("a temporary directory can be created");
-        let file = folder.path().join("notes.txt");
+    fn an_invalid_recording_is_rejected_with_its_file_name() {
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let file = directory.path().join("notes.txt");
         std::fs::write(&file, "not a recording\n").expect("the file can be written");
         let error = read(&file).expect_err("it is not a recording").to_string();
         assert!(error.contains("notes.txt") && error.contains("neither a packed recording"), "{error}");
 
-        let error = read(&folder.path().join("missing")).expect_err("there is no such file").to_string();
+        let error = read(&directory.path().join("missing")).expect_err("there is no such file").to_string();
         assert!(error.contains("missing"), "{error}");
 
-        std::fs::write(folder.path().join("body"), b"{}").expect("the file can be written");
+        std::fs::write(directory.path().join("body"), b"{}").expect("the file can be written");
         let index = r#"{"n":1,"received_at_ms":0,"path":"/","content_type":null,"content_encoding":null,"bytes":2,"file":"body"}"#;
         let utf16 = "\u{feff}".encode_utf16().chain(index.encode_utf16()).flat_map(u16::to_le_bytes);
         for index in [format!("\u{feff}{index}\r\n").into_bytes(), utf16.collect()] {
-            std::fs::write(folder.path().join("index.jsonl"), index).expect("the file can be written");
-            assert_eq!(read(folder.path()).expect("it is a recording")[0].body, b"{}");
+            std::fs::write(directory.path().join("index.jsonl"), index).expect("the file can be written");
+            assert_eq!(read(directory.path()).expect("it is a recording")[0].body, b"{}");
         }
 
         let index = r#"{"n":1,"received_at_ms":0,"path":"/","content_type":null,"content_encoding":null,"bytes":1,"file":"../x"}"#;
-        std::fs::write(folder.path().join("index.jsonl"), index).expect("the file can be written");
-        let error = read(folder.path()).expect_err("the file is outside").to_string();
+        std::fs::write(directory.path().join("index.jsonl"), index).expect("the file can be written");
+        let error = read(directory.path()).expect_err("the file is outside").to_string();
         assert!(error.contains("line 1") && error.contains("outside"), "{error}");
     }
 }

@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 pub use quorate_monitor::heartbeat::{
-    CARRIED, CarriedSource, Delivered, Heartbeat, HeartbeatAnswer, MAX_CARRIED, MAX_RELAY_BYTES,
+    CarriedSource, DeliveryConfirmation, Heartbeat, HeartbeatAnswer, MAX_RELAY_BYTES, MAX_RELAYED_SOURCES,
+    SOURCE_LISTING_TTL,
 };
 use quorate_types::SourceId;
 
@@ -28,7 +29,7 @@ pub struct ForgetRelay {
 /// The response to [`ForgetRelay`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Forgotten {
+pub struct ForgetRelayResponse {
     /// The sources that no longer wait for the relay.
     pub sources: Vec<SourceId>,
 }

@@ -9,7 +9,7 @@
 //! - **REMOTE-2** As in Prometheus' own receiver, a label with an empty value is ignored, and labels may be
 //!   in any order. A label that is duplicated, unnamed or not UTF-8 rejects only its series. A body is
 //!   rejected entirely if it is not snappy, not protobuf, or a different message.
-//! - **REMOTE-3** Samples carry no type. A series whose name ends with a suffix in [`RISING`] is a cumulative
+//! - **REMOTE-3** Samples carry no type. A series whose name ends with a suffix in [`COUNTER_SUFFIXES`] is a cumulative
 //!   counter with an unknown start time. Any other series is a gauge. A classic histogram therefore becomes
 //!   one counter per bucket bound.
 //! - **REMOTE-4** A sample with the staleness marker, a specific NaN, ends its series. Any other non-finite
@@ -17,7 +17,7 @@
 //! - **REMOTE-5** Metadata that declares a counter or a gauge overrides the name (rules version 2).
 //!   Prometheus sends metadata once a minute. Vector sends it in every body, after the samples that it
 //!   describes. Exemplars are skipped. Native histograms are not part of 1.0 and are rejected individually.
-//! - **REMOTE-6** The labels in [`labels::REPLICA`] identify which server of a high-availability pair did the
+//! - **REMOTE-6** The labels in [`labels::REPLICA_LABELS`] identify which server of a high-availability pair did the
 //!   scrape. They are dropped, so that both servers write to the same series (rules version 2).
 //! - **REMOTE-7** A series' type comes from the first of these that gives one: its `__type__` label,
 //!   metadata, the active policies, its name (rules version 3). A metric that policies and targets read only
@@ -34,18 +34,20 @@ mod types;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) use self::{hints::TypeHints, types::MetricTypes};
-use self::{labels::Labels, types::DeclaredTypes};
+use self::{labels::SeriesLabels, types::DeclaredTypes};
 use crate::body::{
     DecodeError,
-    assemble::{Assembler, Attribute, Head, NO_RECORDED_VALUE, Number, SERVICE_NAME, Shape},
-    unsnap,
-    wire::{Field, Fields, WireError},
+    assemble::{
+        Assembler, DecodedAttribute, MetricShape, NO_RECORDED_VALUE, PointHeader, PointValue, SERVICE_NAME,
+    },
+    decompress_snappy,
+    wire::{Field, FieldReader, ProtobufError},
 };
 use quorate_documents::rules::Rules;
-use quorate_monitor::{Batch, MetricKind, Reason, Temporality};
+use quorate_monitor::{Batch, MetricKind, RefusalReason, Temporality};
 
 /// The metric name suffixes that indicate a counter.
-const RISING: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
+const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
 
 /// The label in which Prometheus 3 can send a series' type. It remains an attribute, so that a series has one identity under all rules.
 const TYPE_LABEL: &str = "__type__";
@@ -78,7 +80,7 @@ pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> 
 
 /// The inputs to decoding besides the body: the rules version and the known metric types.
 #[derive(Clone, Debug)]
-pub(crate) struct Context {
+pub(crate) struct DecodeContext {
     /// The rules version to decode under.
     pub(crate) rules: Rules,
     /// The metric types that the client declared in earlier metadata.
@@ -87,7 +89,7 @@ pub(crate) struct Context {
     pub(crate) hints: Arc<TypeHints>,
 }
 
-impl Default for Context {
+impl Default for DecodeContext {
     fn default() -> Self {
         Self { rules: Rules::NEWEST, types: Arc::default(), hints: Arc::default() }
     }
@@ -98,22 +100,22 @@ pub(crate) fn decode(
     body: &[u8],
     content_encoding: Option<&str>,
     most: usize,
-    context: &Context,
+    context: &DecodeContext,
 ) -> Result<Batch, DecodeError> {
     let given = content_encoding.unwrap_or_default().trim();
     if !given.eq_ignore_ascii_case("snappy") {
         return Err(DecodeError::unsupported_encoding(given, "snappy, the block format"));
     }
-    let plain = unsnap(body, most)?;
+    let plain = decompress_snappy(body, most)?;
     let mut assembler = Assembler::for_body(plain.len());
-    let mut reader = Reader {
+    let mut reader = WriteRequestReader {
         into: &mut assembler,
         source: None,
         context,
-        told: BTreeMap::new(),
-        labels: Labels::default(),
+        declared_types: BTreeMap::new(),
+        labels: SeriesLabels::default(),
     };
-    let read = reader.request(Message { fields: Fields(&plain), end: plain.len() });
+    let read = reader.request(PositionedMessage { fields: FieldReader(&plain), end: plain.len() });
     read.map_err(|error| DecodeError::Malformed { expected: EXPECTED, why: error.to_string() })?;
     Ok(assembler.finish())
 }
@@ -121,87 +123,87 @@ pub(crate) fn decode(
 /// A parse error in a remote write body, with its position.
 #[derive(Debug, thiserror::Error)]
 #[error("{}byte {byte} after decompression: {why}", series.map(|n| format!("series {n}, ")).unwrap_or_default())]
-struct Malformed {
+struct RemoteWriteError {
     /// The 1-based index of the series that contains the error.
     series: Option<usize>,
     /// The byte offset of the error in the decompressed body.
     byte: usize,
-    why: Why,
+    why: RemoteWriteErrorKind,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Why {
+enum RemoteWriteErrorKind {
     #[error("{0}; an encoded protobuf message is expected")]
-    Wire(#[from] WireError),
+    Wire(#[from] ProtobufError),
     #[error("it has neither series nor metadata")]
     OtherMessage,
 }
 
 /// A protobuf message that tracks its byte offset in the body.
 #[derive(Clone, Copy)]
-struct Message<'a> {
-    fields: Fields<'a>,
+struct PositionedMessage<'a> {
+    fields: FieldReader<'a>,
     /// The byte offset of the end of the message.
     end: usize,
 }
 
-impl<'a> Message<'a> {
+impl<'a> PositionedMessage<'a> {
     /// Returns the byte offset of the next field.
-    const fn at(&self) -> usize {
+    const fn offset(&self) -> usize {
         self.end - self.fields.0.len()
     }
 
     #[inline(always)]
-    fn next(&mut self) -> Result<Option<Field<'a>>, Malformed> {
-        let byte = self.at();
+    fn next(&mut self) -> Result<Option<Field<'a>>, RemoteWriteError> {
+        let byte = self.offset();
         self.fields.next().map_err(|error| error_at(byte, error))
     }
 
     /// Returns the message embedded in `field`, which must be the field just read. `byte` is the field's
     /// offset, for errors.
-    fn inner(&self, field: Field<'a>, byte: usize) -> Result<Self, Malformed> {
+    fn inner(&self, field: Field<'a>, byte: usize) -> Result<Self, RemoteWriteError> {
         let fields = field.message().map_err(|error| error_at(byte, error))?;
-        Ok(Self { fields, end: self.at() })
+        Ok(Self { fields, end: self.offset() })
     }
 }
 
-fn error_at(byte: usize, why: impl Into<Why>) -> Malformed {
-    Malformed { series: None, byte, why: why.into() }
+fn error_at(byte: usize, why: impl Into<RemoteWriteErrorKind>) -> RemoteWriteError {
+    RemoteWriteError { series: None, byte, why: why.into() }
 }
 
-struct Reader<'r, 'a> {
+struct WriteRequestReader<'r, 'a> {
     into: &'r mut Assembler<'a>,
     /// The `job` label of the previous series, or `Some(None)` if it had none.
     source: Option<Option<&'a str>>,
-    context: &'r Context,
+    context: &'r DecodeContext,
     /// Whether each metric in this body's metadata is a counter.
-    told: BTreeMap<&'a str, bool>,
+    declared_types: BTreeMap<&'a str, bool>,
     /// The labels of the current series.
-    labels: Labels<'a>,
+    labels: SeriesLabels<'a>,
 }
 
-impl<'a> Reader<'_, 'a> {
-    fn request(&mut self, mut message: Message<'a>) -> Result<(), Malformed> {
+impl<'a> WriteRequestReader<'_, 'a> {
+    fn request(&mut self, mut message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         if self.context.rules.reads_prometheus_metadata() {
-            each(message, 3, |metadata, byte| self.metadata(metadata, byte))?;
+            for_each_message(message, 3, |metadata, byte| self.metadata(metadata, byte))?;
         }
         let (mut series, mut is_one) = (0, message.fields.0.is_empty());
         loop {
-            let byte = message.at();
+            let byte = message.offset();
             let Some(field) = message.next()? else {
-                return if is_one { Ok(()) } else { Err(error_at(0, Why::OtherMessage)) };
+                return if is_one { Ok(()) } else { Err(error_at(0, RemoteWriteErrorKind::OtherMessage)) };
             };
             is_one |= matches!(field.number, 1 | 3);
             if field.number == 1 {
                 series += 1;
                 let read = message.inner(field, byte).and_then(|inner| self.series(inner));
-                read.map_err(|error| Malformed { series: Some(series), ..error })?;
+                read.map_err(|error| RemoteWriteError { series: Some(series), ..error })?;
             }
         }
     }
 
     /// Reads one metadata entry and records the declared metric type (REMOTE-5).
-    fn metadata(&mut self, mut metadata: Message<'a>, byte: usize) -> Result<(), Malformed> {
+    fn metadata(&mut self, mut metadata: PositionedMessage<'a>, byte: usize) -> Result<(), RemoteWriteError> {
         const COUNTER: u64 = 1;
         const GAUGE: u64 = 2;
         let (mut kind, mut name) = (0, "");
@@ -213,66 +215,69 @@ impl<'a> Reader<'_, 'a> {
             }
         }
         if matches!(kind, COUNTER | GAUGE) {
-            self.told.insert(name, kind == COUNTER);
+            self.declared_types.insert(name, kind == COUNTER);
             self.into.metric_type(name, kind == COUNTER);
         }
         Ok(())
     }
 
-    fn series(&mut self, message: Message<'a>) -> Result<(), Malformed> {
+    fn series(&mut self, message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         // Read the labels first, because they may appear after the samples.
         let rest = self.labels.read(message, self.context.rules)?;
-        let Labels { name, job, is_flawed, .. } = self.labels;
+        let SeriesLabels { name, job, has_invalid_label, .. } = self.labels;
         if self.source != Some(job) {
             self.into.begin_attributes();
             if let Some(job) = job {
-                self.into.attribute(SERVICE_NAME, &Attribute::Text(job));
+                self.into.attribute(SERVICE_NAME, &DecodedAttribute::Text(job));
             }
             self.into.end_resource();
             self.source = Some(job);
         }
         self.into.metric(name);
         self.into.begin_attributes();
-        if is_flawed {
-            self.into.flawed_attribute();
+        if has_invalid_label {
+            self.into.mark_invalid_attribute();
         }
         let mut type_label = None;
         for (label, value) in &self.labels.attributes {
             if *label == TYPE_LABEL {
                 type_label = Some(*value);
             }
-            self.into.attribute(label, &Attribute::Text(value));
+            self.into.attribute(label, &DecodedAttribute::Text(value));
         }
-        let shape = if self.rises(job, name, type_label) {
-            Shape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
+        let shape = if self.is_counter(job, name, type_label) {
+            MetricShape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
         } else {
-            Shape::GAUGE
+            MetricShape::GAUGE
         };
-        each(rest, 2, |sample, byte| self.sample(shape, sample, byte))?;
-        each(rest, 4, |_, _| {
-            self.into.refuse(Reason::UnknownKind, 1); // REMOTE-5
+        for_each_message(rest, 2, |sample, byte| self.sample(shape, sample, byte))?;
+        for_each_message(rest, 4, |_, _| {
+            self.into.refuse(RefusalReason::UnknownKind, 1); // REMOTE-5
             Ok(())
         })
     }
 
     /// Returns whether a series is a counter (REMOTE-3, REMOTE-5, REMOTE-7).
-    fn rises(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
-        let Context { rules, types, hints } = self.context;
+    fn is_counter(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
+        let DecodeContext { rules, types, hints } = self.context;
         let policies_decide = rules.policies_decide_metric_types();
         match type_label.filter(|_| policies_decide) {
             Some("counter") => true,
             Some("gauge" | "gaugehistogram") => false,
             // The name suffix distinguishes the counters of these types from a summary's quantiles.
-            Some("histogram" | "summary") => rises_by_name(name),
-            Some(_) | None => self
-                .told
-                .get(name)
-                .copied()
-                .unwrap_or_else(|| types.rises(name, policies_decide && hints.overrides_name(job, name))),
+            Some("histogram" | "summary") => has_counter_suffix(name),
+            Some(_) | None => self.declared_types.get(name).copied().unwrap_or_else(|| {
+                types.is_counter(name, policies_decide && hints.overrides_name(job, name))
+            }),
         }
     }
 
-    fn sample(&mut self, shape: Shape, mut sample: Message<'a>, byte: usize) -> Result<(), Malformed> {
+    fn sample(
+        &mut self,
+        shape: MetricShape,
+        mut sample: PositionedMessage<'a>,
+        byte: usize,
+    ) -> Result<(), RemoteWriteError> {
         let (mut value, mut time_ms) = (0.0_f64, 0_i64);
         while let Some(field) = sample.next()? {
             match field.number {
@@ -284,24 +289,24 @@ impl<'a> Reader<'_, 'a> {
         let flags = if value.to_bits() == STALE { NO_RECORDED_VALUE } else { 0 }; // REMOTE-4
         // A time before 1970 is treated as missing.
         let time = u64::try_from(time_ms).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
-        self.into.number(shape, Head { start: 0, time, flags }, Some(Number::Double(value)));
+        self.into.number(shape, PointHeader { start: 0, time, flags }, Some(PointValue::Double(value)));
         Ok(())
     }
 }
 
 /// Returns whether a metric name has a counter suffix (REMOTE-3).
-fn rises_by_name(name: &str) -> bool {
-    RISING.iter().any(|end| name.ends_with(end))
+fn has_counter_suffix(name: &str) -> bool {
+    COUNTER_SUFFIXES.iter().any(|end| name.ends_with(end))
 }
 
 /// Calls `read` with each embedded message that has field number `number`, and with the field's byte offset.
-fn each<'a>(
-    mut message: Message<'a>,
+fn for_each_message<'a>(
+    mut message: PositionedMessage<'a>,
     number: u32,
-    mut read: impl FnMut(Message<'a>, usize) -> Result<(), Malformed>,
-) -> Result<(), Malformed> {
+    mut read: impl FnMut(PositionedMessage<'a>, usize) -> Result<(), RemoteWriteError>,
+) -> Result<(), RemoteWriteError> {
     loop {
-        let byte = message.at();
+        let byte = message.offset();
         let Some(field) = message.next()? else { return Ok(()) };
         if field.number == number {
             read(message.inner(field, byte)?, byte)?;

@@ -18,18 +18,18 @@ use tokio::{
 };
 
 use crate::{
+    dropped::{AffectedSources, DroppedSamples},
     lineage::{self, Lineage},
     origins::SharedOrigins,
-    places::{Held, Places, SpeaksFor},
+    permits::{AllowedSources, PermitPool, QuotaPermit},
     relays::Heartbeat,
     remote_write::TypeHints,
-    turned_away::{TurnedAway, Whose},
 };
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{
-    AlreadyClosed, Batch, Catalog, Client, Closed, Ingested, Loss, Monitor, Origins, OverQuotas, Reason,
-    SourceCounts, Tally, UnselectedSeries,
+    AlreadyClosed, Batch, Catalog, IngestOutcome, IngestTally, LossCause, Monitor, Origins, OverQuotas,
+    RefusalReason, RequestOrigin, SourceCounts, UnselectedSeries, WindowResult,
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
@@ -46,28 +46,28 @@ pub const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 const MAX_QUEUED_CLOSINGS: usize = 64;
 
 /// The minimum interval between repeated log warnings about rejected or dropped telemetry.
-const TELL_AGAIN: Millis = Millis::from_secs(60);
+const LOG_INTERVAL: Millis = Millis::from_secs(60);
 
 /// The number of relay heartbeats requested per window, within the interval limits below. Several heartbeats
 /// arrive between the end of a window and its report, so losing one is harmless.
-const HEARTBEATS_A_WINDOW: u64 = 20;
-const SHORTEST_BEAT_MS: u64 = 20;
-const LONGEST_BEAT_MS: u64 = 500;
+const HEARTBEATS_PER_WINDOW: u64 = 20;
+const MIN_HEARTBEAT_INTERVAL_MS: u64 = 20;
+const MAX_HEARTBEAT_INTERVAL_MS: u64 = 500;
 
 /// The number of bytes of queued memory that one permit represents.
 const MEMORY_UNIT: usize = 1_024;
 
 #[derive(Debug)]
-enum Message {
+enum MonitorRequest {
     Ingest {
         batch: Box<Batch>,
-        speaker: Option<SpeaksFor>,
-        held: [Held; 2],
-        reply: oneshot::Sender<Ingested>,
+        client: Option<AllowedSources>,
+        held: [QuotaPermit; 2],
+        reply: oneshot::Sender<IngestOutcome>,
     },
     Close {
         window: WindowIndex,
-        reply: oneshot::Sender<Result<Closed, AlreadyClosed>>,
+        reply: oneshot::Sender<Result<WindowResult, AlreadyClosed>>,
     },
 }
 
@@ -75,11 +75,11 @@ enum Message {
 #[derive(Debug, Default)]
 pub struct MonitorCounters {
     accepted: AtomicU64,
-    rejected: [AtomicU64; Reason::ALL.len()],
+    rejected: [AtomicU64; RefusalReason::ALL.len()],
     overloaded: AtomicU64,
     series: AtomicU64,
     streams: AtomicU64,
-    sources: Mutex<Tally>,
+    sources: Mutex<IngestTally>,
     over_quota: Mutex<Arc<OverQuotas>>,
     unselected: Mutex<Arc<Vec<UnselectedSeries>>>,
     catalog: Mutex<Arc<Catalog>>,
@@ -88,7 +88,7 @@ pub struct MonitorCounters {
 impl MonitorCounters {
     /// Creates counters with the given per-source counts, for tests.
     #[cfg(any(test, feature = "testing"))]
-    pub fn of(sources: Tally) -> Self {
+    pub fn of(sources: IngestTally) -> Self {
         Self { sources: Mutex::new(sources), ..Self::default() }
     }
 
@@ -99,8 +99,8 @@ impl MonitorCounters {
     }
 
     /// Returns the number of rejected points for each reason.
-    pub fn rejected_points(&self) -> impl Iterator<Item = (Reason, u64)> {
-        Reason::ALL.into_iter().zip(self.rejected.iter().map(|points| points.load(Relaxed)))
+    pub fn rejected_points(&self) -> impl Iterator<Item = (RefusalReason, u64)> {
+        RefusalReason::ALL.into_iter().zip(self.rejected.iter().map(|points| points.load(Relaxed)))
     }
 
     /// Returns the number of batches dropped because the queue was full.
@@ -123,7 +123,7 @@ impl MonitorCounters {
 
     /// Returns the counts for each source, as of the newest closed window.
     #[must_use]
-    pub fn sources(&self) -> Tally {
+    pub fn sources(&self) -> IngestTally {
         // The tally is always replaced as a whole, so a poisoned lock is safe to use.
         self.sources.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -146,7 +146,7 @@ impl MonitorCounters {
         Arc::clone(&self.catalog.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn note(&self, ingested: &Ingested) {
+    fn record(&self, ingested: &IngestOutcome) {
         self.accepted.fetch_add(ingested.accepted, Relaxed);
         for (reason, points) in &ingested.rejected {
             self.rejected[*reason as usize].fetch_add(*points, Relaxed);
@@ -178,12 +178,12 @@ pub enum CloseError {
 
 /// A pending request to close a window.
 #[derive(Debug)]
-pub struct Closing {
+pub struct PendingClose {
     window: WindowIndex,
-    answer: oneshot::Receiver<Result<Closed, AlreadyClosed>>,
+    reply: oneshot::Receiver<Result<WindowResult, AlreadyClosed>>,
 }
 
-impl Closing {
+impl PendingClose {
     /// Returns the window that is being closed.
     #[must_use]
     pub const fn window(&self) -> WindowIndex {
@@ -194,8 +194,8 @@ impl Closing {
     ///
     /// # Errors
     /// Returns [`CloseError`] if the window was already closed or the monitor has stopped.
-    pub async fn closed(&mut self) -> Result<Closed, CloseError> {
-        Ok((&mut self.answer).await.map_err(|_| CloseError::Ended)??)
+    pub async fn closed(&mut self) -> Result<WindowResult, CloseError> {
+        Ok((&mut self.reply).await.map_err(|_| CloseError::Ended)??)
     }
 }
 
@@ -203,17 +203,17 @@ impl Closing {
 #[derive(Clone, Debug)]
 pub struct MonitorHandle {
     rules: Rules,
-    messages: mpsc::Sender<Message>,
-    batches: Places,
-    memory: Places,
+    messages: mpsc::Sender<MonitorRequest>,
+    batches: PermitPool,
+    memory: PermitPool,
     counters: Arc<MonitorCounters>,
-    turned_away: Arc<TurnedAway>,
+    dropped: Arc<DroppedSamples>,
     pub(crate) origins: SharedOrigins,
     type_hints: watch::Sender<Arc<TypeHints>>,
     heartbeat: Millis,
     pub(crate) lineage: Lineage,
     /// The sources that the active policies name.
-    named: watch::Sender<BTreeSet<SourceId>>,
+    named_sources: watch::Sender<BTreeSet<SourceId>>,
     selection: watch::Sender<Option<Arc<SeriesSelection>>>,
     clock: fn() -> UnixMillis,
 }
@@ -251,90 +251,91 @@ pub fn spawn_resumed(
 }
 
 /// Creates the monitor task and its handle, without starting the task.
-pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, Owner) {
+pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, MonitorTask) {
     // Permits limit the number of batches, so the channel is never full when a batch is sent.
     let (sender, messages) = mpsc::channel(2 * MAX_QUEUED_BATCHES + MAX_QUEUED_CLOSINGS);
     let handle = MonitorHandle {
         rules: monitor.rules(),
         messages: sender,
-        batches: Places::new(MAX_QUEUED_BATCHES),
-        memory: Places::new(MAX_QUEUED_BYTES / MEMORY_UNIT),
+        batches: PermitPool::new(MAX_QUEUED_BATCHES),
+        memory: PermitPool::new(MAX_QUEUED_BYTES / MEMORY_UNIT),
         counters: Arc::default(),
-        turned_away: Arc::default(),
+        dropped: Arc::default(),
         origins: SharedOrigins::default(),
         type_hints: watch::Sender::default(),
         lineage: Lineage::default(),
         heartbeat: Millis::new(
-            (monitor.window().as_millis() / HEARTBEATS_A_WINDOW).clamp(SHORTEST_BEAT_MS, LONGEST_BEAT_MS),
+            (monitor.window().as_millis() / HEARTBEATS_PER_WINDOW)
+                .clamp(MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS),
         ),
-        named: watch::Sender::default(),
+        named_sources: watch::Sender::default(),
         selection: watch::Sender::default(),
         clock,
     };
-    let owner = Owner {
+    let owner = MonitorTask {
         monitor,
         clock,
         messages,
         counters: Arc::clone(&handle.counters),
-        turned_away: Arc::clone(&handle.turned_away),
+        dropped: Arc::clone(&handle.dropped),
         origins: handle.origins.clone(),
         lineage: handle.lineage.clone(),
-        named: handle.named.subscribe(),
+        named_sources: handle.named_sources.subscribe(),
         selection: handle.selection.subscribe(),
-        told: BTreeMap::new(),
+        log_state: BTreeMap::new(),
     };
     (handle, owner)
 }
 
 /// The interval at which an idle monitor records that the process is still running.
-const RUNNING_EVERY: std::time::Duration = std::time::Duration::from_millis(500);
+const LIVENESS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// The state of the monitor task: the monitor and its inputs.
 #[derive(Debug)]
-pub(crate) struct Owner {
+pub(crate) struct MonitorTask {
     monitor: Monitor,
     clock: fn() -> UnixMillis,
-    messages: mpsc::Receiver<Message>,
+    messages: mpsc::Receiver<MonitorRequest>,
     counters: Arc<MonitorCounters>,
-    turned_away: Arc<TurnedAway>,
+    dropped: Arc<DroppedSamples>,
     origins: SharedOrigins,
     lineage: Lineage,
-    named: watch::Receiver<BTreeSet<SourceId>>,
+    named_sources: watch::Receiver<BTreeSet<SourceId>>,
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
     /// The log rate limits for each source. The key `None` covers all sources that have no series.
-    told: BTreeMap<Option<SourceId>, Told>,
+    log_state: BTreeMap<Option<SourceId>, SourceLogState>,
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct SourceLogState {
     /// The number of rejected points at the time of the last warning.
     refused_points: u64,
-    refused: LastTold,
+    refused: LogThrottle,
     /// The rate limit for warnings about series left out of a report.
-    left_out: LastTold,
+    left_out: LogThrottle,
     /// The rate limit for warnings that samples may be missing.
-    incomplete: LastTold,
+    incomplete: LogThrottle,
 }
 
 /// A rate limiter for one log message. It stores the time of the last message, or 0 if there was none.
 #[derive(Debug, Default)]
 #[doc(hidden)]
-pub struct LastTold(AtomicU64);
+pub struct LogThrottle(AtomicU64);
 
-impl LastTold {
+impl LogThrottle {
     /// Returns whether the message may be logged now. If so, it restarts the interval, and the caller must
     /// log the message.
     pub fn is_due(&self, now: UnixMillis) -> bool {
         let last = self.0.load(Relaxed);
-        (last == 0 || now.since(UnixMillis::new(last)) >= TELL_AGAIN)
+        (last == 0 || now.since(UnixMillis::new(last)) >= LOG_INTERVAL)
             && self.0.compare_exchange(last, now.as_millis(), Relaxed, Relaxed).is_ok()
     }
 }
 
-impl Owner {
+impl MonitorTask {
     /// Processes batches and close requests until all handles are dropped.
     pub(crate) async fn run(mut self) {
-        let mut ticks = tokio::time::interval(RUNNING_EVERY);
+        let mut ticks = tokio::time::interval(LIVENESS_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let message = tokio::select! {
@@ -347,19 +348,19 @@ impl Owner {
                 Some(None) => return,
                 None => continue,
             };
-            self.follow_policies();
-            self.note_missed();
+            self.apply_policy_updates();
+            self.apply_recorded_losses();
             // Send errors are ignored, because the requester may have stopped waiting.
             match message {
-                Message::Ingest { batch, speaker, held, reply } => {
+                MonitorRequest::Ingest { batch, client, held, reply } => {
                     // Sources listed in a token cannot be forged, so each gets a reserved quota.
-                    speaker.iter().flat_map(|speaker| &*speaker.0).for_each(|source| self.keep_share(source));
+                    client.iter().flat_map(|client| &*client.0).for_each(|source| self.reserve_quota(source));
                     let ingested = self.monitor.ingest(&batch, (self.clock)());
                     drop((batch, held));
-                    self.counters.note(&ingested);
+                    self.counters.record(&ingested);
                     let _ = reply.send(ingested);
                 }
-                Message::Close { window, reply } => {
+                MonitorRequest::Close { window, reply } => {
                     let closed = self.close(window);
                     self.publish();
                     let _ = reply.send(closed);
@@ -368,24 +369,24 @@ impl Owner {
         }
     }
 
-    fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
+    fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
         self.origins.with(|origins| self.monitor.note_relays(window, origins, (self.clock)()));
         let is_partial = self.lineage.feed(&mut self.monitor, window, &self.origins);
         // Mark lineage as incomplete only if a policy names it, because the mark also affects every policy
         // that names no source.
-        if is_partial && self.named.borrow().contains(&lineage::source()) {
+        if is_partial && self.named_sources.borrow().contains(&lineage::source()) {
             let start = window.start(self.monitor.window());
-            self.monitor.note_loss(&lineage::source(), Loss::MissingEvents, start, start);
+            self.monitor.note_loss(&lineage::source(), LossCause::MissingEvents, start, start);
         }
         self.monitor.close(window)
     }
 
-    fn follow_policies(&mut self) {
+    fn apply_policy_updates(&mut self) {
         // `has_changed` only fails when all handles are dropped, which also closes the message channel.
-        if self.named.has_changed().unwrap_or(false) {
-            let sources = self.named.borrow_and_update().clone();
+        if self.named_sources.has_changed().unwrap_or(false) {
+            let sources = self.named_sources.borrow_and_update().clone();
             for source in &sources {
-                self.keep_share(source);
+                self.reserve_quota(source);
                 self.origins.with(|origins| origins.expect(source));
             }
             self.monitor.name_sources(sources);
@@ -396,18 +397,18 @@ impl Owner {
         }
     }
 
-    fn keep_share(&mut self, source: &SourceId) {
+    fn reserve_quota(&mut self, source: &SourceId) {
         if self.monitor.keep_share(source) {
-            self.turned_away.tell_apart(source.clone());
+            self.dropped.track_separately(source.clone());
         }
     }
 
-    fn note_missed(&mut self) {
-        for ((source, loss), (from, to)) in self.turned_away.take_unread() {
+    fn apply_recorded_losses(&mut self) {
+        for ((source, loss), (from, to)) in self.dropped.take_unread() {
             self.monitor.note_undated_loss(&source, loss, from, to);
         }
         let newest = self.monitor.newest_taken((self.clock)());
-        for (whose, (from, to)) in self.turned_away.take() {
+        for (whose, (from, to)) in self.dropped.take() {
             // These timestamps are unvalidated. A client with a broken clock must not mark all future windows
             // as incomplete.
             if from > newest {
@@ -415,12 +416,12 @@ impl Owner {
             }
             let to = to.min(newest);
             match whose {
-                Whose::Anybodys => self.monitor.note_gap(from, to),
-                Whose::Of(source) => {
-                    self.keep_share(&source);
+                AffectedSources::AnySource => self.monitor.note_gap(from, to),
+                AffectedSources::Source(source) => {
+                    self.reserve_quota(&source);
                     self.monitor.note_gap_of(&source, from, to);
                 }
-                Whose::Others => self.monitor.note_gap_of_others(from, to),
+                AffectedSources::UnreservedSources => self.monitor.note_gap_of_others(from, to),
             }
         }
     }
@@ -434,12 +435,16 @@ impl Owner {
                 Arc::new(self.monitor.catalog().clone());
         }
         let now = (self.clock)();
-        self.told
+        self.log_state
             .retain(|source, _| source.as_ref().is_none_or(|source| tally.by_source.contains_key(source)));
         for (source, counts) in &tally.by_source {
-            self.told.entry(Some(source.clone())).or_default().tell(source.as_str(), counts, now);
+            self.log_state.entry(Some(source.clone())).or_default().log_warnings(
+                source.as_str(),
+                counts,
+                now,
+            );
         }
-        self.told.entry(None).or_default().tell("sources without series", &tally.others, now);
+        self.log_state.entry(None).or_default().log_warnings("sources without series", &tally.others, now);
         *self.counters.sources.lock().unwrap_or_else(PoisonError::into_inner) = tally;
         *self.counters.over_quota.lock().unwrap_or_else(PoisonError::into_inner) =
             Arc::new(self.monitor.over_quota());
@@ -448,9 +453,9 @@ impl Owner {
     }
 }
 
-impl Told {
+impl SourceLogState {
     /// Logs warnings about a source's rejected, missing or omitted telemetry, subject to the rate limits.
-    fn tell(&mut self, source: &str, counts: &SourceCounts, now: UnixMillis) {
+    fn log_warnings(&mut self, source: &str, counts: &SourceCounts, now: UnixMillis) {
         let refused = counts.refused_points();
         if refused > self.refused_points && self.refused.is_due(now) {
             self.refused_points = refused;
@@ -488,7 +493,7 @@ impl MonitorHandle {
     ///
     /// # Errors
     /// Returns [`IngestError`] if the batch cannot be queued. Its points are then not counted.
-    pub async fn ingest(&self, batch: Batch) -> Result<Ingested, IngestError> {
+    pub async fn ingest(&self, batch: Batch) -> Result<IngestOutcome, IngestError> {
         self.queue(batch, None)?.await.map_err(|_| IngestError::Ended)
     }
 
@@ -503,25 +508,25 @@ impl MonitorHandle {
     pub fn queue(
         &self,
         batch: Batch,
-        speaker: Option<&SpeaksFor>,
-    ) -> Result<oneshot::Receiver<Ingested>, IngestError> {
-        let named = speaker.is_none().then(|| self.named_alone(&batch)).flatten();
-        let speaker = speaker.or(named.as_ref());
+        client: Option<&AllowedSources>,
+    ) -> Result<oneshot::Receiver<IngestOutcome>, IngestError> {
+        let named = client.is_none().then(|| self.sole_named_source(&batch)).flatten();
+        let client = client.or(named.as_ref());
         let units = batch.memory_bytes().div_ceil(MEMORY_UNIT);
-        let held = (self.batches.of(speaker).take(1), self.memory.of(speaker).take(units));
-        let (place, memory, room) = match (held, self.messages.try_reserve()) {
-            ((Some(place), Some(memory)), Ok(room)) => (place, memory, room),
+        let held = (self.batches.of(client).try_acquire(1), self.memory.of(client).try_acquire(units));
+        let (place, memory, capacity) = match (held, self.messages.try_reserve()) {
+            ((Some(place), Some(memory)), Ok(capacity)) => (place, memory, capacity),
             (_, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
             (_, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
                 self.counters.overloaded.fetch_add(1, Relaxed);
-                self.turned_away.add_batch(&batch, speaker, self.now());
+                self.dropped.add_batch(&batch, client, self.now());
                 return Err(IngestError::Overloaded);
             }
         };
         let (reply, answer) = oneshot::channel();
-        room.send(Message::Ingest {
+        capacity.send(MonitorRequest::Ingest {
             batch: Box::new(batch),
-            speaker: speaker.cloned(),
+            client: client.cloned(),
             held: [place, memory],
             reply,
         });
@@ -532,7 +537,7 @@ impl MonitorHandle {
     ///
     /// # Errors
     /// Returns [`CloseError`] if the window was already closed or the monitor has stopped.
-    pub async fn close(&self, window: WindowIndex) -> Result<Closed, CloseError> {
+    pub async fn close(&self, window: WindowIndex) -> Result<WindowResult, CloseError> {
         self.begin_close(window).await?.closed().await
     }
 
@@ -541,18 +546,18 @@ impl MonitorHandle {
     ///
     /// # Errors
     /// Returns [`CloseError::Ended`] if the monitor has stopped.
-    pub async fn begin_close(&self, window: WindowIndex) -> Result<Closing, CloseError> {
+    pub async fn begin_close(&self, window: WindowIndex) -> Result<PendingClose, CloseError> {
         let (reply, answer) = oneshot::channel();
-        let message = Message::Close { window, reply };
+        let message = MonitorRequest::Close { window, reply };
         self.messages.send(message).await.map_err(|_| CloseError::Ended)?;
-        Ok(Closing { window, answer })
+        Ok(PendingClose { window, reply: answer })
     }
 
     /// Sets the sources that the genesis and its policies name. Each gets a reserved quota and priority in
     /// reports. The change applies before any later request.
     pub fn name_sources(&self, genesis: &Genesis) {
         self.type_hints.send_replace(Arc::new(TypeHints::of(genesis)));
-        self.name(genesis.named_sources().into_iter().cloned().collect());
+        self.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
     }
 
     /// Sets the series to include in reports. The change applies before any later request.
@@ -560,8 +565,8 @@ impl MonitorHandle {
         self.selection.send_replace(Some(selection));
     }
 
-    pub(crate) fn name(&self, sources: BTreeSet<SourceId>) {
-        self.named.send_if_modified(|named| {
+    pub(crate) fn set_named_sources(&self, sources: BTreeSet<SourceId>) {
+        self.named_sources.send_if_modified(|named| {
             let differs = *named != sources;
             *named = sources;
             differs
@@ -569,37 +574,44 @@ impl MonitorHandle {
     }
 
     /// Returns the batch's source, if all its points come from one source that a policy names.
-    fn named_alone(&self, batch: &Batch) -> Option<SpeaksFor> {
-        let source = self.named.borrow().get(batch.points().next()?.source()).cloned()?;
+    fn sole_named_source(&self, batch: &Batch) -> Option<AllowedSources> {
+        let source = self.named_sources.borrow().get(batch.points().next()?.source()).cloned()?;
         let alone = BTreeSet::from([source]);
-        batch.other_source(&alone).is_none().then(|| SpeaksFor(Arc::new(alone)))
+        batch.other_source(&alone).is_none().then(|| AllowedSources(Arc::new(alone)))
     }
 
     /// Records that samples with times from `from` to `to` may have been missed. This applies to the sources
-    /// in `speaker`, or to all sources if it is `None`.
-    pub fn note_missed(&self, speaker: Option<&SpeaksFor>, from: UnixMillis, to: UnixMillis) {
-        match speaker {
-            Some(SpeaksFor(sources)) => {
-                sources.iter().for_each(|source| self.turned_away.add(Whose::Of(source.clone()), from, to));
+    /// in `client`, or to all sources if it is `None`.
+    pub fn note_missed(&self, client: Option<&AllowedSources>, from: UnixMillis, to: UnixMillis) {
+        match client {
+            Some(AllowedSources(sources)) => {
+                sources
+                    .iter()
+                    .for_each(|source| self.dropped.add(AffectedSources::Source(source.clone()), from, to));
             }
-            None => self.turned_away.add(Whose::Anybodys, from, to),
+            None => self.dropped.add(AffectedSources::AnySource, from, to),
         }
     }
 
     /// Records a relay's heartbeat. Returns the interval after which the relay should send the next one.
-    pub(crate) fn hear(&self, heartbeat: &Heartbeat, speaker: Option<&SpeaksFor>) -> Millis {
-        let named = self.named.borrow();
-        let (permitted, now) = (speaker.map(|speaker| &*speaker.0), self.now());
+    pub(crate) fn record_heartbeat(&self, heartbeat: &Heartbeat, client: Option<&AllowedSources>) -> Millis {
+        let named = self.named_sources.borrow();
+        let (permitted, now) = (client.map(|client| &*client.0), self.now());
         self.origins
             .with(|origins| origins.record_heartbeat(heartbeat, permitted, |it| named.contains(it), now));
         self.heartbeat
     }
 
     /// Records which sources a client sent.
-    pub(crate) fn record_request(&self, client: &Client, speaker: Option<&SpeaksFor>, batch: &Batch) {
-        let (named, now) = (self.named.borrow(), self.now());
+    pub(crate) fn record_request(
+        &self,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+        batch: &Batch,
+    ) {
+        let (named, now) = (self.named_sources.borrow(), self.now());
         self.origins.with(|origins| {
-            let record = if speaker.is_some() { Origins::record_route } else { Origins::record_request };
+            let record = if tenant.is_some() { Origins::record_route } else { Origins::record_request };
             batch
                 .source_runs()
                 .for_each(|source| record(origins, client, source, named.contains(source), now));
@@ -609,13 +621,13 @@ impl MonitorHandle {
     /// Records that a request's points were lost without being read, and may be as old as `from`.
     pub(crate) fn note_unread(
         &self,
-        client: &Client,
-        speaker: Option<&SpeaksFor>,
-        loss: Loss,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+        loss: LossCause,
         from: UnixMillis,
     ) {
         if !client.is_relay() {
-            self.turned_away.add_unread(self.origins.suspects(client, speaker), loss, from, self.now());
+            self.dropped.add_unread(self.origins.suspects(client, tenant), loss, from, self.now());
         }
     }
 
@@ -638,7 +650,7 @@ impl MonitorHandle {
     /// Returns the number of queued batches and their memory use in bytes.
     #[must_use]
     pub fn queued(&self) -> (usize, usize) {
-        (self.batches.taken(), self.memory.taken() * MEMORY_UNIT)
+        (self.batches.in_use(), self.memory.in_use() * MEMORY_UNIT)
     }
 
     /// Returns the monitor's counters.

@@ -12,7 +12,8 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_monitor::{
-    Amount, Batch, Measure, MetricKind, Monitor, MonitorParameters, Refused, Sample, ShareLimits, Temporality,
+    Amount, Batch, MetricKind, MetricSample, Monitor, MonitorParameters, PartitionLimits, RefusalCounts,
+    SampleValue, Temporality,
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
@@ -22,7 +23,7 @@ pub const LEAD: Millis = Millis::from_secs(60);
 
 /// The totals of all requests in a recording.
 #[derive(Clone, Debug)]
-pub struct Totals {
+pub struct RecordingTotals {
     /// The summary of each series and kind over the whole recording.
     pub series: BTreeMap<(SeriesKey, MetricKind), SeriesSummary>,
     /// The increase of each non-monotonic sum, computed as if it were a counter. Normal ingest reports these
@@ -31,14 +32,14 @@ pub struct Totals {
     /// The number of accepted points.
     pub accepted: u64,
     /// The number of rejected points, by reason.
-    pub rejected: Refused,
+    pub rejected: RefusalCounts,
     /// The sequence number and error of each request that was rejected entirely.
     pub refused_requests: Vec<(u64, DecodeError)>,
 }
 
 /// Computes the totals of a recording's OTLP metrics requests.
 #[must_use]
-pub fn totals(requests: &[RecordedRequest]) -> Totals {
+pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
     let mut refused_requests = Vec::new();
     let mut batches = Vec::new();
     for request in requests.iter().filter(|request| request.is_metrics()) {
@@ -52,30 +53,30 @@ pub fn totals(requests: &[RecordedRequest]) -> Totals {
     let times = batches.iter().flat_map(Batch::points).map(|point| point.sample.time.to_millis());
     let started_at = times.min().unwrap_or_default().minus(LEAD);
     let (mut monitor, mut rising) = (endless_monitor(started_at), endless_monitor(started_at));
-    let (mut accepted, mut rejected) = (0, Refused::new());
+    let (mut accepted, mut rejected) = (0, RefusalCounts::new());
     for batch in &batches {
         let ingested = monitor.ingest(batch, UnixMillis::ZERO);
         accepted += ingested.accepted;
         for (reason, points) in ingested.rejected {
             *rejected.entry(reason).or_default() += points;
         }
-        rising.ingest(&as_if_rising(batch), UnixMillis::ZERO);
+        rising.ingest(&sums_as_counters(batch), UnixMillis::ZERO);
     }
     let rises = sum_up(&mut rising).into_iter().filter_map(|((key, _), summary)| match summary {
         SeriesSummary::Increase { increase, .. } => Some((key, increase)),
         SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) => None,
     });
     let rises = rises.collect();
-    Totals { series: sum_up(&mut monitor), rises, accepted, rejected, refused_requests }
+    RecordingTotals { series: sum_up(&mut monitor), rises, accepted, rejected, refused_requests }
 }
 
 /// Returns the points of non-monotonic sums, converted to cumulative counters.
-fn as_if_rising(batch: &Batch) -> Batch {
+fn sums_as_counters(batch: &Batch) -> Batch {
     let mut rising = Batch::default();
     for point in batch.points().filter(|point| point.sample.kind == MetricKind::Sum) {
-        if let Measure::Level(value) = point.sample.measure {
-            let measure = Measure::Growth(Temporality::Cumulative, Amount::new(value, Quantity::ZERO));
-            rising.push_encoded(point.identity, Sample { measure, ..point.sample.clone() }, false);
+        if let SampleValue::Level(value) = point.sample.measure {
+            let measure = SampleValue::Growth(Temporality::Cumulative, Amount::new(value, Quantity::ZERO));
+            rising.push_encoded(point.identity, MetricSample { measure, ..point.sample.clone() }, false);
         }
     }
     rising
@@ -89,7 +90,7 @@ fn endless_monitor(started_at: UnixMillis) -> Monitor {
         ahead: Millis::new(u64::MAX),
         series_limit: usize::MAX,
         samples_per_stream: usize::MAX,
-        share: ShareLimits { streams: usize::MAX / 2, samples: usize::MAX / 2 },
+        share: PartitionLimits { streams: usize::MAX / 2, samples: usize::MAX / 2 },
     };
     Monitor::new(parameters, started_at)
 }

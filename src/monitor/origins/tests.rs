@@ -1,7 +1,7 @@
 //! Tests of which relays must confirm a source, and of what persists across restarts.
 
-use super::{Client, Origins};
-use crate::heartbeat::{CarriedSource, Delivered, Heartbeat, MAX_CARRIED};
+use super::{Origins, RequestOrigin};
+use crate::heartbeat::{CarriedSource, DeliveryConfirmation, Heartbeat, MAX_RELAYED_SOURCES};
 use quorate_types::{Millis, SourceId, UnixMillis};
 
 fn source(name: &str) -> SourceId {
@@ -13,7 +13,7 @@ fn at(second: u64) -> UnixMillis {
 }
 
 fn heartbeat(relay: &str, carried: &[&str], since_ms: u64, until_ms: u64) -> Heartbeat {
-    let delivered = Delivered { since_ms, until_ms };
+    let delivered = DeliveryConfirmation { since_ms, until_ms };
     let sources =
         carried.iter().map(|name| (source(name), CarriedSource { carried_ms: 0, delivered })).collect();
     Heartbeat { relay: relay.to_owned(), delivered, sources }
@@ -29,14 +29,14 @@ fn unconfirmed(origins: &mut Origins, close: u64) -> Vec<String> {
 }
 
 /// Simulates a relay that forwards `airflow` and confirms all of it every 10 s.
-fn carry(origins: &mut Origins, relay: &str, seconds: std::ops::Range<u64>) {
+fn run_relay(origins: &mut Origins, relay: &str, seconds: std::ops::Range<u64>) {
     for second in seconds.clone().step_by(10) {
         receive(origins, second, &heartbeat(relay, &["airflow"], (second - seconds.start) * 1_000, 0));
     }
 }
 
-fn direct() -> Client {
-    Client::Direct("10.0.0.7".to_owned())
+fn direct() -> RequestOrigin {
+    RequestOrigin::Direct("10.0.0.7".to_owned())
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
 }
 
 #[test]
-fn a_source_that_lags_holds_up_no_other() {
+fn a_lagging_source_does_not_delay_other_sources() {
     let (mut origins, mut beat) = (Origins::default(), heartbeat("a", &["airflow", "loud"], 15_000, 0));
     beat.sources.get_mut(&source("loud")).expect("it is listed").delivered.until_ms = 9_000;
     receive(&mut origins, 21, &beat);
@@ -70,9 +70,9 @@ fn a_source_that_lags_holds_up_no_other() {
 }
 
 #[test]
-fn a_dead_relay_outlasts_a_week_and_a_restart_until_an_operator_forgets_it() {
+fn a_dead_relay_is_tracked_across_a_week_and_a_restart_until_an_operator_removes_it() {
     let mut origins = Origins::default();
-    origins.record_request(&Client::Relay("a".to_owned()), "airflow", true, at(100));
+    origins.record_request(&RequestOrigin::Relay("a".to_owned()), "airflow", true, at(100));
     assert!(origins.is_unsaved());
     let mut origins = Origins::restore(&origins.save()).expect("it was just saved");
     let week = 7 * 86_400;
@@ -85,10 +85,10 @@ fn a_dead_relay_outlasts_a_week_and_a_restart_until_an_operator_forgets_it() {
 #[test]
 fn a_dead_relay_is_forgotten_when_its_source_moves_to_another_route() {
     let mut by_relay = Origins::default();
-    carry(&mut by_relay, "old", 100..1_000);
+    run_relay(&mut by_relay, "old", 100..1_000);
     let mut directly = by_relay.clone();
     assert_eq!(unconfirmed(&mut by_relay, 1_010), ["airflow"]);
-    carry(&mut by_relay, "new", 2_000..2_030);
+    run_relay(&mut by_relay, "new", 2_000..2_030);
     assert!(unconfirmed(&mut by_relay, 2_020).is_empty());
     directly.record_request(&direct(), "airflow", true, at(2_000));
     assert_eq!(
@@ -100,12 +100,12 @@ fn a_dead_relay_is_forgotten_when_its_source_moves_to_another_route() {
 }
 
 #[test]
-fn a_relay_that_carried_a_part_of_a_source_is_not_replaced_by_the_other_parts() {
+fn a_relay_that_forwarded_part_of_a_source_is_not_replaced_by_a_parallel_relay() {
     let mut origins = Origins::default();
-    carry(&mut origins, "one", 100..200);
-    carry(&mut origins, "other", 200..210);
-    carry(&mut origins, "one", 210..1_000);
-    carry(&mut origins, "other", 2_000..2_030);
+    run_relay(&mut origins, "one", 100..200);
+    run_relay(&mut origins, "other", 200..210);
+    run_relay(&mut origins, "one", 210..1_000);
+    run_relay(&mut origins, "other", 2_000..2_030);
     assert_eq!(unconfirmed(&mut origins, 2_020), ["airflow"]);
     let mut restarted = Origins::restore(&origins.save()).expect("it was just saved");
     receive(&mut restarted, 2_040, &heartbeat("other", &["airflow"], 100_000, 0));
@@ -113,7 +113,7 @@ fn a_relay_that_carried_a_part_of_a_source_is_not_replaced_by_the_other_parts() 
 }
 
 #[test]
-fn after_a_damaged_copy_a_source_is_unconfirmed_until_it_arrives() {
+fn after_corrupt_saved_state_a_source_is_unconfirmed_until_its_data_arrives() {
     let mut bytes = Origins::default().save();
     *bytes.last_mut().expect("it is not empty") ^= 1;
     assert!(Origins::restore(&bytes).is_none());
@@ -125,12 +125,12 @@ fn after_a_damaged_copy_a_source_is_unconfirmed_until_it_arrives() {
 }
 
 #[test]
-fn the_sources_of_a_client_outlast_a_restart() {
+fn the_sources_of_a_client_persist_across_a_restart() {
     let mut origins = Origins::default();
     origins.record_request(&direct(), "airflow", true, at(100));
     let origins = Origins::restore(&origins.save()).expect("it was just saved");
     assert_eq!(origins.sources_of(&direct()), [source("airflow")].into());
-    assert!(origins.sources_of(&Client::Direct("10.0.0.8".to_owned())).is_empty());
+    assert!(origins.sources_of(&RequestOrigin::Direct("10.0.0.8".to_owned())).is_empty());
 }
 
 #[test]
@@ -138,10 +138,10 @@ fn a_relay_cannot_claim_the_sources_of_others_or_fill_the_memory() {
     let (mut origins, beat) = (Origins::default(), heartbeat("a", &["airflow", "etl"], 0, 0));
     origins.record_heartbeat(&beat, Some(&[source("etl")].into()), |_| false, at(21));
     assert_eq!(unconfirmed(&mut origins, 20), ["etl"]);
-    for number in 0..MAX_CARRIED + 10 {
+    for number in 0..MAX_RELAYED_SOURCES + 10 {
         receive(&mut origins, 21, &heartbeat("a", &[&format!("invented-{number}")], 0, 0));
     }
-    assert_eq!(unconfirmed(&mut origins, 20).len(), MAX_CARRIED);
+    assert_eq!(unconfirmed(&mut origins, 20).len(), MAX_RELAYED_SOURCES);
     origins.record_heartbeat(&beat, None, |named| named.as_str() == "airflow", at(21));
     assert!(
         unconfirmed(&mut origins, 20).contains(&"a source that a policy names is always tracked".to_owned()),

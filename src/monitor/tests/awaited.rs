@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Batch, Monitor, STARTED_AT, WINDOW, at, cumulative, level, parameters, series, window};
-use crate::{Loss, MonitorParameters, Origins, Sample, UnixNanos};
+use crate::{LossCause, MetricSample, MonitorParameters, Origins, UnixNanos};
 use quorate_documents::{
-    observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary},
+    observation::{AttributeValue, Attributes, PendingSeries, SeriesKey, SeriesSummary},
     policy::Selector,
     rules::Rules,
 };
@@ -23,7 +23,12 @@ fn monitor(rules: Rules, series_limit: usize) -> Monitor {
 
 /// Sends each worker's samples at the given seconds, and describes the awaited series in each window's
 /// report.
-fn run(monitor: &mut Monitor, workers: &[&[u64]], windows: u64, sample: fn(u64) -> Sample) -> Vec<String> {
+fn run(
+    monitor: &mut Monitor,
+    workers: &[&[u64]],
+    windows: u64,
+    sample: fn(u64) -> MetricSample,
+) -> Vec<String> {
     let close = |offset| {
         for (worker, seconds) in (0..).zip(workers) {
             let attributes = [("worker".to_owned(), AttributeValue::Integer(worker))].into();
@@ -36,10 +41,10 @@ fn run(monitor: &mut Monitor, workers: &[&[u64]], windows: u64, sample: fn(u64) 
         }
         let closed = monitor.close(window(offset)).expect("the window is open");
         let awaited = closed.summary.series.values().filter_map(|summary| match summary {
-            SeriesSummary::Awaited(Awaited::Level(value)) => Some(format!("{value}")),
-            SeriesSummary::Awaited(Awaited::OverdueLevel(value)) => Some(format!("{value}?")),
-            SeriesSummary::Awaited(Awaited::Increase(value)) => Some(format!("+{value}")),
-            SeriesSummary::Awaited(Awaited::Unseen) => Some("unseen".to_owned()),
+            SeriesSummary::Awaited(PendingSeries::Level(value)) => Some(format!("{value}")),
+            SeriesSummary::Awaited(PendingSeries::OverdueLevel(value)) => Some(format!("{value}?")),
+            SeriesSummary::Awaited(PendingSeries::Increase(value)) => Some(format!("+{value}")),
+            SeriesSummary::Awaited(PendingSeries::Unseen) => Some("unseen".to_owned()),
             SeriesSummary::Level { .. }
             | SeriesSummary::Increase { .. }
             | SeriesSummary::Distribution { .. } => None,
@@ -53,7 +58,7 @@ fn run(monitor: &mut Monitor, workers: &[&[u64]], windows: u64, sample: fn(u64) 
 }
 
 /// Returns a gauge sample whose value equals its timestamp in seconds.
-fn gauge(second: u64) -> Sample {
+fn gauge(second: u64) -> MetricSample {
     level(second * 1_000, second.cast_signed())
 }
 
@@ -102,7 +107,7 @@ fn a_counter_that_has_only_a_baseline_is_not_awaited_as_zero() {
 fn after_a_loss_series_may_be_unseen_for_one_interval() {
     let mut monitor = monitor(Rules::Three, 100);
     let lost = STARTED_AT.plus(WINDOW.times(7));
-    monitor.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
+    monitor.note_loss(&series("pollers").source, LossCause::RefusedBody, lost, lost);
     let seen = run(&mut monitor, &[&[2, 32, 62, 92, 122]], 13, gauge);
     assert_eq!(seen[6..], ["", "loss", "", "unseen", "", "", ""]);
 }
@@ -116,7 +121,7 @@ fn awaited_series_never_displace_samples() {
 }
 
 #[test]
-fn a_source_that_fills_the_report_leaves_space_for_what_another_awaits() {
+fn a_source_that_fills_the_report_does_not_displace_awaited_series_of_another() {
     let (own, flood) = (series("pollers").source, SourceId::new("flood").expect("a valid name"));
     let mut monitor =
         Monitor::new(MonitorParameters { rules: Rules::Three, series_limit: 8, ..parameters() }, STARTED_AT);
@@ -168,7 +173,7 @@ fn a_selector_without_a_source_awaits_the_other_sources() {
 }
 
 #[test]
-fn a_new_selector_makes_only_its_own_values_bounds_until_slow_workers_have_exported() {
+fn only_values_of_a_new_selector_are_lower_bounds_until_slow_workers_have_exported() {
     let (mut monitor, both) = (Monitor::new(parameters(), STARTED_AT), [("a", "old"), ("a", "new")]);
     select(&mut monitor, &["old"]);
     for second in (2..100).step_by(10) {
@@ -223,7 +228,7 @@ fn a_wider_selector_awaits_the_workers_that_were_not_read() {
         }
         let closed = monitor.close(window(offset)).expect("the window is open");
         let is_bound =
-            closed.summary.series.values().any(|it| *it == SeriesSummary::Awaited(Awaited::Unseen));
+            closed.summary.series.values().any(|it| *it == SeriesSummary::Awaited(PendingSeries::Unseen));
         bounded.extend((offset > 9 && is_bound).then_some(offset));
     }
     assert_eq!(bounded, [12, 13, 15, 16, 18]);
@@ -237,7 +242,7 @@ fn a_slow_worker_does_not_expire_by_the_interval_of_a_fast_one() {
 }
 
 #[test]
-fn a_restarted_monitor_waits_for_a_slow_worker_that_it_knew_before() {
+fn a_restarted_monitor_waits_for_a_slow_worker_seen_before_the_restart() {
     let (fast, slow) = (Vec::from_iter((1..200).step_by(10)), [52, 112, 172]);
     let (mut before, mut origins) = (monitor(Rules::Three, 100), Origins::default());
     before.note_relays(window(0), &mut origins, STARTED_AT);
@@ -262,10 +267,10 @@ fn a_restarted_monitor_waits_for_a_slow_worker_that_it_knew_before() {
 }
 
 #[test]
-fn a_slow_workers_lost_export_keeps_the_sum_a_bound_until_its_next_one() {
+fn a_lost_export_of_a_slow_worker_makes_the_sum_a_lower_bound_until_its_next_export() {
     let (mut monitor, fast) = (monitor(Rules::Three, 100), Vec::from_iter((1..240).step_by(10)));
     let lost = STARTED_AT.plus(Millis::from_secs(172));
-    monitor.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
+    monitor.note_loss(&series("pollers").source, LossCause::RefusedBody, lost, lost);
     let seen = run(&mut monitor, &[&fast, &[52, 112, 232]], 24, gauge);
     assert_eq!(seen[20..], ["unseen", "unseen", "unseen", ""]);
 }
@@ -302,11 +307,11 @@ fn a_wider_selector_waits_for_slow_workers_with_short_windows_too() {
 fn a_worker_whose_second_export_is_lost_may_be_slow_also_after_a_long_loss() {
     let (mut long, fast) = (monitor(Rules::Three, 100), Vec::from_iter((1..180).step_by(10)));
     let [lost, until] = [112, 145].map(|second| STARTED_AT.plus(Millis::from_secs(second)));
-    long.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
-    long.note_loss(&series("pollers").source, Loss::RefusedBody, until, until);
+    long.note_loss(&series("pollers").source, LossCause::RefusedBody, lost, lost);
+    long.note_loss(&series("pollers").source, LossCause::RefusedBody, until, until);
     assert_eq!(run(&mut long, &[&fast, &[52, 172]], 17, gauge)[15..], ["unseen"; 2]);
 
     let mut monitor = monitor(Rules::Three, 100);
-    monitor.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
+    monitor.note_loss(&series("pollers").source, LossCause::RefusedBody, lost, lost);
     assert_eq!(run(&mut monitor, &[&fast, &[52, 172]], 17, gauge)[14..], ["unseen"; 3]);
 }

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use super::{
-    Batch, Closed, Monitor, Reason, STARTED_AT, UnixNanos, WINDOW, batch, cumulative, level, parameters,
-    series, window,
+    Batch, Monitor, RefusalReason, STARTED_AT, UnixNanos, WINDOW, WindowResult, batch, cumulative, level,
+    parameters, series, window,
 };
 use crate::{
-    Arrival, Loss, MAX_SERIES_PER_SOURCE, MonitorParameters, Origins,
-    heartbeat::{CarriedSource, Delivered, Heartbeat},
+    Arrival, LossCause, MAX_SERIES_PER_SOURCE, MonitorParameters, Origins,
+    heartbeat::{CarriedSource, DeliveryConfirmation, Heartbeat},
     undecidable,
 };
 use quorate_documents::{
     observation::{AttributeValue, Attributes, SeriesKey},
-    policy::{Combine, Condition, Indicator, Policy, Selector, Side, Statistic},
+    policy::{Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide},
     rules::Rules,
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
@@ -38,17 +38,17 @@ fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     monitor
 }
 
-fn post_and_close(monitor: &mut Monitor, batch: &Batch, offset: u64) -> Closed {
+fn post_and_close(monitor: &mut Monitor, batch: &Batch, offset: u64) -> WindowResult {
     monitor.ingest(batch, STARTED_AT.plus(WINDOW.times(offset)).plus(Millis::new(500)));
     monitor.close(window(offset)).expect("the window is open")
 }
 
-fn cause(monitor: &Monitor) -> Option<Loss> {
+fn cause(monitor: &Monitor) -> Option<LossCause> {
     Some(monitor.sources().by_source.get("airflow")?.incomplete.as_ref()?.cause)
 }
 
 #[test]
-fn a_suspended_replica_has_not_listened_until_it_resumes() {
+fn a_suspended_replica_records_a_loss_until_it_resumes() {
     for (rules, is_marked) in [(Rules::One, false), (Rules::Two, true), (Rules::Three, true)] {
         let mut monitor = monitor(rules, 100);
         // The replica runs until 25 s with 5 s between ticks, and resumes at 45 s.
@@ -81,7 +81,7 @@ fn queues(count: usize) -> impl Iterator<Item = SeriesKey> {
 
 fn refused(metric: Option<&str>) -> Batch {
     let mut batch = Batch::default();
-    batch.refuse_metric(Some(&source("airflow")), metric, Reason::NotFinite, 1, String::new);
+    batch.refuse_metric(Some(&source("airflow")), metric, RefusalReason::NotFinite, 1, String::new);
     batch
 }
 
@@ -89,13 +89,13 @@ fn refused(metric: Option<&str>) -> Batch {
 fn each_loss_marks_only_its_own_source_and_window_and_never_a_report_of_rules_1() {
     let two_types = batch(&[("queue", level(10_000, 1)), ("queue", cumulative(super::at(1), 10_000, 1))]);
     let rows = [
-        (batch(&[("queue", level(0, 1))]), 10, Loss::Late),
-        (batch(&[("queue", level(90_000, 1))]), 10, Loss::Future),
-        (refused(Some("queue")), 10, Loss::InvalidPoint),
-        (refused(None), 10, Loss::InvalidPoint),
-        (two_types, 10, Loss::TwoTypes),
-        (many(queues(11)), 10, Loss::ReportFull),
-        (many(queues(MAX_SERIES_PER_SOURCE + 1)), 20_000, Loss::SeriesQuota),
+        (batch(&[("queue", level(0, 1))]), 10, LossCause::Late),
+        (batch(&[("queue", level(90_000, 1))]), 10, LossCause::Future),
+        (refused(Some("queue")), 10, LossCause::InvalidPoint),
+        (refused(None), 10, LossCause::InvalidPoint),
+        (two_types, 10, LossCause::TwoTypes),
+        (many(queues(11)), 10, LossCause::ReportFull),
+        (many(queues(MAX_SERIES_PER_SOURCE + 1)), 20_000, LossCause::SeriesQuota),
     ];
     for (batch, series_limit, loss) in rows {
         for rules in [Rules::Two, Rules::Three] {
@@ -129,7 +129,7 @@ fn a_relay_that_fails_early_in_the_grace_period_has_not_confirmed_the_window() {
     for (last_heartbeat, is_confirmed) in [(1, false), (5, true)] {
         let (mut monitor, mut origins) = (monitor(Rules::Three, 10), Origins::default());
         let after = |seconds| window(1).close(WINDOW).plus(Millis::from_secs(seconds));
-        let delivered = Delivered { since_ms: 60_000, until_ms: 0 };
+        let delivered = DeliveryConfirmation { since_ms: 60_000, until_ms: 0 };
         let sources = [(source("airflow"), CarriedSource { carried_ms: 0, delivered })].into();
         let heartbeat = Heartbeat { relay: "a".to_owned(), delivered, sources };
         origins.record_heartbeat(&heartbeat, None, |_| true, after(last_heartbeat));
@@ -165,7 +165,7 @@ fn a_relay_stays_in_the_status_between_exports_only_if_it_fails_repeatedly() {
     let shown = (1..=8).filter(|offset| {
         if [1, 2, 3, 6].contains(offset) {
             let start = window(*offset).start(WINDOW);
-            monitor.note_loss(&source("airflow"), Loss::RelayUnconfirmed, start, start);
+            monitor.note_loss(&source("airflow"), LossCause::RelayUnconfirmed, start, start);
         }
         post_and_close(&mut monitor, &Batch::default(), *offset);
         cause(&monitor).is_some()
@@ -199,7 +199,7 @@ fn the_first_sample_of_an_older_counter_is_not_silence() {
 }
 
 #[test]
-fn the_catalog_says_what_arrived_instead() {
+fn the_catalog_explains_why_an_indicator_has_no_value() {
     let mut monitor = monitor(Rules::Three, 10);
     let points = [
         ("count", cumulative(UnixNanos::ZERO, 10_000, 1)),
@@ -208,8 +208,11 @@ fn the_catalog_says_what_arrived_instead() {
     ];
     post_and_close(&mut monitor, &batch(&points), 1);
     let explain = |source, name| {
-        let indicator =
-            Indicator { selector: selector(source, name), statistic: Statistic::Last, combine: Combine::Sum };
+        let indicator = Indicator {
+            selector: selector(source, name),
+            statistic: Statistic::Last,
+            combine: SeriesAggregation::Sum,
+        };
         monitor.catalog().explain(&indicator)
     };
     let unusable = |text: &str| Arrival::Unusable(text.to_owned());
@@ -227,7 +230,7 @@ fn the_catalog_says_what_arrived_instead() {
 }
 
 #[test]
-fn a_threshold_inside_a_bucket_is_named_with_the_nearest_bounds() {
+fn a_threshold_inside_a_bucket_is_reported_with_the_nearest_bounds() {
     let check = |rules, enter, leave| {
         let [enter, leave] = [enter, leave].map(Quantity::from_i64);
         let policy = Policy {
@@ -235,9 +238,9 @@ fn a_threshold_inside_a_bucket_is_named_with_the_nearest_bounds() {
             indicator: Indicator {
                 selector: selector("shop", "wait"),
                 statistic: Statistic::P90,
-                combine: Combine::Sum,
+                combine: SeriesAggregation::Sum,
             },
-            condition: Condition::Threshold { side: Side::Above, enter, leave, hold: Millis::ZERO },
+            condition: Condition::Threshold { side: ThresholdSide::Above, enter, leave, hold: Millis::ZERO },
             action: None,
             for_each: None,
             over: None,

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::{
-    Batch, Closed, Monitor, STARTED_AT, SeriesSummary, WINDOW, at, batch, cumulative, level, parameters,
-    series, window,
+    Batch, Monitor, STARTED_AT, SeriesSummary, WINDOW, WindowResult, at, batch, cumulative, level,
+    parameters, series, window,
 };
 use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, OverQuota};
 use quorate_documents::{
@@ -24,13 +24,13 @@ fn selection(name: &str) -> Arc<SeriesSelection> {
     }]))
 }
 
-fn selecting(parameters: MonitorParameters, name: &str) -> Monitor {
+fn monitor_selecting(parameters: MonitorParameters, name: &str) -> Monitor {
     let mut monitor = Monitor::new(parameters, STARTED_AT);
     monitor.select(selection(name));
     monitor
 }
 
-fn names(closed: &Closed) -> Vec<&str> {
+fn names(closed: &WindowResult) -> Vec<&str> {
     closed
         .summary
         .series
@@ -51,8 +51,8 @@ fn many(name: &str, count: usize) -> Batch {
 }
 
 #[test]
-fn a_report_has_what_is_named_and_heartbeats_however_much_else_came_first() {
-    let mut monitor = selecting(parameters(), "queue");
+fn a_report_has_selected_series_and_heartbeats_despite_many_unselected_series() {
+    let mut monitor = monitor_selecting(parameters(), "queue");
     let others = MAX_SERIES_PER_SOURCE + 1;
     assert_eq!(monitor.ingest(&many("task_heartbeat", others), STARTED_AT).accepted, others as u64);
     monitor.ingest(&batch(&[("queue", level(0, 1)), ("scheduler_heartbeat", level(0, 1))]), STARTED_AT);
@@ -67,15 +67,15 @@ fn a_report_has_what_is_named_and_heartbeats_however_much_else_came_first() {
 
 #[test]
 fn under_rules_1_every_series_is_reported() {
-    let mut monitor = selecting(MonitorParameters { rules: Rules::One, ..parameters() }, "queue");
+    let mut monitor = monitor_selecting(MonitorParameters { rules: Rules::One, ..parameters() }, "queue");
     monitor.ingest(&batch(&[("other", level(0, 1))]), STARTED_AT);
     let closed = monitor.close(window(0)).expect("windows close in order");
     assert_eq!((names(&closed), closed.unseen.selection), (vec!["other"], None));
 }
 
 #[test]
-fn a_window_keeps_the_selection_by_which_it_passed_over_a_point() {
-    let mut monitor = selecting(parameters(), "old");
+fn a_window_keeps_the_selection_under_which_it_skipped_a_point() {
+    let mut monitor = monitor_selecting(parameters(), "old");
     monitor.ingest(&batch(&[("new", level(0, 1))]), STARTED_AT);
     monitor.select(selection("new"));
     for time_ms in [5_000, 15_000] {
@@ -92,10 +92,10 @@ fn a_window_keeps_the_selection_by_which_it_passed_over_a_point() {
 }
 
 #[test]
-fn what_a_counter_rose_while_nobody_named_it_is_no_increase() {
+fn counter_growth_while_unselected_is_not_reported_as_an_increase() {
     // With `MAX_SOURCES` other sources, the unselected list has no capacity for the counter.
     for strangers in [0, MAX_SOURCES] {
-        let (mut monitor, mut crowd) = (selecting(parameters(), "other"), Batch::default());
+        let (mut monitor, mut crowd) = (monitor_selecting(parameters(), "other"), Batch::default());
         for source in (0..strangers).filter_map(|nth| SourceId::new(format!("stranger-{nth}")).ok()) {
             crowd.push(&SeriesKey { source, ..series("noise") }, level(0, 1));
         }
@@ -122,17 +122,19 @@ fn what_a_counter_rose_while_nobody_named_it_is_no_increase() {
 }
 
 #[test]
-fn a_quota_that_was_reached_is_told_for_five_minutes() {
-    let mut monitor =
-        selecting(MonitorParameters { series_limit: MAX_SERIES_PER_SOURCE - 5, ..parameters() }, "queue");
+fn a_reached_quota_is_reported_for_five_minutes() {
+    let mut monitor = monitor_selecting(
+        MonitorParameters { series_limit: MAX_SERIES_PER_SOURCE - 5, ..parameters() },
+        "queue",
+    );
     monitor.ingest(&many("queue", MAX_SERIES_PER_SOURCE + 3), STARTED_AT);
     let over = OverQuota { too_many_series: 3, left_out: 5, ..OverQuota::default() };
-    for (offset, told) in [(0, Some(over)), (29, Some(over)), (30, None)] {
+    for (offset, reported) in [(0, Some(over)), (29, Some(over)), (30, None)] {
         assert!(
             monitor.close(window(offset)).expect("windows close in order").summary.series.len()
                 <= MAX_SERIES_PER_SOURCE - 5
         );
-        assert_eq!(many("queue", 1).over_quota(&monitor.over_quota()).into_values().next(), told);
-        assert_eq!(monitor.sources().by_source[&series("queue").source].over_quota, told);
+        assert_eq!(many("queue", 1).over_quota(&monitor.over_quota()).into_values().next(), reported);
+        assert_eq!(monitor.sources().by_source[&series("queue").source].over_quota, reported);
     }
 }

@@ -2,21 +2,21 @@
 
 use super::{BundleError, EvidenceBundle, MAX_BUNDLE_BYTES};
 use crate::{
-    Planned, plan,
+    PlanningResult, plan,
     testing::{POOL, backlog, finding, genesis, policy, snapshot, target},
 };
 use quorate_documents::{
     finding::Symptom,
-    policy::{Change, Policy},
+    policy::{ActionKind, Policy},
 };
 use quorate_types::Digest;
 
-fn planned() -> Planned {
+fn planned() -> PlanningResult {
     plan(&snapshot(&backlog()), &[finding("backlog", Symptom::Threshold)])
 }
 
 #[test]
-fn from_its_bundle_alone_a_plan_is_computed_again_to_the_byte() {
+fn a_plan_is_recomputed_byte_for_byte_from_its_bundle() {
     let planned = planned();
     let bytes = planned.bundle.as_deref().expect("it planned");
     let bundle = EvidenceBundle::from_bytes(bytes).expect("the bundle is valid");
@@ -33,7 +33,7 @@ fn a_cycle_without_a_plan_needs_no_bundle() {
 }
 
 #[test]
-fn no_changed_byte_of_a_bundle_gives_a_plan_that_names_the_certified_evidence() {
+fn changing_any_byte_of_a_bundle_changes_the_evidence_digest() {
     let planned = planned();
     let bytes = planned.bundle.as_deref().expect("it planned");
     for at in 0..bytes.len() {
@@ -47,7 +47,7 @@ fn no_changed_byte_of_a_bundle_gives_a_plan_that_names_the_certified_evidence() 
 }
 
 #[test]
-fn what_is_no_bundle_is_refused_with_the_reason() {
+fn an_invalid_bundle_is_rejected_with_the_reason() {
     let planned = planned();
     let bytes = planned.bundle.as_deref().expect("it planned");
     let cut = EvidenceBundle::from_bytes(&bytes[..bytes.len() - 1]);
@@ -56,7 +56,7 @@ fn what_is_no_bundle_is_refused_with_the_reason() {
     assert!(matches!(longer, Err(BundleError::Malformed(_))), "{longer:?}");
     let got = MAX_BUNDLE_BYTES + 1;
     assert_eq!(EvidenceBundle::from_bytes(&vec![0; got]), Err(BundleError::TooLong { got }));
-    let twice: Vec<Policy> = vec![policy("same", "pool", Change::AddSlots(3)); 2];
+    let twice: Vec<Policy> = vec![policy("same", "pool", ActionKind::AddSlots(3)); 2];
     let genesis = genesis(vec![target("pool", POOL)], twice);
     let unsound = EvidenceBundle::encode(&snapshot(&genesis), &[]);
     assert!(matches!(EvidenceBundle::from_bytes(&unsound), Err(BundleError::Genesis(_))));

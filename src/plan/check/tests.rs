@@ -1,25 +1,28 @@
 //! Tests each invariant with plans that violate only that invariant.
 
-use super::Violation;
+use super::PlanViolation;
 use crate::{
     plan,
     testing::{
-        self, Alter, NOW, POOL, TASKS, backlog, finding, genesis, id, in_state, name, owner, planned_before,
-        policy, recent, snapshot, target, value, versions, witnessed_backlog,
+        self, NOW, POOL, SnapshotMutation, TASKS, backlog, finding, genesis, id, in_state, name, owner,
+        planned_before, policy, recent, snapshot, target, value, versions, witnessed_backlog,
     },
 };
 use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
-    plan::{DesiredState, Limits, Plan, Reason},
-    policy::{Action, Change, Controls, Direction, IfWorse, Mode, Risk, TargetKind, Way},
+    plan::{DesiredState, Limits, Plan, PlanReason},
+    policy::{
+        ActionKind, DirectionLimits, DirectionState, IfWorse, PolicyAction, PolicyControls, PolicyMode, Risk,
+        TargetKind,
+    },
 };
 use quorate_knowledge::windows::snapshot::{
-    Contradiction, FailedPlan, Finality, Judging, Snapshot, TrackRecord,
+    Contradiction, FailedPlan, Finality, PendingEvaluation, Snapshot, TrackRecord,
 };
 use quorate_types::{CycleNumber, Digest, Epoch, Millis, WindowIndex};
 
-const PAUSED: Direction = Direction { way: Way::Paused, ..Direction::OPEN };
+const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
 
 const fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
@@ -33,7 +36,7 @@ fn good_plan() -> Plan {
 }
 
 /// Runs the checker with findings that justify the plans of every policy.
-fn check(plan: &Plan, snapshot: &Snapshot<'_>) -> Result<(), Vec<Violation>> {
+fn check(plan: &Plan, snapshot: &Snapshot<'_>) -> Result<(), Vec<PlanViolation>> {
     let found = [Symptom::Threshold, Symptom::Blind];
     let policies = snapshot.genesis.policies.iter();
     let findings: Vec<Finding> =
@@ -41,12 +44,12 @@ fn check(plan: &Plan, snapshot: &Snapshot<'_>) -> Result<(), Vec<Violation>> {
     super::check(plan, snapshot, &findings)
 }
 
-type Break = Box<dyn Fn(&mut Plan)>;
+type PlanMutation = Box<dyn Fn(&mut Plan)>;
 /// A way to corrupt a plan, and the expected violations.
-type Broken = (Break, Vec<Violation>);
+type ViolationCase = (PlanMutation, Vec<PlanViolation>);
 
 /// Checks each row, which has a description, a way to corrupt the plan, and the expected violations.
-fn refuses(rows: Vec<(&str, Break, Vec<Violation>)>) {
+fn assert_refuses(rows: Vec<(&str, PlanMutation, Vec<PlanViolation>)>) {
     let genesis = backlog();
     let snapshot = snapshot(&genesis);
     assert_eq!(check(&good_plan(), &snapshot), Ok(()));
@@ -58,30 +61,30 @@ fn refuses(rows: Vec<(&str, Break, Vec<Violation>)>) {
 }
 
 #[test]
-fn a_plan_of_another_place_or_time_is_refused() {
-    refuses(vec![
-        ("version", Box::new(|plan| plan.v = 2), vec![Violation::Identity]),
-        ("cluster", Box::new(|plan| plan.cluster = Digest::ZERO), vec![Violation::Identity]),
-        ("epoch", Box::new(|plan| plan.epoch = Epoch::new(2)), vec![Violation::Identity]),
-        ("cycle", Box::new(|plan| plan.seq = CycleNumber::new(43)), vec![Violation::Identity]),
+fn a_plan_with_the_wrong_identity_target_or_predecessor_is_refused() {
+    assert_refuses(vec![
+        ("version", Box::new(|plan| plan.v = 2), vec![PlanViolation::Identity]),
+        ("cluster", Box::new(|plan| plan.cluster = Digest::ZERO), vec![PlanViolation::Identity]),
+        ("epoch", Box::new(|plan| plan.epoch = Epoch::new(2)), vec![PlanViolation::Identity]),
+        ("cycle", Box::new(|plan| plan.seq = CycleNumber::new(43)), vec![PlanViolation::Identity]),
         (
             "issued later",
             Box::new(|plan| {
                 plan.issued_at = NOW.plus(Millis::new(1));
                 plan.not_before = plan.issued_at;
             }),
-            vec![Violation::Identity],
+            vec![PlanViolation::Identity],
         ),
-        ("target", Box::new(|plan| plan.target = id("nobody")), vec![Violation::UnknownTarget]),
-        ("prev", Box::new(|plan| plan.prev = Digest::of(b"other")), vec![Violation::Order]),
+        ("target", Box::new(|plan| plan.target = id("nobody")), vec![PlanViolation::UnknownTarget]),
+        ("prev", Box::new(|plan| plan.prev = Digest::of(b"other")), vec![PlanViolation::Order]),
     ]);
 }
 
 #[test]
 fn a_plan_with_states_that_do_not_fit_is_refused() {
-    use Violation::{Bounds, Kind, Precondition, Rollback, Step};
+    use PlanViolation::{Bounds, Kind, Precondition, Rollback, Step};
     let paused = DesiredState::Paused {};
-    refuses(vec![
+    assert_refuses(vec![
         ("a pool cannot be paused", Box::new(move |plan| plan.desired = paused), vec![Kind]),
         (
             "a pool cannot roll back to paused",
@@ -111,17 +114,17 @@ fn a_plan_with_states_that_do_not_fit_is_refused() {
 
 /// A retry covers at most the last ten minutes. The previous retry covered up to 100 s ago.
 #[test]
-fn a_retry_of_other_failures_is_refused() {
-    use Violation::{Bounds, Kind, Limits as OtherLimits, Rollback, Step};
+fn a_retry_of_the_wrong_period_is_refused() {
+    use PlanViolation::{Bounds, Kind, Limits as OtherLimits, Rollback, Step};
     let ago = |secs| NOW.minus(Millis::from_secs(secs));
     let retried = move |after, until| DesiredState::Retried { after: ago(after), until: ago(until) };
-    let genesis = genesis(vec![target("tasks", TASKS)], vec![policy("failures", "tasks", Change::Retry)]);
+    let genesis = genesis(vec![target("tasks", TASKS)], vec![policy("failures", "tasks", ActionKind::Retry)]);
     let mut snapshot = snapshot(&genesis);
     in_state(retried(400, 100))(&mut snapshot);
     let planned = plan(&snapshot, &[finding("failures", Symptom::Threshold)]);
     let good = planned.plans.into_iter().next().expect("the policy fires");
     assert_eq!((good.desired, check(&good, &snapshot)), (retried(100, 0), Ok(())));
-    let rows: Vec<(&str, Break, Vec<Violation>)> = vec![
+    let rows: Vec<(&str, PlanMutation, Vec<PlanViolation>)> = vec![
         ("covered by the last one", Box::new(move |plan| plan.desired = retried(101, 0)), vec![Step]),
         (
             "starts before the retry horizon",
@@ -150,16 +153,16 @@ fn a_retry_of_other_failures_is_refused() {
 }
 
 #[test]
-fn a_plan_for_a_number_a_choice_or_people_is_held_to_its_own_bounds() {
-    use Violation::{Bounds, Kind, Limits as OtherLimits, Notice, Precondition, Rollback, Step};
+fn plans_for_numbers_choices_and_notices_are_checked_against_their_own_bounds() {
+    use PlanViolation::{Bounds, Kind, Limits as OtherLimits, Notice, Precondition, Rollback, Step};
     let number = |value| DesiredState::Number { value };
     let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
-    let told = |policy, since| DesiredState::Told { policy: name(policy), since };
+    let reported = |policy, since| DesiredState::Told { policy: name(policy), since };
     let later = NOW.plus(Millis::new(1));
-    let rows: Vec<(TargetKind, Change, Vec<Broken>)> = vec![
+    let rows: Vec<(TargetKind, ActionKind, Vec<ViolationCase>)> = vec![
         (
             testing::number(),
-            Change::AddSlots(3),
+            ActionKind::AddSlots(3),
             vec![
                 (Box::new(move |plan| plan.desired = number(1)), vec![Bounds]),
                 (Box::new(move |plan| plan.desired = number(8)), vec![Step]),
@@ -173,7 +176,7 @@ fn a_plan_for_a_number_a_choice_or_people_is_held_to_its_own_bounds() {
         ),
         (
             versions(),
-            Change::Choose(name("v11")),
+            ActionKind::Choose(name("v11")),
             vec![
                 (Box::new(move |plan| plan.desired = chosen("v13")), vec![Bounds]),
                 (Box::new(move |plan| plan.rollback = chosen("v11")), vec![Rollback]),
@@ -185,10 +188,10 @@ fn a_plan_for_a_number_a_choice_or_people_is_held_to_its_own_bounds() {
         ),
         (
             TargetKind::Notice,
-            Change::Notify,
+            ActionKind::Notify,
             vec![
-                (Box::new(move |plan| plan.desired = told("other", NOW)), vec![Notice]),
-                (Box::new(move |plan| plan.desired = told("asks", later)), vec![Notice]),
+                (Box::new(move |plan| plan.desired = reported("other", NOW)), vec![Notice]),
+                (Box::new(move |plan| plan.desired = reported("asks", later)), vec![Notice]),
                 (Box::new(|plan| plan.desired = DesiredState::Paused {}), vec![Kind]),
             ],
         ),
@@ -209,7 +212,7 @@ fn a_plan_for_a_number_a_choice_or_people_is_held_to_its_own_bounds() {
             let record = TrackRecord { told: Some(NOW), ..TrackRecord::default() };
             state.records.insert("asks".to_owned(), record);
         }
-        let expected = if change == Change::Notify { Err(vec![Notice]) } else { Ok(()) };
+        let expected = if change == ActionKind::Notify { Err(vec![Notice]) } else { Ok(()) };
         assert_eq!(check(&good, &known), expected, "the symptom was already notified");
     }
 }
@@ -217,18 +220,18 @@ fn a_plan_for_a_number_a_choice_or_people_is_held_to_its_own_bounds() {
 /// Each row has the jitter in 1024ths, the earlier plans with their age in seconds, the policy that made
 /// them, and the expected result.
 #[test]
-fn a_plan_within_the_drawn_part_of_a_rest_is_refused() {
-    let rows: [(u8, Moves, &str, Verdict); 5] = [
+fn a_plan_within_the_jitter_of_a_cooldown_is_refused() {
+    let rows: [(u8, EarlierSlotChanges, &str, PlanCheckResult); 5] = [
         (170, &[(60, 3, 3)], "other", Ok(())),
-        (171, &[(69, 3, 3)], "other", Err(vec![Violation::Cooldown])),
+        (171, &[(69, 3, 3)], "other", Err(vec![PlanViolation::Cooldown])),
         (171, &[(70, 3, 3)], "other", Ok(())),
-        (255, &[(369, 3, 3)], "backlog", Err(vec![Violation::Policy])),
+        (255, &[(369, 3, 3)], "backlog", Err(vec![PlanViolation::Policy])),
         (255, &[(370, 3, 3)], "backlog", Ok(())),
     ];
     let genesis = backlog();
     for (parts, before, by, expected) in rows {
         let mut snapshot = snapshot(&genesis);
-        let newest = testing::followed_by_a_drawn_share(&id("pool"), parts);
+        let newest = testing::plan_digest_with_jitter(&id("pool"), parts);
         for state in snapshot.targets.values_mut() {
             state.newest_plan = newest;
             let logged = |(secs, from, to): &(u64, u32, u32)| {
@@ -242,10 +245,10 @@ fn a_plan_within_the_drawn_part_of_a_rest_is_refused() {
 }
 
 #[test]
-fn a_plan_with_other_terms_than_its_policys_is_refused() {
-    use Violation::{Expiry, Limits as OtherLimits, Policy, Verification};
+fn a_plan_whose_terms_differ_from_its_policy_is_refused() {
+    use PlanViolation::{Expiry, Limits as OtherLimits, Policy, Verification};
     let issued = NOW;
-    refuses(vec![
+    assert_refuses(vec![
         ("expired at once", Box::new(move |plan| plan.expires_at = issued), vec![Expiry]),
         (
             "for more than a day",
@@ -269,18 +272,18 @@ fn a_plan_with_other_terms_than_its_policys_is_refused() {
         (
             "larger than a document",
             Box::new(|plan| plan.verify.series = "x".repeat(64 * 1024)),
-            vec![Violation::Size],
+            vec![PlanViolation::Size],
         ),
     ]);
 }
 
 #[test]
 fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
-    let rows: Vec<(&str, Alter, Vec<Violation>)> = vec![
+    let rows: Vec<(&str, SnapshotMutation, Vec<PlanViolation>)> = vec![
         (
             "an unconfirmed window",
             Box::new(|snapshot| snapshot.finality = Finality::Unconfirmed),
-            vec![Violation::Unconfirmed],
+            vec![PlanViolation::Unconfirmed],
         ),
         (
             "a newer plan is logged",
@@ -289,26 +292,26 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
                     state.newest_seq = CycleNumber::new(42);
                 }
             }),
-            vec![Violation::Order],
+            vec![PlanViolation::Order],
         ),
-        ("the target is in cooldown", planned_before(&[(59, "other")]), vec![Violation::Cooldown]),
-        ("the policy is in cooldown", planned_before(&[(299, "backlog")]), vec![Violation::Policy]),
+        ("the target is in cooldown", planned_before(&[(59, "other")]), vec![PlanViolation::Cooldown]),
+        ("the policy is in cooldown", planned_before(&[(299, "backlog")]), vec![PlanViolation::Policy]),
         (
             "the hour's plans are used up",
             planned_before(&[(3599, "a"), (2000, "a"), (1000, "a")]),
-            vec![Violation::PlansPerHour],
+            vec![PlanViolation::PlansPerHour],
         ),
         (
             "an operator has stopped the target",
             Box::new(|snapshot| {
                 snapshot.stopped.insert(id("pool"), vec!["ana".to_owned()]);
             }),
-            vec![Violation::Stopped],
+            vec![PlanViolation::Stopped],
         ),
         (
             "the target is not in the snapshot",
             Box::new(|s| s.targets.clear()),
-            vec![Violation::UnknownTarget],
+            vec![PlanViolation::UnknownTarget],
         ),
     ];
     let genesis = backlog();
@@ -327,29 +330,37 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
 #[test]
 fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
     type Alter = fn(&mut Genesis, &mut Plan, &mut Vec<Finding>);
-    let rows: [(&str, Alter, Vec<Violation>); 11] = [
+    let rows: [(&str, Alter, Vec<PlanViolation>); 11] = [
         ("good", |_, _, _| {}, vec![]),
-        ("of another risk", |_, plan, _| plan.risk = Risk::Medium, vec![Violation::Policy]),
-        ("of low risk", |_, plan, _| plan.risk = Risk::Low, vec![Violation::Policy]),
-        ("of one owner", |genesis, _, _| genesis.sources[0].owner = owner(1), vec![Violation::Shadow]),
-        ("sources without an owner", |genesis, _, _| genesis.sources.clear(), vec![Violation::Shadow]),
-        ("without a witness", |genesis, _, _| acts(genesis).witnesses.clear(), vec![Violation::Shadow]),
-        ("not found", |_, _, findings| findings.truncate(1), vec![Violation::Witness]),
-        ("not sure", |_, _, findings| findings[1].symptom = Symptom::Unconfirmed, vec![Violation::Witness]),
+        ("of another risk", |_, plan, _| plan.risk = Risk::Medium, vec![PlanViolation::Policy]),
+        ("of low risk", |_, plan, _| plan.risk = Risk::Low, vec![PlanViolation::Policy]),
+        ("of one owner", |genesis, _, _| genesis.sources[0].owner = owner(1), vec![PlanViolation::Shadow]),
+        ("sources without an owner", |genesis, _, _| genesis.sources.clear(), vec![PlanViolation::Shadow]),
+        (
+            "without a witness",
+            |genesis, _, _| first_action_mut(genesis).witnesses.clear(),
+            vec![PlanViolation::Shadow],
+        ),
+        ("not found", |_, _, findings| findings.truncate(1), vec![PlanViolation::Witness]),
+        (
+            "not sure",
+            |_, _, findings| findings[1].symptom = Symptom::Unconfirmed,
+            vec![PlanViolation::Witness],
+        ),
         (
             "found earlier",
             |_, _, findings| findings[1].window = WindowIndex::new(179),
-            vec![Violation::Witness],
+            vec![PlanViolation::Witness],
         ),
         (
             "with one approval",
-            |genesis, _, _| acts(genesis).controls.approvals.needed = 1,
-            vec![Violation::Approvals],
+            |genesis, _, _| first_action_mut(genesis).controls.approvals.needed = 1,
+            vec![PlanViolation::Approvals],
         ),
         (
             "judged too soon",
             |_, plan, _| plan.verify.by = NOW.plus(Millis::from_secs(600)),
-            vec![Violation::Approvals],
+            vec![PlanViolation::Approvals],
         ),
     ];
     for (what, alter, expected) in rows {
@@ -369,10 +380,10 @@ fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
     let planned = plan(&snapshot, &findings);
     snapshot.awaiting.insert(id("pool"), NOW);
     let overtakes = super::check(&planned.plans[0], &snapshot, &findings);
-    assert_eq!(overtakes, Err(vec![Violation::Approvals]), "another plan awaits approval");
+    assert_eq!(overtakes, Err(vec![PlanViolation::Approvals]), "another plan awaits approval");
 }
 
-fn acts(genesis: &mut Genesis) -> &mut Action {
+fn first_action_mut(genesis: &mut Genesis) -> &mut PolicyAction {
     genesis.policies[0].action.as_mut().expect("the policy acts")
 }
 
@@ -382,23 +393,33 @@ fn a_plan_by_another_targets_policy_is_refused() {
     genesis.targets.push(target("other", POOL));
     genesis.policies[0].action.as_mut().expect("the policy acts").target = id("other");
     let plan = Plan { policy: Digest::of_value(&genesis.policies[0]), ..good_plan() };
-    assert_eq!(check(&plan, &snapshot(&genesis)), Err(vec![Violation::Policy]));
+    assert_eq!(check(&plan, &snapshot(&genesis)), Err(vec![PlanViolation::Policy]));
 }
 
 #[test]
 fn a_plan_that_its_policys_controls_forbid_is_refused() {
-    let acting = Controls::ACTING;
+    let acting = PolicyControls::ACTING;
     // Each row has the controls, the plan's desired slots (from 3), and the expected result.
     let rows = [
-        ("in shadow", Controls { mode: Mode::Shadow, ..acting }, 6, Err(vec![Violation::Shadow])),
-        ("at its own step", Controls { max_step: Some(3), ..acting }, 6, Ok(())),
-        ("past its own step", Controls { max_step: Some(2), ..acting }, 6, Err(vec![Violation::PolicyStep])),
-        ("at its own step down", Controls { max_step: Some(1), ..acting }, 2, Ok(())),
-        ("paused up", Controls { up: PAUSED, ..acting }, 6, Err(vec![Violation::Direction])),
-        ("paused up, moving down", Controls { up: PAUSED, ..acting }, 2, Ok(())),
-        ("paused down", Controls { down: PAUSED, ..acting }, 2, Err(vec![Violation::Direction])),
-        ("paused down, moving up", Controls { down: PAUSED, ..acting }, 6, Ok(())),
-        ("a new policy", Controls::default(), 6, Err(vec![Violation::Shadow])),
+        (
+            "in shadow",
+            PolicyControls { mode: PolicyMode::Shadow, ..acting },
+            6,
+            Err(vec![PlanViolation::Shadow]),
+        ),
+        ("at its own step", PolicyControls { max_step: Some(3), ..acting }, 6, Ok(())),
+        (
+            "past its own step",
+            PolicyControls { max_step: Some(2), ..acting },
+            6,
+            Err(vec![PlanViolation::PolicyStep]),
+        ),
+        ("at its own step down", PolicyControls { max_step: Some(1), ..acting }, 2, Ok(())),
+        ("paused up", PolicyControls { up: PAUSED, ..acting }, 6, Err(vec![PlanViolation::Direction])),
+        ("paused up, moving down", PolicyControls { up: PAUSED, ..acting }, 2, Ok(())),
+        ("paused down", PolicyControls { down: PAUSED, ..acting }, 2, Err(vec![PlanViolation::Direction])),
+        ("paused down, moving up", PolicyControls { down: PAUSED, ..acting }, 6, Ok(())),
+        ("a new policy", PolicyControls::default(), 6, Err(vec![PlanViolation::Shadow])),
     ];
     for (what, controls, to, expected) in rows {
         let mut genesis = backlog();
@@ -411,61 +432,83 @@ fn a_plan_that_its_policys_controls_forbid_is_refused() {
 }
 
 /// Earlier plans as (seconds ago, slots before, slots after).
-type Moves = &'static [(u64, u32, u32)];
-type Verdict = Result<(), Vec<Violation>>;
+type EarlierSlotChanges = &'static [(u64, u32, u32)];
+type PlanCheckResult = Result<(), Vec<PlanViolation>>;
 
 /// Each row has the controls, the earlier changes (seconds ago, from, to), the policy's consecutive failures,
 /// the plan's desired slots (from 3), and the expected result.
 #[test]
-fn a_plan_beyond_what_its_policy_may_in_an_hour_is_refused() {
-    let acting = Controls::ACTING;
-    let per_hour = |slots| Direction { slots_per_hour: Some(slots), ..Direction::OPEN };
-    let after = |secs| Direction { after_reversal: Millis::from_secs(secs), ..Direction::OPEN };
-    let band = |dead_band| Direction { dead_band, ..Direction::OPEN };
-    let (up, down, none): (Moves, Moves, Moves) = (&[(900, 1, 3)], &[(900, 5, 3)], &[]);
-    let rows: [(&str, Controls, Moves, u32, u32, Verdict); 14] = [
-        ("in the band", Controls { up: band(4), ..acting }, none, 0, 6, Err(vec![Violation::PolicySlots])),
-        ("at the band", Controls { up: band(3), down: band(4), ..acting }, none, 0, 6, Ok(())),
-        ("too much up", Controls { up: per_hour(4), ..acting }, up, 0, 6, Err(vec![Violation::PolicySlots])),
-        ("enough up", Controls { up: per_hour(5), ..acting }, up, 0, 6, Ok(())),
-        ("down does not matter", Controls { down: per_hour(1), ..acting }, down, 0, 6, Ok(())),
+fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
+    let acting = PolicyControls::ACTING;
+    let per_hour = |slots| DirectionLimits { slots_per_hour: Some(slots), ..DirectionLimits::OPEN };
+    let after = |secs| DirectionLimits { after_reversal: Millis::from_secs(secs), ..DirectionLimits::OPEN };
+    let band = |dead_band| DirectionLimits { dead_band, ..DirectionLimits::OPEN };
+    let (up, down, none): (EarlierSlotChanges, EarlierSlotChanges, EarlierSlotChanges) =
+        (&[(900, 1, 3)], &[(900, 5, 3)], &[]);
+    let rows: [(&str, PolicyControls, EarlierSlotChanges, u32, u32, PlanCheckResult); 14] = [
+        (
+            "in the band",
+            PolicyControls { up: band(4), ..acting },
+            none,
+            0,
+            6,
+            Err(vec![PlanViolation::PolicySlots]),
+        ),
+        ("at the band", PolicyControls { up: band(3), down: band(4), ..acting }, none, 0, 6, Ok(())),
+        (
+            "too much up",
+            PolicyControls { up: per_hour(4), ..acting },
+            up,
+            0,
+            6,
+            Err(vec![PlanViolation::PolicySlots]),
+        ),
+        ("enough up", PolicyControls { up: per_hour(5), ..acting }, up, 0, 6, Ok(())),
+        ("down does not matter", PolicyControls { down: per_hour(1), ..acting }, down, 0, 6, Ok(())),
         (
             "too much down",
-            Controls { down: per_hour(2), ..acting },
+            PolicyControls { down: per_hour(2), ..acting },
             down,
             0,
             2,
-            Err(vec![Violation::PolicySlots]),
+            Err(vec![PlanViolation::PolicySlots]),
         ),
         (
             "reverses too soon",
-            Controls { up: after(901), ..acting },
+            PolicyControls { up: after(901), ..acting },
             down,
             0,
             6,
-            Err(vec![Violation::Reversal]),
+            Err(vec![PlanViolation::Reversal]),
         ),
-        ("reverses after the delay", Controls { up: after(900), ..acting }, down, 0, 6, Ok(())),
+        ("reverses after the delay", PolicyControls { up: after(900), ..acting }, down, 0, 6, Ok(())),
         (
             "reverses downwards too soon",
-            Controls { down: after(901), ..acting },
+            PolicyControls { down: after(901), ..acting },
             up,
             0,
             2,
-            Err(vec![Violation::Reversal]),
+            Err(vec![PlanViolation::Reversal]),
         ),
         (
             "a limit of one plan per hour",
-            Controls { plans_per_hour: Some(1), ..acting },
+            PolicyControls { plans_per_hour: Some(1), ..acting },
             up,
             0,
             6,
-            Err(vec![Violation::PolicyBudget]),
+            Err(vec![PlanViolation::PolicyBudget]),
         ),
-        ("a limit of two plans per hour", Controls { plans_per_hour: Some(2), ..acting }, up, 0, 6, Ok(())),
+        (
+            "a limit of two plans per hour",
+            PolicyControls { plans_per_hour: Some(2), ..acting },
+            up,
+            0,
+            6,
+            Ok(()),
+        ),
         ("failed once", acting, up, 1, 6, Ok(())),
-        ("failed twice", acting, up, 2, 6, Err(vec![Violation::Policy])),
-        ("failed four times", acting, none, 4, 6, Err(vec![Violation::PolicyBudget])),
+        ("failed twice", acting, up, 2, 6, Err(vec![PlanViolation::Policy])),
+        ("failed four times", acting, none, 4, 6, Err(vec![PlanViolation::PolicyBudget])),
     ];
     for (what, controls, moved, failures_in_a_row, to, expected) in rows {
         let mut genesis = backlog();
@@ -492,11 +535,11 @@ fn a_plan_from_a_state_that_the_metrics_contradict_is_refused() {
     let mut snapshot = snapshot(&genesis);
     let contradiction = Contradiction { receipt: Digest::ZERO, seen: value(5), since: NOW };
     snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
-    assert_eq!(check(&good_plan(), &snapshot), Err(vec![Violation::Contradicted]));
+    assert_eq!(check(&good_plan(), &snapshot), Err(vec![PlanViolation::Contradicted]));
 }
 
 #[test]
-fn a_plan_for_which_nothing_was_found_is_refused() {
+fn a_plan_without_a_finding_is_refused() {
     let (genesis, plan) = (backlog(), good_plan());
     let snapshot = snapshot(&genesis);
     let mut earlier = finding("backlog", Symptom::Threshold);
@@ -510,29 +553,29 @@ fn a_plan_for_which_nothing_was_found_is_refused() {
         ("a finding from an earlier window", Some(earlier), false),
     ];
     for (what, found, holds) in rows {
-        let expected = if holds { Ok(()) } else { Err(vec![Violation::Unfounded]) };
+        let expected = if holds { Ok(()) } else { Err(vec![PlanViolation::Unfounded]) };
         assert_eq!(super::check(&plan, &snapshot, found.as_slice()), expected, "{what}");
     }
 }
 
 #[test]
-fn a_plan_of_a_policy_that_waits_to_be_judged_is_refused() {
+fn a_plan_is_refused_while_its_policys_last_plan_awaits_evaluation() {
     let genesis = backlog();
-    for (by, expected) in [("backlog", Err(vec![Violation::PolicyBudget])), ("other", Ok(()))] {
+    for (by, expected) in [("backlog", Err(vec![PlanViolation::PolicyBudget])), ("other", Ok(()))] {
         let mut snapshot = snapshot(&genesis);
         for target in snapshot.targets.values_mut() {
-            target.judging = Some(Judging { policy: by.to_owned(), by: NOW });
+            target.judging = Some(PendingEvaluation { policy: by.to_owned(), by: NOW });
         }
         assert_eq!(check(&good_plan(), &snapshot), expected, "{by}");
     }
 }
 
 #[test]
-fn a_plan_that_says_that_it_takes_back_must_take_back_the_one_that_failed() {
+fn a_rollback_must_undo_the_failed_plan() {
     let genesis = backlog();
     let policy = Digest::of_value(&genesis.policies[0]);
     let failed = FailedPlan { policy, made: slots(3), back: slots(2) };
-    let back = Plan { desired: slots(2), reason: Reason::Rollback, ..good_plan() };
+    let back = Plan { desired: slots(2), reason: PlanReason::Rollback, ..good_plan() };
     let other = FailedPlan { policy: Digest::ZERO, ..failed.clone() };
     let away = FailedPlan { made: slots(4), ..failed.clone() };
     // Each row has the failed plan, the rollback, and whether the checker accepts it ten seconds after the
@@ -550,20 +593,20 @@ fn a_plan_that_says_that_it_takes_back_must_take_back_the_one_that_failed() {
         for target in snapshot.targets.values_mut() {
             target.failed.clone_from(&failed);
         }
-        let expected = if holds { Ok(()) } else { Err(vec![Violation::TakesBack]) };
+        let expected = if holds { Ok(()) } else { Err(vec![PlanViolation::TakesBack]) };
         assert_eq!(check(&plan, &snapshot), expected, "{what}");
     }
     let mut keeping = backlog();
     keeping.policies[0].action.as_mut().expect("it acts").controls.if_worse = IfWorse::Keep;
     let policy = Digest::of_value(&keeping.policies[0]);
-    let plan = Plan { desired: slots(2), reason: Reason::Rollback, policy, ..good_plan() };
+    let plan = Plan { desired: slots(2), reason: PlanReason::Rollback, policy, ..good_plan() };
     let mut snapshot = snapshot(&keeping);
     for target in snapshot.targets.values_mut() {
         target.failed = Some(FailedPlan { policy, made: slots(3), back: slots(2) });
     }
     assert_eq!(
         check(&plan, &snapshot),
-        Err(vec![Violation::TakesBack]),
+        Err(vec![PlanViolation::TakesBack]),
         "the policy does not allow rollbacks"
     );
 }

@@ -1,65 +1,65 @@
 //! Table tests of how policies respond to findings.
 
-mod before;
 mod blast_radius;
 mod changes;
 mod fallbacks;
+mod history;
 mod properties;
 
 use proptest::prelude::*;
 
-use super::{Planned, plan};
+use super::{PlanningResult, plan};
 use crate::{
-    Decision, Hold, Limit, Precedence, Quiet, Shadow, Violation, check,
+    ChangeLimit, HoldReason, PlanViolation, PolicyDecision, Precedence, QuietReason, ShadowReason, check,
     testing::{
-        self, Alter, NOW, POOL, SWITCH, TASKS, backlog, finding, genesis, id, in_state, name, owner,
-        planned_before, policy, recent, snapshot, target, value, versions, witnessed_backlog,
+        self, NOW, POOL, SWITCH, SnapshotMutation, TASKS, backlog, finding, genesis, id, in_state, name,
+        owner, planned_before, policy, recent, snapshot, target, value, versions, witnessed_backlog,
     },
 };
 use quorate_documents::{
     advice::Advice,
     finding::{Finding, Interval, Symptom},
-    genesis::{Genesis, LONGEST_EXPIRY, REMEMBERED},
-    plan::{DesiredState, OnStale, Plan, Reason, VerifyOp},
+    genesis::{Genesis, LONGEST_EXPIRY, PLAN_HISTORY_RETENTION},
+    plan::{DesiredState, OnStale, Plan, PlanReason, VerifyOp},
     policy::{
-        Approvals, BoundSource, Change, Condition, Controls, Direction, Fallback, IfWorse, Mode, Risk,
-        Target, TargetKind, Way,
+        ActionKind, Approvals, BoundSource, Condition, DirectionLimits, DirectionState, Fallback, IfWorse,
+        PolicyControls, PolicyMode, Risk, Target, TargetKind,
     },
-    reading::Reading,
+    reading::IndicatorReading,
 };
 use quorate_knowledge::windows::snapshot::{
-    AdviceRecord, Contradiction, FailedPlan, Finality, Judging, RecentPlan, Snapshot, StandingAdvice,
-    TrackRecord,
+    AdviceRecord, Contradiction, FailedPlan, Finality, PendingAdvice, PendingEvaluation, RecentPlan,
+    Snapshot, TrackRecord,
 };
 use quorate_types::{
     CycleNumber, Digest, Epoch, Millis, Quantity, ShortName, SourceId, UnixMillis, WindowIndex,
 };
 
-const PAUSED: Direction = Direction { way: Way::Paused, ..Direction::OPEN };
+const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
 
-const fn banded(dead_band: u32) -> Controls {
-    let direction = Direction { dead_band, ..Direction::OPEN };
-    Controls { up: direction, down: direction, ..Controls::ACTING }
+const fn with_dead_band(dead_band: u32) -> PolicyControls {
+    let direction = DirectionLimits { dead_band, ..DirectionLimits::OPEN };
+    PolicyControls { up: direction, down: direction, ..PolicyControls::ACTING }
 }
 
 const fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
-fn decisions(planned: Planned) -> Vec<Decision> {
+fn decisions(planned: PlanningResult) -> Vec<PolicyDecision> {
     planned.report.policies.into_iter().map(|line| line.decision).collect()
 }
 
-fn held(why: Hold) -> Decision {
-    Decision::Held { why }
+fn held(why: HoldReason) -> PolicyDecision {
+    PolicyDecision::Held { why }
 }
 
-fn fired(from: DesiredState, to: DesiredState, limited_by: Option<Limit>) -> Decision {
-    Decision::Fired { target: id("pool"), from, to, limited_by }
+fn fired(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
+    PolicyDecision::Fired { target: id("pool"), from, to, limited_by }
 }
 
 /// Marks the pool's newest plan, made by the first policy, as having made things worse.
-fn has_failed(made: DesiredState, back: DesiredState) -> Alter {
+fn has_failed(made: DesiredState, back: DesiredState) -> SnapshotMutation {
     Box::new(move |snapshot| {
         let policy = Digest::of_value(&snapshot.genesis.policies[0]);
         for target in snapshot.targets.values_mut() {
@@ -99,13 +99,13 @@ fn nothing_is_planned_for_a_target_that_operators_have_stopped() {
     snapshot.stopped.insert(id("pool"), by.clone());
     let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
     assert_eq!(planned.plans, []);
-    let decision = held(Hold::Stopped { by });
+    let decision = held(HoldReason::Stopped { by });
     assert_eq!(decision.to_string(), "held: the target is stopped by ana, bea");
     assert_eq!(decisions(planned), [decision]);
 }
 
 #[test]
-fn nothing_is_planned_or_taken_back_while_the_metrics_contradict_the_agent() {
+fn nothing_is_planned_or_rolled_back_while_the_metrics_contradict_the_agent() {
     let genesis = backlog();
     for failed in [false, true] {
         let mut snapshot = snapshot(&genesis);
@@ -118,7 +118,7 @@ fn nothing_is_planned_or_taken_back_while_the_metrics_contradict_the_agent() {
         snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
         let planned = plan(&snapshot, &findings);
         assert_eq!(planned.plans, []);
-        let why = Hold::Contradicted { said: slots(3), seen: "5".to_owned(), since: NOW };
+        let why = HoldReason::Contradicted { said: slots(3), seen: "5".to_owned(), since: NOW };
         assert_eq!(decisions(planned), [held(why)]);
     }
 }
@@ -132,7 +132,7 @@ fn an_indicator_is_verified_in_the_direction_of_its_condition() {
         planned.plans.first().map(|plan| (plan.verify.op, plan.verify.value.value))
     };
     let below = Condition::Threshold {
-        side: quorate_documents::policy::Side::Below,
+        side: quorate_documents::policy::ThresholdSide::Below,
         enter: Quantity::ONE,
         leave: Quantity::from_i64(9),
         hold: Millis::ZERO,
@@ -146,41 +146,51 @@ fn an_indicator_is_verified_in_the_direction_of_its_condition() {
 fn a_policy_acts_only_on_its_own_proven_symptom() {
     let mut elsewhere = finding("backlog", Symptom::Threshold);
     elsewhere.window = WindowIndex::new(179);
-    let rows: Vec<(&str, Vec<Finding>, Alter, Decision)> = vec![
-        ("nothing is found", vec![], Box::new(|_| {}), Decision::Quiet { why: Quiet::NoSymptom }),
+    let rows: Vec<(&str, Vec<Finding>, SnapshotMutation, PolicyDecision)> = vec![
+        ("nothing is found", vec![], Box::new(|_| {}), PolicyDecision::Quiet { why: QuietReason::NoSymptom }),
         (
             "another policy's symptom",
             vec![finding("other", Symptom::Threshold)],
             Box::new(|_| {}),
-            Decision::Quiet { why: Quiet::NoSymptom },
+            PolicyDecision::Quiet { why: QuietReason::NoSymptom },
         ),
-        ("an older window's", vec![elsewhere], Box::new(|_| {}), Decision::Quiet { why: Quiet::NoSymptom }),
+        (
+            "an older window's",
+            vec![elsewhere],
+            Box::new(|_| {}),
+            PolicyDecision::Quiet { why: QuietReason::NoSymptom },
+        ),
         (
             "its series was never seen",
             vec![],
             Box::new(|snapshot| {
-                snapshot.readings = vec![Reading::NoSamples { since: None, learned_interval_ms: 0 }];
+                snapshot.readings = vec![IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 }];
             }),
-            Decision::Quiet { why: Quiet::NeverSeen },
+            PolicyDecision::Quiet { why: QuietReason::NeverSeen },
         ),
-        ("disputed", vec![finding("backlog", Symptom::Disputed)], Box::new(|_| {}), held(Hold::Disputed)),
+        (
+            "disputed",
+            vec![finding("backlog", Symptom::Disputed)],
+            Box::new(|_| {}),
+            held(HoldReason::Disputed),
+        ),
         (
             "unconfirmed",
             vec![finding("backlog", Symptom::Unconfirmed)],
             Box::new(|_| {}),
-            held(Hold::Unconfirmed),
+            held(HoldReason::Unconfirmed),
         ),
         (
             "in a window that is not confirmed",
             vec![finding("backlog", Symptom::Threshold)],
             Box::new(|snapshot| snapshot.finality = Finality::Unconfirmed),
-            held(Hold::Unconfirmed),
+            held(HoldReason::Unconfirmed),
         ),
         (
             "the snapshot lacks its target",
             vec![finding("backlog", Symptom::Threshold)],
             Box::new(|snapshot| snapshot.targets.clear()),
-            held(Hold::UnknownTarget),
+            held(HoldReason::UnknownTarget),
         ),
     ];
     let genesis = backlog();
@@ -192,36 +202,39 @@ fn a_policy_acts_only_on_its_own_proven_symptom() {
 }
 
 #[test]
-fn an_absence_policy_says_that_its_interval_is_not_learned() {
+fn an_absence_policy_reports_that_its_interval_is_not_learned() {
     let mut genesis = backlog();
     genesis.policies[0].condition = Condition::Absence { after_milli_intervals: 1500 };
     let mut snapshot = snapshot(&genesis);
-    snapshot.readings = vec![Reading::NoSamples { since: Some(NOW), learned_interval_ms: 0 }];
-    assert_eq!(decisions(plan(&snapshot, &[])), [Decision::Quiet { why: Quiet::IntervalNotLearned }]);
+    snapshot.readings = vec![IndicatorReading::NoSamples { since: Some(NOW), learned_interval_ms: 0 }];
+    assert_eq!(
+        decisions(plan(&snapshot, &[])),
+        [PolicyDecision::Quiet { why: QuietReason::IntervalNotLearned }]
+    );
 }
 
 #[test]
-fn a_policy_without_an_action_only_finds() {
+fn a_policy_without_an_action_produces_only_a_finding() {
     let mut genesis = backlog();
     genesis.policies[0].action = None;
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
-    assert_eq!(decisions(planned), [Decision::Found]);
+    assert_eq!(decisions(planned), [PolicyDecision::Found]);
 }
 
 /// Starts from a cycle in which a high-risk policy has a finding and its witness reads another owner's
 /// source. Each row has a change to the genesis, the witness's finding, and the expected decision.
 #[test]
-fn above_low_risk_a_policy_acts_on_the_word_of_two_owners() {
+fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
     let fires = || fired(slots(3), slots(6), None);
-    let unwitnessed = || Decision::Advised {
+    let unwitnessed = || PolicyDecision::Advised {
         target: id("pool"),
         from: slots(3),
         to: slots(6),
         limited_by: None,
-        why: Shadow::Unwitnessed,
+        why: ShadowReason::Unwitnessed,
     };
-    let waits = || held(Hold::Unwitnessed { by: "complaints".to_owned() });
-    type Row = (&'static str, fn(&mut Genesis), Option<Symptom>, Decision);
+    let waits = || held(HoldReason::Unwitnessed { by: "complaints".to_owned() });
+    type Row = (&'static str, fn(&mut Genesis), Option<Symptom>, PolicyDecision);
     let rows: [Row; 7] = [
         ("both agree", |_| {}, Some(Symptom::Threshold), fires()),
         ("the witness is silent", |_| {}, None, waits()),
@@ -254,7 +267,7 @@ fn above_low_risk_a_policy_acts_on_the_word_of_two_owners() {
                 action.controls.approvals.needed = 1;
             },
             Some(Symptom::Threshold),
-            held(Hold::Rejected { violations: vec![Violation::Approvals] }),
+            held(HoldReason::Rejected { violations: vec![PlanViolation::Approvals] }),
         ),
     ];
     for (what, alter, seen, expected) in rows {
@@ -270,7 +283,7 @@ fn above_low_risk_a_policy_acts_on_the_word_of_two_owners() {
 }
 
 #[test]
-fn a_plan_leaves_time_for_approvals_and_nothing_that_needs_some_overtakes_it() {
+fn a_plan_leaves_time_for_approvals_and_blocks_other_plans_that_need_approval() {
     let genesis = witnessed_backlog();
     let mut snapshot = snapshot(&genesis);
     let findings = [finding("backlog", Symptom::Threshold), finding("complaints", Symptom::Threshold)];
@@ -279,7 +292,7 @@ fn a_plan_leaves_time_for_approvals_and_nothing_that_needs_some_overtakes_it() {
     assert_eq!(made.verify.by, NOW.plus(Millis::from_secs(600 + 300)), "it is judged after its approvals");
     let until = NOW.plus(Millis::from_secs(10));
     snapshot.awaiting.insert(id("pool"), until);
-    assert_eq!(decisions(plan(&snapshot, &findings))[0], held(Hold::Awaiting { until }));
+    assert_eq!(decisions(plan(&snapshot, &findings))[0], held(HoldReason::Awaiting { until }));
     // A plan that needs no approval does not wait.
     let quick = backlog();
     let mut quick = testing::snapshot(&quick);
@@ -289,23 +302,23 @@ fn a_plan_leaves_time_for_approvals_and_nothing_that_needs_some_overtakes_it() {
 
 /// The policy's cooldown is 300 s, the target's is 60 s, and the target gets 3 plans per hour.
 #[test]
-fn policies_and_targets_rest() {
+fn cooldowns_and_hourly_limits_delay_plans() {
     let in_secs = |secs| NOW.plus(Millis::from_secs(secs));
     let fires = fired(slots(3), slots(6), None);
-    let rows: [(&'static [(u64, &'static str)], Decision); 9] = [
+    let rows: [(&'static [(u64, &'static str)], PolicyDecision); 9] = [
         (&[(300, "backlog")], fires.clone()),
-        (&[(299, "backlog")], held(Hold::PolicyCooldown { until: in_secs(1) })),
-        (&[(900, "backlog"), (100, "backlog")], held(Hold::PolicyCooldown { until: in_secs(200) })),
+        (&[(299, "backlog")], held(HoldReason::PolicyCooldown { until: in_secs(1) })),
+        (&[(900, "backlog"), (100, "backlog")], held(HoldReason::PolicyCooldown { until: in_secs(200) })),
         (&[(60, "other")], fires.clone()),
-        (&[(59, "other")], held(Hold::TargetCooldown { until: in_secs(1) })),
+        (&[(59, "other")], held(HoldReason::TargetCooldown { until: in_secs(1) })),
         (&[(1000, "other"), (900, "other")], fires.clone()),
         (
             &[(3000, "other"), (2000, "other"), (1000, "other")],
-            held(Hold::PlansPerHour { until: Some(in_secs(600)) }),
+            held(HoldReason::PlansPerHour { until: Some(in_secs(600)) }),
         ),
         (
             &[(3000, "a"), (2500, "a"), (2000, "a"), (1000, "a")],
-            held(Hold::PlansPerHour { until: Some(in_secs(1100)) }),
+            held(HoldReason::PlansPerHour { until: Some(in_secs(1100)) }),
         ),
         (&[(3600, "other"), (2000, "other"), (1000, "other")], fires),
     ];
@@ -319,20 +332,20 @@ fn policies_and_targets_rest() {
 }
 
 #[test]
-fn a_target_without_plans_an_hour_gets_none() {
+fn a_target_with_zero_plans_per_hour_gets_no_plan() {
     let mut genesis = backlog();
     genesis.targets[0].plans_per_hour = 0;
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
-    assert_eq!(decisions(planned), [held(Hold::PlansPerHour { until: None })]);
+    assert_eq!(decisions(planned), [held(HoldReason::PlansPerHour { until: None })]);
 }
 
 #[test]
-fn the_first_policy_that_plans_takes_the_target() {
+fn the_first_policy_that_plans_claims_the_target() {
     let policies = vec![
-        policy("full", "pool", Change::SetSlots(3)),
-        policy("first", "pool", Change::AddSlots(1)),
-        policy("second", "pool", Change::AddSlots(2)),
-        policy("elsewhere", "switch", Change::Pause),
+        policy("full", "pool", ActionKind::SetSlots(3)),
+        policy("first", "pool", ActionKind::AddSlots(1)),
+        policy("second", "pool", ActionKind::AddSlots(2)),
+        policy("elsewhere", "switch", ActionKind::Pause),
     ];
     let genesis = genesis(vec![target("pool", POOL), target("switch", SWITCH)], policies);
     let findings: Vec<Finding> =
@@ -343,9 +356,9 @@ fn the_first_policy_that_plans_takes_the_target() {
     assert_eq!(
         decisions(planned)[..3],
         [
-            held(Hold::Noop),
+            held(HoldReason::Noop),
             fired(slots(3), slots(4), None),
-            held(Hold::TargetTaken {
+            held(HoldReason::TargetTaken {
                 by: "first".to_owned(),
                 wanted: slots(5),
                 because: Precedence::StandsFirst,
@@ -355,36 +368,36 @@ fn the_first_policy_that_plans_takes_the_target() {
 }
 
 #[test]
-fn what_the_checker_refuses_stands_in_the_report() {
+fn a_plan_that_the_checker_refuses_appears_in_the_report() {
     let mut genesis = backlog();
     genesis.policies[0].action.as_mut().expect("the policy acts").expiry = Millis::ZERO;
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
     assert_eq!(planned.plans, []);
-    assert_eq!(decisions(planned), [held(Hold::Rejected { violations: vec![Violation::Expiry] })]);
+    assert_eq!(decisions(planned), [held(HoldReason::Rejected { violations: vec![PlanViolation::Expiry] })]);
 }
 
 #[test]
 fn a_threshold_that_no_document_can_carry_makes_no_plan() {
     let mut genesis = backlog();
     genesis.policies[0].condition = Condition::Threshold {
-        side: quorate_documents::policy::Side::Above,
+        side: quorate_documents::policy::ThresholdSide::Above,
         enter: Quantity::from_nanos(i128::MAX),
         leave: Quantity::from_nanos(i128::MAX),
         hold: Millis::ZERO,
     };
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
-    assert_eq!(decisions(planned), [held(Hold::Unrepresentable)]);
+    assert_eq!(decisions(planned), [held(HoldReason::Unrepresentable)]);
 }
 
-fn advised(from: DesiredState, to: DesiredState, limited_by: Option<Limit>) -> Decision {
-    Decision::Advised { target: id("pool"), from, to, limited_by, why: Shadow::Mode }
+fn advised(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
+    PolicyDecision::Advised { target: id("pool"), from, to, limited_by, why: ShadowReason::Mode }
 }
 
 /// Each row has the pending advice and whether new advice is issued. The policy would go from 3 slots to 6.
 #[test]
-fn an_advice_is_given_anew_only_when_it_says_something_else() {
+fn new_advice_is_issued_only_if_it_differs_from_the_pending_advice() {
     let mut genesis = backlog();
-    genesis.policies[0].action.as_mut().expect("it acts").controls = Controls::default();
+    genesis.policies[0].action.as_mut().expect("it acts").controls = PolicyControls::default();
     let rows = [
         (None, true),
         (Some((slots(3), slots(6))), false),
@@ -393,7 +406,7 @@ fn an_advice_is_given_anew_only_when_it_says_something_else() {
     ];
     for (says, is_new) in rows {
         let mut snapshot = snapshot(&genesis);
-        let standing = says.map(|(from, to)| StandingAdvice {
+        let standing = says.map(|(from, to)| PendingAdvice {
             seq: CycleNumber::new(7),
             digest: Digest::ZERO,
             by: NOW,
@@ -414,50 +427,52 @@ fn an_advice_is_given_anew_only_when_it_says_something_else() {
 }
 
 #[test]
-fn a_policys_controls_hold_it_back() {
-    let acting = Controls::ACTING;
-    let shadow = Controls::default();
-    let (up, down) = (Controls { up: PAUSED, ..acting }, Controls { down: PAUSED, ..acting });
-    let (add, set) = (Change::AddSlots, Change::SetSlots);
+fn a_policys_controls_limit_its_plans() {
+    let acting = PolicyControls::ACTING;
+    let shadow = PolicyControls::default();
+    let (up, down) = (PolicyControls { up: PAUSED, ..acting }, PolicyControls { down: PAUSED, ..acting });
+    let (add, set) = (ActionKind::AddSlots, ActionKind::SetSlots);
     // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, and the
     // expected decision.
     let rows = [
         ("shadow advises", add(3), shadow, advised(slots(3), slots(6), None)),
-        ("advice is clamped", set(9), shadow, advised(slots(3), slots(7), Some(Limit::TargetStep))),
+        ("advice is clamped", set(9), shadow, advised(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
         (
             "its own step",
             set(9),
-            Controls { max_step: Some(2), ..acting },
-            fired(slots(3), slots(5), Some(Limit::PolicyStep)),
+            PolicyControls { max_step: Some(2), ..acting },
+            fired(slots(3), slots(5), Some(ChangeLimit::PolicyStep)),
         ),
         (
             "the target's step still applies",
             set(9),
-            Controls { max_step: Some(9), ..acting },
-            fired(slots(3), slots(7), Some(Limit::TargetStep)),
+            PolicyControls { max_step: Some(9), ..acting },
+            fired(slots(3), slots(7), Some(ChangeLimit::TargetStep)),
         ),
-        ("paused up", add(1), up, held(Hold::UpPaused)),
+        ("paused up", add(1), up, held(HoldReason::UpPaused)),
         ("paused up, goes down", add(-1), up, fired(slots(3), slots(2), None)),
-        ("paused down", set(2), down, held(Hold::DownPaused)),
+        ("paused down", set(2), down, held(HoldReason::DownPaused)),
         ("paused down, goes up", set(4), down, fired(slots(3), slots(4), None)),
-        ("shadow and paused", add(1), Controls { up: PAUSED, ..shadow }, held(Hold::UpPaused)),
+        ("shadow and paused", add(1), PolicyControls { up: PAUSED, ..shadow }, held(HoldReason::UpPaused)),
     ];
     for (what, change, controls, expected) in rows {
         let mut genesis = genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", change)]);
         genesis.policies[0].action.as_mut().expect("it acts").controls = controls;
         let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
-        let is_plan = matches!(expected, Decision::Fired { .. });
+        let is_plan = matches!(expected, PolicyDecision::Fired { .. });
         assert_eq!(planned.plans.len(), usize::from(is_plan), "{what}");
         assert_eq!(decisions(planned), [expected], "{what}");
     }
 }
 
 #[test]
-fn a_policy_in_shadow_takes_no_target_and_keeps_to_its_limits() {
-    let policies =
-        vec![policy("first", "pool", Change::AddSlots(1)), policy("second", "pool", Change::AddSlots(2))];
+fn a_shadow_policy_claims_no_target_and_stays_within_its_limits() {
+    let policies = vec![
+        policy("first", "pool", ActionKind::AddSlots(1)),
+        policy("second", "pool", ActionKind::AddSlots(2)),
+    ];
     let mut genesis = genesis(vec![target("pool", POOL)], policies);
-    genesis.policies[0].action.as_mut().expect("it acts").controls = Controls::default();
+    genesis.policies[0].action.as_mut().expect("it acts").controls = PolicyControls::default();
     let findings = ["first", "second"].map(|name| finding(name, Symptom::Threshold));
     let planned = plan(&snapshot(&genesis), &findings);
     let expected = [advised(slots(3), slots(4), None), fired(slots(3), slots(5), None)];
@@ -465,5 +480,5 @@ fn a_policy_in_shadow_takes_no_target_and_keeps_to_its_limits() {
     // A plan that violates any invariant besides the shadow one does not become advice.
     genesis.policies[0].action.as_mut().expect("it acts").expiry = Millis::ZERO;
     let planned = plan(&snapshot(&genesis), &findings);
-    assert_eq!(decisions(planned)[0], held(Hold::Rejected { violations: vec![Violation::Expiry] }));
+    assert_eq!(decisions(planned)[0], held(HoldReason::Rejected { violations: vec![PlanViolation::Expiry] }));
 }

@@ -1,5 +1,5 @@
 //! Tracks the pending bodies of each client for one replica, and schedules the clients round-robin. See
-//! [`Lane`], RELAY-9 and RELAY-12.
+//! [`ReplicaBacklog`], RELAY-9 and RELAY-12.
 //!
 //! This module does no I/O. Invariant: for every client with pending bodies, it stores the sequence number of
 //! the first one.
@@ -10,25 +10,25 @@ use std::{
 };
 
 use super::{
-    segment::{Located, Segment, first_of},
-    speakers::Speaker,
-    told::{Dropped, Lag, SpeakerProgress},
+    clients::QueueClient,
+    segment::{BodyLocation, Segment, first_of},
+    stats::{ClientProgress, DroppedBodies, Lag},
 };
 use quorate_types::UnixMillis;
 
 /// A body that was handed to a sender and is not yet settled.
 #[derive(Clone, Debug)]
-struct InHand {
-    speaker: Speaker,
+struct UnsettledBody {
+    client: QueueClient,
     bytes: u64,
     at: UnixMillis,
     /// The body's new location, if it was rewritten because its segment was deleted while the sender held it.
-    again: Option<Located>,
+    rewritten: Option<BodyLocation>,
 }
 
 /// One client's bodies that are waiting to be handed to the sender.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct ClientBacklog {
     /// The sequence number of the first pending body, if there is one.
     from: u64,
     bodies: u64,
@@ -38,12 +38,12 @@ pub(super) struct Backlog {
     returned: BTreeSet<u64>,
     /// The sequence number of the last requeued body. The next probe uses a different body, in case this one
     /// caused the failure.
-    tried: u64,
+    last_requeued: u64,
     /// The number of bodies that the replica never received, or that are pending under a new sequence number.
     lost: u64,
 }
 
-impl Backlog {
+impl ClientBacklog {
     fn is_empty(&self) -> bool {
         self.bodies == 0 && self.returned.is_empty()
     }
@@ -51,26 +51,26 @@ impl Backlog {
 
 /// The bodies that were handed out and are not yet settled, by sequence number.
 #[derive(Debug, Default)]
-struct Hand {
-    bodies: BTreeMap<u64, InHand>,
+struct UnsettledBodies {
+    bodies: BTreeMap<u64, UnsettledBody>,
     bytes: u64,
     /// A map from the new sequence number of each rewritten body to its original one.
-    again: BTreeMap<u64, u64>,
+    rewritten: BTreeMap<u64, u64>,
 }
 
-impl Hand {
-    fn insert(&mut self, sequence: u64, body: InHand) {
+impl UnsettledBodies {
+    fn insert(&mut self, sequence: u64, body: UnsettledBody) {
         self.bytes += body.bytes;
         if let Some(before) = self.bodies.insert(sequence, body) {
             self.bytes -= before.bytes;
         }
     }
 
-    fn remove(&mut self, sequence: u64) -> Option<InHand> {
+    fn remove(&mut self, sequence: u64) -> Option<UnsettledBody> {
         let body = self.bodies.remove(&sequence)?;
         self.bytes -= body.bytes;
-        if let Some(again) = body.again {
-            self.again.remove(&again.sequence);
+        if let Some(again) = body.rewritten {
+            self.rewritten.remove(&again.sequence);
         }
         Some(body)
     }
@@ -78,40 +78,44 @@ impl Hand {
 
 /// The queue's delivery state for one replica.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
+pub(super) struct ReplicaBacklog {
     pub(super) name: String,
-    backlogs: BTreeMap<Speaker, Backlog>,
-    in_hand: Hand,
+    backlogs: BTreeMap<QueueClient, ClientBacklog>,
+    unsettled: UnsettledBodies,
     /// The client that was served last.
-    last: Speaker,
+    last: QueueClient,
     pub(super) sent: u64,
     pub(super) refused: u64,
-    pub(super) dropped: Dropped,
+    pub(super) dropped: DroppedBodies,
 }
 
-impl Lane {
+impl ReplicaBacklog {
     /// Creates the state of a replica that needs each client's bodies starting at the sequence number that
     /// `from` returns.
-    pub(super) fn new(name: String, segments: &VecDeque<Segment>, from: impl Fn(&Speaker) -> u64) -> Self {
-        let mut lane = Self { name, ..Self::default() };
+    pub(super) fn new(
+        name: String,
+        segments: &VecDeque<Segment>,
+        from: impl Fn(&QueueClient) -> u64,
+    ) -> Self {
+        let mut sender = Self { name, ..Self::default() };
         for segment in segments {
-            for speaker in segment.parts.keys() {
-                let from = from(speaker);
-                let (bodies, bytes) = segment.count_from(speaker, from);
-                let backlog = lane.backlogs.entry(speaker.clone()).or_insert_with(|| {
-                    let first = first_of(segments, speaker, from);
-                    Backlog { from: first.unwrap_or(from), ..Backlog::default() }
+            for client in segment.parts.keys() {
+                let from = from(client);
+                let (bodies, bytes) = segment.count_from(client, from);
+                let backlog = sender.backlogs.entry(client.clone()).or_insert_with(|| {
+                    let first = first_of(segments, client, from);
+                    ClientBacklog { from: first.unwrap_or(from), ..ClientBacklog::default() }
                 });
                 backlog.bodies += bodies;
                 backlog.bytes += bytes;
             }
         }
-        lane
+        sender
     }
 
     /// Adds a newly committed body to its client's backlog.
-    pub(super) fn add(&mut self, speaker: &Speaker, body: Located) {
-        let backlog = self.backlogs.entry(speaker.clone()).or_default();
+    pub(super) fn add(&mut self, client: &QueueClient, body: BodyLocation) {
+        let backlog = self.backlogs.entry(client.clone()).or_default();
         if backlog.bodies == 0 {
             backlog.from = body.sequence;
         }
@@ -121,49 +125,50 @@ impl Lane {
 
     /// Returns the next client in round-robin order that `may` allows, and the sequence number of its next
     /// body.
-    pub(super) fn next(&self, may: impl Fn(&Speaker) -> bool) -> Option<(Speaker, u64)> {
+    pub(super) fn next(&self, may: impl Fn(&QueueClient) -> bool) -> Option<(QueueClient, u64)> {
         let after = self.backlogs.range((Bound::Excluded(&self.last), Bound::Unbounded));
         let mut all = after.chain(self.backlogs.range(..=&self.last));
-        let (speaker, backlog) = all.find(|(speaker, backlog)| !backlog.is_empty() && may(speaker))?;
-        let Backlog { returned, tried, .. } = backlog;
+        let (client, backlog) = all.find(|(client, backlog)| !backlog.is_empty() && may(client))?;
+        let ClientBacklog { returned, last_requeued, .. } = backlog;
         let fresh = (backlog.bodies > 0).then_some(backlog.from);
-        let next = returned.range(tried + 1..).next().copied().or(fresh);
-        Some((speaker.clone(), next.or_else(|| returned.first().copied())?))
+        let next = returned.range(last_requeued + 1..).next().copied().or(fresh);
+        Some((client.clone(), next.or_else(|| returned.first().copied())?))
     }
 
     /// Advances past a client's next body. The body is tracked as unsettled if `in_hand` holds its arrival
     /// time, and otherwise counted as lost.
-    pub(super) fn pass(
+    pub(super) fn advance(
         &mut self,
         segments: &VecDeque<Segment>,
-        speaker: &Speaker,
+        client: &QueueClient,
         (sequence, bytes): (u64, u64),
         in_hand: Option<UnixMillis>,
     ) {
-        let Some(backlog) = self.backlogs.get_mut(speaker) else { return };
-        backlog.tried = 0;
+        let Some(backlog) = self.backlogs.get_mut(client) else { return };
+        backlog.last_requeued = 0;
         if !backlog.returned.remove(&sequence) {
             backlog.bodies -= 1;
             backlog.bytes = backlog.bytes.saturating_sub(bytes);
-            let next = if backlog.bodies > 0 { first_of(segments, speaker, sequence + 1) } else { None };
+            let next = if backlog.bodies > 0 { first_of(segments, client, sequence + 1) } else { None };
             backlog.from = next.unwrap_or(sequence + 1);
         }
         match in_hand {
             Some(at) => {
-                self.in_hand.insert(sequence, InHand { speaker: speaker.clone(), bytes, at, again: None });
-                self.last = speaker.clone();
+                self.unsettled
+                    .insert(sequence, UnsettledBody { client: client.clone(), bytes, at, rewritten: None });
+                self.last = client.clone();
             }
             None => {
                 backlog.lost += 1;
-                self.in_hand.remove(sequence);
+                self.unsettled.remove(sequence);
             }
         }
     }
 
     /// Settles a body that was handed out, as delivered or lost. Returns whether the body was unsettled.
     pub(super) fn settle(&mut self, sequence: u64, is_lost: bool) -> bool {
-        let settled = self.in_hand.remove(sequence);
-        if let Some(backlog) = settled.as_ref().and_then(|body| self.backlogs.get_mut(&body.speaker)) {
+        let settled = self.unsettled.remove(sequence);
+        if let Some(backlog) = settled.as_ref().and_then(|body| self.backlogs.get_mut(&body.client)) {
             backlog.returned.remove(&sequence);
             backlog.lost += u64::from(is_lost);
         }
@@ -172,24 +177,24 @@ impl Lane {
 
     /// Requeues a body that was handed out. Returns 1 if the body has since been deleted from disk, and
     /// otherwise 0.
-    pub(super) fn give_back(&mut self, segments: &VecDeque<Segment>, sequence: u64) -> u64 {
-        let Some(body) = self.in_hand.bodies.get(&sequence) else { return 0 };
-        let speaker = body.speaker.clone();
-        let now = body.again.map_or(sequence, |again| again.sequence);
-        if !segments.iter().any(|segment| segment.locate(&speaker, now).is_some()) {
-            self.in_hand.remove(sequence);
-            self.backlogs.entry(speaker).or_default().lost += 1;
+    pub(super) fn requeue(&mut self, segments: &VecDeque<Segment>, sequence: u64) -> u64 {
+        let Some(body) = self.unsettled.bodies.get(&sequence) else { return 0 };
+        let client = body.client.clone();
+        let now = body.rewritten.map_or(sequence, |again| again.sequence);
+        if !segments.iter().any(|segment| segment.locate(&client, now).is_some()) {
+            self.unsettled.remove(sequence);
+            self.backlogs.entry(client).or_default().lost += 1;
             return 1;
         }
-        match body.again {
+        match body.rewritten {
             Some(again) => {
-                self.in_hand.remove(sequence);
-                self.wait_again(&speaker, again);
+                self.unsettled.remove(sequence);
+                self.requeue_rewritten(&client, again);
             }
             None => {
-                let backlog = self.backlogs.entry(speaker).or_default();
+                let backlog = self.backlogs.entry(client).or_default();
                 backlog.returned.insert(sequence);
-                backlog.tried = sequence;
+                backlog.last_requeued = sequence;
             }
         }
         0
@@ -197,51 +202,55 @@ impl Lane {
 
     /// Returns whether this replica still needs a body. A rewritten body is only needed by the replicas that
     /// track its new sequence number.
-    pub(super) fn needs(&self, speaker: &Speaker, sequence: u64, is_again: bool) -> bool {
-        let backlog = self.backlogs.get(speaker);
+    pub(super) fn needs(&self, client: &QueueClient, sequence: u64, is_again: bool) -> bool {
+        let backlog = self.backlogs.get(client);
         let waits = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
-        let Hand { bodies, again, .. } = &self.in_hand;
-        bodies.contains_key(&sequence) || again.contains_key(&sequence) || (waits && !is_again)
+        let UnsettledBodies { bodies, rewritten, .. } = &self.unsettled;
+        bodies.contains_key(&sequence) || rewritten.contains_key(&sequence) || (waits && !is_again)
     }
 
     /// Records that a body that this replica needs was rewritten under a new sequence number.
-    pub(super) fn renumber(&mut self, speaker: &Speaker, old: u64, new: Located) {
-        let old = self.in_hand.again.remove(&old).unwrap_or(old);
-        let backlog = self.backlogs.entry(speaker.clone()).or_default();
+    pub(super) fn renumber(&mut self, client: &QueueClient, old: u64, new: BodyLocation) {
+        let old = self.unsettled.rewritten.remove(&old).unwrap_or(old);
+        let backlog = self.backlogs.entry(client.clone()).or_default();
         backlog.lost += 1;
         if backlog.returned.remove(&old) {
-            self.in_hand.remove(old);
-        } else if let Some(body) = self.in_hand.bodies.get_mut(&old) {
-            body.again = Some(new);
-            self.in_hand.again.insert(new.sequence, old);
+            self.unsettled.remove(old);
+        } else if let Some(body) = self.unsettled.bodies.get_mut(&old) {
+            body.rewritten = Some(new);
+            self.unsettled.rewritten.insert(new.sequence, old);
             return;
         } else {
             backlog.bodies = backlog.bodies.saturating_sub(1);
             backlog.bytes = backlog.bytes.saturating_sub(new.bytes);
         }
-        self.wait_again(speaker, new);
+        self.requeue_rewritten(client, new);
     }
 
-    fn wait_again(&mut self, speaker: &Speaker, Located { sequence, bytes, at, .. }: Located) {
-        self.backlogs.entry(speaker.clone()).or_default().returned.insert(sequence);
-        self.in_hand.insert(sequence, InHand { speaker: speaker.clone(), bytes, at, again: None });
+    fn requeue_rewritten(
+        &mut self,
+        client: &QueueClient,
+        BodyLocation { sequence, bytes, at, .. }: BodyLocation,
+    ) {
+        self.backlogs.entry(client.clone()).or_default().returned.insert(sequence);
+        self.unsettled.insert(sequence, UnsettledBody { client: client.clone(), bytes, at, rewritten: None });
     }
 
     /// Drops the pending bodies of a segment that was removed from `segments`, and returns their number.
-    pub(super) fn lose(&mut self, segments: &VecDeque<Segment>, gone: &Segment) -> u64 {
+    pub(super) fn drop_segment_bodies(&mut self, segments: &VecDeque<Segment>, gone: &Segment) -> u64 {
         let mut lost = 0;
-        for (speaker, backlog) in &mut self.backlogs {
+        for (client, backlog) in &mut self.backlogs {
             if backlog.from <= gone.last {
-                let (bodies, bytes) = gone.count_from(speaker, backlog.from);
+                let (bodies, bytes) = gone.count_from(client, backlog.from);
                 lost += bodies;
                 backlog.lost += bodies;
                 backlog.bodies = backlog.bodies.saturating_sub(bodies);
                 backlog.bytes = backlog.bytes.saturating_sub(bytes);
-                backlog.from = first_of(segments, speaker, backlog.from).unwrap_or(gone.last + 1);
+                backlog.from = first_of(segments, client, backlog.from).unwrap_or(gone.last + 1);
             }
             while let Some(returned) = backlog.returned.range(gone.first..=gone.last).next().copied() {
                 backlog.returned.remove(&returned);
-                self.in_hand.remove(returned);
+                self.unsettled.remove(returned);
                 lost += 1;
                 backlog.lost += 1;
             }
@@ -250,36 +259,39 @@ impl Lane {
     }
 
     /// Removes the clients that have no pending bodies and no longer have a slot.
-    pub(super) fn forget(&mut self, is_known: impl Fn(&Speaker) -> bool) {
-        self.backlogs.retain(|speaker, backlog| !backlog.is_empty() || is_known(speaker));
+    pub(super) fn remove_idle_clients(&mut self, is_known: impl Fn(&QueueClient) -> bool) {
+        self.backlogs.retain(|client, backlog| !backlog.is_empty() || is_known(client));
     }
 
     /// Returns the sequence number of the first unsettled body, or `end` if all are settled.
     pub(super) fn cursor(&self, end: u64) -> u64 {
         let waiting = self.backlogs.values().filter(|backlog| backlog.bodies > 0).map(|backlog| backlog.from);
-        waiting.chain(self.in_hand.bodies.keys().next().copied()).min().unwrap_or(end)
+        waiting.chain(self.unsettled.bodies.keys().next().copied()).min().unwrap_or(end)
     }
 
     /// Returns the first unsettled body and the number of lost bodies for each client.
-    pub(super) fn progress(&self, end: u64) -> Vec<SpeakerProgress> {
-        let from = |backlog: &Backlog| if backlog.bodies > 0 { backlog.from } else { end };
-        let mut all: BTreeMap<&Speaker, (u64, u64)> =
-            self.backlogs.iter().map(|(speaker, backlog)| (speaker, (from(backlog), backlog.lost))).collect();
-        for (sequence, body) in &self.in_hand.bodies {
-            let (next, _) = all.entry(&body.speaker).or_insert((end, 0));
+    pub(super) fn progress(&self, end: u64) -> Vec<ClientProgress> {
+        let from = |backlog: &ClientBacklog| if backlog.bodies > 0 { backlog.from } else { end };
+        let mut all: BTreeMap<&QueueClient, (u64, u64)> =
+            self.backlogs.iter().map(|(client, backlog)| (client, (from(backlog), backlog.lost))).collect();
+        for (sequence, body) in &self.unsettled.bodies {
+            let (next, _) = all.entry(&body.client).or_insert((end, 0));
             *next = (*next).min(*sequence);
         }
-        let progress =
-            |(speaker, (next, lost)): (&Speaker, _)| SpeakerProgress { speaker: speaker.clone(), next, lost };
+        let progress = |(client, (next, lost)): (&QueueClient, _)| ClientProgress {
+            speaker: client.clone(),
+            next,
+            lost,
+        };
         all.into_iter().map(progress).collect()
     }
 
     /// Returns the number, size and oldest arrival time of the unsettled bodies.
     pub(super) fn lag(&self, segments: &VecDeque<Segment>) -> Lag {
         let mut lag = Lag {
-            bodies: self.in_hand.bodies.len() as u64,
-            bytes: self.in_hand.bytes,
-            oldest_at: self.in_hand.bodies.get(&self.cursor(0)).map(|body| body.at),
+            bodies: self.unsettled.bodies.len() as u64,
+            bytes: self.unsettled.bytes,
+            oldest_at: self.unsettled.bodies.get(&self.cursor(0)).map(|body| body.at),
         };
         for backlog in self.backlogs.values() {
             lag.bodies += backlog.bodies;
@@ -288,7 +300,7 @@ impl Lane {
         if lag.bodies > 0 && lag.oldest_at.is_none() {
             let first = self.cursor(0);
             let here = segments.iter().find(|segment| segment.last >= first);
-            lag.oldest_at = here.map(|segment| segment.came_at(first).unwrap_or(segment.oldest_at));
+            lag.oldest_at = here.map(|segment| segment.arrival_time(first).unwrap_or(segment.oldest_at));
         }
         lag
     }

@@ -5,9 +5,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::speakers::Speaker;
+use super::clients::QueueClient;
 use quorate_disk::{HeaderError, Salt, decode_header, encode_header};
-use quorate_ingest::{body::MAX_BODY_BYTES, form::Protocol};
+use quorate_ingest::{body::MAX_BODY_BYTES, form::IngestProtocol};
 use quorate_types::UnixMillis;
 
 /// The maximum length of an HTTP header value stored with a body.
@@ -33,7 +33,7 @@ const VERSION: u32 = 2;
 
 /// The header at the start of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct SegmentHeader {
+pub(super) struct QueueSegmentHeader {
     /// The number of the segment file.
     pub(super) segment: u64,
     /// The sequence number of the segment's first body.
@@ -43,7 +43,7 @@ pub(super) struct SegmentHeader {
     pub(super) salt: Salt,
 }
 
-impl SegmentHeader {
+impl QueueSegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
         encode_header(SEGMENT_MAGIC, VERSION, self)
     }
@@ -67,20 +67,20 @@ impl SegmentHeader {
 /// The type of a record's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum RecordKind {
-    /// One request body, encoded as a [`Kept`].
+    /// One request body, encoded as a [`QueuedRequest`].
     Body,
-    /// The replicas' delivery progress as a list of [`Cursor`], or a [`Note`].
+    /// The replicas' delivery progress as a list of [`ReplicaCursor`], or a [`Note`].
     Cursors,
 }
 
 /// A queued request body, with the headers needed to decode it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Kept {
+pub struct QueuedRequest {
     /// The client that sent the body. It is stored in a separate note record.
     #[borsh(skip)]
-    pub speaker: Speaker,
+    pub speaker: QueueClient,
     /// The protocol, which determines the replica path that the body is sent to.
-    pub protocol: Protocol,
+    pub protocol: IngestProtocol,
     /// The request's `Content-Type` header.
     pub content_type: String,
     /// The request's `Content-Encoding` header, if any.
@@ -91,7 +91,7 @@ pub struct Kept {
 
 /// The delivery position of one replica in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Cursor {
+pub(super) struct ReplicaCursor {
     /// The name of the replica.
     pub(super) replica: String,
     /// The sequence number of the replica's first unsettled body. All earlier bodies are settled.
@@ -105,16 +105,16 @@ const NOTE_MARK: u32 = u32::MAX;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum Note {
     /// The client that sent the following bodies in the segment.
-    Speaker(Speaker),
+    Speaker(QueueClient),
     /// Delivery progress that cursors cannot express.
-    Progress(Progress),
+    Progress(ProgressNote),
 }
 
 /// The per-client progress beyond the cursors, and the sequence numbers that are in no segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Progress {
+pub(super) struct ProgressNote {
     /// The first unsettled sequence number for each replica and client that is ahead of the replica's cursor.
-    pub(super) ahead: Vec<(String, Speaker, u64)>,
+    pub(super) ahead: Vec<(String, QueueClient, u64)>,
     /// The ranges of missing sequence numbers, each with an exclusive end.
     pub(super) missing: Vec<(u64, u64)>,
 }
@@ -134,7 +134,7 @@ impl Note {
 
 /// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct RecordHead {
+pub(super) struct QueueRecordHeader {
     pub(super) kind: RecordKind,
     pub(super) payload_bytes: u32,
     /// The body's sequence number. In a cursor record, the sequence number of the next body.
@@ -144,7 +144,7 @@ pub(super) struct RecordHead {
     payload_check: [u8; 16],
 }
 
-impl RecordHead {
+impl QueueRecordHeader {
     /// Returns the size of the whole record in bytes.
     pub(super) const fn record_bytes(&self) -> usize {
         RECORD_HEAD_BYTES + self.payload_bytes as usize
@@ -182,7 +182,7 @@ pub(super) fn encode_record<T: BorshSerialize>(
     let payload_bytes = u32::try_from(payload.len()).expect("callers enforce the payload size limit");
     let payload_check =
         salt.digest(b'p', payload).as_bytes()[..16].try_into().expect("the slice has 16 bytes");
-    let head = RecordHead { kind, payload_bytes, sequence, at, payload_check };
+    let head = QueueRecordHeader { kind, payload_bytes, sequence, at, payload_check };
     let mut covered = RECORD_MAGIC.to_vec();
     head.serialize(&mut covered).expect("writing to memory does not fail");
     let check = salt.digest(b'h', &covered);
@@ -192,16 +192,16 @@ pub(super) fn encode_record<T: BorshSerialize>(
 
 /// A record with valid checksums.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Record<'a> {
-    pub(super) head: RecordHead,
+pub(super) struct QueueRecord<'a> {
+    pub(super) head: QueueRecordHeader,
     pub(super) payload: &'a [u8],
 }
 
 /// An item found while scanning a segment.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Found<'a> {
+pub(super) enum ScanItem<'a> {
     /// A complete, valid record.
-    Record(Record<'a>),
+    Record(QueueRecord<'a>),
     /// A range of invalid bytes that is followed by more records.
     Damaged { bytes: usize },
     /// A range of invalid bytes that extends to the end of the data.
@@ -210,13 +210,13 @@ pub(super) enum Found<'a> {
 
 /// An iterator over the records of a segment, or of a slice of it that starts with a record.
 #[derive(Debug)]
-pub(super) struct Walk<'a> {
+pub(super) struct RecordScanner<'a> {
     bytes: &'a [u8],
     at: usize,
     salt: &'a Salt,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> RecordScanner<'a> {
     pub(super) const fn new(bytes: &'a [u8], salt: &'a Salt) -> Self {
         Self { bytes, at: 0, salt }
     }
@@ -227,17 +227,17 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the record at the current offset, if it is complete and valid.
-    pub(super) fn record(&self) -> Option<Record<'a>> {
+    pub(super) fn record(&self) -> Option<QueueRecord<'a>> {
         let rest = &self.bytes[self.at..];
-        let head = RecordHead::decode(rest, self.salt)?;
+        let head = QueueRecordHeader::decode(rest, self.salt)?;
         let payload = rest.get(RECORD_HEAD_BYTES..head.record_bytes())?;
         let check = self.salt.digest(b'p', payload);
-        (check.as_bytes()[..16] == head.payload_check).then_some(Record { head, payload })
+        (check.as_bytes()[..16] == head.payload_check).then_some(QueueRecord { head, payload })
     }
 }
 
-impl<'a> Iterator for Walk<'a> {
-    type Item = Found<'a>;
+impl<'a> Iterator for RecordScanner<'a> {
+    type Item = ScanItem<'a>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.at == self.bytes.len() {
@@ -245,18 +245,18 @@ impl<'a> Iterator for Walk<'a> {
         }
         if let Some(record) = self.record() {
             self.at += record.head.record_bytes();
-            return Some(Found::Record(record));
+            return Some(ScanItem::Record(record));
         }
         // Trust the length in a header with a valid checksum. Otherwise search byte by byte for the next
         // header.
         let rest = &self.bytes[self.at..];
-        let skip = RecordHead::decode(rest, self.salt).map(|head| head.record_bytes());
-        let is_head = |at: &usize| RecordHead::decode(&rest[*at..], self.salt).is_some();
+        let skip = QueueRecordHeader::decode(rest, self.salt).map(|head| head.record_bytes());
+        let is_head = |at: &usize| QueueRecordHeader::decode(&rest[*at..], self.salt).is_some();
         let next = match skip.filter(|skip| *skip < rest.len()) {
             Some(skip) => Some(skip),
             None => (1..rest.len()).find(is_head),
         };
         self.at = next.map_or(self.bytes.len(), |bytes| self.at + bytes);
-        Some(next.map_or(Found::Tail { bytes: rest.len() }, |bytes| Found::Damaged { bytes }))
+        Some(next.map_or(ScanItem::Tail { bytes: rest.len() }, |bytes| ScanItem::Damaged { bytes }))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The queue has no HTTP code and reads no clock. All I/O goes through the [`Disk`] trait. Senders, one per
 //! replica, take bodies and then *settle* them by reporting a final outcome. Invariant: once
-//! [`Queue::commit`] returns `Ok`, each body is, for each replica, settled, dropped and counted, or handed
+//! [`RelayQueue::commit`] returns `Ok`, each body is, for each replica, settled, dropped and counted, or handed
 //! out again after a crash.
 //!
 //! The code refers to these rules:
@@ -47,7 +47,7 @@
 //!   once those cursors are durable. While the queue is unwritable, it is deleted without waiting, to free
 //!   space.
 //! - **RELAY-11** *Clients.* Each body belongs to a client, which the ingest endpoint names. The first
-//!   [`MAX_SPEAKERS`] names each get a slot for as long as they stay active, and all other names share one
+//!   [`MAX_QUEUE_CLIENTS`] names each get a slot for as long as they stay active, and all other names share one
 //!   slot. Made-up names therefore use no extra memory and cannot displace other clients.
 //! - **RELAY-12** *Round-robin.* A sender gets one body from each client in turn, oldest first within a
 //!   client. It may skip clients and requeue their bodies. Requeued bodies stay on disk and are handed out
@@ -71,25 +71,25 @@
 //! it.
 
 mod backlog;
+mod clients;
+mod eviction;
 mod format;
 mod pieces;
 mod reading;
 mod recovery;
-mod room;
 mod segment;
-mod speakers;
+mod stats;
 mod store;
 #[cfg(test)]
 mod tests;
-mod told;
 
-pub use format::Kept;
+pub use clients::{MAX_QUEUE_CLIENTS, QueueClient};
 pub(crate) use format::MAX_HEADER_BYTES;
-pub use reading::{Taken, Wanted};
-pub use recovery::{Damage, OpenError, Recovery};
-pub use speakers::{MAX_SPEAKERS, Speaker};
-pub use store::{LEAST_QUEUE_BYTES, Queue, QueueConfig};
-pub use told::{Dropped, Lag, LaneStatus, Outcome, QueueStatus, SpeakerProgress};
+pub use format::QueuedRequest;
+pub use reading::{QueueEntry, TakeLimits};
+pub use recovery::{DamagedRange, QueueOpenError, QueueRecovery};
+pub use stats::{ClientProgress, DeliveryOutcome, DroppedBodies, Lag, QueueStatus, ReplicaQueueStatus};
+pub use store::{LEAST_QUEUE_BYTES, QueueConfig, RelayQueue};
 
 #[cfg(doc)]
 use quorate_disk::Disk;

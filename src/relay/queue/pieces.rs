@@ -4,7 +4,7 @@
 //! caller decides when a read failure is permanent. Invariant: every byte that is not zero-filled came from
 //! the disk.
 
-use super::recovery::Damage;
+use super::recovery::DamagedRange;
 use quorate_disk::{Disk, DiskError};
 
 /// The size and alignment of a piece. A disk loses whole sectors, which are at most this large.
@@ -12,11 +12,11 @@ pub(super) const PIECE_BYTES: u64 = 4096;
 
 /// The result of reading a file range that may contain unreadable sectors.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(super) struct PartialRead {
     /// The data, which always has the requested length.
     pub(super) bytes: Vec<u8>,
     /// The unreadable ranges that were filled with zeros, in order.
-    pub(super) damage: Vec<Damage>,
+    pub(super) damage: Vec<DamagedRange>,
     /// The first read error, which names the file.
     pub(super) error: Option<DiskError>,
     /// Whether any part of the range was readable.
@@ -25,11 +25,15 @@ pub(super) struct Pieces {
 
 /// Reads `bytes` bytes of a file from `offset`. Tries a single read first, then falls back to reading piece
 /// by piece.
-pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usize) -> Pieces {
-    let mut pieces =
-        Pieces { bytes: Vec::with_capacity(bytes), damage: Vec::new(), error: None, is_any_read: bytes == 0 };
+pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usize) -> PartialRead {
+    let mut pieces = PartialRead {
+        bytes: Vec::with_capacity(bytes),
+        damage: Vec::new(),
+        error: None,
+        is_any_read: bytes == 0,
+    };
     if let Ok(whole) = disk.read(file, offset, bytes) {
-        return Pieces { bytes: whole, is_any_read: true, ..pieces };
+        return PartialRead { bytes: whole, is_any_read: true, ..pieces };
     }
     let end = offset.saturating_add(bytes as u64);
     let mut at = offset;
@@ -43,7 +47,7 @@ pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usi
             }
             Err(error) => {
                 pieces.bytes.resize(pieces.bytes.len() + length, 0);
-                pieces.lose(file, at, next - at);
+                pieces.record_damage(file, at, next - at);
                 pieces.error.get_or_insert(error);
             }
         }
@@ -52,11 +56,11 @@ pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usi
     pieces
 }
 
-impl Pieces {
-    fn lose(&mut self, file: &str, offset: u64, bytes: u64) {
+impl PartialRead {
+    fn record_damage(&mut self, file: &str, offset: u64, bytes: u64) {
         match self.damage.last_mut() {
             Some(last) if last.offset + last.bytes == offset => last.bytes += bytes,
-            Some(_) | None => self.damage.push(Damage { file: file.to_owned(), offset, bytes }),
+            Some(_) | None => self.damage.push(DamagedRange { file: file.to_owned(), offset, bytes }),
         }
     }
 }

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use super::{
-    format::{Kept, Record, RecordKind, SEGMENT_HEADER_BYTES, Walk},
+    clients::QueueClient,
+    format::{QueueRecord, QueuedRequest, RecordKind, RecordScanner, SEGMENT_HEADER_BYTES},
     pieces::{PIECE_BYTES, read_pieces},
     recovery::file_name,
     segment::Segment,
-    speakers::Speaker,
-    store::Queue,
+    store::RelayQueue,
 };
 use quorate_disk::{Disk, DiskError};
 use quorate_types::UnixMillis;
@@ -22,28 +22,28 @@ const CHUNK_BYTES: u64 = 256 * 1024;
 
 /// The number of failed reads of a file after which its unreadable parts are skipped. A sender retries after
 /// some seconds, which gives a busy or reconnecting disk time to recover.
-const READS_TRIED: u32 = 3;
+const MAX_READ_ATTEMPTS: u32 = 3;
 
 /// A body that a sender has taken from the queue and must settle or requeue.
 #[derive(Clone, Debug)]
-pub struct Taken {
+pub struct QueueEntry {
     /// The body's sequence number in the queue.
     pub sequence: u64,
     /// The time at which the body arrived.
     pub at: UnixMillis,
     /// The body and its headers.
-    pub kept: Kept,
+    pub kept: QueuedRequest,
 }
 
 /// The limits on what a sender takes from the queue in one call.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct TakeLimits {
     /// The maximum number of bodies.
     pub bodies: usize,
     /// The approximate maximum total size in bytes.
     pub bytes: u64,
     /// The maximum number of bodies for specific clients. Other clients have no individual limit.
-    pub of: BTreeMap<Speaker, usize>,
+    pub of: BTreeMap<QueueClient, usize>,
 }
 
 /// A cache of the most recently read bytes. They are durable, so they never change.
@@ -62,27 +62,34 @@ impl Chunk {
     }
 }
 
-impl<D: Disk> Queue<D> {
-    /// Returns the next bodies for the replica with index `lane`, or an empty list if none are pending.
+impl<D: Disk> RelayQueue<D> {
+    /// Returns the next bodies for the replica with index `sender`, or an empty list if none are pending.
     ///
     /// # Errors
     /// Returns [`DiskError`] if the disk cannot be read. The caller may retry.
-    pub fn take(&mut self, lane: usize, wanted: Wanted, now: UnixMillis) -> Result<Vec<Taken>, DiskError> {
-        let Wanted { bodies, bytes, of: mut left } = wanted;
+    pub fn take(
+        &mut self,
+        sender: usize,
+        wanted: TakeLimits,
+        now: UnixMillis,
+    ) -> Result<Vec<QueueEntry>, DiskError> {
+        let TakeLimits { bodies, bytes, of: mut left } = wanted;
         let oldest = now.minus(self.max_age());
         let (mut taken, mut taken_bytes) = (Vec::new(), 0);
         while taken.len() < bodies && taken_bytes < bytes {
-            let next =
-                self.lanes.get(lane).and_then(|lane| lane.next(|speaker| left.get(speaker) != Some(&0)));
-            let Some((speaker, sequence)) = next else { break };
-            let (record_bytes, read) = match self.read_body(&speaker, sequence) {
+            let next = self
+                .replicas
+                .get(sender)
+                .and_then(|sender| sender.next(|client| left.get(client) != Some(&0)));
+            let Some((client, sequence)) = next else { break };
+            let (record_bytes, read) = match self.read_body(&client, sequence) {
                 Ok(read) => read,
                 // The bodies read so far are already marked as handed out, so they must be returned.
                 Err(_) if !taken.is_empty() => break,
                 Err(error) => return Err(error),
             };
-            let lane = &mut self.lanes[lane];
-            let dropped = &mut lane.dropped;
+            let sender = &mut self.replicas[sender];
+            let dropped = &mut sender.dropped;
             let fresh = match read {
                 None => {
                     dropped.damage += 1;
@@ -95,14 +102,14 @@ impl<D: Disk> Queue<D> {
                 Some(fresh) => Some(fresh),
             };
             let at = fresh.as_ref().map(|(at, _)| *at);
-            lane.pass(&self.segments, &speaker, (sequence, record_bytes), at);
+            sender.advance(&self.segments, &client, (sequence, record_bytes), at);
             self.note_moved_cursors();
             if let Some((at, kept)) = fresh {
                 taken_bytes += kept.body.len() as u64;
-                if let Some(left) = left.get_mut(&speaker) {
+                if let Some(left) = left.get_mut(&client) {
                     *left -= 1;
                 }
-                taken.push(Taken { sequence, at, kept });
+                taken.push(QueueEntry { sequence, at, kept });
             }
         }
         Ok(taken)
@@ -111,23 +118,24 @@ impl<D: Disk> Queue<D> {
     /// Returns the length of a body's record and, unless it is damaged, the body and its arrival time.
     pub(super) fn read_body(
         &mut self,
-        speaker: &Speaker,
+        client: &QueueClient,
         sequence: u64,
-    ) -> Result<(u64, Option<(UnixMillis, Kept)>), DiskError> {
+    ) -> Result<(u64, Option<(UnixMillis, QueuedRequest)>), DiskError> {
         let here = self.segments.partition_point(|segment| segment.last < sequence);
         let segment = self.segments.get(here);
         let located =
-            segment.and_then(|segment| Some((segment, segment.salt?, segment.locate(speaker, sequence)?)));
+            segment.and_then(|segment| Some((segment, segment.salt?, segment.locate(client, sequence)?)));
         let Some((segment, salt, (offset, bytes))) = located else { return Ok((0, None)) };
         let (number, end) = (segment.number, segment.end);
         if self.chunk.get(number, offset, bytes).is_none() {
             self.read_chunk(number, offset, bytes, end)?;
         }
-        let record = self.chunk.get(number, offset, bytes).and_then(|bytes| Walk::new(bytes, &salt).record());
-        let body = record.and_then(|Record { head, payload }| {
+        let record =
+            self.chunk.get(number, offset, bytes).and_then(|bytes| RecordScanner::new(bytes, &salt).record());
+        let body = record.and_then(|QueueRecord { head, payload }| {
             let is_it = head.kind == RecordKind::Body && head.sequence == sequence;
-            let kept = borsh::from_slice::<Kept>(payload).ok().filter(|_| is_it)?;
-            Some((head.at, Kept { speaker: speaker.clone(), ..kept }))
+            let kept = borsh::from_slice::<QueuedRequest>(payload).ok().filter(|_| is_it)?;
+            Some((head.at, QueuedRequest { speaker: client.clone(), ..kept }))
         });
         Ok((bytes, body))
     }
@@ -148,11 +156,11 @@ impl<D: Disk> Queue<D> {
         };
         self.read_failures += 1;
         let found = self.segments.iter_mut().find(|found| found.number == segment);
-        let failures = found.map_or(READS_TRIED, |segment| {
+        let failures = found.map_or(MAX_READ_ATTEMPTS, |segment| {
             segment.read_failures = segment.read_failures.saturating_add(1);
             segment.read_failures
         });
-        if failures < READS_TRIED {
+        if failures < MAX_READ_ATTEMPTS {
             return Err(error);
         }
         // Read whole pieces, so that the reported damage matches the sectors that the disk lost.

@@ -7,20 +7,20 @@
 use std::collections::BTreeMap;
 
 use super::{
+    clients::QueueClient,
     format::{
-        Cursor, Found, MAX_RECORD_BYTES, Note, Progress, Record, RecordKind, SEGMENT_HEADER_BYTES,
-        SegmentHeader, Walk,
+        MAX_RECORD_BYTES, Note, ProgressNote, QueueRecord, QueueSegmentHeader, RecordKind, RecordScanner,
+        ReplicaCursor, SEGMENT_HEADER_BYTES, ScanItem,
     },
     pieces::read_pieces,
-    segment::{Located, Segment},
-    speakers::Speaker,
+    segment::{BodyLocation, Segment},
     store::LONGEST_SEGMENT_BYTES,
 };
 use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 
 /// A summary of what was recovered when a queue was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovery {
+pub struct QueueRecovery {
     /// The number of bodies in the queue's files, including delivered ones.
     pub bodies: u64,
     /// The number of bodies pending for the replica that is furthest behind.
@@ -28,7 +28,7 @@ pub struct Recovery {
     /// The number of bytes of an unfinished write that were truncated.
     pub torn_bytes: u64,
     /// The file ranges that are corrupt or unreadable.
-    pub damage: Vec<Damage>,
+    pub damage: Vec<DamagedRange>,
     /// The number of bodies lost to damage that some replica had not yet received.
     pub lost_bodies: u64,
     /// The replicas that have a cursor but are no longer configured, each with its number of pending bodies.
@@ -38,7 +38,7 @@ pub struct Recovery {
 /// A corrupt or unreadable range of a queue file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: cannot read {bytes} bytes at offset {offset}")]
-pub struct Damage {
+pub struct DamagedRange {
     /// The name of the file.
     pub file: String,
     /// The offset of the range in bytes.
@@ -49,7 +49,7 @@ pub struct Damage {
 
 /// The reason why a queue cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OpenError {
+pub enum QueueOpenError {
     /// The disk failed. Retry once it works again.
     #[error("the queue cannot be read: {0}")]
     Disk(#[from] DiskError),
@@ -75,13 +75,13 @@ pub(super) struct Contents {
     pub(super) cursors: BTreeMap<String, u64>,
     /// The first unsettled sequence number per replica and client, where it is known to be past the replica's
     /// cursor.
-    ahead: BTreeMap<(String, Speaker), u64>,
+    ahead: BTreeMap<(String, QueueClient), u64>,
     /// The sequence number of the next body.
     pub(super) next: u64,
     /// The sequence number of the newest body that exists or is known to have existed.
     pub(super) durable: u64,
     /// Whether any sequence number has been read yet.
-    begun: bool,
+    has_sequence: bool,
     /// The number of the newest file, readable or not.
     pub(super) newest: u64,
     /// The ranges of lost sequence numbers, each with an exclusive end.
@@ -93,19 +93,19 @@ pub(super) struct Contents {
     /// The file name and length to which the newest segment must be truncated, if it ends in a torn write.
     pub(super) torn: Option<(String, u64)>,
     /// The newest file, if its header was never completely written. It must be removed.
-    pub(super) unborn: Option<String>,
-    pub(super) report: Recovery,
-    reads: Reads,
+    pub(super) incomplete_file: Option<String>,
+    pub(super) report: QueueRecovery,
+    reads: ReadSummary,
 }
 
 /// Whether any read succeeded during recovery, and the first read error.
 #[derive(Debug, Default)]
-struct Reads {
+struct ReadSummary {
     any: bool,
     error: Option<DiskError>,
 }
 
-impl Reads {
+impl ReadSummary {
     fn note(&mut self, any: bool, error: Option<DiskError>) {
         self.any |= any;
         self.error = self.error.take().or(error);
@@ -118,7 +118,7 @@ pub(super) fn file_name(segment: u64) -> String {
 }
 
 /// Reads all segments in order.
-pub(super) fn read_all<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
+pub(super) fn read_all<D: Disk>(disk: &D) -> Result<Contents, QueueOpenError> {
     let numbers = segment_numbers(disk)?;
     let mut contents = Contents { next: 1, ..Contents::default() };
     let mut headers = Vec::new();
@@ -128,10 +128,10 @@ pub(super) fn read_all<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
         let bytes = usize::try_from(header_bytes).expect("a header is short");
         let pieces = read_pieces(disk, &file, 0, bytes);
         contents.reads.note(pieces.is_any_read, pieces.error);
-        let header = match SegmentHeader::decode(&pieces.bytes) {
+        let header = match QueueSegmentHeader::decode(&pieces.bytes) {
             Ok(header) => Some(header),
             Err(HeaderError::Malformed) => None,
-            Err(HeaderError::Version(version)) => return Err(OpenError::Version { file, version }),
+            Err(HeaderError::Version(version)) => return Err(QueueOpenError::Version { file, version }),
         };
         contents.salt = header.map(|header| header.salt).or(contents.salt);
         headers.push((number, header));
@@ -141,7 +141,7 @@ pub(super) fn read_all<D: Disk>(disk: &D) -> Result<Contents, OpenError> {
     for (number, header) in headers {
         contents.read_segment(disk, number, header, Some(number) == newest)?;
     }
-    if let Reads { any: false, error: Some(error) } = contents.reads {
+    if let ReadSummary { any: false, error: Some(error) } = contents.reads {
         return Err(error.into());
     }
     contents.next = contents.cursors.values().copied().fold(contents.next, u64::max);
@@ -153,15 +153,15 @@ impl Contents {
         &mut self,
         disk: &D,
         number: u64,
-        header: Option<SegmentHeader>,
+        header: Option<QueueSegmentHeader>,
         is_newest: bool,
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), QueueOpenError> {
         let file = file_name(number);
         let length = disk.len(&file)?;
         if header.is_none() && is_newest && length <= SEGMENT_HEADER_BYTES as u64 {
             // RELAY-2: nothing was written to it before its header was durable.
             self.report.torn_bytes = length;
-            self.unborn = Some(file);
+            self.incomplete_file = Some(file);
             return Ok(());
         }
         // Limit memory use by reading no more than the largest segment that the queue can write.
@@ -171,17 +171,17 @@ impl Contents {
         let is_damaged = pieces.error.is_some();
         self.reads.note(pieces.is_any_read, pieces.error);
         if length > longest {
-            self.damaged(&file, longest, length - longest);
+            self.record_damage(&file, longest, length - longest);
         }
         let salt = match header {
             Some(header) => {
-                self.expect(header.durable + 1);
+                self.advance_to(header.durable + 1);
                 self.durable = self.durable.max(header.durable);
                 self.next = self.next.max(header.first);
                 header.salt
             }
             None => {
-                self.damaged(&file, 0, length.min(SEGMENT_HEADER_BYTES as u64));
+                self.record_damage(&file, 0, length.min(SEGMENT_HEADER_BYTES as u64));
                 let Some(salt) = self.salt else {
                     self.segments.push(Segment::empty(number, self.next, whole as u64, None));
                     return Ok(());
@@ -196,23 +196,25 @@ impl Contents {
     }
 
     fn read_records(&mut self, file: &str, number: u64, bytes: &[u8], salt: Salt, is_newest: bool) {
-        let mut walk = Walk::new(bytes, &salt);
+        let mut walk = RecordScanner::new(bytes, &salt);
         let mut segment = Segment::empty(number, self.next, SEGMENT_HEADER_BYTES as u64, Some(salt));
         // Invalid ranges that are not yet classified as damage or as a torn write.
         let mut open: Vec<(u64, u64)> = Vec::new();
         loop {
             let offset = (SEGMENT_HEADER_BYTES + walk.at()) as u64;
             match walk.next() {
-                Some(Found::Record(record)) => {
+                Some(ScanItem::Record(record)) => {
                     for (offset, bytes) in open.drain(..) {
-                        self.damaged(file, offset, bytes);
+                        self.record_damage(file, offset, bytes);
                         // The damaged range may have held the note that names the client of the next bodies.
-                        segment.speaker = Speaker::default();
+                        segment.current_client = QueueClient::default();
                     }
-                    self.take(&record, offset, &mut segment);
+                    self.apply_record(&record, offset, &mut segment);
                     segment.end = (SEGMENT_HEADER_BYTES + walk.at()) as u64;
                 }
-                Some(Found::Damaged { bytes } | Found::Tail { bytes }) => open.push((offset, bytes as u64)),
+                Some(ScanItem::Damaged { bytes } | ScanItem::Tail { bytes }) => {
+                    open.push((offset, bytes as u64))
+                }
                 None => break,
             }
         }
@@ -222,63 +224,62 @@ impl Contents {
             self.torn = Some((file.to_owned(), segment.end));
         } else {
             for (offset, bytes) in open {
-                self.damaged(file, offset, bytes);
+                self.record_damage(file, offset, bytes);
             }
         }
         self.report.bodies += segment.bodies;
         self.segments.push(segment);
     }
 
-    fn take(&mut self, record: &Record<'_>, offset: u64, segment: &mut Segment) {
+    fn apply_record(&mut self, record: &QueueRecord<'_>, offset: u64, segment: &mut Segment) {
         let sequence = record.head.sequence;
-        self.expect(sequence);
+        self.advance_to(sequence);
         match record.head.kind {
             RecordKind::Body => {
                 let (bytes, at) = (record.head.record_bytes() as u64, record.head.at);
-                let speaker = segment.speaker.clone();
-                segment.add(&speaker, Located { sequence, offset, bytes, at }, false);
+                let client = segment.current_client.clone();
+                segment.add(&client, BodyLocation { sequence, offset, bytes, at }, false);
                 self.next = self.next.max(sequence + 1);
                 self.durable = self.durable.max(sequence);
             }
             RecordKind::Cursors => {
                 // The checksum is valid, so decoding should succeed. If it does not, an older cursor record
                 // is safe to use (RELAY-9).
-                if let Ok(cursors) = borsh::from_slice::<Vec<Cursor>>(record.payload) {
+                if let Ok(cursors) = borsh::from_slice::<Vec<ReplicaCursor>>(record.payload) {
                     self.cursors = cursors.into_iter().map(|cursor| (cursor.replica, cursor.next)).collect();
                 } else if let Some(note) = Note::decode(record.payload) {
-                    self.heed(note, segment);
+                    self.apply_note(note, segment);
                 }
             }
         }
     }
 
     /// Applies a note to the recovered state (RELAY-14).
-    fn heed(&mut self, note: Note, segment: &mut Segment) {
+    fn apply_note(&mut self, note: Note, segment: &mut Segment) {
         match note {
-            Note::Speaker(speaker) => segment.speaker = speaker,
-            Note::Progress(Progress { ahead, missing }) => {
+            Note::Speaker(client) => segment.current_client = client,
+            Note::Progress(ProgressNote { ahead, missing }) => {
                 // Settled bodies stay settled, so older entries remain valid for a replica that is configured
                 // again.
-                self.ahead
-                    .extend(ahead.into_iter().map(|(replica, speaker, next)| ((replica, speaker), next)));
+                self.ahead.extend(ahead.into_iter().map(|(replica, client, next)| ((replica, client), next)));
                 self.missing = missing;
             }
         }
     }
 
     /// Returns the sequence number of a client's first unsettled body for a replica with the given cursor.
-    pub(super) fn cursor_of(&self, replica: &str, speaker: &Speaker, cursor: u64) -> u64 {
-        let ahead = self.ahead.get(&(replica.to_owned(), speaker.clone()));
+    pub(super) fn cursor_of(&self, replica: &str, client: &QueueClient, cursor: u64) -> u64 {
+        let ahead = self.ahead.get(&(replica.to_owned(), client.clone()));
         ahead.copied().unwrap_or(cursor).max(cursor)
     }
 
     /// Advances to `sequence`, and records any skipped bodies as lost. Bodies before the oldest file are not
     /// lost, because they were settled or dropped.
-    fn expect(&mut self, sequence: u64) {
-        if self.begun && sequence > self.next {
+    fn advance_to(&mut self, sequence: u64) {
+        if self.has_sequence && sequence > self.next {
             self.lost.push((self.next, sequence));
         }
-        self.begun = true;
+        self.has_sequence = true;
         self.next = self.next.max(sequence);
     }
 
@@ -287,12 +288,12 @@ impl Contents {
         let common = |(from, to): (u64, u64), (start, end): (u64, u64)| {
             to.min(end).saturating_sub(from.max(start).max(cursor))
         };
-        let told = |lost| self.missing.iter().map(|missing| common(lost, *missing)).sum::<u64>();
-        self.lost.iter().map(|lost| common(*lost, *lost).saturating_sub(told(*lost))).sum()
+        let reported = |lost| self.missing.iter().map(|missing| common(lost, *missing)).sum::<u64>();
+        self.lost.iter().map(|lost| common(*lost, *lost).saturating_sub(reported(*lost))).sum()
     }
 
-    fn damaged(&mut self, file: &str, offset: u64, bytes: u64) {
-        self.report.damage.push(Damage { file: file.to_owned(), offset, bytes });
+    fn record_damage(&mut self, file: &str, offset: u64, bytes: u64) {
+        self.report.damage.push(DamagedRange { file: file.to_owned(), offset, bytes });
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::speakers::Speaker;
+use super::clients::QueueClient;
 use quorate_disk::Salt;
 use quorate_types::{Millis, UnixMillis};
 
@@ -28,24 +28,24 @@ pub(super) struct Segment {
     /// The number of failed reads of the file.
     pub(super) read_failures: u32,
     /// The client of the next body, unless a note names another one.
-    pub(super) speaker: Speaker,
-    pub(super) parts: BTreeMap<Speaker, Part>,
+    pub(super) current_client: QueueClient,
+    pub(super) parts: BTreeMap<QueueClient, ClientIndex>,
 }
 
 /// The index of one client's bodies in a segment.
 #[derive(Debug, Default)]
-pub(super) struct Part {
+pub(super) struct ClientIndex {
     /// The total size of the client's records in bytes.
     pub(super) bytes: u64,
-    spots: Vec<Spot>,
+    entries: Vec<BodyIndexEntry>,
     /// The rewritten bodies (RELAY-13). The replicas that need them track their sequence numbers
     /// individually.
-    again: Vec<Spot>,
+    rewritten: Vec<BodyIndexEntry>,
 }
 
 /// The compact location of a body's record. One is kept in memory for every queued body.
 #[derive(Clone, Copy, Debug)]
-struct Spot {
+struct BodyIndexEntry {
     /// The body's sequence number, relative to the segment's first one.
     number: u32,
     offset: u32,
@@ -56,7 +56,7 @@ struct Spot {
 
 /// The location and arrival time of a body's record.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Located {
+pub(super) struct BodyLocation {
     /// The body's sequence number.
     pub(super) sequence: u64,
     pub(super) offset: u64,
@@ -65,13 +65,13 @@ pub(super) struct Located {
     pub(super) at: UnixMillis,
 }
 
-impl Part {
-    fn find(&self, number: u32) -> Option<Spot> {
-        let find = |spots: &[Spot]| {
+impl ClientIndex {
+    fn find(&self, number: u32) -> Option<BodyIndexEntry> {
+        let find = |spots: &[BodyIndexEntry]| {
             let place = spots.binary_search_by_key(&number, |spot| spot.number).ok()?;
             spots.get(place).copied()
         };
-        find(&self.spots).or_else(|| find(&self.again))
+        find(&self.entries).or_else(|| find(&self.rewritten))
     }
 }
 
@@ -89,13 +89,13 @@ impl Segment {
             oldest_at: UnixMillis::ZERO,
             newest_at: UnixMillis::ZERO,
             read_failures: 0,
-            speaker: Speaker(None),
+            current_client: QueueClient(None),
             parts: BTreeMap::new(),
         }
     }
 
     /// Returns the arrival time of a body in this segment.
-    pub(super) fn came_at(&self, sequence: u64) -> Option<UnixMillis> {
+    pub(super) fn arrival_time(&self, sequence: u64) -> Option<UnixMillis> {
         let number = u32::try_from(sequence.checked_sub(self.first)?).ok()?;
         let spot = self.parts.values().find_map(|part| part.find(number))?;
         Some(self.oldest_at.plus(Millis::new(spot.after.into())))
@@ -103,12 +103,17 @@ impl Segment {
 
     /// Adds a body after all others to the index. A body that is out of order, or whose position does not fit
     /// in 32 bits, is ignored.
-    pub(super) fn add(&mut self, speaker: &Speaker, body: Located, is_again: bool) {
+    pub(super) fn add(&mut self, client: &QueueClient, body: BodyLocation, is_again: bool) {
         let number = |number: u64| u32::try_from(number).ok();
         let first_at = if self.bodies == 0 { body.at } else { self.oldest_at };
         let after = number(body.at.since(first_at).as_millis()).unwrap_or(u32::MAX);
         let spot = body.sequence.checked_sub(self.first).and_then(number).and_then(|first| {
-            Some(Spot { number: first, offset: number(body.offset)?, bytes: number(body.bytes)?, after })
+            Some(BodyIndexEntry {
+                number: first,
+                offset: number(body.offset)?,
+                bytes: number(body.bytes)?,
+                after,
+            })
         });
         let Some(spot) = spot.filter(|_| body.sequence > self.last || self.bodies == 0) else { return };
         if self.bodies == 0 {
@@ -118,65 +123,66 @@ impl Segment {
         self.bodies += 1;
         self.bytes += body.bytes;
         self.newest_at = self.newest_at.max(body.at);
-        let part = self.parts.entry(speaker.clone()).or_default();
+        let part = self.parts.entry(client.clone()).or_default();
         part.bytes += body.bytes;
-        if is_again { part.again.push(spot) } else { part.spots.push(spot) }
+        if is_again { part.rewritten.push(spot) } else { part.entries.push(spot) }
     }
 
     /// Returns the sequence number of a client's first body at or after `from`, excluding rewritten bodies.
-    fn first_of(&self, speaker: &Speaker, from: u64) -> Option<u64> {
-        self.from(speaker, from).next().map(|spot| self.first + u64::from(spot.number))
+    fn first_of(&self, client: &QueueClient, from: u64) -> Option<u64> {
+        self.from(client, from).next().map(|spot| self.first + u64::from(spot.number))
     }
 
-    fn from(&self, speaker: &Speaker, from: u64) -> impl Iterator<Item = &Spot> {
+    fn from(&self, client: &QueueClient, from: u64) -> impl Iterator<Item = &BodyIndexEntry> {
         let from = from.saturating_sub(self.first);
-        let spots = self.parts.get(speaker).map_or(&[][..], |part| &part.spots);
+        let spots = self.parts.get(client).map_or(&[][..], |part| &part.entries);
         spots[spots.partition_point(|spot| u64::from(spot.number) < from)..].iter()
     }
 
     /// Returns the number and total size of a client's bodies at or after `from`, excluding rewritten bodies.
-    pub(super) fn count_from(&self, speaker: &Speaker, from: u64) -> (u64, u64) {
-        self.from(speaker, from)
+    pub(super) fn count_from(&self, client: &QueueClient, from: u64) -> (u64, u64) {
+        self.from(client, from)
             .fold((0, 0), |(bodies, bytes), spot| (bodies + 1, bytes + u64::from(spot.bytes)))
     }
 
     /// Returns the offset and length of a body's record.
-    pub(super) fn locate(&self, speaker: &Speaker, sequence: u64) -> Option<(u64, u64)> {
+    pub(super) fn locate(&self, client: &QueueClient, sequence: u64) -> Option<(u64, u64)> {
         let number = u32::try_from(sequence.checked_sub(self.first)?).ok()?;
-        let spot = self.parts.get(speaker)?.find(number)?;
+        let spot = self.parts.get(client)?.find(number)?;
         Some((u64::from(spot.offset), u64::from(spot.bytes)))
     }
 
     /// Removes the index entries of bodies that were rewritten elsewhere.
     pub(super) fn forget(&mut self, moved: &BTreeSet<u64>) {
-        let stays = |spot: &Spot| !moved.contains(&(self.first + u64::from(spot.number)));
+        let stays = |spot: &BodyIndexEntry| !moved.contains(&(self.first + u64::from(spot.number)));
         for part in self.parts.values_mut() {
-            part.spots.retain(stays);
-            part.again.retain(stays);
+            part.entries.retain(stays);
+            part.rewritten.retain(stays);
         }
     }
 
     /// Frees unused index capacity once the segment is no longer appended to.
     pub(super) fn close(&mut self) {
         for part in self.parts.values_mut() {
-            part.spots.shrink_to_fit();
-            part.again.shrink_to_fit();
+            part.entries.shrink_to_fit();
+            part.rewritten.shrink_to_fit();
         }
     }
 
     /// Returns the sorted sequence numbers of a client's bodies, each with whether the body was rewritten.
-    pub(super) fn numbers_of(&self, speaker: &Speaker) -> Vec<(u64, bool)> {
-        let Some(part) = self.parts.get(speaker) else { return Vec::new() };
-        let numbered = |is_again| move |spot: &Spot| (self.first + u64::from(spot.number), is_again);
-        let again = part.again.iter().map(numbered(true));
-        let mut numbers: Vec<(u64, bool)> = part.spots.iter().map(numbered(false)).chain(again).collect();
+    pub(super) fn numbers_of(&self, client: &QueueClient) -> Vec<(u64, bool)> {
+        let Some(part) = self.parts.get(client) else { return Vec::new() };
+        let numbered =
+            |is_again| move |spot: &BodyIndexEntry| (self.first + u64::from(spot.number), is_again);
+        let again = part.rewritten.iter().map(numbered(true));
+        let mut numbers: Vec<(u64, bool)> = part.entries.iter().map(numbered(false)).chain(again).collect();
         numbers.sort_unstable();
         numbers
     }
 }
 
 /// Returns the sequence number of a client's first body at or after `from`, across all segments.
-pub(super) fn first_of(segments: &VecDeque<Segment>, speaker: &Speaker, from: u64) -> Option<u64> {
+pub(super) fn first_of(segments: &VecDeque<Segment>, client: &QueueClient, from: u64) -> Option<u64> {
     let start = segments.partition_point(|segment| segment.last < from);
-    segments.range(start..).find_map(|segment| segment.first_of(speaker, from))
+    segments.range(start..).find_map(|segment| segment.first_of(client, from))
 }

@@ -1,4 +1,4 @@
-//! [`Queue`] and its write path. The read path is in `reading`, and the handling of a full queue is in
+//! [`RelayQueue`] and its write path. The read path is in `reading`, and the handling of a full queue is in
 //! `eviction`.
 //!
 //! Invariant: the in-memory end of a [`Segment`] never exceeds what a sync has confirmed as durable.
@@ -6,13 +6,15 @@
 use std::collections::VecDeque;
 
 use super::{
-    backlog::Lane,
-    format::{Cursor, Kept, Note, Progress, RecordKind, SegmentHeader, encode_record},
+    backlog::ReplicaBacklog,
+    clients::{ClientSlots, QueueClient},
+    format::{
+        Note, ProgressNote, QueueSegmentHeader, QueuedRequest, RecordKind, ReplicaCursor, encode_record,
+    },
     reading::Chunk,
-    recovery::{Contents, Damage, OpenError, Recovery, file_name, read_all},
-    segment::{Located, Segment},
-    speakers::{Speaker, Speakers},
-    told::{Dropped, LaneStatus, Outcome, QueueStatus, SpeakerProgress},
+    recovery::{Contents, DamagedRange, QueueOpenError, QueueRecovery, file_name, read_all},
+    segment::{BodyLocation, Segment},
+    stats::{ClientProgress, DeliveryOutcome, DroppedBodies, QueueStatus, ReplicaQueueStatus},
 };
 use quorate_disk::{Disk, DiskError, Salt};
 use quorate_types::{Millis, UnixMillis};
@@ -26,7 +28,7 @@ pub(super) const LONGEST_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The free disk space required at startup and before writes resume after a failure. It fits about ten bodies
 /// of a busy engine. With less, the next write would fail immediately.
-const ROOM_BYTES: usize = 256 * 1024;
+const MIN_FREE_BYTES: usize = 256 * 1024;
 
 /// The settings for opening a queue.
 #[derive(Clone, Debug)]
@@ -43,23 +45,23 @@ pub struct QueueConfig {
 
 /// A batch of encoded records to append in one write.
 #[derive(Debug, Default)]
-pub(super) struct Staged {
+pub(super) struct WriteBatch {
     pub(super) bytes: Vec<u8>,
-    pub(super) bodies: Vec<(Speaker, Located)>,
+    pub(super) bodies: Vec<(QueueClient, BodyLocation)>,
     /// Whether the batch rewrites bodies that are already in the queue.
-    pub(super) is_again: bool,
+    pub(super) is_rewrite: bool,
 }
 
 /// The relay's durable queue of request bodies, with delivery state for each replica.
 #[derive(Debug)]
-pub struct Queue<D> {
+pub struct RelayQueue<D> {
     pub(super) disk: D,
     pub(super) config: QueueConfig,
     salt: Salt,
     /// The segments, oldest first. The last one is appended to unless a write has failed.
     pub(super) segments: VecDeque<Segment>,
-    pub(super) lanes: Vec<Lane>,
-    speakers: Speakers,
+    pub(super) replicas: Vec<ReplicaBacklog>,
+    clients: ClientSlots,
     pub(super) chunk: Chunk,
     /// The sequence number of the next body.
     next: u64,
@@ -76,16 +78,16 @@ pub struct Queue<D> {
     committed: u64,
     failures: u64,
     pub(super) read_failures: u64,
-    pub(super) unreadable: Option<Damage>,
+    pub(super) unreadable: Option<DamagedRange>,
 }
 
-impl<D: Disk> Queue<D> {
+impl<D: Disk> RelayQueue<D> {
     /// Recovers a queue from disk, or creates a new one. If the disk is readable but not writable, the queue
     /// opens with [`QueueStatus::broken`] set and retries at each tick.
     ///
     /// # Errors
-    /// Returns [`OpenError`] if the disk fails during recovery or the format version is unknown.
-    pub fn open(mut disk: D, config: QueueConfig) -> Result<(Self, Recovery), OpenError> {
+    /// Returns [`QueueOpenError`] if the disk fails during recovery or the format version is unknown.
+    pub fn open(mut disk: D, config: QueueConfig) -> Result<(Self, QueueRecovery), QueueOpenError> {
         let mut contents = read_all(&disk)?;
         make_durable(&mut disk, &contents)?;
         let mut recovery = contents.report.clone();
@@ -100,8 +102,8 @@ impl<D: Disk> Queue<D> {
             durable: contents.durable,
             newest: contents.newest,
             segments: std::mem::take(&mut contents.segments).into(),
-            lanes: Vec::new(),
-            speakers: Speakers::new(config.max_age),
+            replicas: Vec::new(),
+            clients: ClientSlots::new(config.max_age),
             chunk: Chunk::default(),
             disk,
             config,
@@ -115,19 +117,20 @@ impl<D: Disk> Queue<D> {
             unreadable: None,
         };
         for segment in &queue.segments {
-            for speaker in segment.parts.keys() {
-                queue.speakers.place_of(speaker, segment.newest_at);
+            for client in segment.parts.keys() {
+                queue.clients.assign_slot(client, segment.newest_at);
             }
         }
         for name in queue.config.replicas.clone() {
-            let lane = queue.resume(&name, &contents);
-            queue.lanes.push(lane);
+            let sender = queue.resume(&name, &contents);
+            queue.replicas.push(sender);
         }
-        recovery.lost_bodies = queue.lanes.iter().map(|lane| lane.dropped.damage).max().unwrap_or(0);
-        if let Err(error) = queue.begin_segment(ROOM_BYTES) {
+        recovery.lost_bodies = queue.replicas.iter().map(|sender| sender.dropped.damage).max().unwrap_or(0);
+        if let Err(error) = queue.create_segment(MIN_FREE_BYTES) {
             queue.fail(error);
         }
-        recovery.waiting = queue.lanes.iter().map(|lane| lane.lag(&queue.segments).bodies).max().unwrap_or(0);
+        recovery.waiting =
+            queue.replicas.iter().map(|sender| sender.lag(&queue.segments).bodies).max().unwrap_or(0);
         Ok((queue, recovery))
     }
 
@@ -137,7 +140,7 @@ impl<D: Disk> Queue<D> {
     /// # Errors
     /// Returns [`DiskError`] if a write fails. All commits then fail until a [`tick`](Self::tick) can write
     /// again (RELAY-6).
-    pub fn commit(&mut self, bodies: &[Kept], now: UnixMillis) -> Result<(), DiskError> {
+    pub fn commit(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
@@ -151,24 +154,24 @@ impl<D: Disk> Queue<D> {
     }
 
     /// Records the final delivery outcome of a body that a sender took.
-    pub fn settle(&mut self, lane: usize, sequence: u64, outcome: Outcome) {
-        let Some(lane) = self.lanes.get_mut(lane) else { return };
-        if !lane.settle(sequence, outcome != Outcome::Sent) {
+    pub fn settle(&mut self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
+        let Some(sender) = self.replicas.get_mut(sender) else { return };
+        if !sender.settle(sequence, outcome != DeliveryOutcome::Sent) {
             return;
         }
         match outcome {
-            Outcome::Sent => lane.sent += 1,
-            Outcome::Refused => lane.refused += 1,
-            Outcome::TooOld => lane.dropped.age += 1,
+            DeliveryOutcome::Sent => sender.sent += 1,
+            DeliveryOutcome::Refused => sender.refused += 1,
+            DeliveryOutcome::TooOld => sender.dropped.age += 1,
         }
         self.note_moved_cursors();
     }
 
     /// Requeues bodies that a sender took. They are handed out again on their client's next turn.
-    pub fn give_back(&mut self, lane: usize, sequences: &[u64]) {
-        let Some(lane) = self.lanes.get_mut(lane) else { return };
+    pub fn give_back(&mut self, sender: usize, sequences: &[u64]) {
+        let Some(sender) = self.replicas.get_mut(sender) else { return };
         for sequence in sequences {
-            lane.dropped.bytes += lane.give_back(&self.segments, *sequence);
+            sender.dropped.bytes += sender.requeue(&self.segments, *sequence);
         }
     }
 
@@ -179,13 +182,13 @@ impl<D: Disk> Queue<D> {
         while self.segments.len() > 1 && self.segments[0].newest_at < oldest {
             self.drop_segment(0, |dropped| &mut dropped.age);
         }
-        for lane in &mut self.lanes {
-            lane.forget(|speaker| self.speakers.knows(speaker));
+        for sender in &mut self.replicas {
+            sender.remove_idle_clients(|client| self.clients.has_slot(client));
         }
         if self.broken.is_some() {
             // Cursors cannot be made durable and space is needed, so accept the risk of resending bodies.
-            self.remove_passed();
-            match self.begin_segment(ROOM_BYTES) {
+            self.remove_delivered_segments();
+            match self.create_segment(MIN_FREE_BYTES) {
                 Ok(()) => self.broken = None,
                 Err(error) => self.broken = Some(error),
             }
@@ -205,21 +208,21 @@ impl<D: Disk> Queue<D> {
 
     /// Returns a replica's delivery progress for each client.
     #[must_use]
-    pub fn progress(&self, lane: usize) -> Vec<SpeakerProgress> {
-        self.lanes.get(lane).map_or_else(Vec::new, |lane| lane.progress(self.durable + 1))
+    pub fn progress(&self, sender: usize) -> Vec<ClientProgress> {
+        self.replicas.get(sender).map_or_else(Vec::new, |sender| sender.progress(self.durable + 1))
     }
 
     /// Returns a snapshot of the queue's status.
     #[must_use]
     pub fn status(&self) -> QueueStatus {
-        let lane = |lane: &Lane| LaneStatus {
-            lag: lane.lag(&self.segments),
-            sent: lane.sent,
-            refused: lane.refused,
-            dropped: lane.dropped,
+        let sender = |sender: &ReplicaBacklog| ReplicaQueueStatus {
+            lag: sender.lag(&self.segments),
+            sent: sender.sent,
+            refused: sender.refused,
+            dropped: sender.dropped,
         };
         QueueStatus {
-            lanes: self.lanes.iter().map(lane).collect(),
+            lanes: self.replicas.iter().map(sender).collect(),
             bytes: self.bytes(),
             segments: self.segments.len() as u64,
             broken: self.broken.clone(),
@@ -252,12 +255,12 @@ impl<D: Disk> Queue<D> {
         (self.config.bytes / 16).min(LONGEST_SEGMENT_BYTES)
     }
 
-    fn write(&mut self, bodies: &[Kept], now: UnixMillis) -> Result<(), DiskError> {
-        self.make_room(bodies)?;
-        let mut staged = Staged::default();
+    fn write(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {
+        self.free_space_for(bodies)?;
+        let mut staged = WriteBatch::default();
         for body in bodies {
-            let speaker = self.speakers.place_of(&body.speaker, now);
-            self.stage(&mut staged, speaker, body, now)?;
+            let client = self.clients.assign_slot(&body.speaker, now);
+            self.stage(&mut staged, client, body, now)?;
         }
         if self.cursors_moved {
             encode_record(
@@ -274,7 +277,7 @@ impl<D: Disk> Queue<D> {
         }
         self.append(staged)?;
         if std::mem::take(&mut self.cursors_moved) {
-            self.remove_passed();
+            self.remove_delivered_segments();
         }
         Ok(())
     }
@@ -283,9 +286,9 @@ impl<D: Disk> Queue<D> {
     /// batch and starts a new segment.
     pub(super) fn stage(
         &mut self,
-        staged: &mut Staged,
-        speaker: Speaker,
-        body: &Kept,
+        staged: &mut WriteBatch,
+        client: QueueClient,
+        body: &QueuedRequest,
         at: UnixMillis,
     ) -> Result<(), DiskError> {
         let mut record = Vec::new();
@@ -293,18 +296,18 @@ impl<D: Disk> Queue<D> {
         let is_begun = self.current().bodies > 0 || !staged.bodies.is_empty();
         let end = self.current().end + staged.bytes.len() as u64 + record.len() as u64;
         if is_begun && end > self.segment_bytes() {
-            let next = Staged { is_again: staged.is_again, ..Staged::default() };
+            let next = WriteBatch { is_rewrite: staged.is_rewrite, ..WriteBatch::default() };
             self.append(std::mem::replace(staged, next))?;
-            self.begin_segment(0)?;
+            self.create_segment(0)?;
         }
-        let before = staged.bodies.last().map_or(&self.current().speaker, |(speaker, _)| speaker);
-        if *before != speaker {
-            Note::Speaker(speaker.clone()).encode(&mut staged.bytes, self.next, at, &self.salt);
+        let before = staged.bodies.last().map_or(&self.current().current_client, |(client, _)| client);
+        if *before != client {
+            Note::Speaker(client.clone()).encode(&mut staged.bytes, self.next, at, &self.salt);
         }
         let offset = self.current().end + staged.bytes.len() as u64;
-        let located = Located { sequence: self.next, offset, bytes: record.len() as u64, at };
+        let located = BodyLocation { sequence: self.next, offset, bytes: record.len() as u64, at };
         staged.bytes.append(&mut record);
-        staged.bodies.push((speaker, located));
+        staged.bodies.push((client, located));
         self.next += 1;
         Ok(())
     }
@@ -314,14 +317,15 @@ impl<D: Disk> Queue<D> {
     }
 
     /// Appends a batch to the newest segment and syncs it, then makes its bodies visible to senders.
-    pub(super) fn append(&mut self, staged: Staged) -> Result<(), DiskError> {
-        let Staged { bytes, bodies, is_again } = staged;
+    pub(super) fn append(&mut self, staged: WriteBatch) -> Result<(), DiskError> {
+        let WriteBatch { bytes, bodies, is_rewrite } = staged;
         if bytes.is_empty() {
             return Ok(());
         }
         // Do not drop segments for a rewrite. Its source may be the oldest segment, which is deleted right
         // afterwards.
-        while !is_again && self.segments.len() > 1 && self.bytes() + bytes.len() as u64 > self.config.bytes {
+        while !is_rewrite && self.segments.len() > 1 && self.bytes() + bytes.len() as u64 > self.config.bytes
+        {
             self.drop_segment(0, |dropped| &mut dropped.bytes);
         }
         let file = file_name(self.current().number);
@@ -329,26 +333,26 @@ impl<D: Disk> Queue<D> {
         self.disk.sync(&file)?;
         let current = self.segments.back_mut().expect("the current segment exists");
         current.end += bytes.len() as u64;
-        for (speaker, body) in &bodies {
-            current.add(speaker, *body, is_again);
-            current.speaker.clone_from(speaker);
+        for (client, body) in &bodies {
+            current.add(client, *body, is_rewrite);
+            current.current_client.clone_from(client);
             self.durable = body.sequence;
         }
-        if !is_again {
+        if !is_rewrite {
             self.committed += bodies.len() as u64;
-            for lane in &mut self.lanes {
-                bodies.iter().for_each(|(speaker, body)| lane.add(speaker, *body));
+            for sender in &mut self.replicas {
+                bodies.iter().for_each(|(client, body)| sender.add(client, *body));
             }
         }
         Ok(())
     }
 
-    /// Creates a new segment (RELAY-2). Fails unless the disk has space for `room` additional bytes.
-    fn begin_segment(&mut self, room: usize) -> Result<(), DiskError> {
+    /// Creates a new segment (RELAY-2). Fails unless the disk has space for `capacity` additional bytes.
+    fn create_segment(&mut self, capacity: usize) -> Result<(), DiskError> {
         self.newest = self.newest.saturating_add(1);
         let number = self.newest;
         let header =
-            SegmentHeader { segment: number, first: self.next, durable: self.durable, salt: self.salt };
+            QueueSegmentHeader { segment: number, first: self.next, durable: self.durable, salt: self.salt };
         let mut bytes = header.encode();
         encode_record(
             &mut bytes,
@@ -360,7 +364,7 @@ impl<D: Disk> Queue<D> {
         );
         self.note_progress(&mut bytes, UnixMillis::ZERO);
         let end = bytes.len() as u64;
-        bytes.resize(bytes.len() + room, 0);
+        bytes.resize(bytes.len() + capacity, 0);
         let file = file_name(number);
         self.disk.create(&file)?;
         let written = self.write_new(&file, &bytes, end);
@@ -376,7 +380,7 @@ impl<D: Disk> Queue<D> {
         }
         self.segments.back_mut().into_iter().for_each(Segment::close);
         self.segments.push_back(Segment::empty(number, self.next, end, Some(self.salt)));
-        self.remove_passed();
+        self.remove_delivered_segments();
         Ok(())
     }
 
@@ -390,31 +394,34 @@ impl<D: Disk> Queue<D> {
         self.disk.sync_folder()
     }
 
-    fn cursors(&self) -> Vec<Cursor> {
+    fn cursors(&self) -> Vec<ReplicaCursor> {
         let end = self.durable + 1;
-        let cursor = |lane: &Lane| Cursor { replica: lane.name.clone(), next: lane.cursor(end) };
-        self.lanes.iter().map(cursor).collect()
+        let cursor = |sender: &ReplicaBacklog| ReplicaCursor {
+            replica: sender.name.clone(),
+            next: sender.cursor(end),
+        };
+        self.replicas.iter().map(cursor).collect()
     }
 
     /// Appends a progress note to `bytes` (RELAY-14), unless the cursors already capture all progress.
     fn note_progress(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
         let end = self.durable + 1;
-        let ahead = |lane: &Lane| {
-            let (name, cursor) = (lane.name.clone(), lane.cursor(end));
-            let ahead = lane.progress(end).into_iter().filter(|progress| progress.next > cursor);
+        let ahead = |sender: &ReplicaBacklog| {
+            let (name, cursor) = (sender.name.clone(), sender.cursor(end));
+            let ahead = sender.progress(end).into_iter().filter(|progress| progress.next > cursor);
             ahead
-                .map(|SpeakerProgress { speaker, next, .. }| (name.clone(), speaker, next))
+                .map(|ClientProgress { speaker: client, next, .. }| (name.clone(), client, next))
                 .collect::<Vec<_>>()
         };
         let segments = self.segments.iter().zip(self.segments.iter().skip(1));
-        let progress = Progress {
-            ahead: self.lanes.iter().flat_map(ahead).collect(),
+        let progress = ProgressNote {
+            ahead: self.replicas.iter().flat_map(ahead).collect(),
             missing: segments
                 .map(|(segment, next)| (segment.last + 1, next.first))
                 .filter(|(from, to)| from < to)
                 .collect(),
         };
-        if progress != Progress::default() {
+        if progress != ProgressNote::default() {
             Note::Progress(progress).encode(bytes, self.next, now, &self.salt);
         }
         (self.progress_moved, self.is_gap_new) = (false, false);
@@ -433,27 +440,27 @@ impl<D: Disk> Queue<D> {
     }
 
     /// Deletes a segment, and counts its undelivered bodies as dropped for each replica.
-    pub(super) fn drop_segment(&mut self, place: usize, counter: impl Fn(&mut Dropped) -> &mut u64) {
+    pub(super) fn drop_segment(&mut self, place: usize, counter: impl Fn(&mut DroppedBodies) -> &mut u64) {
         let Some(gone) = self.remove_segment(place) else { return };
-        for lane in &mut self.lanes {
-            let lost = lane.lose(&self.segments, &gone);
-            *counter(&mut lane.dropped) += lost;
+        for sender in &mut self.replicas {
+            let lost = sender.drop_segment_bodies(&self.segments, &gone);
+            *counter(&mut sender.dropped) += lost;
         }
         self.note_moved_cursors();
     }
 
     /// Removes the segments that every replica has passed. The cursors must already be durable, so that
     /// recovery does not report the missing segments as damage.
-    fn remove_passed(&mut self) {
-        let Some(passed) = self.passed() else { return };
+    fn remove_delivered_segments(&mut self) {
+        let Some(passed) = self.min_cursor() else { return };
         while self.segments.len() > 1 && self.segments[0].last < passed {
             self.remove_segment(0);
         }
     }
 
     /// Returns the lowest sequence number that any replica still needs.
-    fn passed(&self) -> Option<u64> {
-        self.lanes.iter().map(|lane| lane.cursor(self.durable + 1)).min()
+    fn min_cursor(&self) -> Option<u64> {
+        self.replicas.iter().map(|sender| sender.cursor(self.durable + 1)).min()
     }
 
     fn remove_segment(&mut self, place: usize) -> Option<Segment> {
@@ -464,19 +471,19 @@ impl<D: Disk> Queue<D> {
     }
 
     /// Restores a replica's delivery state from the recovered cursors (RELAY-9).
-    fn resume(&self, name: &str, contents: &Contents) -> Lane {
+    fn resume(&self, name: &str, contents: &Contents) -> ReplicaBacklog {
         let first = self.segments.front().map_or(self.next, |segment| segment.first);
         let cursor = contents.cursors.get(name).copied().unwrap_or(first).max(first);
-        let from = |speaker: &Speaker| contents.cursor_of(name, speaker, cursor);
-        let mut lane = Lane::new(name.to_owned(), &self.segments, from);
-        lane.dropped.damage = contents.lost_from(cursor);
-        lane
+        let from = |client: &QueueClient| contents.cursor_of(name, client, cursor);
+        let mut sender = ReplicaBacklog::new(name.to_owned(), &self.segments, from);
+        sender.dropped.damage = contents.lost_from(cursor);
+        sender
     }
 }
 
 /// Truncates a torn write (RELAY-7), and syncs all recovered data (RELAY-8).
 fn make_durable<D: Disk>(disk: &mut D, contents: &Contents) -> Result<(), DiskError> {
-    if let Some(unborn) = &contents.unborn {
+    if let Some(unborn) = &contents.incomplete_file {
         disk.remove(unborn)?;
     }
     if let Some((file, end)) = &contents.torn {

@@ -8,14 +8,15 @@ use std::{
 };
 
 use super::{
-    Damage, Kept, OpenError, Outcome, Queue, QueueConfig, Recovery, Speaker, Taken, Wanted,
-    format::{Cursor, Found, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, Walk},
+    DamagedRange, DeliveryOutcome, QueueClient, QueueConfig, QueueEntry, QueueOpenError, QueueRecovery,
+    QueuedRequest, RelayQueue, TakeLimits,
+    format::{QueueSegmentHeader, RecordKind, RecordScanner, ReplicaCursor, SEGMENT_HEADER_BYTES, ScanItem},
 };
 use quorate_disk::{
     Disk, DiskError, Salt,
-    testing::{MemoryDisk, Unsynced},
+    testing::{MemoryDisk, UnsyncedDataLoss},
 };
-use quorate_ingest::form::Protocol;
+use quorate_ingest::form::IngestProtocol;
 use quorate_types::{Millis, UnixMillis};
 
 const NOW: UnixMillis = UnixMillis::new(1_000_000);
@@ -35,20 +36,20 @@ fn config(bytes: u64) -> QueueConfig {
     }
 }
 
-fn open(disk: &MemoryDisk, bytes: u64) -> (Queue<MemoryDisk>, Recovery) {
-    Queue::open(disk.clone(), config(bytes)).expect("the queue is sound")
+fn open(disk: &MemoryDisk, bytes: u64) -> (RelayQueue<MemoryDisk>, QueueRecovery) {
+    RelayQueue::open(disk.clone(), config(bytes)).expect("the queue is sound")
 }
 
 /// Returns the protocol of the test body with this number.
-fn protocol(number: usize) -> Protocol {
-    Protocol::ALL[number % Protocol::ALL.len()]
+fn protocol(number: usize) -> IngestProtocol {
+    IngestProtocol::ALL[number % IngestProtocol::ALL.len()]
 }
 
-fn body(number: usize) -> Kept {
+fn body(number: usize) -> QueuedRequest {
     let content_encoding = number.is_multiple_of(3).then(|| "gzip".to_owned());
     let body = number.to_string().repeat(number * 37 % 60).into_bytes();
-    Kept {
-        speaker: Speaker::default(),
+    QueuedRequest {
+        speaker: QueueClient::default(),
         protocol: protocol(number),
         content_type: "application/json".to_owned(),
         content_encoding,
@@ -56,28 +57,28 @@ fn body(number: usize) -> Kept {
     }
 }
 
-fn anything(bodies: usize, bytes: u64) -> Wanted {
-    Wanted { bodies, bytes, of: BTreeMap::new() }
+fn take_limits(bodies: usize, bytes: u64) -> TakeLimits {
+    TakeLimits { bodies, bytes, of: BTreeMap::new() }
 }
 
 /// Takes up to `most` pending bodies for a replica.
-fn take<D: Disk>(queue: &mut Queue<D>, lane: usize, most: usize) -> Vec<Taken> {
-    queue.take(lane, anything(most, u64::MAX), NOW).expect("the disk works")
+fn take<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, most: usize) -> Vec<QueueEntry> {
+    queue.take(sender, take_limits(most, u64::MAX), NOW).expect("the disk works")
 }
 
-fn bodies(taken: Vec<Taken>) -> Vec<Kept> {
+fn bodies(taken: Vec<QueueEntry>) -> Vec<QueuedRequest> {
     taken.into_iter().map(|taken| taken.kept).collect()
 }
 
-fn settle<D: Disk>(queue: &mut Queue<D>, lane: usize, taken: &[Taken]) {
+fn settle<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, taken: &[QueueEntry]) {
     for body in taken {
-        queue.settle(lane, body.sequence, Outcome::Sent);
+        queue.settle(sender, body.sequence, DeliveryOutcome::Sent);
     }
 }
 
 /// Commits the test bodies in `range`, `batch` at a time.
-fn fill(queue: &mut Queue<MemoryDisk>, range: Range<usize>, batch: usize) {
-    let all: Vec<Kept> = range.map(body).collect();
+fn fill(queue: &mut RelayQueue<MemoryDisk>, range: Range<usize>, batch: usize) {
+    let all: Vec<QueuedRequest> = range.map(body).collect();
     for bodies in all.chunks(batch) {
         queue.commit(bodies, NOW).expect("the disk works");
     }
@@ -87,25 +88,25 @@ fn fill(queue: &mut Queue<MemoryDisk>, range: Range<usize>, batch: usize) {
 fn a_body_that_a_replica_refuses_counts_as_lost_for_that_replica_only() {
     let (mut queue, _) = open(&MemoryDisk::default(), LARGE);
     fill(&mut queue, 0..1, 1);
-    for (lane, outcome, lost) in [(0, Outcome::Refused, 1), (1, Outcome::Sent, 0)] {
-        let sequence = take(&mut queue, lane, 1)[0].sequence;
-        queue.settle(lane, sequence, outcome);
-        assert_eq!(queue.progress(lane).iter().map(|speaker| speaker.lost).sum::<u64>(), lost);
+    for (sender, outcome, lost) in [(0, DeliveryOutcome::Refused, 1), (1, DeliveryOutcome::Sent, 0)] {
+        let sequence = take(&mut queue, sender, 1)[0].sequence;
+        queue.settle(sender, sequence, outcome);
+        assert_eq!(queue.progress(sender).iter().map(|client| client.lost).sum::<u64>(), lost);
     }
 }
 
 #[test]
-fn each_lane_gets_every_body_in_order_and_what_all_have_is_removed() {
+fn each_replica_gets_every_body_in_order_and_delivered_segments_are_removed() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE.min(16 * 1_000));
     fill(&mut queue, 0..40, 3);
-    let all: Vec<Kept> = (0..40).map(body).collect();
+    let all: Vec<QueuedRequest> = (0..40).map(body).collect();
     assert!(disk.names().len() > 5, "{:?}", disk.names());
     assert_eq!(queue.status().lanes[0].lag.bodies, 40);
 
     let mut first = Vec::new();
     while let [taken] = &take(&mut queue, 0, 1)[..] {
-        queue.settle(0, taken.sequence, Outcome::Sent);
+        queue.settle(0, taken.sequence, DeliveryOutcome::Sent);
         first.push(taken.kept.clone());
     }
     assert_eq!(first, all);
@@ -117,8 +118,11 @@ fn each_lane_gets_every_body_in_order_and_what_all_have_is_removed() {
     queue.tick(NOW);
     assert_eq!(disk.names().len(), 1);
     let status = queue.status();
-    for lane in &status.lanes {
-        assert_eq!((lane.sent, lane.lag.bodies, lane.lag.bytes, lane.lag.oldest_at), (40, 0, 0, None));
+    for sender in &status.lanes {
+        assert_eq!(
+            (sender.sent, sender.lag.bodies, sender.lag.bytes, sender.lag.oldest_at),
+            (40, 0, 0, None)
+        );
     }
     assert_eq!(status.committed, 40);
 }
@@ -141,7 +145,7 @@ fn cut_at_every_byte(before: &MemoryDisk, after: &MemoryDisk) -> Vec<MemoryDisk>
 }
 
 #[test]
-fn what_was_acknowledged_is_given_out_after_a_kill_at_any_byte() {
+fn acknowledged_bodies_survive_a_kill_at_any_byte() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL);
     for (number, batch) in [(0, 4), (4, 1), (5, 3), (8, 5)] {
@@ -150,8 +154,8 @@ fn what_was_acknowledged_is_given_out_after_a_kill_at_any_byte() {
         for (cut, state) in cut_at_every_byte(&before, &disk).into_iter().enumerate() {
             let (mut again, recovery) = open(&state, SMALL);
             assert_eq!((&recovery.damage, recovery.lost_bodies), (&vec![], 0), "cut {cut} of {number}");
-            for lane in 0..2 {
-                let found = bodies(take(&mut again, lane, usize::MAX));
+            for sender in 0..2 {
+                let found = bodies(take(&mut again, sender, usize::MAX));
                 assert!(found.len() >= number, "cut {cut}: {} of {number}", found.len());
                 assert_eq!(found, (0..found.len()).map(body).collect::<Vec<_>>(), "cut {cut} of {number}");
             }
@@ -167,7 +171,11 @@ fn what_was_acknowledged_is_given_out_after_a_kill_at_any_byte() {
 #[test]
 fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowledged() {
     for fails_after in 0..40 {
-        for torn in [Unsynced::Prefix(0), Unsynced::Prefix(77), Unsynced::Zeroed { from: 3, to: 90 }] {
+        for torn in [
+            UnsyncedDataLoss::Prefix(0),
+            UnsyncedDataLoss::Prefix(77),
+            UnsyncedDataLoss::Zeroed { from: 3, to: 90 },
+        ] {
             let disk = MemoryDisk::default();
             let (mut queue, _) = open(&disk, SMALL);
             disk.fail_after(fails_after);
@@ -190,7 +198,8 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
             let (mut again, recovery) = open(&copy, SMALL);
             assert_eq!(recovery.lost_bodies, 0);
             let found = bodies(take(&mut again, 0, usize::MAX));
-            let kept: Vec<Kept> = found.iter().filter(|body| acknowledged.contains(body)).cloned().collect();
+            let kept: Vec<QueuedRequest> =
+                found.iter().filter(|body| acknowledged.contains(body)).cloned().collect();
             assert_eq!(kept, acknowledged, "fails after {fails_after}, {torn:?}");
             disk.fail_after(usize::MAX);
             let live = bodies(take(&mut queue, 1, usize::MAX));
@@ -212,9 +221,9 @@ fn damage_to_any_byte_costs_at_most_the_body_that_it_is_in_and_is_counted() {
             let mut bytes = sound.clone();
             bytes[at] ^= 0x10;
             rotten.put(&name, bytes);
-            let (mut again, recovery) = match Queue::open(rotten, config(SMALL)) {
+            let (mut again, recovery) = match RelayQueue::open(rotten, config(SMALL)) {
                 Ok(opened) => opened,
-                Err(OpenError::Version { .. }) if (16..20).contains(&at) => continue,
+                Err(QueueOpenError::Version { .. }) if (16..20).contains(&at) => continue,
                 Err(error) => panic!("byte {at} of {name}: {error}"),
             };
             let found = bodies(take(&mut again, 0, usize::MAX));
@@ -231,10 +240,10 @@ fn damage_to_any_byte_costs_at_most_the_body_that_it_is_in_and_is_counted() {
 }
 
 #[test]
-fn damage_after_the_start_is_skipped_and_counted_for_each_lane() {
+fn damage_after_startup_is_skipped_and_counted_per_replica() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE);
-    let large = Kept { body: vec![b'x'; 400_000], ..body(1) };
+    let large = QueuedRequest { body: vec![b'x'; 400_000], ..body(1) };
     queue.commit(&[body(1), large, body(2), body(4)], NOW).expect("the disk works");
     let name = disk.names().pop().expect("there is a file");
     let mut bytes = disk.bytes(&name);
@@ -248,17 +257,17 @@ fn damage_after_the_start_is_skipped_and_counted_for_each_lane() {
 }
 
 /// A file name and an unreadable byte range in it.
-type Scratch = (String, Range<u64>);
+type BadRange = (String, Range<u64>);
 
 /// A disk on which reads fail for some byte ranges, or for all data.
 #[derive(Clone, Debug, Default)]
-struct ScratchedDisk {
+struct BadSectorDisk {
     disk: MemoryDisk,
-    scratches: Rc<RefCell<Vec<Scratch>>>,
-    is_away: Rc<Cell<bool>>,
+    bad_ranges: Rc<RefCell<Vec<BadRange>>>,
+    is_unavailable: Rc<Cell<bool>>,
 }
 
-impl Disk for ScratchedDisk {
+impl Disk for BadSectorDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
         self.disk.list()
     }
@@ -279,8 +288,8 @@ impl Disk for ScratchedDisk {
     }
     fn read(&self, name: &str, offset: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
         let end = offset + bytes as u64;
-        let hits = |(file, scratch): &Scratch| file == name && offset < scratch.end && scratch.start < end;
-        if self.is_away.get() || self.scratches.borrow().iter().any(hits) {
+        let hits = |(file, scratch): &BadRange| file == name && offset < scratch.end && scratch.start < end;
+        if self.is_unavailable.get() || self.bad_ranges.borrow().iter().any(hits) {
             let error = "Input/output error (os error 5)".to_owned();
             return Err(DiskError::Io { name: name.to_owned(), error });
         }
@@ -295,9 +304,9 @@ impl Disk for ScratchedDisk {
 }
 
 /// Returns a test body of about 1 kB.
-fn long_body(number: usize) -> Kept {
-    Kept {
-        speaker: Speaker::default(),
+fn long_body(number: usize) -> QueuedRequest {
+    QueuedRequest {
+        speaker: QueueClient::default(),
         protocol: protocol(number),
         content_type: "application/json".to_owned(),
         content_encoding: None,
@@ -306,38 +315,38 @@ fn long_body(number: usize) -> Kept {
 }
 
 /// Creates a queue with sixty 1 kB bodies in one file. Returns the disk, the queue and the file name.
-fn scratchable() -> (ScratchedDisk, Queue<ScratchedDisk>, String) {
-    let disk = ScratchedDisk::default();
-    let (mut queue, _) = Queue::open(disk.clone(), config(LARGE)).expect("it is new");
-    let all: Vec<Kept> = (0..60).map(long_body).collect();
+fn queue_on_bad_sector_disk() -> (BadSectorDisk, RelayQueue<BadSectorDisk>, String) {
+    let disk = BadSectorDisk::default();
+    let (mut queue, _) = RelayQueue::open(disk.clone(), config(LARGE)).expect("it is new");
+    let all: Vec<QueuedRequest> = (0..60).map(long_body).collect();
     queue.commit(&all, NOW).expect("the disk works");
     let file = disk.disk.names().pop().expect("there is one");
     (disk, queue, file)
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_costs_the_bodies_in_it_is_told_and_stops_no_lane() {
-    let (disk, mut queue, file) = scratchable();
-    disk.scratches.borrow_mut().push((file.clone(), 20_500..20_501));
+fn an_unreadable_sector_is_reported_and_loses_only_its_bodies() {
+    let (disk, mut queue, file) = queue_on_bad_sector_disk();
+    disk.bad_ranges.borrow_mut().push((file.clone(), 20_500..20_501));
     let before = take(&mut queue, 0, usize::MAX);
     assert!((10..25).contains(&before.len()), "{}", before.len());
-    let error = queue.take(0, anything(usize::MAX, u64::MAX), NOW).expect_err("it is tried again first");
+    let error = queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).expect_err("it is tried again first");
     assert!(error.to_string().contains(&file), "{error}");
     let mut given = Vec::new();
-    for (lane, mut taken) in [before, Vec::new()].into_iter().enumerate() {
-        taken.extend(take(&mut queue, lane, usize::MAX));
+    for (sender, mut taken) in [before, Vec::new()].into_iter().enumerate() {
+        taken.extend(take(&mut queue, sender, usize::MAX));
         let lost = 60 - taken.len() as u64;
         assert!((1..=6).contains(&lost), "{lost}");
-        assert_eq!(queue.status().lanes[lane].dropped.damage, lost);
-        assert_eq!(queue.status().lanes[lane].lag.bodies, taken.len() as u64);
-        settle(&mut queue, lane, &taken);
+        assert_eq!(queue.status().lanes[sender].dropped.damage, lost);
+        assert_eq!(queue.status().lanes[sender].lag.bodies, taken.len() as u64);
+        settle(&mut queue, sender, &taken);
         given.push(bodies(taken));
     }
     assert_eq!(given[0], given[1], "the second replica skips the sector without retrying");
     assert_eq!((given[0].first(), given[0].last()), (Some(&long_body(0)), Some(&long_body(59))));
     let status = queue.status();
     assert!(status.read_failures >= 3, "{status:?}");
-    assert_eq!(status.unreadable, Some(Damage { file, offset: 20_480, bytes: 4_096 }));
+    assert_eq!(status.unreadable, Some(DamagedRange { file, offset: 20_480, bytes: 4_096 }));
     queue.commit(&[body(1)], NOW).expect("the disk works");
     assert_eq!(bodies(take(&mut queue, 0, usize::MAX)), [body(1)]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 1);
@@ -345,29 +354,29 @@ fn a_sector_that_cannot_be_read_costs_the_bodies_in_it_is_told_and_stops_no_lane
 
 #[test]
 fn a_disk_that_can_read_nothing_for_a_while_loses_nothing() {
-    let (disk, mut queue, _) = scratchable();
-    disk.is_away.set(true);
+    let (disk, mut queue, _) = queue_on_bad_sector_disk();
+    disk.is_unavailable.set(true);
     for _ in 0..10 {
-        queue.take(0, anything(usize::MAX, u64::MAX), NOW).expect_err("the disk is unavailable");
+        queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).expect_err("the disk is unavailable");
     }
-    assert!(matches!(Queue::open(disk.clone(), config(LARGE)), Err(OpenError::Disk(_))));
-    disk.is_away.set(false);
+    assert!(matches!(RelayQueue::open(disk.clone(), config(LARGE)), Err(QueueOpenError::Disk(_))));
+    disk.is_unavailable.set(false);
     assert_eq!(take(&mut queue, 0, usize::MAX).len(), 60);
     let status = queue.status();
     assert_eq!((status.lanes[0].dropped.total(), status.unreadable), (0, None));
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_stops_no_start() {
+fn an_unreadable_sector_does_not_prevent_startup() {
     // Offset 10 is in the only segment header. Without its salt, no record in the file can be verified.
     for (at, left) in [(10, 0..=0), (20_500, 54..=59), (61_000, 54..=59)] {
-        let (disk, queue, file) = scratchable();
+        let (disk, queue, file) = queue_on_bad_sector_disk();
         drop(queue);
-        disk.scratches.borrow_mut().push((file.clone(), at..at + 1));
+        disk.bad_ranges.borrow_mut().push((file.clone(), at..at + 1));
         let (mut queue, recovery) =
-            Queue::open(disk.clone(), config(LARGE)).expect("damage does not prevent startup");
-        let tries = (0..3).filter_map(|_| queue.take(0, anything(usize::MAX, u64::MAX), NOW).ok());
-        let taken: Vec<Taken> = tries.flatten().collect();
+            RelayQueue::open(disk.clone(), config(LARGE)).expect("damage does not prevent startup");
+        let tries = (0..3).filter_map(|_| queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).ok());
+        let taken: Vec<QueueEntry> = tries.flatten().collect();
         assert!(left.contains(&taken.len()), "{at}: {}", taken.len());
         assert!(recovery.damage.iter().all(|damage| damage.file == file), "{at}: {recovery:?}");
         assert_eq!((recovery.damage.is_empty(), recovery.torn_bytes), (false, 0), "{at}: {recovery:?}");
@@ -375,17 +384,17 @@ fn a_sector_that_cannot_be_read_stops_no_start() {
 }
 
 #[test]
-fn bytes_of_a_client_never_pass_for_records() {
+fn client_bytes_are_never_mistaken_for_records() {
     let other = MemoryDisk::default();
     let salt = Salt::new([8; 16]);
     let (mut theirs, _) =
-        Queue::open(other.clone(), QueueConfig { salt, ..config(LARGE) }).expect("it is new");
+        RelayQueue::open(other.clone(), QueueConfig { salt, ..config(LARGE) }).expect("it is new");
     fill(&mut theirs, 0..5, 5);
     let forged = other.bytes(&other.names()[0]);
 
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE);
-    queue.commit(&[Kept { body: forged, ..body(0) }, body(2)], NOW).expect("the disk works");
+    queue.commit(&[QueuedRequest { body: forged, ..body(0) }, body(2)], NOW).expect("the disk works");
     let name = disk.names().pop().expect("there is a file");
     let mut bytes = disk.bytes(&name);
     // Destroy the first body's record header, so that recovery scans through its payload.
@@ -398,7 +407,7 @@ fn bytes_of_a_client_never_pass_for_records() {
 }
 
 #[test]
-fn another_version_is_refused_with_what_to_do() {
+fn an_unknown_format_version_is_rejected_with_advice() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE);
     fill(&mut queue, 0..2, 1);
@@ -406,15 +415,15 @@ fn another_version_is_refused_with_what_to_do() {
     let mut bytes = disk.bytes(&name);
     bytes[16] = 1;
     disk.put(&name, bytes);
-    let refused = Queue::open(disk.clone(), config(LARGE)).map(drop).expect_err("it is of version 1");
-    let told = refused.to_string();
-    assert!(told.starts_with(&format!("{name} has format version 1")), "{told}");
-    assert!(told.contains("start the version of quorate that wrote it"), "{told}");
+    let refused = RelayQueue::open(disk.clone(), config(LARGE)).map(drop).expect_err("it is of version 1");
+    let reported = refused.to_string();
+    assert!(reported.starts_with(&format!("{name} has format version 1")), "{reported}");
+    assert!(reported.contains("start the version of quorate that wrote it"), "{reported}");
     assert_eq!(disk.names(), [name], "nothing was touched");
 }
 
 #[test]
-fn a_full_queue_drops_the_oldest_and_counts_it_for_those_who_lack_it() {
+fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL);
     let mut sent = 0;
@@ -437,7 +446,7 @@ fn a_full_queue_drops_the_oldest_and_counts_it_for_those_who_lack_it() {
 }
 
 #[test]
-fn what_is_too_old_is_dropped_and_counted_whether_or_not_anybody_asks() {
+fn expired_bodies_are_dropped_and_counted_even_without_a_read() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL);
     fill(&mut queue, 0..10, 2);
@@ -449,7 +458,7 @@ fn what_is_too_old_is_dropped_and_counted_whether_or_not_anybody_asks() {
     assert!(disk.names().len() < files, "whole segments were deleted");
     let dropped = queue.status().lanes[0].dropped.age;
     assert!(dropped > 0);
-    let taken = queue.take(0, anything(usize::MAX, u64::MAX), too_late).expect("the disk works");
+    let taken = queue.take(0, take_limits(usize::MAX, u64::MAX), too_late).expect("the disk works");
     assert_eq!(bodies(taken), [body(50)]);
     let status = queue.status();
     assert_eq!(status.lanes[0].dropped.age, 10);
@@ -458,7 +467,7 @@ fn what_is_too_old_is_dropped_and_counted_whether_or_not_anybody_asks() {
 }
 
 #[test]
-fn a_lane_goes_on_where_its_durable_cursor_stands() {
+fn delivery_resumes_at_the_durable_cursor() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL);
     fill(&mut queue, 0..12, 4);
@@ -485,7 +494,7 @@ fn a_lane_goes_on_where_its_durable_cursor_stands() {
 }
 
 #[test]
-fn a_replica_that_is_new_begins_at_the_oldest_body_and_one_that_is_gone_is_named() {
+fn a_new_replica_starts_at_the_oldest_body_and_a_removed_one_is_reported() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL);
     fill(&mut queue, 0..12, 4);
@@ -494,12 +503,12 @@ fn a_replica_that_is_new_begins_at_the_oldest_body_and_one_that_is_gone_is_named
     queue.tick(NOW);
     drop(queue);
     let other = QueueConfig { replicas: vec!["r0".to_owned(), "r2".to_owned()], ..config(SMALL) };
-    let (mut queue, recovery) = Queue::open(disk.clone(), other.clone()).expect("the queue is sound");
+    let (mut queue, recovery) = RelayQueue::open(disk.clone(), other.clone()).expect("the queue is sound");
     assert_eq!(recovery.forgotten, [("r1".to_owned(), 12)]);
     assert_eq!(bodies(take(&mut queue, 0, usize::MAX)), (9..12).map(body).collect::<Vec<_>>());
     assert_eq!(take(&mut queue, 1, usize::MAX).len(), 12);
     drop(queue);
-    let (_, recovery) = Queue::open(disk, other).expect("the queue is sound");
+    let (_, recovery) = RelayQueue::open(disk, other).expect("the queue is sound");
     assert_eq!(recovery.forgotten, []);
 }
 
@@ -531,43 +540,44 @@ impl Dice {
 }
 
 #[test]
-fn through_any_history_of_failures_and_crashes_every_lane_is_given_what_was_acknowledged_until_it_is_settled()
-{
+fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashes() {
     for seed in 0..150 {
         let (mut dice, disk) = (Dice(seed), MemoryDisk::default());
         let bytes = 16 * 2_000;
         let (mut queue, _) = open(&disk, bytes);
         let mut acknowledged = Vec::new();
-        let mut held: [Vec<Taken>; 2] = Default::default();
-        let mut settled: [Vec<Kept>; 2] = Default::default();
+        let mut held: [Vec<QueueEntry>; 2] = Default::default();
+        let mut settled: [Vec<QueuedRequest>; 2] = Default::default();
         for step in 0..150 {
-            let lane = dice.roll(2);
+            let sender = dice.roll(2);
             match dice.roll(12) {
                 0..=2 => {
                     let filling = "x".repeat(dice.roll(90));
-                    let body = |number| Kept {
+                    let body = |number| QueuedRequest {
                         body: format!("{step}.{number}{filling}").into_bytes(),
                         ..body(step)
                     };
-                    let bodies: Vec<Kept> = (0..dice.roll(4)).map(body).collect();
+                    let bodies: Vec<QueuedRequest> = (0..dice.roll(4)).map(body).collect();
                     if queue.commit(&bodies, NOW).is_ok() {
                         acknowledged.extend(bodies);
                     }
                 }
-                3..=5 => held[lane].extend(queue.take(lane, anything(4, 300), NOW).unwrap_or_default()),
-                6..=8 if !held[lane].is_empty() => {
-                    let chosen = dice.roll(held[lane].len());
-                    let body = held[lane].swap_remove(chosen);
-                    queue.settle(lane, body.sequence, Outcome::Sent);
-                    settled[lane].push(body.kept);
+                3..=5 => {
+                    held[sender].extend(queue.take(sender, take_limits(4, 300), NOW).unwrap_or_default())
+                }
+                6..=8 if !held[sender].is_empty() => {
+                    let chosen = dice.roll(held[sender].len());
+                    let body = held[sender].swap_remove(chosen);
+                    queue.settle(sender, body.sequence, DeliveryOutcome::Sent);
+                    settled[sender].push(body.kept);
                 }
                 9 => queue.tick(NOW),
                 10 => disk.fail_after(dice.roll(9)),
                 11 if dice.roll(3) == 0 => {
                     let torn = match dice.roll(3) {
-                        0 => Unsynced::Prefix(dice.roll(400)),
-                        1 => Unsynced::Zeroed { from: dice.roll(50), to: dice.roll(400) + 50 },
-                        _ => Unsynced::Prefix(usize::MAX),
+                        0 => UnsyncedDataLoss::Prefix(dice.roll(400)),
+                        1 => UnsyncedDataLoss::Zeroed { from: dice.roll(50), to: dice.roll(400) + 50 },
+                        _ => UnsyncedDataLoss::Prefix(usize::MAX),
                     };
                     disk.crash(torn);
                     held = Default::default();
@@ -576,51 +586,51 @@ fn through_any_history_of_failures_and_crashes_every_lane_is_given_what_was_ackn
                 _ => {}
             }
         }
-        disk.crash(Unsynced::Prefix(0));
+        disk.crash(UnsyncedDataLoss::Prefix(0));
         let (mut queue, recovery) = open(&disk, bytes);
         assert_eq!(recovery.lost_bodies, 0, "seed {seed}: {recovery:?} {:?}", disk.names());
-        for (lane, settled) in settled.iter().enumerate() {
-            let given = bodies(take(&mut queue, lane, usize::MAX));
-            let lost: Vec<&Kept> =
+        for (sender, settled) in settled.iter().enumerate() {
+            let given = bodies(take(&mut queue, sender, usize::MAX));
+            let lost: Vec<&QueuedRequest> =
                 acknowledged.iter().filter(|body| !settled.contains(body) && !given.contains(body)).collect();
-            assert!(lost.is_empty(), "seed {seed}, replica {lane}: {lost:?}");
-            let dropped = queue.status().lanes[lane].dropped;
-            assert_eq!(dropped.total(), 0, "seed {seed}, replica {lane}: {dropped:?} {recovery:?}");
+            assert!(lost.is_empty(), "seed {seed}, replica {sender}: {lost:?}");
+            let dropped = queue.status().lanes[sender].dropped;
+            assert_eq!(dropped.total(), 0, "seed {seed}, replica {sender}: {dropped:?} {recovery:?}");
         }
     }
 }
 
 /// A queue size limit that gives segments of seven 1 kB bodies.
-const ROOMY: u64 = 16 * 8_000;
+const MEDIUM: u64 = 16 * 8_000;
 
 const LOUD: &str = "loud";
 const QUIET: &str = "quiet";
 
-fn of(speaker: &str, number: usize) -> Kept {
-    Kept { speaker: Speaker::named(speaker), ..long_body(number) }
+fn client_body(client: &str, number: usize) -> QueuedRequest {
+    QueuedRequest { speaker: QueueClient::named(client), ..long_body(number) }
 }
 
-fn all_of(speaker: &str, numbers: Range<usize>) -> Vec<Kept> {
-    numbers.map(|number| of(speaker, number)).collect()
+fn client_bodies(client: &str, numbers: Range<usize>) -> Vec<QueuedRequest> {
+    numbers.map(|number| client_body(client, number)).collect()
 }
 
 /// Returns one client's bodies, sorted by their test number.
-fn of_speaker(taken: &[Taken], speaker: &str) -> Vec<Kept> {
-    let speaker = Speaker::named(speaker);
-    let of = taken.iter().map(|taken| &taken.kept).filter(|kept| kept.speaker == speaker);
-    let mut found: Vec<Kept> = of.cloned().collect();
+fn filter_by_client(taken: &[QueueEntry], client: &str) -> Vec<QueuedRequest> {
+    let client = QueueClient::named(client);
+    let of = taken.iter().map(|taken| &taken.kept).filter(|kept| kept.speaker == client);
+    let mut found: Vec<QueuedRequest> = of.cloned().collect();
     found.sort_by_key(|kept| kept.body.len());
     found
 }
 
 /// Returns limits that exclude the given clients and do not restrict the others.
-fn without(bodies: usize, speakers: &[&str]) -> Wanted {
-    let of = speakers.iter().map(|speaker| (Speaker::named(speaker), 0)).collect();
-    Wanted { of, ..anything(bodies, u64::MAX) }
+fn limits_excluding(bodies: usize, clients: &[&str]) -> TakeLimits {
+    let of = clients.iter().map(|client| (QueueClient::named(client), 0)).collect();
+    TakeLimits { of, ..take_limits(bodies, u64::MAX) }
 }
 
 #[test]
-fn whatever_others_send_a_body_waits_for_no_more_turns_than_there_are_speakers() {
+fn a_body_waits_at_most_one_turn_per_client() {
     let mut waited = 0;
     for seed in 0..60 {
         let (mut dice, disk) = (Dice(seed), MemoryDisk::default());
@@ -628,16 +638,17 @@ fn whatever_others_send_a_body_waits_for_no_more_turns_than_there_are_speakers()
         let others: Vec<String> = (0..1 + dice.roll(5)).map(|number| format!("{LOUD} {number}")).collect();
         // The number of turns that the quiet client's pending body has waited, if it has one.
         let mut turns: Option<usize> = None;
-        let mut held: Vec<Taken> = Vec::new();
+        let mut held: Vec<QueueEntry> = Vec::new();
         for step in 0..200 {
             let loud = &others[dice.roll(others.len())];
             match dice.roll(6) {
                 0 => {
-                    let flood: Vec<Kept> = (0..dice.roll(40)).map(|number| of(loud, number)).collect();
+                    let flood: Vec<QueuedRequest> =
+                        (0..dice.roll(40)).map(|number| client_body(loud, number)).collect();
                     queue.commit(&flood, NOW).expect("the disk works");
                 }
                 1 if turns.is_none() => {
-                    queue.commit(&[of(QUIET, step)], NOW).expect("the disk works");
+                    queue.commit(&[client_body(QUIET, step)], NOW).expect("the disk works");
                     turns = Some(0);
                 }
                 2 if !held.is_empty() => {
@@ -646,16 +657,20 @@ fn whatever_others_send_a_body_waits_for_no_more_turns_than_there_are_speakers()
                 }
                 3 if !held.is_empty() => {
                     let body = held.swap_remove(dice.roll(held.len()));
-                    queue.settle(0, body.sequence, Outcome::Sent);
+                    queue.settle(0, body.sequence, DeliveryOutcome::Sent);
                 }
                 _ => {
-                    let wanted = without(1 + dice.roll(4), &[loud.as_str()]);
+                    let wanted = limits_excluding(1 + dice.roll(4), &[loud.as_str()]);
                     for body in queue.take(0, wanted, NOW).expect("the disk works") {
-                        assert_ne!(body.kept.speaker, Speaker::named(loud), "seed {seed}: it was left out");
+                        assert_ne!(
+                            body.kept.speaker,
+                            QueueClient::named(loud),
+                            "seed {seed}: it was left out"
+                        );
                         let so_far = turns.map(|turns| turns + 1);
                         assert!(so_far <= Some(others.len() + 1), "seed {seed}, step {step}: {so_far:?}");
-                        if body.kept.speaker == Speaker::named(QUIET) {
-                            queue.settle(0, body.sequence, Outcome::Sent);
+                        if body.kept.speaker == QueueClient::named(QUIET) {
+                            queue.settle(0, body.sequence, DeliveryOutcome::Sent);
                             turns = None;
                             waited += 1;
                         } else {
@@ -671,72 +686,76 @@ fn whatever_others_send_a_body_waits_for_no_more_turns_than_there_are_speakers()
 }
 
 #[test]
-fn what_a_lane_gives_back_waits_on_the_disk_and_comes_first_when_it_is_wanted_again() {
+fn requeued_bodies_stay_on_disk_and_are_handed_out_first() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE);
-    let flood: Vec<Kept> = (0..9).map(|number| of(LOUD, number)).collect();
+    let flood: Vec<QueuedRequest> = (0..9).map(|number| client_body(LOUD, number)).collect();
     queue.commit(&flood, NOW).expect("the disk works");
     let taken = take(&mut queue, 0, 5);
     settle(&mut queue, 0, &taken[..1]);
     // The last requeued body may have caused the failure, so another body is handed out first.
     queue.give_back(0, &[taken[3].sequence, taken[1].sequence]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 8);
-    queue.commit(&[of(QUIET, 0)], NOW).expect("the disk works");
-    let others = queue.take(0, without(usize::MAX, &[LOUD]), NOW).expect("the disk works");
-    assert_eq!(bodies(others), [of(QUIET, 0)]);
+    queue.commit(&[client_body(QUIET, 0)], NOW).expect("the disk works");
+    let others = queue.take(0, limits_excluding(usize::MAX, &[LOUD]), NOW).expect("the disk works");
+    assert_eq!(bodies(others), [client_body(QUIET, 0)]);
     let again = bodies(take(&mut queue, 0, usize::MAX));
-    assert_eq!(again, [3, 1, 5, 6, 7, 8].map(|number| of(LOUD, number)));
+    assert_eq!(again, [3, 1, 5, 6, 7, 8].map(|number| client_body(LOUD, number)));
 }
 
 #[test]
-fn after_a_restart_speakers_are_known_and_what_a_stuck_one_holds_up_is_not_sent_again() {
+fn per_client_progress_survives_a_restart() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, ROOMY);
+    let (mut queue, _) = open(&disk, MEDIUM);
     for number in 0..30 {
-        queue.commit(&[of(LOUD, number), of(QUIET, number)], NOW).expect("the disk works");
+        queue.commit(&[client_body(LOUD, number), client_body(QUIET, number)], NOW).expect("the disk works");
     }
-    let sent = queue.take(0, without(20, &[LOUD]), NOW).expect("the disk works");
+    let sent = queue.take(0, limits_excluding(20, &[LOUD]), NOW).expect("the disk works");
     settle(&mut queue, 0, &sent);
     queue.tick(NOW);
-    let (mut again, recovery) = open(&disk.copy(), ROOMY);
+    let (mut again, recovery) = open(&disk.copy(), MEDIUM);
     assert_eq!((recovery.lost_bodies, &recovery.damage), (0, &vec![]));
-    for (lane, first) in [(0, sent.len()), (1, 0)] {
-        let lag = again.status().lanes[lane].lag.bodies;
-        let given = take(&mut again, lane, usize::MAX);
+    for (sender, first) in [(0, sent.len()), (1, 0)] {
+        let lag = again.status().lanes[sender].lag.bodies;
+        let given = take(&mut again, sender, usize::MAX);
         assert_eq!(lag, given.len() as u64);
-        assert_eq!(of_speaker(&given, QUIET), all_of(QUIET, first..30), "replica {lane}");
-        assert_eq!(of_speaker(&given, LOUD), all_of(LOUD, 0..30), "replica {lane}");
+        assert_eq!(filter_by_client(&given, QUIET), client_bodies(QUIET, first..30), "replica {sender}");
+        assert_eq!(filter_by_client(&given, LOUD), client_bodies(LOUD, 0..30), "replica {sender}");
     }
 }
 
 #[test]
-fn a_full_queue_costs_whoever_fills_it_and_nobody_else() {
+fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, ROOMY);
+    let (mut queue, _) = open(&disk, MEDIUM);
     let mut sent = Vec::new();
     for number in 0..600 {
-        queue.commit(&[of(LOUD, number)], NOW).expect("the disk works");
+        queue.commit(&[client_body(LOUD, number)], NOW).expect("the disk works");
         if number % 40 == 7 {
-            queue.commit(&[of(QUIET, number / 40)], NOW).expect("the disk works");
+            queue.commit(&[client_body(QUIET, number / 40)], NOW).expect("the disk works");
         }
         let taken = take(&mut queue, 0, usize::MAX);
         settle(&mut queue, 0, &taken);
         sent.extend(taken);
-        assert!(queue.status().bytes <= ROOMY, "{:?}", queue.status());
+        assert!(queue.status().bytes <= MEDIUM, "{:?}", queue.status());
     }
-    assert_eq!(of_speaker(&sent, QUIET), all_of(QUIET, 0..15), "the healthy replica gets each body once");
-    assert_eq!(of_speaker(&sent, LOUD), all_of(LOUD, 0..600));
+    assert_eq!(
+        filter_by_client(&sent, QUIET),
+        client_bodies(QUIET, 0..15),
+        "the healthy replica gets each body once"
+    );
+    assert_eq!(filter_by_client(&sent, LOUD), client_bodies(LOUD, 0..600));
     queue.tick(NOW);
     let away = queue.status().lanes[1];
     assert_eq!((away.dropped.bytes + away.lag.bodies, away.dropped.damage), (615, 0), "{away:?}");
-    let (again, recovery) = open(&disk.copy(), ROOMY);
+    let (again, recovery) = open(&disk.copy(), MEDIUM);
     assert_eq!((recovery.lost_bodies, recovery.damage.len()), (0, 0), "what was dropped is not damaged");
     for mut queue in [queue, again] {
         let given = take(&mut queue, 1, usize::MAX);
-        let loud = of_speaker(&given, LOUD);
+        let loud = filter_by_client(&given, LOUD);
         assert!((30..120).contains(&loud.len()), "{}", loud.len());
-        assert!(loud.ends_with(&all_of(LOUD, 570..600)), "the newest are there");
-        assert_eq!(of_speaker(&given, QUIET), all_of(QUIET, 0..15));
+        assert!(loud.ends_with(&client_bodies(LOUD, 570..600)), "the newest are there");
+        assert_eq!(filter_by_client(&given, QUIET), client_bodies(QUIET, 0..15));
         settle(&mut queue, 1, &given);
         queue.tick(NOW);
         assert_eq!(queue.status().lanes[1].lag, Default::default());
@@ -744,15 +763,16 @@ fn a_full_queue_costs_whoever_fills_it_and_nobody_else() {
 }
 
 #[test]
-fn whoever_fills_the_queue_each_body_is_given_out_or_counted() {
+fn every_body_in_a_full_queue_is_handed_out_or_counted_as_dropped() {
     for seed in 0..60 {
         let (mut dice, disk) = (Dice(seed), MemoryDisk::default());
-        let (mut queue, _) = open(&disk, ROOMY);
+        let (mut queue, _) = open(&disk, MEDIUM);
         let (mut committed, mut held) = (0, Vec::new());
         for step in 0..150 {
             // The busiest client changes over time, so that a large share of the queue becomes a small one.
-            let speaker = ["a", "b", "c"][(step / 50 + usize::from(dice.roll(5) == 0)) % 3];
-            let flood: Vec<Kept> = (0..dice.roll(12)).map(|number| of(speaker, number)).collect();
+            let client = ["a", "b", "c"][(step / 50 + usize::from(dice.roll(5) == 0)) % 3];
+            let flood: Vec<QueuedRequest> =
+                (0..dice.roll(12)).map(|number| client_body(client, number)).collect();
             committed += flood.len();
             queue.commit(&flood, NOW).expect("the disk works");
             match dice.roll(8) {
@@ -765,28 +785,30 @@ fn whoever_fills_the_queue_each_body_is_given_out_or_counted() {
             }
         }
         held.iter().for_each(|body| queue.give_back(1, &[body.sequence]));
-        let lane = queue.status().lanes[1];
-        assert_eq!(lane.dropped.total() + lane.lag.bodies, committed as u64, "seed {seed}: {lane:?}");
+        let sender = queue.status().lanes[1];
+        assert_eq!(sender.dropped.total() + sender.lag.bodies, committed as u64, "seed {seed}: {sender:?}");
         let given = take(&mut queue, 1, usize::MAX);
-        assert_eq!(given.len() as u64, lane.lag.bodies, "seed {seed}: {lane:?}");
+        assert_eq!(given.len() as u64, sender.lag.bodies, "seed {seed}: {sender:?}");
     }
 }
 
 #[test]
-fn the_released_reader_finds_every_body_and_cursor_and_takes_notes_for_neither() {
+fn the_released_reader_finds_every_body_and_cursor_and_skips_notes() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE);
-    queue.commit(&[of(LOUD, 0), of(QUIET, 0), of(LOUD, 1)], NOW).expect("the disk works");
-    let sent = queue.take(0, without(1, &[LOUD]), NOW).expect("the disk works");
+    queue
+        .commit(&[client_body(LOUD, 0), client_body(QUIET, 0), client_body(LOUD, 1)], NOW)
+        .expect("the disk works");
+    let sent = queue.take(0, limits_excluding(1, &[LOUD]), NOW).expect("the disk works");
     settle(&mut queue, 0, &sent);
     queue.tick(NOW);
     let name = disk.names().pop().expect("there is a file");
     let bytes = disk.bytes(&name);
-    let header = SegmentHeader::decode(&bytes).expect("it is one");
+    let header = QueueSegmentHeader::decode(&bytes).expect("it is one");
     let (mut bodies, mut cursors, mut notes) = (Vec::new(), Vec::new(), 0);
-    for found in Walk::new(&bytes[SEGMENT_HEADER_BYTES..], &header.salt) {
-        let Found::Record(record) = found else { panic!("{found:?}") };
-        match (record.head.kind, borsh::from_slice::<Vec<Cursor>>(record.payload)) {
+    for found in RecordScanner::new(&bytes[SEGMENT_HEADER_BYTES..], &header.salt) {
+        let ScanItem::Record(record) = found else { panic!("{found:?}") };
+        match (record.head.kind, borsh::from_slice::<Vec<ReplicaCursor>>(record.payload)) {
             (RecordKind::Body, _) => bodies.push(record.head.sequence),
             (RecordKind::Cursors, Ok(found)) => {
                 cursors = found.into_iter().map(|cursor| cursor.next).collect();
@@ -798,18 +820,22 @@ fn the_released_reader_finds_every_body_and_cursor_and_takes_notes_for_neither()
 }
 
 #[test]
-fn a_queue_that_the_released_version_wrote_opens_whole() {
+fn a_queue_written_by_the_released_version_opens_without_loss() {
     let written = include_bytes!("../../../tests/data/released/41e5dad/0000000000000001.relay");
     let disk = MemoryDisk::default();
     disk.put("0000000000000001.relay", written.to_vec());
     let (mut queue, recovery) = open(&disk, LARGE);
-    assert_eq!(recovery, Recovery { bodies: 4, waiting: 4, ..Recovery::default() });
-    let mut given =
-        |lane| queue.take(lane, anything(usize::MAX, u64::MAX), UnixMillis::ZERO).expect("the disk works");
+    assert_eq!(recovery, QueueRecovery { bodies: 4, waiting: 4, ..QueueRecovery::default() });
+    let mut given = |sender| {
+        queue.take(sender, take_limits(usize::MAX, u64::MAX), UnixMillis::ZERO).expect("the disk works")
+    };
     assert!(given(0).is_empty(), "r0 had taken all");
     let given = given(1);
-    let protocols: Vec<Protocol> = given.iter().map(|taken| taken.kept.protocol).collect();
-    assert_eq!(protocols, [Protocol::Samples, Protocol::Samples, Protocol::Samples, Protocol::Otlp]);
+    let protocols: Vec<IngestProtocol> = given.iter().map(|taken| taken.kept.protocol).collect();
+    assert_eq!(
+        protocols,
+        [IngestProtocol::Samples, IngestProtocol::Samples, IngestProtocol::Samples, IngestProtocol::Otlp]
+    );
     assert!(given[2].kept.body.starts_with(br#"{"source": "s3""#));
     assert_eq!(given[3].kept.body, b"{}");
 }

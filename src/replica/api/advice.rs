@@ -16,7 +16,7 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation = document.get("/v1/advice", "The actions that policies in shadow mode would have taken");
     operation.json::<AllAdvice>(200, "The newest advice of each policy, certified by a quorum");
 }
@@ -25,21 +25,22 @@ pub(super) fn describe(document: &mut super::Description) {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 struct AllAdvice {
     /// The newest advice of each policy, sorted by policy name.
-    advice: Vec<OfPolicy>,
+    advice: Vec<PolicyAdviceResponse>,
 }
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Advice"))]
-struct OfPolicy {
+struct PolicyAdviceResponse {
     policy: String,
     envelope: Envelope,
 }
 
 async fn advice(State(api): State<AgentApi>) -> Json<AllAdvice> {
     let feed = api.feed.borrow();
-    let newest = feed
-        .advice()
-        .map(|(policy, advice)| OfPolicy { policy: policy.to_owned(), envelope: advice.envelope().clone() });
+    let newest = feed.advice().map(|(policy, advice)| PolicyAdviceResponse {
+        policy: policy.to_owned(),
+        envelope: advice.envelope().clone(),
+    });
     Json(AllAdvice { advice: newest.collect() })
 }
 
@@ -48,25 +49,25 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::api::testing::Replica;
+    use crate::api::testing::ApiHarness;
     use quorate_documents::{
         advice::{ADVICE_TYPE, Advice},
         certified::Certified,
-        fixtures::{committee, plan, replica_keys, seal},
+        fixtures::{committee, plan, replica_keys, signed_envelope},
         plan::Plan,
     };
     use quorate_types::CycleNumber;
 
     fn certified(cycle: u64) -> Certified<Advice> {
         let advice = Advice::new(Plan { seq: CycleNumber::new(cycle), ..plan() });
-        let envelope = seal(ADVICE_TYPE, advice.to_bytes(), &replica_keys());
+        let envelope = signed_envelope(ADVICE_TYPE, advice.to_bytes(), &replica_keys());
         Certified::verify(&envelope, &committee()).expect("a quorum signed it")
     }
 
     #[tokio::test]
     async fn the_newest_advice_of_each_policy_is_served_and_never_as_a_plan() {
-        let replica = Replica::new();
-        replica.change(|feed| {
+        let replica = ApiHarness::new();
+        replica.update_feed(|feed| {
             for (policy, cycle) in [("b", 3), ("a", 7), ("a", 6)] {
                 feed.publish_advice(policy, certified(cycle));
             }
@@ -74,7 +75,7 @@ mod tests {
         let line = |policy: &str, cycle| json!({"policy": policy, "envelope": certified(cycle).envelope()});
         let expected = json!({"advice": [line("a", 7), line("b", 3)]});
         assert_eq!(replica.get("/v1/advice").await, (StatusCode::OK, expected));
-        replica.change(|feed| feed.keep_advice_of(&[]));
+        replica.update_feed(|feed| feed.keep_advice_of(&[]));
         assert_eq!(replica.get("/v1/advice").await, (StatusCode::OK, json!({"advice": []})));
         let plans = replica.get("/v1/plans?target=extract_pool").await;
         assert_eq!(plans, (StatusCode::OK, json!({"plans": []})));

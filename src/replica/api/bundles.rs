@@ -26,16 +26,16 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/bundles/{digest}", "The evidence that a plan was derived from")
-        .part::<Digest>("digest", "The digest in the plan's `evidence` field")
-        .answers(
+        .path_parameter::<Digest>("digest", "The digest in the plan's `evidence` field")
+        .response(
             200,
             "The bundle, whose SHA-256 is the digest",
             serde_json::json!({"application/octet-stream": {}}),
         )
-        .refuses(&[
+        .error_responses(&[
             (400, "The digest is malformed"),
             (404, "The bundle is not in memory and cannot be read from the database"),
         ]);
@@ -76,14 +76,14 @@ async fn bundle(
 mod tests {
     use axum::http::StatusCode;
 
-    use crate::api::testing::Replica;
+    use crate::api::testing::ApiHarness;
     use quorate_types::Digest;
 
     #[tokio::test]
-    async fn a_bundle_is_served_by_its_digest_as_it_is() {
-        let replica = Replica::new();
+    async fn a_bundle_is_served_unchanged_by_its_digest() {
+        let replica = ApiHarness::new();
         let bundle = [0, 255, 7];
-        replica.change(|feed| feed.keep_bundle(bundle.as_slice().into()));
+        replica.update_feed(|feed| feed.keep_bundle(bundle.as_slice().into()));
         let (status, body) = replica.get_bytes(&format!("/v1/bundles/{}", Digest::of(&bundle))).await;
         assert_eq!((status, body.as_slice()), (StatusCode::OK, bundle.as_slice()));
         let (status, body) = replica.get(&format!("/v1/bundles/{}", Digest::ZERO)).await;

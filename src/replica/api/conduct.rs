@@ -11,9 +11,9 @@ use axum::{
 };
 use std::sync::Arc;
 
-use super::{AgentApi, ApiError, Members};
+use super::{AgentApi, ApiError, EpochMembers};
 use quorate_api::routes;
-use quorate_knowledge::{conduct::Overview, fold::Conduct};
+use quorate_knowledge::{conduct::ConductOverview, fold::ConductState};
 use quorate_types::{Envelope, ReplicaIndex};
 
 pub(super) fn router() -> Router<AgentApi> {
@@ -21,37 +21,37 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get(
             "/v1/replicas",
             "The standing, misbehaviour patterns and responses of all replicas, the connectivity \
              between them, and the threat level",
         )
-        .json::<Overview>(200, "The overview as of the newest closed window")
-        .refuses(&[(404, "The cluster runs rules 1, which do not track conduct")]);
+        .json::<ConductOverview>(200, "The overview as of the newest closed window")
+        .error_responses(&[(404, "The cluster runs rules 1, which do not track conduct")]);
     document
         .get("/v1/replicas/{replica}/case", "All observed and proven misbehaviour of one replica")
-        .part::<ReplicaIndex>("replica", "The replica's name, such as `r2`")
+        .path_parameter::<ReplicaIndex>("replica", "The replica's name, such as `r2`")
         .json::<Envelope>(
             200,
             "The case, signed by this replica. `quorate replica show --out` collects f+1 signatures",
         )
-        .refuses(&[
+        .error_responses(&[
             (400, "The name is malformed"),
             (404, "The replica does not exist, or the cluster runs rules 1"),
         ]);
 }
 
 impl AgentApi {
-    pub(super) fn conduct(&self) -> Result<Arc<Conduct>, ApiError> {
+    pub(super) fn conduct(&self) -> Result<Arc<ConductState>, ApiError> {
         let why = "this cluster runs rules 1, which do not track conduct: start an epoch with rules 2, see \
              docs/upgrade.md";
         self.conduct.borrow().clone().ok_or_else(|| ApiError::NotFound(why.to_owned()))
     }
 }
 
-async fn overview(State(api): State<AgentApi>) -> Result<Json<Overview>, ApiError> {
+async fn overview(State(api): State<AgentApi>) -> Result<Json<ConductOverview>, ApiError> {
     Ok(Json(api.conduct()?.overview(&api.members.committee, &api.members.operators)))
 }
 
@@ -59,7 +59,7 @@ async fn case(
     State(api): State<AgentApi>,
     path: Result<Path<ReplicaIndex>, PathRejection>,
 ) -> Result<Json<Envelope>, ApiError> {
-    let (Path(replica), Members { operators, committee, key }) = (path?, &*api.members);
+    let (Path(replica), EpochMembers { operators, committee, key }) = (path?, &*api.members);
     let (conduct, log) = (api.conduct()?, Arc::clone(&api.evidence.borrow()));
     let case = conduct.case(replica, committee, operators, &log);
     case.map(|case| Json(case.sign(key)))

@@ -10,7 +10,7 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::{AgentApi, ApiError, heard::stated_rules, news};
+use super::{AgentApi, ApiError, agent_activity::stated_rules, poll_feed};
 use quorate_api::{Heads, routes};
 use quorate_documents::{head::Head, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER};
@@ -22,24 +22,24 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/heads", "The newest certified head of each shard")
-        .note(
+        .description(
             "To long-poll many shards at once, send the header `quorate-heads-after` with one head \
              number per shard, starting at shard 0, such as `41,17,0`. The response then contains only \
              those shards' heads with higher numbers. Agents also send the header `quorate-rules` with \
              the newest rules version that they support.",
         )
-        .query::<Parameters>()
+        .query::<HeadsQuery>()
         .json::<Heads>(200, "The heads, ordered by shard. Empty if there is no newer head")
-        .refuses(&[(400, "A parameter is unknown or malformed")]);
+        .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct HeadsQuery {
     /// Return only the head of this shard.
     shard: Option<u16>,
     /// Return only heads with a number higher than this.
@@ -51,17 +51,21 @@ struct Parameters {
 async fn heads(
     State(api): State<AgentApi>,
     headers: HeaderMap,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<HeadsQuery>, QueryRejection>,
 ) -> Result<Json<Heads>, ApiError> {
-    note_agent(&api, &headers);
-    let Query(Parameters { shard, after, wait }) = query?;
-    api.heard.note_rules(&headers, shard.is_some() && after.is_some() && wait.is_some(), wall_clock());
+    record_agent_request(&api, &headers);
+    let Query(HeadsQuery { shard, after, wait }) = query?;
+    api.heard.record_supported_rules(
+        &headers,
+        shard.is_some() && after.is_some() && wait.is_some(),
+        wall_clock(),
+    );
     let (shard, after) = (shard.map(Shard::new), HeadNumber::new(after.unwrap_or(0)));
-    let known = headers.get(HEADS_HEADER).map(known_heads).transpose()?;
+    let known = headers.get(HEADS_HEADER).map(parse_known_heads).transpose()?;
     let is_news = |head: &Head| {
         known.as_ref().is_none_or(|known| known.get(&head.shard).is_some_and(|known| head.number > *known))
     };
-    let found = news(&api, wait, |feed| {
+    let found = poll_feed(&api, wait, |feed| {
         let mut heads = feed.heads_after(shard, after);
         heads.retain(|head| is_news(head.document()));
         Some(heads).filter(|heads| !heads.is_empty())
@@ -70,7 +74,7 @@ async fn heads(
     Ok(Json(Heads { heads }))
 }
 
-fn known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiError> {
+fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiError> {
     let numbers = header.to_str().unwrap_or_default().split(',').zip(0..=u16::MAX);
     let known = numbers
         .map(|(number, shard)| Some((Shard::new(shard), HeadNumber::new(number.trim().parse().ok()?))));
@@ -82,18 +86,18 @@ fn known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiE
 
 /// Records the request as proof that its agent is alive. Skips agents that send state reports instead, and
 /// agents too old for the cluster's rules.
-fn note_agent(api: &AgentApi, headers: &HeaderMap) {
+fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
     let reports = Rules::numbered(stated_rules(headers)).is_some_and(Rules::observes_targets);
     if reports || api.in_force.borrow().genesis.rules.observes_targets() {
         return;
     }
     let Some(key) = headers.get(AGENT_HEADER).and_then(|key| key.to_str().ok()?.parse().ok()) else {
-        return api.heard.note(headers, wall_clock());
+        return api.heard.record_request(headers, wall_clock());
     };
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let is_bound = |place| operations.target(place).is_some_and(|permit| permit.is_bound(key));
     let bound = in_force.genesis.present_targets().filter(|(place, _)| is_bound(*place));
-    api.heard.note_key(key, bound.map(|(_, target)| &target.id), wall_clock());
+    api.heard.record_key_request(key, bound.map(|(_, target)| &target.id), wall_clock());
 }
 
 #[cfg(test)]
@@ -101,7 +105,7 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::api::testing::Replica;
+    use crate::api::testing::ApiHarness;
     use quorate_documents::{
         fixtures::{certified_head, head},
         head::Mode,
@@ -109,10 +113,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_newest_head_is_served_exactly_as_certified() {
-        let replica = Replica::new();
+        let replica = ApiHarness::new();
         assert_eq!(replica.get("/v1/heads").await, (StatusCode::OK, json!({"heads": []})));
         let newest = certified_head(&head(8, Mode::Act));
-        replica.change(|feed| assert!(feed.publish_head(newest.clone())));
+        replica.update_feed(|feed| assert!(feed.publish_head(newest.clone())));
         let expected = json!({"heads": [newest.envelope()]});
         for uri in ["/v1/heads", "/v1/heads?shard=0", "/v1/heads?after=7&wait=30"] {
             assert_eq!(replica.get(uri).await, (StatusCode::OK, expected.clone()), "{uri}");
@@ -124,19 +128,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiting_request_is_answered_when_a_head_is_certified() {
-        let replica = Replica::new();
+        let replica = ApiHarness::new();
         let newest = certified_head(&head(8, Mode::Act));
         let publish = async {
             tokio::task::yield_now().await;
-            replica.change(|feed| assert!(feed.publish_head(newest.clone())));
+            replica.update_feed(|feed| assert!(feed.publish_head(newest.clone())));
         };
         let (answer, ()) = tokio::join!(replica.get("/v1/heads?after=7&wait=30"), publish);
         assert_eq!(answer, (StatusCode::OK, json!({"heads": [newest.envelope()]})));
     }
 
     #[tokio::test]
-    async fn a_malformed_question_is_answered_with_what_is_wrong() {
-        let replica = Replica::new();
+    async fn a_malformed_query_returns_an_error_message() {
+        let replica = ApiHarness::new();
         for uri in ["/v1/heads?shard=65536", "/v1/heads?after=-1", "/v1/heads?wait=x", "/v1/heads?more=1"] {
             let (status, body) = replica.get(uri).await;
             assert_eq!(status, StatusCode::BAD_REQUEST, "{uri}");

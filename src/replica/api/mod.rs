@@ -4,18 +4,19 @@
 //! Invariant: every error response is JSON with an `error` field that describes the problem.
 
 mod advice;
+mod agent_activity;
 mod bundles;
 mod conduct;
 mod heads;
-mod heard;
 mod offences;
 mod openapi;
 mod operator_requests;
 mod outdated_agents;
+mod pending;
 mod plans;
 mod policies;
 mod receipts;
-mod refused;
+mod rejections;
 mod removed_targets;
 mod request_log;
 mod roots;
@@ -23,7 +24,6 @@ mod rosters;
 mod series;
 mod state_reports;
 mod submissions;
-mod waiting;
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,18 +38,18 @@ use tokio::sync::watch;
 
 use quorate_documents::root::Operators;
 use quorate_execute::feed::Feed;
-use quorate_knowledge::fold::{Belief, Conduct, EvidenceLog, Operations, Parties};
+use quorate_knowledge::fold::{Belief, ConductState, EpochContext, EvidenceLog, OperatorState};
 use quorate_types::{Committee, SecretKey};
 
-pub use heard::HeardAgents;
+pub use agent_activity::AgentActivity;
 pub use openapi::OPENAPI;
-pub use policies::InForce;
-pub use refused::{DocumentKind, RefusedDocuments, Stage};
+pub use pending::PendingDocuments;
+pub use policies::ActivePolicies;
+pub use rejections::{RefusedDocuments, RejectionStage, SubmissionKind};
 pub use request_log::RequestLog;
 pub use roots::ClosedEpoch;
 pub use series::KnownSeries;
-pub use submissions::{Submission, Submissions, Submitter, queues};
-pub use waiting::Waiting;
+pub use submissions::{CommandSubmission, Submissions, Submitter, queues};
 
 /// The maximum long-poll time in seconds. A larger `wait` parameter is capped to this, because proxies
 /// between an agent and a replica usually time out after 60 s.
@@ -61,12 +61,12 @@ pub struct AgentApi {
     /// The documents to serve. A change wakes pending long-poll requests.
     pub feed: watch::Receiver<Arc<Feed>>,
     /// The operators and replicas of the current epoch.
-    pub members: Arc<Members>,
+    pub members: Arc<EpochMembers>,
     /// The current targets, their owners and the policies in force.
-    pub in_force: watch::Receiver<Arc<InForce>>,
+    pub in_force: watch::Receiver<Arc<ActivePolicies>>,
     /// The state set by operator requests: which agent keys may send receipts, and which counters have been
     /// used.
-    pub operations: watch::Receiver<Arc<Operations>>,
+    pub operations: watch::Receiver<Arc<OperatorState>>,
     /// The cluster's agreed view of each target's state, indexed by the target's position in the genesis.
     pub beliefs: watch::Receiver<Arc<Vec<Belief>>>,
     /// The outcomes of operator requests. A change wakes pending long-poll requests.
@@ -76,9 +76,9 @@ pub struct AgentApi {
     /// The logged evidence of replicas that broke a protocol rule.
     pub evidence: watch::Receiver<Arc<EvidenceLog>>,
     /// The committee's agreed record of each replica's conduct. `None` under rules 1.
-    pub conduct: watch::Receiver<Option<Arc<Conduct>>>,
+    pub conduct: watch::Receiver<Option<Arc<ConductState>>>,
     /// The record of which agents have recently requested heads.
-    pub heard: HeardAgents,
+    pub heard: AgentActivity,
     /// The queues that pass verified receipts and requests to consensus for ordering.
     pub submitter: Submitter,
     /// Counters of the documents that this replica rejected.
@@ -89,7 +89,7 @@ pub struct AgentApi {
 
 /// The operators and replicas of an epoch, and this replica's key.
 #[derive(Clone, Debug)]
-pub struct Members {
+pub struct EpochMembers {
     /// The operators listed in the root.
     pub operators: Operators,
     /// The replicas of the epoch.
@@ -99,11 +99,11 @@ pub struct Members {
     pub key: SecretKey,
 }
 
-impl Members {
+impl EpochMembers {
     /// Returns the genesis, operators and committee that requests are validated against.
     #[must_use]
-    pub const fn parties<'a>(&'a self, in_force: &'a InForce) -> Parties<'a> {
-        Parties { genesis: &in_force.genesis, operators: &self.operators, committee: &self.committee }
+    pub const fn parties<'a>(&'a self, in_force: &'a ActivePolicies) -> EpochContext<'a> {
+        EpochContext { genesis: &in_force.genesis, operators: &self.operators, committee: &self.committee }
     }
 }
 
@@ -131,7 +131,7 @@ pub fn router(api: AgentApi) -> Router {
 
 /// Waits up to `seconds` for `look` to return a value from the feed, and returns `None` on timeout. Also
 /// returns when the replica stops, so that long-polling agents do not delay shutdown.
-async fn news<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed) -> Option<T>) -> Option<T> {
+async fn poll_feed<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed) -> Option<T>) -> Option<T> {
     let mut feed = api.feed.clone();
     let mut found = None;
     let wait = Duration::from_secs(seconds.unwrap_or(0).min(LONGEST_WAIT_SECONDS));
@@ -168,10 +168,11 @@ pub(crate) enum ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         #[derive(Serialize)]
-        struct Body {
+        struct ApiErrorBody {
             error: String,
         }
-        let answer = |status: StatusCode, error: String| (status, Json(Body { error })).into_response();
+        let answer =
+            |status: StatusCode, error: String| (status, Json(ApiErrorBody { error })).into_response();
         let later = |status: StatusCode, error: String| {
             let retry = [(header::RETRY_AFTER, "1")];
             (retry, answer(status, error)).into_response()
@@ -216,7 +217,7 @@ impl From<BytesRejection> for ApiError {
 }
 
 #[cfg(test)]
-pub(crate) use openapi::describe::Description;
+pub(crate) use openapi::describe::OpenApiBuilder;
 
 #[cfg(any(test, feature = "testing"))]
 #[cfg_attr(not(test), expect(dead_code, reason = "other crates use only `api_over`"))]

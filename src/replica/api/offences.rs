@@ -17,7 +17,7 @@ use super::{AgentApi, ApiError};
 use quorate_api::{ProvenOffences, routes, status::EvidenceStatus};
 use quorate_knowledge::{
     evidence::{EVIDENCE_TYPE, VerifiedEvidence},
-    fold::Proven,
+    fold::ProvenOffence,
 };
 use quorate_types::Digest;
 
@@ -26,19 +26,19 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/evidence", "Proven offences of replicas")
         .json::<ProvenOffences>(200, "One entry for each proof");
     document
         .get("/v1/evidence/{digest}", "The proof of one offence")
-        .part::<Digest>("digest", "The proof's `digest` in the list")
+        .path_parameter::<Digest>("digest", "The proof's `digest` in the list")
         .json_as::<quorate_knowledge::evidence::EvidenceDocument>(
             EVIDENCE_TYPE,
             200,
             "The proof; `quorate evidence verify` checks it",
         )
-        .refuses(&[(400, "The digest is malformed"), (404, "No such proof is logged")]);
+        .error_responses(&[(400, "The digest is malformed"), (404, "No such proof is logged")]);
 }
 
 async fn list(State(api): State<AgentApi>) -> Json<ProvenOffences> {
@@ -52,7 +52,7 @@ async fn document(
 ) -> Result<Response, ApiError> {
     let Path(digest) = path?;
     let committee = &api.members.committee;
-    let is_asked_for = |proven: &Proven<'_>| proven.proof.digest == digest;
+    let is_asked_for = |proven: &ProvenOffence<'_>| proven.proof.digest == digest;
     let log = Arc::clone(&api.evidence.borrow());
     let found = log.iter().find(is_asked_for).map(|proven| proven.proof.evidence.clone());
     // Evidence that the fold has logged always passes verification.
@@ -67,19 +67,19 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::api::testing::Replica;
+    use crate::api::testing::ApiHarness;
     use quorate_documents::fixtures::{committee, double_report};
     use quorate_knowledge::evidence::VerifiedEvidence;
     use quorate_types::Digest;
 
     #[tokio::test]
-    async fn what_is_proven_is_listed_and_each_document_verifies() {
-        let mut replica = Replica::new();
+    async fn proven_offences_are_listed_and_each_document_verifies() {
+        let mut replica = ApiHarness::new();
         assert_eq!(replica.get("/v1/evidence").await, (StatusCode::OK, json!({"evidence": []})));
         let evidence = double_report(2);
         let digest =
             VerifiedEvidence::verify(evidence.clone(), &committee()).expect("the evidence is valid").digest();
-        replica.prove(evidence);
+        replica.log_evidence(evidence);
         let (status, body) = replica.get("/v1/evidence").await;
         assert_eq!(status, StatusCode::OK);
         let line = json!({
@@ -95,7 +95,7 @@ mod tests {
 
     #[tokio::test]
     async fn evidence_that_is_not_logged_is_not_found() {
-        let replica = Replica::new();
+        let replica = ApiHarness::new();
         let (status, _) = replica.get(&format!("/v1/evidence/{}", Digest::ZERO)).await;
         assert_eq!(status, StatusCode::NOT_FOUND);
         assert_eq!(replica.get("/v1/evidence/x").await.0, StatusCode::BAD_REQUEST);

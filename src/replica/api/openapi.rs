@@ -18,20 +18,20 @@ pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
 /// Builds the router for `GET /v1/openapi.json`.
 pub(super) fn router() -> Router {
-    Router::new().route(routes::OPENAPI, get(answer))
+    Router::new().route(routes::OPENAPI, get(get_openapi))
 }
 
 #[cfg(test)]
-fn describe(document: &mut super::Description) {
+fn describe(document: &mut super::OpenApiBuilder) {
     let json = serde_json::json!({"application/json": {}});
-    document.get("/v1/openapi.json", "This OpenAPI document").answers(
+    document.get("/v1/openapi.json", "This OpenAPI document").response(
         200,
         "The same document that `quorate api` prints",
         json,
     );
 }
 
-async fn answer() -> Response {
+async fn get_openapi() -> Response {
     ([(header::CONTENT_TYPE, "application/json")], OPENAPI).into_response()
 }
 

@@ -19,7 +19,9 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
-use super::{AgentApi, ApiError, DocumentKind, LONGEST_WAIT_SECONDS, Stage, request_log::OUTCOMES_KEPT};
+use super::{
+    AgentApi, ApiError, LONGEST_WAIT_SECONDS, RejectionStage, SubmissionKind, request_log::OUTCOMES_KEPT,
+};
 use quorate_api::{RequestOutcome, routes};
 use quorate_knowledge::{
     log::{command::ControlCommand, refusal::OperatorRefusal},
@@ -35,13 +37,16 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/operator-requests", "Post an operator's request")
-        .takes_json::<quorate_types::Envelope>("The signed request")
+        .json_request_body::<quorate_types::Envelope>("The signed request")
         .json::<RequestOutcome>(200, "The request was already ordered. The body is its outcome")
-        .json::<Queued>(202, "The request is queued for ordering. Use its digest to poll for the outcome")
-        .refuses(&[
+        .json::<QueuedRequestResponse>(
+            202,
+            "The request is queued for ordering. Use its digest to poll for the outcome",
+        )
+        .error_responses(&[
             (400, "The request is malformed"),
             (403, "the signature is invalid, or the operator is not permitted to make this request"),
             (404, "There is no such target"),
@@ -56,10 +61,10 @@ pub(super) fn describe(document: &mut super::Description) {
         ]);
     document
         .get("/v1/operator-requests/{digest}", "The outcome of an operator's request")
-        .part::<Digest>("digest", "SHA-256 of the request's body")
-        .query::<Parameters>()
+        .path_parameter::<Digest>("digest", "SHA-256 of the request's body")
+        .query::<RequestOutcomeQuery>()
         .json::<RequestOutcome>(200, "The request was ordered. The body is its outcome")
-        .refuses(&[
+        .error_responses(&[
             (400, "The digest or a parameter is malformed"),
             (404, "This replica has no record that the request was ordered"),
         ]);
@@ -67,7 +72,7 @@ pub(super) fn describe(document: &mut super::Description) {
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "QueuedRequest"))]
-struct Queued {
+struct QueuedRequestResponse {
     digest: Digest,
     status: &'static str,
 }
@@ -84,15 +89,20 @@ async fn receive(
     let request =
         VerifiedOperatorRequest::verify_under(rules, &envelope, &api.members.operators, cluster, epoch)
             .map_err(|error| {
-                api.refused.count(DocumentKind::OperatorRequest, Stage::Api, reason(&error));
-                not_verified(&error)
+                api.refused.count(
+                    SubmissionKind::OperatorRequest,
+                    RejectionStage::Api,
+                    rejection_label(&error),
+                );
+                verification_error(&error)
             })?;
     let digest = request.digest();
     // The request was already ordered, through another replica or an earlier submission.
     if let Some(known) = api.requests.borrow().outcome(digest) {
         return Ok(Json(known.clone()).into_response());
     }
-    let queued = || (StatusCode::ACCEPTED, Json(Queued { digest, status: "queued" })).into_response();
+    let queued =
+        || (StatusCode::ACCEPTED, Json(QueuedRequestResponse { digest, status: "queued" })).into_response();
     let in_force = Arc::clone(&api.in_force.borrow());
     let judged = api.operations.borrow().judge(&request, api.members.parties(&in_force));
     match judged {
@@ -103,13 +113,13 @@ async fn receive(
         // The request was ordered. Its outcome is about to be published or has been evicted.
         Err(OperatorRefusal::Duplicate { .. }) => return Ok(queued()),
         Err(why) => {
-            api.refused.count(DocumentKind::OperatorRequest, Stage::Api, why.as_str());
-            return Err(refused(&why));
+            api.refused.count(SubmissionKind::OperatorRequest, RejectionStage::Api, why.as_str());
+            return Err(rejection_error(&why));
         }
     }
     let (signer, envelope) = (request.operator().key.id(), request.envelope().to_json());
     api.submitter
-        .submit(DocumentKind::OperatorRequest, signer, ControlCommand::OperatorRequest { envelope })
+        .submit(SubmissionKind::OperatorRequest, signer, ControlCommand::OperatorRequest { envelope })
         .await?;
     Ok(queued())
 }
@@ -117,7 +127,7 @@ async fn receive(
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct RequestOutcomeQuery {
     /// How many seconds to wait for the request to be ordered, at most 30.
     wait: Option<u64>,
 }
@@ -125,9 +135,9 @@ struct Parameters {
 async fn outcome(
     State(api): State<AgentApi>,
     path: Result<Path<Digest>, PathRejection>,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<RequestOutcomeQuery>, QueryRejection>,
 ) -> Result<Json<RequestOutcome>, ApiError> {
-    let (Path(digest), Query(Parameters { wait })) = (path?, query?);
+    let (Path(digest), Query(RequestOutcomeQuery { wait })) = (path?, query?);
     let mut requests = api.requests.clone();
     let wait = Duration::from_secs(wait.unwrap_or(0).min(LONGEST_WAIT_SECONDS));
     let found = tokio::time::timeout(wait, requests.wait_for(|log| log.outcome(digest).is_some())).await;
@@ -141,7 +151,7 @@ async fn outcome(
     })
 }
 
-const fn reason(error: &OperatorRequestError) -> &'static str {
+const fn rejection_label(error: &OperatorRequestError) -> &'static str {
     match error {
         OperatorRequestError::Envelope(EnvelopeError::UnknownKey(_)) => "unknown_key",
         OperatorRequestError::Envelope(EnvelopeError::Malformed(_) | EnvelopeError::TooLarge { .. })
@@ -157,7 +167,7 @@ const fn reason(error: &OperatorRequestError) -> &'static str {
     }
 }
 
-fn not_verified(error: &OperatorRequestError) -> ApiError {
+fn verification_error(error: &OperatorRequestError) -> ApiError {
     match error {
         OperatorRequestError::Envelope(EnvelopeError::UnknownKey(key)) => ApiError::Refused(format!(
             "key {key} is not an operator's key: the root lists the operators of this epoch"
@@ -179,7 +189,7 @@ fn not_verified(error: &OperatorRequestError) -> ApiError {
     }
 }
 
-fn refused(why: &OperatorRefusal) -> ApiError {
+fn rejection_error(why: &OperatorRefusal) -> ApiError {
     match why {
         OperatorRefusal::UnknownTarget(_) => ApiError::NotFound(why.to_string()),
         OperatorRefusal::NotPermitted { .. } | OperatorRefusal::NotVerified(_) => {
@@ -219,13 +229,13 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::api::testing::Replica;
-    use quorate_consensus::Rejected;
-    use quorate_documents::fixtures::{committee, operator_keys, owner_keys, seal, target};
+    use crate::api::testing::ApiHarness;
+    use quorate_consensus::InputRejection;
+    use quorate_documents::fixtures::{committee, operator_keys, owner_keys, signed_envelope, target};
     use quorate_knowledge::{
-        log::{change::Change, command::ControlCommand},
+        log::{change::FoldChange, command::ControlCommand},
         operator_request::{
-            OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, Selection, StopMode,
+            OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, StopMode, TargetSelection,
             VerifiedOperatorRequest,
         },
     };
@@ -243,12 +253,12 @@ mod tests {
         }
     }
 
-    fn these() -> Selection {
-        Selection::These([target()].into())
+    fn target_selection() -> TargetSelection {
+        TargetSelection::These([target()].into())
     }
 
     fn stop(counter: u64) -> OperatorRequest {
-        request(counter, OperatorAction::Stop { targets: these(), mode: StopMode::Hold })
+        request(counter, OperatorAction::Stop { targets: target_selection(), mode: StopMode::Hold })
     }
 
     fn signed(request: &OperatorRequest) -> Vec<u8> {
@@ -256,8 +266,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_operators_request_is_queued_and_told_of_when_it_is_committed() {
-        let mut replica = Replica::new();
+    async fn an_operator_request_is_queued_and_its_outcome_is_served_after_commit() {
+        let mut replica = ApiHarness::new();
         let envelope = signed(&stop(1));
         let digest = Digest::of(&stop(1).to_bytes());
         let (status, body) = replica.post("/v1/operator-requests", envelope.clone()).await;
@@ -279,8 +289,8 @@ mod tests {
             );
             let request = Box::new(request.expect("it verified before"));
             let heads = vec![(Shard::new(0), HeadNumber::new(12))];
-            let change = Change::OperatorRequestLogged { request, heads };
-            replica.note(&change, Height::new(7));
+            let change = FoldChange::OperatorRequestLogged { request, heads };
+            replica.record_change(&change, Height::new(7));
         };
         let waiting = format!("{uri}?wait=30");
         let (answer, ()) = tokio::join!(replica.get(&waiting), commit);
@@ -299,8 +309,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_the_state_knows_of_is_no_refused_one() {
-        let mut replica = Replica::new();
+    async fn a_request_already_in_the_state_is_not_rejected() {
+        let mut replica = ApiHarness::new();
         let unknown = stop(1);
         let digest = Digest::of(&unknown.to_bytes());
         // The state contains the request, but the request log does not.
@@ -317,10 +327,13 @@ mod tests {
             assert_eq!(answer, (StatusCode::OK, expected.clone()));
             assert_eq!(replica.get(&format!("/v1/operator-requests/{digest}")).await, answer);
         }
-        assert_eq!((replica.taken.len(), replica.refused_for("duplicate")), (0, 0));
+        assert_eq!((replica.taken.len(), replica.rejection_count("duplicate")), (0, 0));
         let older = replica.post(
             "/v1/operator-requests",
-            signed(&request(1, OperatorAction::Stop { targets: these(), mode: StopMode::Revoked })),
+            signed(&request(
+                1,
+                OperatorAction::Stop { targets: target_selection(), mode: StopMode::Revoked },
+            )),
         );
         assert_eq!(
             older.await.0,
@@ -330,8 +343,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_operators_key_that_floods_the_door_keeps_no_other_out() {
-        let mut replica = Replica::new();
+    async fn one_operator_flooding_the_api_does_not_block_others() {
+        let mut replica = ApiHarness::new();
         let mut refused = 0;
         for counter in 1..=20 {
             let (status, answer) = replica.post("/v1/operator-requests", signed(&stop(counter))).await;
@@ -341,29 +354,29 @@ mod tests {
                 other => panic!("{other}: {answer}"),
             }
         }
-        assert_eq!((refused, replica.refused_for("signer_full")), (4, 4));
+        assert_eq!((refused, replica.rejection_count("signer_full")), (4, 4));
         let bea = stop(1).sign(&operator_keys()[1]).to_json();
         assert_eq!(replica.post("/v1/operator-requests", bea).await.0, StatusCode::ACCEPTED);
     }
 
     #[tokio::test]
-    async fn consensus_without_room_and_a_stopping_replica_ask_to_come_back() {
-        let mut replica = Replica::new();
+    async fn a_full_consensus_queue_or_a_stopping_replica_returns_503() {
+        let mut replica = ApiHarness::new();
         let post = |counter| signed(&stop(counter));
-        replica.answer = Err(Rejected::PendingFull);
+        replica.answer = Err(InputRejection::PendingFull);
         assert_eq!(replica.post("/v1/operator-requests", post(2)).await.0, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(replica.refused_for("pending_full"), 1);
+        assert_eq!(replica.rejection_count("pending_full"), 1);
         replica.stop();
         assert_eq!(replica.post("/v1/operator-requests", post(3)).await.0, StatusCode::SERVICE_UNAVAILABLE);
     }
 
     #[tokio::test]
-    async fn what_does_not_verify_or_cannot_be_is_never_queued() {
-        let mut replica = Replica::new();
+    async fn unverified_or_invalid_requests_are_never_queued() {
+        let mut replica = ApiHarness::new();
         let other = TargetId::new("other").expect("a valid name");
         let foreign = OperatorRequest { cluster: Digest::of(b"x"), ..stop(1) };
         let unknown =
-            OperatorAction::Stop { targets: Selection::These([other].into()), mode: StopMode::Hold };
+            OperatorAction::Stop { targets: TargetSelection::These([other].into()), mode: StopMode::Hold };
         let bind = |ed25519| OperatorAction::BindAgent { target: target(), ed25519, replaces: None };
         let operators = Digest::from_bytes(operator_keys()[1].public().to_bytes());
         let by_bea = request(1, bind(Digest::of(b"any"))).sign(&operator_keys()[1]).to_json();
@@ -371,19 +384,19 @@ mod tests {
             ("no JSON", b"{".to_vec(), StatusCode::BAD_REQUEST, "malformed"),
             (
                 "no request",
-                seal(OPERATOR_REQUEST_TYPE, b"{}".to_vec(), &operator_keys()[..1]),
+                signed_envelope(OPERATOR_REQUEST_TYPE, b"{}".to_vec(), &operator_keys()[..1]),
                 StatusCode::BAD_REQUEST,
                 "malformed",
             ),
             (
                 "an owner's",
-                seal(OPERATOR_REQUEST_TYPE, stop(1).to_bytes(), &owner_keys()[..1]),
+                signed_envelope(OPERATOR_REQUEST_TYPE, stop(1).to_bytes(), &owner_keys()[..1]),
                 StatusCode::FORBIDDEN,
                 "unknown_key",
             ),
             (
                 "two operators'",
-                seal(OPERATOR_REQUEST_TYPE, stop(1).to_bytes(), &operator_keys()[..2]),
+                signed_envelope(OPERATOR_REQUEST_TYPE, stop(1).to_bytes(), &operator_keys()[..2]),
                 StatusCode::FORBIDDEN,
                 "not_verified",
             ),
@@ -395,7 +408,7 @@ mod tests {
                 "not stopped",
                 signed(&request(
                     1,
-                    OperatorAction::Resume { targets: these(), seen: [(Digest::ZERO, 1)].into() },
+                    OperatorAction::Resume { targets: target_selection(), seen: [(Digest::ZERO, 1)].into() },
                 )),
                 StatusCode::CONFLICT,
                 "not_stopped",
@@ -405,11 +418,11 @@ mod tests {
             ("an operator's key", signed(&request(1, bind(operators))), StatusCode::CONFLICT, "key_taken"),
         ];
         for (what, body, expected, reason) in cases {
-            let before = replica.refused_for(reason);
+            let before = replica.rejection_count(reason);
             let (status, answer) = replica.post("/v1/operator-requests", body).await;
             assert_eq!(status, expected, "{what}: {answer}");
             assert!(answer["error"].is_string(), "{what}: {answer}");
-            assert_eq!(replica.refused_for(reason), before + 1, "{what}");
+            assert_eq!(replica.rejection_count(reason), before + 1, "{what}");
         }
         let large = replica.post("/v1/operator-requests", vec![b' '; MAX_ENVELOPE_BYTES + 1]).await;
         assert_eq!(large.0, StatusCode::PAYLOAD_TOO_LARGE);

@@ -10,7 +10,7 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::{AgentApi, ApiError, heard::AgentName};
+use super::{AgentApi, ApiError, agent_activity::AgentName};
 use quorate_api::{OutdatedAgents, routes};
 use quorate_documents::rules::Rules;
 use quorate_runtime::clock::wall_clock;
@@ -20,34 +20,34 @@ use quorate_runtime::clock::wall_clock;
 const MAX_LISTED: usize = 100;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::OUTDATED_AGENTS, get(answer))
+    Router::new().route(routes::OUTDATED_AGENTS, get(get_outdated_agents))
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/outdated-agents", "The active agents that do not support a given rules version")
-        .query::<Parameters>()
+        .query::<OutdatedAgentsQuery>()
         .json::<OutdatedAgents>(
             200,
             "The outdated agents that requested heads from this replica in the last 60 s",
         )
-        .refuses(&[(400, "A parameter is malformed, or the rules are unknown")]);
+        .error_responses(&[(400, "A parameter is malformed, or the rules are unknown")]);
 }
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct OutdatedAgentsQuery {
     /// The rules version to check agents against.
     rules: u32,
 }
 
-async fn answer(
+async fn get_outdated_agents(
     State(api): State<AgentApi>,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<OutdatedAgentsQuery>, QueryRejection>,
 ) -> Result<Json<OutdatedAgents>, ApiError> {
-    let Query(Parameters { rules }) = query?;
+    let Query(OutdatedAgentsQuery { rules }) = query?;
     let unknown = || ApiError::BadRequest(format!("this replica does not support rules {rules}"));
     let mut outdated = find(&api, Rules::numbered(rules).ok_or_else(unknown)?);
     outdated.targets.truncate(MAX_LISTED);

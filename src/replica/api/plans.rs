@@ -14,7 +14,7 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::{AgentApi, ApiError, news};
+use super::{AgentApi, ApiError, poll_feed};
 use quorate_api::{PlanPage, routes};
 use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
@@ -31,24 +31,24 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/plans", "A target's logged plans")
-        .note(
+        .description(
             "Without `before`, the range is the newest 64 plans, and a page has the oldest 16 of them above `after`. With \
              `before`, a page has the newest 16 plans below it. Older plans come from the database. If plans of the range \
              may be missing, the response has the header `quorate-plans-unavailable: true`.",
         )
-        .query::<Parameters>()
+        .query::<PlansQuery>()
         .json::<PlanPage>(200, "The plans, oldest first. Empty if there is no newer plan. For the next page, set `after` to \
              the last plan's sequence number")
-        .refuses(&[(400, "A parameter is missing, unknown or malformed"), (404, "There is no such target")]);
+        .error_responses(&[(400, "A parameter is missing, unknown or malformed"), (404, "There is no such target")]);
 }
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct PlansQuery {
     /// The target whose plans to return.
     target: TargetId,
     /// Return only plans with a sequence number higher than this.
@@ -65,12 +65,12 @@ type KnownPlans = BTreeMap<CycleNumber, Arc<Certified<Plan>>>;
 async fn plans(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<PlansQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let Query(Parameters { target, after, before, wait }) = query?;
+    let Query(PlansQuery { target, after, before, wait }) = query?;
     let range = PlanRange::new(after, before);
     // Do not long-poll for an unknown target.
-    let found = news(&api, wait, |feed| {
+    let found = poll_feed(&api, wait, |feed| {
         let Some(plans) = feed.plans(&target) else { return Some(None) };
         let has_news = plans.back().is_some_and(|newest| newest.document().seq > range.after);
         has_news.then(|| Some(plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan))).collect()))
@@ -176,7 +176,7 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::api::testing::Replica;
+    use crate::api::testing::ApiHarness;
     use quorate_documents::{
         fixtures::{certified_plan, plan},
         plan::Plan,
@@ -185,10 +185,10 @@ mod tests {
 
     #[tokio::test]
     async fn logged_plans_are_served_oldest_first_above_a_number() {
-        let replica = Replica::new();
+        let replica = ApiHarness::new();
         let first = certified_plan(&Plan { prev: Digest::ZERO, ..plan() });
         let second = certified_plan(&Plan { seq: CycleNumber::new(40), prev: first.digest(), ..plan() });
-        replica.change(|feed| {
+        replica.update_feed(|feed| {
             assert!(feed.log_plan(first.clone()));
             assert!(feed.log_plan(second.clone()));
         });
@@ -203,9 +203,9 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_database_missing_plans_are_reported_but_agents_get_the_released_format() {
-        let replica = Replica::new();
+        let replica = ApiHarness::new();
         let newest = certified_plan(&Plan { prev: Digest::of(b"evicted"), ..plan() });
-        replica.change(|feed| assert!(feed.log_plan(newest.clone())));
+        replica.update_feed(|feed| assert!(feed.log_plan(newest.clone())));
         let reason = "this replica has no database";
         for (query, expected) in [
             ("", json!({"plans": [newest.envelope()], "unavailable": reason})),
@@ -220,11 +220,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiting_request_is_answered_when_a_plan_is_logged() {
-        let replica = Replica::new();
+        let replica = ApiHarness::new();
         let logged = certified_plan(&Plan { prev: Digest::ZERO, ..plan() });
         let log = async {
             tokio::task::yield_now().await;
-            replica.change(|feed| assert!(feed.log_plan(logged.clone())));
+            replica.update_feed(|feed| assert!(feed.log_plan(logged.clone())));
         };
         let uri = "/v1/plans?target=extract_pool&wait=30";
         let (answer, ()) = tokio::join!(replica.get(uri), log);
@@ -233,7 +233,7 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_requests_end_when_the_replica_stops() {
-        let mut replica = Replica::new();
+        let mut replica = ApiHarness::new();
         let (feed, seen) = tokio::sync::watch::channel(std::sync::Arc::clone(&replica.feed.borrow()));
         replica.api.feed = seen;
         let stop = async {
@@ -245,16 +245,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_target_is_told_at_once() {
-        let replica = Replica::new();
+    async fn an_unknown_target_returns_404_immediately() {
+        let replica = ApiHarness::new();
         let (status, body) = replica.get("/v1/plans?target=other&wait=30").await;
         assert_eq!(status, StatusCode::NOT_FOUND);
         assert_eq!(body, json!({"error": "there is no target \"other\""}));
     }
 
     #[tokio::test]
-    async fn a_question_without_a_valid_target_is_refused() {
-        let replica = Replica::new();
+    async fn a_query_without_a_valid_target_is_rejected() {
+        let replica = ApiHarness::new();
         for uri in ["/v1/plans", "/v1/plans?target=", "/v1/plans?target=a%20b", "/v1/plans?target=a&limit=9"]
         {
             let (status, body) = replica.get(uri).await;

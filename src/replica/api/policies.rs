@@ -26,14 +26,14 @@ use quorate_types::Digest;
 
 /// The genesis with the policies currently in force, and its cached policy text.
 #[derive(Clone, Debug)]
-pub struct InForce {
+pub struct ActivePolicies {
     /// The genesis, updated with the current targets and policies.
     pub genesis: Genesis,
     text: String,
     text_digest: Digest,
 }
 
-impl InForce {
+impl ActivePolicies {
     /// Copies `genesis` and renders its policy text.
     #[must_use]
     pub fn new(genesis: &Genesis) -> Arc<Self> {
@@ -43,19 +43,19 @@ impl InForce {
 }
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::POLICIES, get(answer)).route(routes::POLICIES_TEXT, get(page))
+    Router::new().route(routes::POLICIES, get(get_policies)).route(routes::POLICIES_TEXT, get(page))
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation =
         document.get("/v1/policies", "The policies in force, and the signatures on proposed changes");
     operation.json::<ServedPolicies>(200, "The policies. `text` is a valid policy file");
     document
         .get("/v1/policies/text", "The same as `/v1/policies`, with the text in pages")
-        .query::<Parameters>()
+        .query::<PoliciesPageQuery>()
         .json::<PoliciesPage>(200, "One page of the policy text")
-        .refuses(&[(
+        .error_responses(&[(
             400,
             "A parameter is unknown or malformed, or the offset is not at a character boundary in the \
              text",
@@ -65,14 +65,14 @@ pub(super) fn describe(document: &mut super::Description) {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct PoliciesPageQuery {
     /// The byte offset at which the page starts. Use `next` from the previous page.
     offset: Option<usize>,
 }
 
 async fn page(
     State(api): State<AgentApi>,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<PoliciesPageQuery>, QueryRejection>,
 ) -> Result<Json<PoliciesPage>, ApiError> {
     let offset = query?.offset.unwrap_or(0);
     let in_force = Arc::clone(&api.in_force.borrow());
@@ -87,7 +87,7 @@ async fn page(
     Ok(Json(PoliciesPage { status, digest: in_force.text_digest, text: text.to_owned(), next }))
 }
 
-async fn answer(State(api): State<AgentApi>) -> Json<ServedPolicies> {
+async fn get_policies(State(api): State<AgentApi>) -> Json<ServedPolicies> {
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
     let status = PoliciesStatus::new(&in_force.genesis, &operations, &api.members.operators);
@@ -99,13 +99,13 @@ mod tests {
     use axum::http::StatusCode;
 
     use super::ServedPolicies;
-    use crate::api::testing::Replica;
+    use crate::api::testing::ApiHarness;
     use quorate_config::PolicyFile;
     use quorate_documents::fixtures::finding_policy;
 
     #[tokio::test]
-    async fn what_is_served_reads_back_as_what_is_in_force() {
-        let replica = Replica::new();
+    async fn the_served_text_parses_to_the_policies_in_force() {
+        let replica = ApiHarness::new();
         let (status, body) = replica.get("/v1/policies").await;
         assert_eq!(status, StatusCode::OK);
         let served: ServedPolicies = serde_json::from_value(body).expect("the response deserializes");

@@ -16,7 +16,7 @@ use axum::{
 use serde::Serialize;
 use std::sync::Arc;
 
-use super::{AgentApi, ApiError, DocumentKind, Stage};
+use super::{AgentApi, ApiError, RejectionStage, SubmissionKind};
 use quorate_api::routes;
 use quorate_documents::receipt::{ReceiptError, VerifiedReceipt, claimed_target};
 use quorate_knowledge::log::command::ControlCommand;
@@ -29,12 +29,15 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/receipts", "Post an agent's receipt")
-        .takes_json::<quorate_types::Envelope>("The signed receipt")
-        .json::<Queued>(202, "The receipt is queued for ordering on this replica. Send it to f+1 replicas")
-        .refuses(&[
+        .json_request_body::<quorate_types::Envelope>("The signed receipt")
+        .json::<QueuedReceiptResponse>(
+            202,
+            "The receipt is queued for ordering on this replica. Send it to f+1 replicas",
+        )
+        .error_responses(&[
             (400, "The receipt is malformed"),
             (403, "the signature is invalid, or the key is not bound to the target"),
             (404, "There is no such target"),
@@ -51,7 +54,7 @@ pub(super) fn describe(document: &mut super::Description) {
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "QueuedReceipt"))]
-struct Queued {
+struct QueuedReceiptResponse {
     status: &'static str,
 }
 
@@ -59,31 +62,32 @@ struct Queued {
 async fn receive(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
-) -> Result<(StatusCode, Json<Queued>), ApiError> {
+) -> Result<(StatusCode, Json<QueuedReceiptResponse>), ApiError> {
     let envelope = body?;
     let receipt = check(&api, &envelope).map_err(|(reason, error)| {
-        api.refused.count(DocumentKind::Receipt, Stage::Api, reason);
+        api.refused.count(SubmissionKind::Receipt, RejectionStage::Api, reason);
         error
     })?;
     let (signer, envelope) = (receipt.signer(), receipt.envelope().to_json());
     let target = Some(receipt.receipt().target.clone());
     api.submitter
-        .submit_for(target, DocumentKind::Receipt, signer, ControlCommand::Receipt { envelope })
+        .submit_for(target, SubmissionKind::Receipt, signer, ControlCommand::Receipt { envelope })
         .await?;
-    Ok((StatusCode::ACCEPTED, Json(Queued { status: "queued" })))
+    Ok((StatusCode::ACCEPTED, Json(QueuedReceiptResponse { status: "queued" })))
 }
 
 /// Verifies a receipt against the keys bound to its target, and checks its counter for replays.
 fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static str, ApiError)> {
-    let target = claimed_target(envelope).map_err(|error| (reason(&error), refused(&error, None)))?;
+    let target =
+        claimed_target(envelope).map_err(|error| (rejection_label(&error), rejection_error(&error, None)))?;
     let unknown =
         || ("unknown_target", ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
     let operations = Arc::clone(&api.operations.borrow());
-    let place = api.in_force.borrow().genesis.place(&target);
+    let place = api.in_force.borrow().genesis.target_index(&target);
     let permit = place.and_then(|place| operations.target(place));
     let permit = permit.ok_or_else(unknown)?;
     let receipt = VerifiedReceipt::verify_of_any(envelope, permit.agents(), api.members.committee.cluster())
-        .map_err(|error| (reason(&error), refused(&error, Some(&target))))?;
+        .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
     let (got, signer) = (receipt.receipt().counter, receipt.signer());
     if permit.receipt_turn(signer, got).is_none() {
         let last = permit.receipt_counter(signer);
@@ -96,7 +100,7 @@ fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static s
     Ok(receipt)
 }
 
-pub(super) const fn reason(error: &ReceiptError) -> &'static str {
+pub(super) const fn rejection_label(error: &ReceiptError) -> &'static str {
     match error {
         ReceiptError::Envelope(EnvelopeError::UnknownKey(_)) => "unbound_key",
         ReceiptError::Envelope(EnvelopeError::Malformed(_) | EnvelopeError::TooLarge { .. })
@@ -111,7 +115,7 @@ pub(super) const fn reason(error: &ReceiptError) -> &'static str {
     }
 }
 
-pub(super) fn refused(error: &ReceiptError, target: Option<&TargetId>) -> ApiError {
+pub(super) fn rejection_error(error: &ReceiptError, target: Option<&TargetId>) -> ApiError {
     match error {
         ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => {
             let target = target.map_or("the target", TargetId::as_str);
@@ -138,23 +142,23 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::api::testing::Replica;
-    use quorate_consensus::Rejected;
+    use crate::api::testing::ApiHarness;
+    use quorate_consensus::InputRejection;
     use quorate_documents::{
-        fixtures::{agent_key, receipt, replica_keys, seal},
+        fixtures::{agent_key, receipt, replica_keys, signed_envelope},
         receipt::{RECEIPT_TYPE, Receipt},
     };
     use quorate_knowledge::log::command::ControlCommand;
     use quorate_types::{Digest, MAX_ENVELOPE_BYTES, TargetId};
 
-    fn sealed(receipt: &Receipt) -> Vec<u8> {
-        seal(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()])
+    fn signed_receipt(receipt: &Receipt) -> Vec<u8> {
+        signed_envelope(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()])
     }
 
     #[tokio::test]
-    async fn an_agents_receipt_is_queued_as_one_command_however_it_is_spelled() {
-        let mut replica = Replica::new();
-        let envelope = sealed(&receipt());
+    async fn a_receipt_maps_to_one_command_regardless_of_json_formatting() {
+        let mut replica = ApiHarness::new();
+        let envelope = signed_receipt(&receipt());
         let text = String::from_utf8(envelope.clone()).expect("JSON is UTF-8");
         let value: serde_json::Value = serde_json::from_slice(&envelope).expect("it is JSON");
         let spellings = [
@@ -172,8 +176,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_receipt_that_was_logged_or_is_too_old_to_tell_is_refused_at_the_door() {
-        let mut replica = Replica::new();
+    async fn the_api_rejects_a_receipt_that_is_already_logged_or_too_old() {
+        let mut replica = ApiHarness::new();
         replica.log_receipt(100);
         for (counter, expected) in [
             (35, StatusCode::CONFLICT),
@@ -182,54 +186,68 @@ mod tests {
             (101, StatusCode::ACCEPTED),
         ] {
             let (status, answer) =
-                replica.post("/v1/receipts", sealed(&Receipt { counter, ..receipt() })).await;
+                replica.post("/v1/receipts", signed_receipt(&Receipt { counter, ..receipt() })).await;
             assert_eq!(status, expected, "counter {counter}: {answer}");
         }
-        assert_eq!(replica.refused_for("replayed"), 2);
+        assert_eq!(replica.rejection_count("replayed"), 2);
         assert_eq!(replica.taken.len(), 2);
     }
 
     #[tokio::test]
-    async fn one_key_has_so_many_places_and_is_asked_to_come_back() {
-        let mut replica = Replica::new();
+    async fn a_key_over_its_quota_gets_429() {
+        let mut replica = ApiHarness::new();
         for counter in 1..=17 {
             let (status, answer) =
-                replica.post("/v1/receipts", sealed(&Receipt { counter, ..receipt() })).await;
+                replica.post("/v1/receipts", signed_receipt(&Receipt { counter, ..receipt() })).await;
             let expected = if counter <= 16 { StatusCode::ACCEPTED } else { StatusCode::TOO_MANY_REQUESTS };
             assert_eq!(status, expected, "{answer}");
         }
-        assert_eq!(replica.refused_for("signer_full"), 1);
+        assert_eq!(replica.rejection_count("signer_full"), 1);
     }
 
     #[tokio::test]
-    async fn consensus_without_room_and_a_stopping_replica_ask_to_come_back() {
-        let mut replica = Replica::new();
-        replica.answer = Err(Rejected::PendingFull);
-        assert_eq!(replica.post("/v1/receipts", sealed(&receipt())).await.0, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(replica.refused_for("pending_full"), 1);
+    async fn a_full_consensus_queue_or_a_stopping_replica_returns_503() {
+        let mut replica = ApiHarness::new();
+        replica.answer = Err(InputRejection::PendingFull);
+        assert_eq!(
+            replica.post("/v1/receipts", signed_receipt(&receipt())).await.0,
+            StatusCode::SERVICE_UNAVAILABLE
+        );
+        assert_eq!(replica.rejection_count("pending_full"), 1);
         replica.stop();
-        assert_eq!(replica.post("/v1/receipts", sealed(&receipt())).await.0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(
+            replica.post("/v1/receipts", signed_receipt(&receipt())).await.0,
+            StatusCode::SERVICE_UNAVAILABLE
+        );
     }
 
     #[tokio::test]
-    async fn what_does_not_verify_is_never_queued() {
-        let mut replica = Replica::new();
+    async fn unverified_receipts_are_never_queued() {
+        let mut replica = ApiHarness::new();
         let other = TargetId::new("other").expect("a valid name");
         let cases = [
             ("no JSON", b"{".to_vec(), StatusCode::BAD_REQUEST),
-            ("no receipt", seal(RECEIPT_TYPE, b"{}".to_vec(), &[agent_key()]), StatusCode::BAD_REQUEST),
+            (
+                "no receipt",
+                signed_envelope(RECEIPT_TYPE, b"{}".to_vec(), &[agent_key()]),
+                StatusCode::BAD_REQUEST,
+            ),
             (
                 "a stranger's",
-                seal(RECEIPT_TYPE, receipt().to_bytes(), &replica_keys()[..1]),
+                signed_envelope(RECEIPT_TYPE, receipt().to_bytes(), &replica_keys()[..1]),
                 StatusCode::FORBIDDEN,
             ),
-            ("unsigned", seal(RECEIPT_TYPE, receipt().to_bytes(), &[]), StatusCode::FORBIDDEN),
+            ("unsigned", signed_envelope(RECEIPT_TYPE, receipt().to_bytes(), &[]), StatusCode::FORBIDDEN),
             (
                 "another cluster's",
-                sealed(&Receipt { cluster: Digest::of(b"x"), ..receipt() }),
+                signed_receipt(&Receipt { cluster: Digest::of(b"x"), ..receipt() }),
                 StatusCode::FORBIDDEN,
             ),
-            ("another target's", sealed(&Receipt { target: other, ..receipt() }), StatusCode::NOT_FOUND),
+            (
+                "another target's",
+                signed_receipt(&Receipt { target: other, ..receipt() }),
+                StatusCode::NOT_FOUND,
+            ),
             ("too large", vec![b' '; MAX_ENVELOPE_BYTES + 1], StatusCode::PAYLOAD_TOO_LARGE),
         ];
         for (what, body, expected) in cases {

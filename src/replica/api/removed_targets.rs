@@ -21,31 +21,31 @@ use quorate_documents::policy::TargetKind;
 use quorate_types::TargetId;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::REMOVED_TARGETS, get(answer))
+    Router::new().route(routes::REMOVED_TARGETS, get(get_removed_targets))
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/removed-targets", "The tombstone entries of removed targets, in pages")
-        .query::<Parameters>()
+        .query::<RemovedTargetsQuery>()
         .json::<RemovedPage>(200, "One page of removed targets")
-        .refuses(&[(400, "A parameter is unknown or malformed")]);
+        .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct RemovedTargetsQuery {
     /// Return only targets whose names sort after this one. Use `next` from the previous page.
     after: Option<String>,
 }
 
-async fn answer(
+async fn get_removed_targets(
     State(api): State<AgentApi>,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<RemovedTargetsQuery>, QueryRejection>,
 ) -> Result<Json<RemovedPage>, ApiError> {
-    let Query(Parameters { after }) = query?;
+    let Query(RemovedTargetsQuery { after }) = query?;
     let after =
         after.map(TargetId::new).transpose().map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let in_force = Arc::clone(&api.in_force.borrow());

@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_api::{HeadMark, Outcome, RequestOutcome};
+use quorate_api::{HeadMark, RequestEffect, RequestOutcome};
 use quorate_documents::root::Operators;
 use quorate_knowledge::{
-    fold::{Newest, Operations},
-    log::{change::Change, refusal::OperatorRefusal},
+    fold::{NewestOperatorRequest, OperatorState},
+    log::{change::FoldChange, refusal::OperatorRefusal},
 };
 use quorate_types::{Digest, Height};
 
@@ -35,25 +35,25 @@ impl RequestLog {
     }
 
     /// Records the request outcome in a committed change, if any. Returns whether it was new.
-    pub fn note(&mut self, change: &Change, height: Height) -> bool {
-        outcome_of(change, height).is_some_and(|outcome| self.keep(outcome))
+    pub fn note(&mut self, change: &FoldChange, height: Height) -> bool {
+        outcome_of(change, height).is_some_and(|outcome| self.insert(outcome))
     }
 
     /// Records the outcome of each operator's newest request from a restored state, whose blocks this replica
     /// did not all apply. Returns whether any outcome was new.
-    pub fn restore(&mut self, operations: &Operations, operators: &Operators) -> bool {
+    pub fn restore(&mut self, operations: &OperatorState, operators: &Operators) -> bool {
         let mut is_news = false;
-        for (key, Newest { digest, took_effect, .. }) in operations.newest() {
+        for (key, NewestOperatorRequest { digest, took_effect, .. }) in operations.newest() {
             let Some(operator) = operators.by_key(key).map(|operator| operator.name.clone()) else {
                 continue;
             };
-            let outcome = Outcome::OrderedBefore { took_effect };
-            is_news |= self.keep(RequestOutcome { digest, operator, height: None, outcome });
+            let outcome = RequestEffect::OrderedBefore { took_effect };
+            is_news |= self.insert(RequestOutcome { digest, operator, height: None, outcome });
         }
         is_news
     }
 
-    fn keep(&mut self, outcome: RequestOutcome) -> bool {
+    fn insert(&mut self, outcome: RequestOutcome) -> bool {
         if self.outcomes.contains_key(&outcome.digest) {
             return false;
         }
@@ -68,39 +68,39 @@ impl RequestLog {
     }
 }
 
-fn outcome_of(change: &Change, height: Height) -> Option<RequestOutcome> {
-    if let Change::OperatorRequestLogged { request, heads } = change {
+fn outcome_of(change: &FoldChange, height: Height) -> Option<RequestOutcome> {
+    if let FoldChange::OperatorRequestLogged { request, heads } = change {
         let heads = heads.iter().map(|(shard, number)| HeadMark { shard: *shard, number: *number });
         let outcome =
-            Outcome::Committed { request: request.request().request.clone(), heads: heads.collect() };
+            RequestEffect::Committed { request: request.request().request.clone(), heads: heads.collect() };
         let operator = request.operator().name.clone();
         return Some(RequestOutcome { digest: request.digest(), operator, height: Some(height), outcome });
     }
     // A request without a digest cannot be queried, and the rejection of a duplicate is not the outcome of
     // the original.
-    let Change::OperatorRequestRefused { request: Some((digest, operator)), why } = change else {
+    let FoldChange::OperatorRequestRefused { request: Some((digest, operator)), why } = change else {
         return None;
     };
     if let OperatorRefusal::Duplicate { .. } = why {
         return None;
     }
-    let outcome = Outcome::Refused { reason: why.as_str().to_owned(), why: why.to_string() };
+    let outcome = RequestEffect::Refused { reason: why.as_str().to_owned(), why: why.to_string() };
     Some(RequestOutcome { digest: *digest, operator: operator.clone(), height: Some(height), outcome })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{OUTCOMES_KEPT, Outcome, RequestLog};
-    use quorate_knowledge::log::{change::Change, refusal::OperatorRefusal};
+    use super::{OUTCOMES_KEPT, RequestEffect, RequestLog};
+    use quorate_knowledge::log::{change::FoldChange, refusal::OperatorRefusal};
     use quorate_types::{Digest, Height};
 
-    fn refused(number: usize, why: OperatorRefusal) -> Change {
+    fn refused(number: usize, why: OperatorRefusal) -> FoldChange {
         let digest = Digest::of(&number.to_le_bytes());
-        Change::OperatorRequestRefused { request: Some((digest, "ana".to_owned())), why }
+        FoldChange::OperatorRequestRefused { request: Some((digest, "ana".to_owned())), why }
     }
 
     #[test]
-    fn the_first_outcome_stays_and_old_ones_leave() {
+    fn the_first_outcome_is_kept_and_old_outcomes_are_evicted() {
         let mut log = RequestLog::default();
         let digest = |number: usize| Digest::of(&number.to_le_bytes());
         assert!(!log.note(&refused(0, OperatorRefusal::Duplicate { took_effect: false }), Height::new(1)));
@@ -108,7 +108,7 @@ mod tests {
         assert!(!log.note(&refused(0, OperatorRefusal::KeyTaken), Height::new(3)));
         let first = log.outcome(digest(0)).expect("it is kept");
         assert_eq!(first.height, Some(Height::new(2)));
-        assert!(matches!(&first.outcome, Outcome::Refused { reason, .. } if reason == "last_key"));
+        assert!(matches!(&first.outcome, RequestEffect::Refused { reason, .. } if reason == "last_key"));
         for number in 1..=OUTCOMES_KEPT {
             assert!(log.note(&refused(number, OperatorRefusal::LastKey), Height::new(4)));
         }

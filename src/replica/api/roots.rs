@@ -18,18 +18,20 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use super::{AgentApi, ApiError, DocumentKind, Stage, heard::SILENT_AFTER, outdated_agents};
+use super::{
+    AgentApi, ApiError, RejectionStage, SubmissionKind, agent_activity::SILENT_AFTER, outdated_agents,
+};
 use quorate_api::routes;
 use quorate_consensus::CLOSED;
 use quorate_consensus_io::task::ConsensusStatus;
-use quorate_cycle::Ending;
+use quorate_cycle::EpochEndProof;
 use quorate_documents::{
     genesis::{Genesis, some_names},
     root::VerifiedRoot,
     rules::Rules,
 };
 use quorate_knowledge::{
-    conduct::Standby,
+    conduct::StandbyRootSummary,
     fold::{check_ordered, is_standby, judge_root},
     log::{command::ControlCommand, refusal::RootRefusal},
 };
@@ -44,27 +46,27 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/roots/{epoch}", "The signed root that started an epoch")
-        .part::<Epoch>("epoch", "The epoch's number; the first is 1")
+        .path_parameter::<Epoch>("epoch", "The epoch's number; the first is 1")
         .json::<Envelope>(200, "The root")
-        .refuses(&[(400, "The epoch is not a number"), (404, "This replica has no such root")]);
+        .error_responses(&[(400, "The epoch is not a number"), (404, "This replica has no such root")]);
     document
         .post("/v1/roots", "Post the root for the next epoch")
-        .query::<Parameters>()
-        .takes_json::<Envelope>("The root, signed by owners of both epochs")
-        .json::<Queued>(
+        .query::<SubmitRootQuery>()
+        .json_request_body::<Envelope>("The root, signed by owners of both epochs")
+        .json::<QueuedRootResponse>(
             200,
             "This replica has accepted and co-signed the root, or the root is already committed as the \
              current or a standby root",
         )
-        .json::<Queued>(
+        .json::<QueuedRootResponse>(
             202,
             "The root is queued for ordering, or it recovers from a closed epoch. Its epoch has \
              started once the replica serves the root",
         )
-        .refuses(&[
+        .error_responses(&[
             (400, "A parameter is malformed"),
             (403, "Too few owners have signed the root, or it is not a valid successor of the current root"),
             (
@@ -83,14 +85,14 @@ pub(super) fn describe(document: &mut super::Description) {
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-struct Parameters {
+struct SubmitRootQuery {
     /// Accept an upgrade to newer rules even if active agents do not support them.
     force: Option<bool>,
 }
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "QueuedRoot"))]
-struct Queued {
+struct QueuedRootResponse {
     /// The epoch that the root starts.
     epoch: Epoch,
     /// The SHA-256 digest of the root's body.
@@ -125,7 +127,7 @@ impl ClosedEpoch {
         if self.consensus.borrow().forgotten != Some(CLOSED) {
             return Err(RootRefusal::NotClosed(committee.epoch()));
         }
-        let ending = borsh::to_vec(&Ending::lost(next)).expect("writing to memory does not fail");
+        let ending = borsh::to_vec(&EpochEndProof::lost(next)).expect("writing to memory does not fail");
         self.ended.send_replace(Some(ending.into()));
         Ok(())
     }
@@ -134,45 +136,47 @@ impl ClosedEpoch {
 #[tracing::instrument(target = LOG_TARGET, name = "root", skip_all)]
 async fn receive(
     State(api): State<AgentApi>,
-    query: Result<Query<Parameters>, QueryRejection>,
+    query: Result<Query<SubmitRootQuery>, QueryRejection>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, ApiError> {
-    let Query(Parameters { force }) = query?;
+    let Query(SubmitRootQuery { force }) = query?;
     let envelope = body?;
     let newest = Arc::clone(api.feed.borrow().newest_root());
     let known = Envelope::from_json(&envelope)
         .is_ok_and(|it| Digest::of(it.unverified_body()) == newest.committee().root());
     if known {
         let (epoch, digest) = (newest.committee().epoch(), newest.committee().root());
-        return Ok(Json(Queued { epoch, digest, status: "committed", envelope: None }).into_response());
+        return Ok(
+            Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
+        );
     }
     if is_standby(&envelope) {
-        return stand_by(&api, &envelope, newest.root().genesis).await;
+        return submit_standby_root(&api, &envelope, newest.root().genesis).await;
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let (parties, founding) = (api.members.parties(&in_force), newest.root().genesis);
-    let next = judge_root(&envelope, parties, founding, &operations, Some(clock::wall_clock()));
-    let next = next.map_err(|why| refused(&api, &why))?;
+    let (parties, bootstrap) = (api.members.parties(&in_force), newest.root().genesis);
+    let next = judge_root(&envelope, parties, bootstrap, &operations, Some(clock::wall_clock()));
+    let next = next.map_err(|why| reject_root(&api, &why))?;
     if force != Some(true)
         && let Some(rules) = next.root().rules.and_then(Rules::numbered)
     {
         check_agents(&api, &in_force.genesis, rules)?;
     }
     if next.root().recovery.is_some() {
-        api.closed.leave(&next, &api.members.committee).map_err(|why| refused(&api, &why))?;
+        api.closed.leave(&next, &api.members.committee).map_err(|why| reject_root(&api, &why))?;
     }
     let (epoch, digest) = (next.committee().epoch(), next.committee().root());
     if next.root().recovery.is_none() && check_ordered(&next, parties).is_err() {
         let envelope = Some(next.accept(&api.members.key));
-        return Ok(Json(Queued { epoch, digest, status: "accepted", envelope }).into_response());
+        return Ok(Json(QueuedRootResponse { epoch, digest, status: "accepted", envelope }).into_response());
     }
-    let queued = Queued { epoch, digest, status: "queued", envelope: None };
+    let queued = QueuedRootResponse { epoch, digest, status: "queued", envelope: None };
     if next.root().recovery.is_some() {
         return Ok((StatusCode::ACCEPTED, Json(queued)).into_response());
     }
     let signer = next.envelope().signatures().first().map_or(KeyId::ZERO, |(signer, _)| *signer);
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
-    api.submitter.submit(DocumentKind::Root, signer, command).await?;
+    api.submitter.submit(SubmissionKind::Root, signer, command).await?;
     Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
 }
 
@@ -203,31 +207,35 @@ fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), A
              {rules}. Check that all agents are upgraded"
         )
     };
-    api.refused.count(DocumentKind::Root, Stage::Api, "outdated_agents");
+    api.refused.count(SubmissionKind::Root, RejectionStage::Api, "outdated_agents");
     Err(ApiError::Conflict(format!(
         "{why}, wait {seconds} s and submit the root again, or override this check with `quorate cluster submit --force`"
     )))
 }
 
 /// Validates a standby root and queues it for ordering (rule COND-T3).
-async fn stand_by(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
-    let conduct = api.conduct().map_err(|_| refused(api, &RootRefusal::STANDBY_TOO_SOON))?;
+async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
+    let conduct = api.conduct().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;
     let digest = Envelope::from_json(envelope).map(|it| Digest::of(it.unverified_body())).ok();
-    if let Some(Standby { epoch, digest, .. }) = conduct.standby().find(|root| Some(root.digest) == digest) {
-        return Ok(Json(Queued { epoch, digest, status: "committed", envelope: None }).into_response());
+    if let Some(StandbyRootSummary { epoch, digest, .. }) =
+        conduct.standby().find(|root| Some(root.digest) == digest)
+    {
+        return Ok(
+            Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
+        );
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let parties = (api.members.parties(&in_force), &*operations);
     let checked = conduct.check_standby(envelope, parties, genesis, Some(clock::wall_clock()));
-    let Standby { epoch, digest, .. } = checked.map_err(|why| refused(api, &why))?;
+    let StandbyRootSummary { epoch, digest, .. } = checked.map_err(|why| reject_root(api, &why))?;
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
-    api.submitter.submit(DocumentKind::Root, KeyId::ZERO, command).await?;
-    Ok((StatusCode::ACCEPTED, Json(Queued { epoch, digest, status: "queued", envelope: None }))
+    api.submitter.submit(SubmissionKind::Root, KeyId::ZERO, command).await?;
+    Ok((StatusCode::ACCEPTED, Json(QueuedRootResponse { epoch, digest, status: "queued", envelope: None }))
         .into_response())
 }
 
-fn refused(api: &AgentApi, why: &RootRefusal) -> ApiError {
-    api.refused.count(DocumentKind::Root, Stage::Api, why.as_str());
+fn reject_root(api: &AgentApi, why: &RootRefusal) -> ApiError {
+    api.refused.count(SubmissionKind::Root, RejectionStage::Api, why.as_str());
     match why {
         RootRefusal::NotVerified(_) => ApiError::Refused(why.to_string()),
         RootRefusal::AlreadyEnded
@@ -258,14 +266,16 @@ mod tests {
     use serde_json::{Value, json};
     use tokio::sync::watch;
 
-    use crate::api::{HeardAgents, InForce, testing::Replica};
+    use crate::api::{ActivePolicies, AgentActivity, testing::ApiHarness};
     use quorate_consensus::CLOSED;
     use quorate_consensus_io::task::ConsensusStatus;
-    use quorate_cycle::Ending;
+    use quorate_cycle::EpochEndProof;
     use quorate_documents::{
-        fixtures::{agent_key, next_root, owner_keys, replica_keys, roots, seal, target, verified_root},
+        fixtures::{
+            agent_key, next_root, owner_keys, replica_keys, roots, signed_envelope, target, verified_root,
+        },
         genesis::Genesis,
-        root::{ROOT_TYPE, Recovery, Root, VerifiedRoot},
+        root::{ROOT_TYPE, RecoveryPoint, Root, VerifiedRoot},
         rules::Rules,
     };
     use quorate_execute::feed::{AGENT_HEADER, Feed, TARGET_HEADER};
@@ -277,27 +287,31 @@ mod tests {
     const UNNAMED_POLL: &str = "/v1/heads?shard=0&after=0&wait=0";
 
     /// Creates a replica that has run under these rules for a long time.
-    fn running_under(rules: Rules) -> Replica {
-        let mut replica = Replica::new();
+    fn running_under(rules: Rules) -> ApiHarness {
+        let mut replica = ApiHarness::new();
         let genesis = Genesis { rules, ..replica.api.in_force.borrow().genesis.clone() };
-        replica.api.in_force = watch::channel(InForce::new(&genesis)).1;
-        replica.api.heard = HeardAgents::started_at(UnixMillis::new(0));
+        replica.api.in_force = watch::channel(ActivePolicies::new(&genesis)).1;
+        replica.api.heard = AgentActivity::started_at(UnixMillis::new(0));
         replica
     }
 
     fn root_with(rules: Rules) -> Vec<u8> {
-        seal(ROOT_TYPE, Root { rules: Some(rules.number()), ..next_root() }.to_bytes(), &owner_keys())
+        signed_envelope(
+            ROOT_TYPE,
+            Root { rules: Some(rules.number()), ..next_root() }.to_bytes(),
+            &owner_keys(),
+        )
     }
 
     /// Checks that the upgrade to rules 3 is rejected with the `expected` text, and accepted when forced.
-    async fn assert_needs_force(replica: &mut Replica, expected: &str) {
+    async fn assert_needs_force(replica: &mut ApiHarness, expected: &str) {
         let (status, body) = replica.post("/v1/roots", root_with(Rules::Three)).await;
         assert_eq!(status, StatusCode::CONFLICT, "{body}");
         assert!(
             body["error"].as_str().is_some_and(|why| why.contains(expected) && why.contains("--force")),
             "{body}"
         );
-        assert_eq!(replica.refused_for("outdated_agents"), 1);
+        assert_eq!(replica.rejection_count("outdated_agents"), 1);
         let (status, body) = replica.post("/v1/roots?force=true", root_with(Rules::Three)).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("accepted")));
     }
@@ -310,7 +324,7 @@ mod tests {
             let mut replica = running_under(Rules::Two);
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().expect("a value"));
-            replica.api.heard.note_rules(&headers, false, wall_clock());
+            replica.api.heard.record_supported_rules(&headers, false, wall_clock());
             assert_needs_force(&mut replica, target().as_str()).await;
             let expected = json!({"targets": [target()], "count": 1, "unnamed": false, "complete": true});
             assert_eq!(replica.get("/v1/outdated-agents?rules=3").await, (StatusCode::OK, expected));
@@ -331,7 +345,7 @@ mod tests {
     #[tokio::test]
     async fn a_replica_that_has_just_started_refuses_the_move() {
         let mut replica = running_under(Rules::Two);
-        replica.api.heard = HeardAgents::default();
+        replica.api.heard = AgentActivity::default();
         assert_needs_force(&mut replica, "started less than 60 s ago").await;
     }
 
@@ -349,7 +363,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_root_is_served_by_its_epoch() {
-        let replica = Replica::new();
+        let replica = ApiHarness::new();
         assert_eq!(replica.get("/v1/roots/1").await, (StatusCode::OK, json!(verified_root().envelope())));
         let (status, body) = replica.get("/v1/roots/2").await;
         assert_eq!(status, StatusCode::NOT_FOUND);
@@ -358,9 +372,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_root_with_which_the_cluster_can_go_on_is_queued() {
-        let mut replica = Replica::new();
-        let signed = |root: &Root, owners: usize| seal(ROOT_TYPE, root.to_bytes(), &owner_keys()[..owners]);
+    async fn only_a_root_that_the_cluster_can_continue_with_is_queued() {
+        let mut replica = ApiHarness::new();
+        let signed =
+            |root: &Root, owners: usize| signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..owners]);
         let soon = Root { not_after: UnixMillis::new(1), ..next_root() };
         let short =
             "it is trusted until 1970-01-01 00:00:00.001 UTC only: it must last for at least 24 more hours";
@@ -369,18 +384,18 @@ mod tests {
             (signed(&next_root(), 2), StatusCode::FORBIDDEN, "not_verified", None),
             (signed(&soon, 4), StatusCode::CONFLICT, "expires", Some(short)),
         ] {
-            let before = replica.refused_for(reason);
+            let before = replica.rejection_count(reason);
             let (got, body) = replica.post("/v1/roots", envelope).await;
             assert_eq!(got, status, "{body}");
             assert!(why.is_none_or(|why| body == json!({"error": why})), "{body}");
-            assert_eq!(replica.refused_for(reason), before + 1);
+            assert_eq!(replica.rejection_count(reason), before + 1);
         }
         assert_eq!(replica.taken, []);
 
         // If replicas may run older binaries, a quorum of them must co-sign the root, one after another.
         let genesis = Genesis { rules: Rules::One, ..replica.api.in_force.borrow().genesis.clone() };
-        replica.api.in_force = watch::channel(InForce::new(&genesis)).1;
-        replica.api.heard = HeardAgents::started_at(UnixMillis::new(0));
+        replica.api.in_force = watch::channel(ActivePolicies::new(&genesis)).1;
+        replica.api.heard = AgentActivity::started_at(UnixMillis::new(0));
         let mut envelope = signed(&next_root(), 3);
         let (status, body) = replica.post("/v1/roots", envelope.clone()).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("accepted")));
@@ -388,7 +403,8 @@ mod tests {
         envelope = serde_json::to_vec(&body["envelope"]).expect("it is an envelope");
         for key in &replica_keys()[1..3] {
             let before = verified_root();
-            let next = VerifiedRoot::following(before.before(), &envelope).expect("it is a valid successor");
+            let next =
+                VerifiedRoot::following(before.as_predecessor(), &envelope).expect("it is a valid successor");
             envelope = next.accept(key).to_json();
         }
         let (status, body) = replica.post("/v1/roots", envelope.clone()).await;
@@ -398,7 +414,7 @@ mod tests {
         // A client that missed the start of the new epoch may resubmit the root.
         let mut roots = roots();
         roots.follow(&envelope).expect("the root was accepted");
-        replica.change(|feed| *feed = Feed::of(roots, [target()]));
+        replica.update_feed(|feed| *feed = Feed::of(roots, [target()]));
         let (status, body) = replica.post("/v1/roots", envelope).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("committed")));
         let (status, root) = replica.get("/v1/roots/2").await;
@@ -406,11 +422,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_epoch_goes_on_by_the_owners_word_and_any_other_does_not() {
-        let mut replica = Replica::new();
-        let recovery = Recovery { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
+    async fn a_recovery_root_is_accepted_only_for_a_closed_epoch() {
+        let mut replica = ApiHarness::new();
+        let recovery = RecoveryPoint { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
         let next = Root { recovery: Some(recovery), ..next_root() };
-        let envelope = seal(ROOT_TYPE, next.to_bytes(), &owner_keys());
+        let envelope = signed_envelope(ROOT_TYPE, next.to_bytes(), &owner_keys());
         let (status, body) = replica.post("/v1/roots", envelope.clone()).await;
         assert_eq!(status, StatusCode::CONFLICT);
         assert!(body["error"].as_str().is_some_and(|why| why.contains("cluster close")), "{body}");
@@ -421,7 +437,7 @@ mod tests {
         assert_eq!((status, &body["status"]), (StatusCode::ACCEPTED, &json!("queued")));
         assert_eq!(replica.taken, [], "a recovery root bypasses consensus");
         let ended = replica.api.closed.ended.borrow().clone().expect("the epoch is over");
-        let ending: Ending = borsh::from_slice(&ended).expect("it was written");
+        let ending: EpochEndProof = borsh::from_slice(&ended).expect("it was written");
         assert_eq!(ending.verify(&verified_root()).map(|root| root.root().clone()), Ok(next));
     }
 }

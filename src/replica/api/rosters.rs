@@ -17,16 +17,16 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/rosters/{shard}", "The owners, agent keys and labels of a shard's targets")
-        .part::<u16>("shard", "The shard's number")
-        .answers(
+        .path_parameter::<u16>("shard", "The shard's number")
+        .response(
             200,
             "The roster in force. Under rules 3, heads carry the SHA-256 of these bytes",
             serde_json::json!({"application/json": {"schema": {"type": "object"}}}),
         )
-        .refuses(&[(400, "The shard is not a number")]);
+        .error_responses(&[(400, "The shard is not a number")]);
 }
 
 async fn roster(

@@ -27,17 +27,17 @@ use quorate_documents::{
     observation::{AttributeValue, SeriesKey},
     policy::Statistic,
 };
-use quorate_knowledge::log::change::ClosedWindow;
+use quorate_knowledge::log::change::MergedWindow;
 use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_types::{Millis, SourceId, WindowIndex};
 
 /// The number of unselected series serialized per response chunk. This bounds the memory used by a request.
-const SERIES_A_PIECE: usize = 512;
+const SERIES_PER_CHUNK: usize = 512;
 
 /// The most recent series seen in closed windows since this replica started.
 #[derive(Clone, Debug, Default)]
 pub struct KnownSeries {
-    reported: BTreeMap<SeriesKey, Known>,
+    reported: BTreeMap<SeriesKey, SeriesActivity>,
     /// The series that this replica ingested but that no policy or target selects.
     pub unselected: Arc<Vec<UnselectedSeries>>,
     /// The catalog of data that this replica has received under each metric name.
@@ -45,7 +45,7 @@ pub struct KnownSeries {
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct SeriesActivity {
     last: WindowIndex,
     /// The last window with samples before `last`.
     before: Option<WindowIndex>,
@@ -53,7 +53,7 @@ struct Known {
     statistics: BTreeSet<Statistic>,
 }
 
-impl Known {
+impl SeriesActivity {
     /// Builds the entry that an unselected series would have if it were reported.
     fn unselected(series: &UnselectedSeries, window: Millis) -> Self {
         let statistics = series.kind.statistics().iter().copied().collect();
@@ -65,7 +65,7 @@ impl Known {
 
 impl KnownSeries {
     /// Records the series of a closed window, and evicts the least recently seen ones to keep at most `most`.
-    pub fn see(&mut self, closed: &ClosedWindow, most: usize) {
+    pub fn see(&mut self, closed: &MergedWindow, most: usize) {
         for (key, statistics) in &closed.series {
             let last = closed.window;
             match self.reported.get_mut(key) {
@@ -75,7 +75,7 @@ impl KnownSeries {
                 }
                 None => {
                     let statistics = statistics.keys().copied().collect();
-                    self.reported.insert(key.clone(), Known { last, before: None, statistics });
+                    self.reported.insert(key.clone(), SeriesActivity { last, before: None, statistics });
                 }
             }
         }
@@ -93,7 +93,7 @@ impl KnownSeries {
     }
 }
 
-fn served_series(key: &SeriesKey, known: &Known, window: Millis) -> ServedSeries {
+fn served_series(key: &SeriesKey, known: &SeriesActivity, window: Millis) -> ServedSeries {
     // A series attribute overrides a resource attribute of the same name.
     let attributes = key.resource.iter().chain(&key.attributes);
     let attributes = attributes.filter_map(|(name, value)| Some((name.clone(), json(value)?))).collect();
@@ -113,11 +113,11 @@ fn json(value: &AttributeValue) -> Option<Value> {
 }
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::SERIES, get(answer))
+    Router::new().route(routes::SERIES, get(get_series))
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation = document.get("/v1/series", "Recently ingested series");
     operation.json::<quorate_api::SeriesList>(
         200,
@@ -125,19 +125,19 @@ pub(super) fn describe(document: &mut super::Description) {
     );
 }
 
-async fn answer(State(api): State<AgentApi>) -> impl IntoResponse {
+async fn get_series(State(api): State<AgentApi>) -> impl IntoResponse {
     let known = Arc::clone(&api.series.borrow());
     let (rules, window) = {
         let genesis = &api.in_force.borrow().genesis;
         (genesis.rules.number(), genesis.parameters.window)
     };
-    let pieces = Pieces { known, rules, window, next: Some(0), has_series: false };
+    let pieces = SeriesListBody { known, rules, window, next: Some(0), has_series: false };
     ([(header::CONTENT_TYPE, "application/json")], Body::new(pieces))
 }
 
 /// A [`SeriesList`](quorate_api::SeriesList) that is serialized while it is sent. A fleet's complete list would take more memory
 /// than the rest of the replica.
-struct Pieces {
+struct SeriesListBody {
     known: Arc<KnownSeries>,
     rules: u32,
     window: Millis,
@@ -146,17 +146,17 @@ struct Pieces {
     has_series: bool,
 }
 
-impl Pieces {
+impl SeriesListBody {
     /// Serializes the chunk that starts at unselected series `from`. The first chunk also contains the
     /// reported series.
-    fn piece(&mut self, from: usize) -> serde_json::Result<Bytes> {
+    fn serialize_chunk(&mut self, from: usize) -> serde_json::Result<Bytes> {
         let (KnownSeries { reported, unselected, catalog }, window) = (&*self.known, self.window);
-        let end = unselected.len().min(from + SERIES_A_PIECE);
+        let end = unselected.len().min(from + SERIES_PER_CHUNK);
         let first =
             reported.iter().take_while(|_| from == 0).map(|(key, known)| served_series(key, known, window));
         let others = unselected[from..end].iter().filter_map(|series| {
             let key = Some(series.key()).filter(|key| !reported.contains_key(key))?;
-            Some(served_series(&key, &Known::unselected(series, window), window))
+            Some(served_series(&key, &SeriesActivity::unselected(series, window), window))
         });
         let mut piece = Vec::new();
         if from == 0 {
@@ -187,7 +187,7 @@ impl Pieces {
     }
 }
 
-impl HttpBody for Pieces {
+impl HttpBody for SeriesListBody {
     type Data = Bytes;
     type Error = serde_json::Error;
 
@@ -195,7 +195,7 @@ impl HttpBody for Pieces {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Poll::Ready(self.next.take().map(|from| self.piece(from).map(Frame::data)))
+        Poll::Ready(self.next.take().map(|from| self.serialize_chunk(from).map(Frame::data)))
     }
 }
 
@@ -203,7 +203,10 @@ impl HttpBody for Pieces {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{Arc, Body, Known, KnownSeries, Millis, Pieces, SERIES_A_PIECE, Statistic, served_series};
+    use super::{
+        Arc, Body, KnownSeries, Millis, SERIES_PER_CHUNK, SeriesActivity, SeriesListBody, Statistic,
+        served_series,
+    };
     use quorate_api::SeriesList;
     use quorate_documents::{
         genesis::Parameters,
@@ -211,10 +214,12 @@ mod tests {
         rules::Rules,
     };
     use quorate_knowledge::{
-        log::change::ClosedWindow,
+        log::change::MergedWindow,
         windows::{selection::SeriesSelection, snapshot::Finality},
     };
-    use quorate_monitor::{Batch, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos};
+    use quorate_monitor::{
+        Batch, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos,
+    };
     use quorate_types::{CycleNumber, Quantity, SourceId, UnixMillis, WindowIndex};
 
     fn key(name: &str) -> SeriesKey {
@@ -227,8 +232,8 @@ mod tests {
         SeriesKey { source, name: name.to_owned(), attributes: attributes.into(), resource }
     }
 
-    fn closed(window: u64, names: &[&str]) -> ClosedWindow {
-        ClosedWindow {
+    fn closed(window: u64, names: &[&str]) -> MergedWindow {
+        MergedWindow {
             window: WindowIndex::new(window),
             cycle: CycleNumber::new(window),
             closed_at: UnixMillis::ZERO,
@@ -242,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_series_are_known_up_to_the_bound() {
+    fn the_most_recent_series_are_kept_up_to_the_limit() {
         let mut known = KnownSeries::default();
         let names =
             |known: &KnownSeries| known.reported.keys().map(|key| key.name.clone()).collect::<Vec<_>>();
@@ -258,15 +263,19 @@ mod tests {
     #[tokio::test]
     async fn series_that_no_policy_names_are_listed_too_and_each_once() {
         let window = Millis::from_secs(10);
-        for posted in [1, SERIES_A_PIECE, 2 * SERIES_A_PIECE + 1] {
+        for posted in [1, SERIES_PER_CHUNK, 2 * SERIES_PER_CHUNK + 1] {
             let mut monitor = Monitor::new(
                 MonitorParameters::of(Rules::Two, &Parameters::for_window(window)),
                 UnixMillis::ZERO,
             );
             monitor.select(Arc::new(SeriesSelection::new([])));
-            let (mut batch, measure) = (Batch::default(), Measure::Level(Quantity::ONE));
-            let sample =
-                Sample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: UnixNanos::new(1), measure };
+            let (mut batch, measure) = (Batch::default(), SampleValue::Level(Quantity::ONE));
+            let sample = MetricSample {
+                kind: MetricKind::Gauge,
+                start: UnixNanos::ZERO,
+                time: UnixNanos::new(1),
+                measure,
+            };
             (0..posted).for_each(|nth| batch.push(&key(&nth.to_string()), sample.clone()));
             monitor.ingest(&batch, UnixMillis::ZERO);
             let mut known = KnownSeries {
@@ -275,7 +284,7 @@ mod tests {
             };
             known.see(&closed(1, &["0", "reported"]), 3);
             let pieces =
-                Pieces { known: Arc::new(known), rules: 2, window, next: Some(0), has_series: false };
+                SeriesListBody { known: Arc::new(known), rules: 2, window, next: Some(0), has_series: false };
             let body = axum::body::to_bytes(Body::new(pieces), usize::MAX).await.expect("the body is finite");
             let list: SeriesList = serde_json::from_slice(&body).expect("the chunks form one JSON list");
             assert_eq!((list.rules, list.series.len()), (2, posted + 1));
@@ -286,9 +295,10 @@ mod tests {
     }
 
     #[test]
-    fn a_served_series_has_what_a_policy_can_name() {
+    fn a_served_series_has_the_fields_that_a_policy_can_select() {
         let statistics = [Statistic::Mean, Statistic::Last].into();
-        let known = Known { last: WindowIndex::new(7), before: Some(WindowIndex::new(1)), statistics };
+        let known =
+            SeriesActivity { last: WindowIndex::new(7), before: Some(WindowIndex::new(1)), statistics };
         let served = served_series(&key("queue"), &known, Millis::from_secs(10));
         let text = serde_json::to_string(&served).expect("it has a JSON form");
         let expected = r#"{"source":"engine","name":"queue","attributes":{"pool":"a","shard":3},"statistics":["last","mean"],"apart_ms":60000}"#;

@@ -15,10 +15,10 @@ use axum::{
     routing::post,
 };
 
-use super::{AgentApi, ApiError, DocumentKind, Stage, receipts};
-use quorate_api::{StateNews, routes};
-use quorate_documents::state_report::{Found, STATE_REPORT_LIFETIME, VerifiedStateReport};
-use quorate_knowledge::{fold::Permit, log::command::ControlCommand};
+use super::{AgentApi, ApiError, RejectionStage, SubmissionKind, receipts};
+use quorate_api::{StateReportResponse, routes};
+use quorate_documents::state_report::{STATE_REPORT_LIFETIME, TargetReadResult, VerifiedStateReport};
+use quorate_knowledge::{fold::TargetControls, log::command::ControlCommand};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
 
@@ -27,19 +27,19 @@ pub(super) fn router() -> Router<AgentApi> {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::Description) {
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/state-reports", "Post the target states that an agent observed")
-        .takes_json::<quorate_types::Envelope>("The signed state report")
-        .json::<StateNews>(
+        .json_request_body::<quorate_types::Envelope>("The signed state report")
+        .json::<StateReportResponse>(
             200,
             "The report was not queued. If `news` lists changed targets, send a report of only those",
         )
-        .json::<StateNews>(
+        .json::<StateReportResponse>(
             202,
             "Every entry is a change, and the report is queued for ordering on this replica",
         )
-        .refuses(&[
+        .error_responses(&[
             (400, "The report is malformed"),
             (403, "The signature is invalid, or the key is not bound to any of the targets"),
             (409, "The report's timestamp is more than two minutes from the replica's clock"),
@@ -52,14 +52,19 @@ pub(super) fn describe(document: &mut super::Description) {
 async fn receive(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
-) -> Result<(StatusCode, Json<StateNews>), ApiError> {
+) -> Result<(StatusCode, Json<StateReportResponse>), ApiError> {
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let (genesis, beliefs, now) = (&in_force.genesis, Arc::clone(&api.beliefs.borrow()), wall_clock());
-    let agents = |target: &TargetId| operations.target(genesis.place(target)?).map(Permit::agents);
+    let agents =
+        |target: &TargetId| operations.target(genesis.target_index(target)?).map(TargetControls::agents);
     let verified =
         VerifiedStateReport::verify(&body?, agents, api.members.committee.cluster()).map_err(|error| {
-            api.refused.count(DocumentKind::Receipt, Stage::Api, receipts::reason(&error));
-            receipts::refused(&error, None)
+            api.refused.count(
+                SubmissionKind::Receipt,
+                RejectionStage::Api,
+                receipts::rejection_label(&error),
+            );
+            receipts::rejection_error(&error, None)
         })?;
     let (report, signer) = (verified.report(), verified.signer());
     if now.since(report.at).max(report.at.since(now)) > STATE_REPORT_LIFETIME {
@@ -71,8 +76,9 @@ async fn receive(
     for (target, observation) in &report.targets {
         let is_bound =
             |place: &usize| operations.target(*place).is_some_and(|permit| permit.is_bound(signer));
-        let Some(place) = genesis.place(target).filter(is_bound) else { continue };
-        let counts = api.heard.note_report(target, signer, observation.found != Found::Unreadable, now);
+        let Some(place) = genesis.target_index(target).filter(is_bound) else { continue };
+        let counts =
+            api.heard.record_report(target, signer, observation.found != TargetReadResult::Unreadable, now);
         let is_news =
             beliefs.get(place).is_some_and(|it| it.is_news(&genesis.targets[place].kind, observation));
         if counts && is_news && genesis.rules.observes_targets() {
@@ -80,11 +86,11 @@ async fn receive(
         }
     }
     if news.len() < report.targets.len() {
-        return Ok((StatusCode::OK, Json(StateNews { news })));
+        return Ok((StatusCode::OK, Json(StateReportResponse { news })));
     }
     let command = ControlCommand::StateReport { envelope: verified.envelope().to_json() };
-    api.submitter.submit(DocumentKind::Receipt, signer, command).await?;
-    Ok((StatusCode::ACCEPTED, Json(StateNews::default())))
+    api.submitter.submit(SubmissionKind::Receipt, signer, command).await?;
+    Ok((StatusCode::ACCEPTED, Json(StateReportResponse::default())))
 }
 
 #[cfg(test)]
@@ -92,25 +98,26 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::api::testing::Replica;
+    use crate::api::testing::ApiHarness;
     use quorate_documents::{
         fixtures::{agent_key, committee, replica_keys, target},
         plan::DesiredState,
-        state_report::{Found, Observation, StateReport},
+        state_report::{StateReport, TargetObservation, TargetReadResult},
     };
     use quorate_runtime::clock::wall_clock;
     use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 
-    fn report(targets: &[TargetId], found: Found, age: u64, key: &SecretKey) -> Vec<u8> {
+    fn report(targets: &[TargetId], found: TargetReadResult, age: u64, key: &SecretKey) -> Vec<u8> {
         let at = wall_clock().minus(Millis::from_secs(age));
-        let observation = Observation { seq: CycleNumber::ZERO, at, found };
+        let observation = TargetObservation { seq: CycleNumber::ZERO, at, found };
         let targets = targets.iter().map(|target| (target.clone(), observation)).collect();
         StateReport { v: 1, cluster: committee().cluster(), at, targets }.sign(key).to_json()
     }
 
     #[tokio::test]
-    async fn only_a_fresh_report_of_nothing_but_news_is_ordered() {
-        let (mut replica, state) = (Replica::new(), Found::State(DesiredState::Slots { slots: 5 }));
+    async fn only_a_fresh_report_that_contains_only_changes_is_ordered() {
+        let (mut replica, state) =
+            (ApiHarness::new(), TargetReadResult::State(DesiredState::Slots { slots: 5 }));
         let (own, mixed) = ([target()], [target(), TargetId::new("other").expect("a valid name")]);
         for (body, status) in [
             (report(&own, state, 0, &replica_keys()[0]), StatusCode::FORBIDDEN),
@@ -119,7 +126,8 @@ mod tests {
             assert_eq!(replica.post("/v1/state-reports", body).await.0, status);
             assert_eq!(replica.api.heard.last_asked(&target()), None);
         }
-        let served = replica.post("/v1/state-reports", report(&own, Found::Served, 0, &agent_key())).await;
+        let served =
+            replica.post("/v1/state-reports", report(&own, TargetReadResult::Served, 0, &agent_key())).await;
         assert_eq!(served, (StatusCode::OK, json!({"news": []})));
         assert!(replica.api.heard.last_asked(&target()).is_some());
         let partly = replica.post("/v1/state-reports", report(&mixed, state, 0, &agent_key())).await;

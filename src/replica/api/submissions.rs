@@ -8,16 +8,16 @@ use std::time::Duration;
 use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot};
 
 use super::{
-    ApiError, DocumentKind, RefusedDocuments, Stage,
-    waiting::{Admission, Waiting},
+    ApiError, RefusedDocuments, RejectionStage, SubmissionKind,
+    pending::{PendingAdmission, PendingDocuments},
 };
-use quorate_consensus::{Rejected, Share};
+use quorate_consensus::{CommandClass, InputRejection};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{KeyId, MAX_ENVELOPE_BYTES, TargetId};
 
 /// The capacity of each queue to the control task. When a queue is full, clients are asked to retry. The task
 /// drains a queue in milliseconds, except while it replays the journal.
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 
 /// How long a submission waits for a reply from consensus. Shorter than the request timeouts of agents and
 /// the CLI.
@@ -25,40 +25,40 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A command submitted for ordering, with its reply channel.
 #[derive(Debug)]
-pub struct Submission {
+pub struct CommandSubmission {
     /// The command to order.
     pub command: quorate_consensus::Command,
     /// The quota of the consensus queue that the command counts against.
-    pub share: Share,
+    pub share: CommandClass,
     /// The channel for the reply, which is `Ok` if consensus has queued the command.
-    pub answer: oneshot::Sender<Result<(), Rejected>>,
+    pub answer: oneshot::Sender<Result<(), InputRejection>>,
 }
 
 /// The sending side of the submission queues, held by the API.
 #[derive(Clone, Debug)]
 pub struct Submitter {
-    receipts: mpsc::Sender<Submission>,
-    operator_requests: mpsc::Sender<Submission>,
-    waiting: Waiting,
+    receipts: mpsc::Sender<CommandSubmission>,
+    operator_requests: mpsc::Sender<CommandSubmission>,
+    waiting: PendingDocuments,
     refused: RefusedDocuments,
 }
 
 /// The receiving side of the submission queues, held by the control task.
 #[derive(Debug)]
 pub struct Submissions {
-    receipts: mpsc::Receiver<Submission>,
-    operator_requests: mpsc::Receiver<Submission>,
+    receipts: mpsc::Receiver<CommandSubmission>,
+    operator_requests: mpsc::Receiver<CommandSubmission>,
 }
 
 /// Creates the submission queues. Documents rejected for lack of capacity are counted in `refused`.
 #[must_use]
 pub fn queues(refused: RefusedDocuments) -> (Submitter, Submissions) {
-    let (receipt_sender, receipts) = mpsc::channel(QUEUE);
-    let (request_sender, operator_requests) = mpsc::channel(QUEUE);
+    let (receipt_sender, receipts) = mpsc::channel(QUEUE_CAPACITY);
+    let (request_sender, operator_requests) = mpsc::channel(QUEUE_CAPACITY);
     let submitter = Submitter {
         receipts: receipt_sender,
         operator_requests: request_sender,
-        waiting: Waiting::default(),
+        waiting: PendingDocuments::default(),
         refused,
     };
     (submitter, Submissions { receipts, operator_requests })
@@ -67,7 +67,7 @@ pub fn queues(refused: RefusedDocuments) -> (Submitter, Submissions) {
 impl Submissions {
     /// Returns the next submission. Operator requests always have priority over receipts. Returns `None` once
     /// all senders are dropped. This method is cancel safe.
-    pub async fn next(&mut self) -> Option<Submission> {
+    pub async fn next(&mut self) -> Option<CommandSubmission> {
         tokio::select! {
             biased;
             Some(request) = self.operator_requests.recv() => Some(request),
@@ -80,7 +80,7 @@ impl Submissions {
 impl Submitter {
     /// Returns the set of pending documents. The task that applies blocks must notify it of ordered commands.
     #[must_use]
-    pub const fn waiting(&self) -> &Waiting {
+    pub const fn waiting(&self) -> &PendingDocuments {
         &self.waiting
     }
 
@@ -91,7 +91,7 @@ impl Submitter {
     /// and [`ApiError::Stopping`] if the replica is shutting down.
     pub(super) async fn submit(
         &self,
-        kind: DocumentKind,
+        kind: SubmissionKind,
         signer: KeyId,
         command: ControlCommand,
     ) -> Result<(), ApiError> {
@@ -102,30 +102,32 @@ impl Submitter {
     pub(super) async fn submit_for(
         &self,
         target: Option<TargetId>,
-        kind: DocumentKind,
+        kind: SubmissionKind,
         signer: KeyId,
         command: ControlCommand,
     ) -> Result<(), ApiError> {
         let (queue, share) = match kind {
-            DocumentKind::Receipt => (&self.receipts, Share::Ordinary),
-            DocumentKind::OperatorRequest | DocumentKind::Root => (&self.operator_requests, Share::Urgent),
+            SubmissionKind::Receipt => (&self.receipts, CommandClass::Ordinary),
+            SubmissionKind::OperatorRequest | SubmissionKind::Root => {
+                (&self.operator_requests, CommandClass::Urgent)
+            }
         };
         let refused = |reason, error| {
-            self.refused.count(kind, Stage::Api, reason);
+            self.refused.count(kind, RejectionStage::Api, reason);
             error
         };
         // A change to thousands of targets must not use the capacity reserved for stop requests.
         let is_large = matches!(&command, ControlCommand::OperatorRequest { envelope } if envelope.len() > MAX_ENVELOPE_BYTES);
-        let share = if is_large { Share::Ordinary } else { share };
+        let share = if is_large { CommandClass::Ordinary } else { share };
         let encoded = command.encode();
         let command = quorate_consensus::Command::new(encoded.head, encoded.body)
             .map_err(|error| refused("malformed", ApiError::TooLarge(error.to_string())))?;
         let digest = command.digest();
-        let is_new = match self.waiting.enter((kind, signer), target, digest) {
-            Admission::Entered => true,
-            Admission::Waits => false,
-            Admission::Ordered => return Ok(()),
-            Admission::Full(count) => {
+        let is_new = match self.waiting.reserve((kind, signer), target, digest) {
+            PendingAdmission::Entered => true,
+            PendingAdmission::Waits => false,
+            PendingAdmission::Ordered => return Ok(()),
+            PendingAdmission::Full(count) => {
                 let why = format!(
                     "this key already has the maximum of {count} documents waiting to be ordered; \
                      retry once some are ordered"
@@ -134,9 +136,9 @@ impl Submitter {
             }
         };
         let (answer, taken) = oneshot::channel();
-        if let Err(error) = queue.try_send(Submission { command, share, answer }) {
+        if let Err(error) = queue.try_send(CommandSubmission { command, share, answer }) {
             if is_new {
-                self.waiting.leave(&digest);
+                self.waiting.release(&digest);
             }
             return Err(match error {
                 TrySendError::Full(_) => refused("queue_full", ApiError::Busy),
@@ -149,7 +151,7 @@ impl Submitter {
         let settled = tokio::spawn(async move {
             let answer = taken.await;
             if is_new && !matches!(answer, Ok(Ok(()))) {
-                waiting.leave(&digest);
+                waiting.release(&digest);
             }
             answer
         });
@@ -166,9 +168,9 @@ impl Submitter {
 mod tests {
     use tokio::task::JoinSet;
 
-    use super::{Submission, Submissions, Submitter, queues};
-    use crate::api::{ApiError, DocumentKind, RefusedDocuments, waiting::MOST_OF_ONE_SIGNER};
-    use quorate_consensus::{Rejected, Share};
+    use super::{CommandSubmission, Submissions, Submitter, queues};
+    use crate::api::{ApiError, RefusedDocuments, SubmissionKind, pending::MAX_PENDING_PER_TARGET};
+    use quorate_consensus::{CommandClass, InputRejection};
     use quorate_knowledge::log::command::ControlCommand;
     use quorate_types::{Digest, KeyId};
 
@@ -191,7 +193,7 @@ mod tests {
     /// Simulates consensus accepting `count` submissions without ordering them.
     async fn take(submissions: &mut Submissions, count: usize) {
         for _ in 0..count {
-            let Submission { answer, .. } = submissions.next().await.expect("a submission is queued");
+            let CommandSubmission { answer, .. } = submissions.next().await.expect("a submission is queued");
             answer.send(Ok(())).expect("the submitter is waiting");
         }
     }
@@ -199,15 +201,15 @@ mod tests {
     async fn flood(
         submitter: &Submitter,
         submissions: &mut Submissions,
-        kind: DocumentKind,
+        kind: SubmissionKind,
         signer: KeyId,
         numbers: std::ops::Range<usize>,
     ) -> Vec<Result<(), ApiError>> {
         let mut answers = Vec::new();
         for number in numbers {
             let command = match kind {
-                DocumentKind::Receipt => receipt(number),
-                DocumentKind::OperatorRequest | DocumentKind::Root => request(number),
+                SubmissionKind::Receipt => receipt(number),
+                SubmissionKind::OperatorRequest | SubmissionKind::Root => request(number),
             };
             tokio::select! {
                 answer = submitter.submit(kind, signer, command) => answers.push(answer),
@@ -218,28 +220,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_operators_request_overtakes_receipts_and_has_room_of_its_own() {
+    async fn an_operator_request_overtakes_receipts_and_has_reserved_capacity() {
         let refused = RefusedDocuments::default();
         let (submitter, mut submissions) = queues(refused.clone());
         let mut flood = JoinSet::new();
         for number in 0..300 {
             let submitter = submitter.clone();
             flood.spawn(async move {
-                submitter.submit(DocumentKind::Receipt, key(number), receipt(number)).await
+                submitter.submit(SubmissionKind::Receipt, key(number), receipt(number)).await
             });
         }
         while refused.counts().is_empty() || refused.counts()[0].3 < 44 {
             tokio::task::yield_now().await;
         }
-        let submitted = submitter.submit(DocumentKind::OperatorRequest, key(0), request(0));
+        let submitted = submitter.submit(SubmissionKind::OperatorRequest, key(0), request(0));
         let control = async {
-            let Submission { share, answer, .. } = submissions.next().await.expect("a submission is queued");
-            assert_eq!(share, Share::Urgent, "the request is received before the receipts");
+            let CommandSubmission { share, answer, .. } =
+                submissions.next().await.expect("a submission is queued");
+            assert_eq!(share, CommandClass::Urgent, "the request is received before the receipts");
             answer.send(Ok(())).expect("the submitter is waiting");
             for _ in 0..256 {
                 let next = submissions.next().await.expect("a submission is queued");
-                assert_eq!(next.share, Share::Ordinary);
-                next.answer.send(Err(Rejected::PendingFull)).expect("the submitter is waiting");
+                assert_eq!(next.share, CommandClass::Ordinary);
+                next.answer.send(Err(InputRejection::PendingFull)).expect("the submitter is waiting");
             }
         };
         let (submitted, ()) = tokio::join!(submitted, control);
@@ -250,40 +253,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_submission_that_nobody_takes_is_told_so() {
+    async fn a_submission_fails_if_the_control_task_does_not_receive_it() {
         let (submitter, submissions) = queues(RefusedDocuments::default());
-        let unanswered = submitter.submit(DocumentKind::Receipt, key(0), receipt(0)).await;
+        let unanswered = submitter.submit(SubmissionKind::Receipt, key(0), receipt(0)).await;
         assert_eq!(unanswered, Err(ApiError::Busy));
         drop(submissions);
-        let gone = submitter.submit(DocumentKind::OperatorRequest, key(0), request(0)).await;
+        let gone = submitter.submit(SubmissionKind::OperatorRequest, key(0), request(0)).await;
         assert_eq!(gone, Err(ApiError::Stopping));
     }
 
     #[tokio::test]
-    async fn one_key_that_floods_the_door_keeps_no_other_out() {
-        for kind in [DocumentKind::Receipt, DocumentKind::OperatorRequest] {
+    async fn one_key_flooding_the_api_does_not_block_others() {
+        for kind in [SubmissionKind::Receipt, SubmissionKind::OperatorRequest] {
             let refused = RefusedDocuments::default();
             let (submitter, mut submissions) = queues(refused.clone());
             let answers = flood(&submitter, &mut submissions, kind, key(0), 0..300).await;
             let taken = answers.iter().filter(|answer| answer.is_ok()).count();
-            assert_eq!(taken, MOST_OF_ONE_SIGNER);
+            assert_eq!(taken, MAX_PENDING_PER_TARGET);
             assert!(answers[taken..].iter().all(|answer| matches!(answer, Err(ApiError::TooMany(_)))));
-            assert_eq!(reasons(&refused), [("signer_full", 300 - MOST_OF_ONE_SIGNER as u64)]);
+            assert_eq!(reasons(&refused), [("signer_full", 300 - MAX_PENDING_PER_TARGET as u64)]);
             let others = flood(&submitter, &mut submissions, kind, key(1), 300..301).await;
             assert_eq!(others, [Ok(())]);
         }
     }
 
     #[tokio::test]
-    async fn a_place_comes_back_when_a_document_is_ordered_or_not_taken_in() {
+    async fn a_quota_slot_is_released_when_a_document_is_ordered_or_rejected() {
         let (submitter, mut submissions) = queues(RefusedDocuments::default());
-        let kind = DocumentKind::Receipt;
-        let most = MOST_OF_ONE_SIGNER;
+        let kind = SubmissionKind::Receipt;
+        let most = MAX_PENDING_PER_TARGET;
         let mut digests = Vec::new();
         for number in 0..most {
             let submitted = submitter.submit(kind, key(0), receipt(number));
             let control = async {
-                let Submission { command, answer, .. } =
+                let CommandSubmission { command, answer, .. } =
                     submissions.next().await.expect("a submission is queued");
                 digests.push(command.digest());
                 answer.send(Ok(())).expect("the submitter is waiting");
@@ -299,7 +302,7 @@ mod tests {
         let rejected = submitter.submit(kind, key(0), receipt(most));
         let control = async {
             let next = submissions.next().await.expect("a submission is queued");
-            next.answer.send(Err(Rejected::PendingFull)).expect("the submitter is waiting");
+            next.answer.send(Err(InputRejection::PendingFull)).expect("the submitter is waiting");
         };
         assert_eq!(tokio::join!(rejected, control).0, Err(ApiError::Busy));
         let again = flood(&submitter, &mut submissions, kind, key(0), most..most + 2).await;

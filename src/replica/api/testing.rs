@@ -12,36 +12,36 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::{
-    AgentApi, ClosedEpoch, HeardAgents, InForce, Members, RefusedDocuments, RequestLog, Submission,
-    Submissions, queues, router,
+    ActivePolicies, AgentActivity, AgentApi, ClosedEpoch, CommandSubmission, EpochMembers, RefusedDocuments,
+    RequestLog, Submissions, queues, router,
 };
-use quorate_consensus::Rejected;
+use quorate_consensus::InputRejection;
 use quorate_documents::{
     fixtures::{agent_key, committee, finding_policy, replica_keys, target, verified_root},
     genesis::{Genesis, Parameters},
-    policy::{Mode, Target, TargetKind},
+    policy::{PolicyMode, Target, TargetKind},
     rules::Rules,
 };
 use quorate_execute::feed::Feed;
 use quorate_knowledge::{
-    fold::{Operations, State},
+    fold::{OperatorState, ReplicatedState},
     log::{
-        change::Change,
+        change::FoldChange,
         command::{ControlCommand, SharedBody},
     },
 };
-use quorate_runtime::http::openapi_check::described;
+use quorate_runtime::http::openapi_check::assert_matches_openapi;
 use quorate_types::{Evidence, Height, Millis};
 
-pub(super) struct Replica {
+pub(super) struct ApiHarness {
     pub(super) api: AgentApi,
     pub(super) feed: watch::Sender<Arc<Feed>>,
     /// The submitted commands, oldest first. A real control task would pass them to consensus.
     pub(super) taken: Vec<ControlCommand>,
     /// The reply that the mock consensus gives to each submission.
-    pub(super) answer: Result<(), Rejected>,
+    pub(super) answer: Result<(), InputRejection>,
     submissions: Option<Submissions>,
-    operations: watch::Sender<Arc<Operations>>,
+    operations: watch::Sender<Arc<OperatorState>>,
     requests: watch::Sender<Arc<RequestLog>>,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn genesis() -> Genesis {
         agent: agent_key().public(),
         seen: Vec::new(),
         labels: Default::default(),
-        mode: Mode::Act,
+        mode: PolicyMode::Act,
     };
     let parameters = Parameters::for_window(Millis::from_secs(10));
     let policies = vec![finding_policy("waiting")];
@@ -73,13 +73,14 @@ pub(crate) fn genesis() -> Genesis {
 /// Creates the API state of a replica that has not committed any block.
 pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
     let operators = verified_root().operators().clone();
-    let state = State::new(genesis(), committee(), operators.clone()).expect("the genesis is valid");
+    let state =
+        ReplicatedState::new(genesis(), committee(), operators.clone()).expect("the genesis is valid");
     let refused = RefusedDocuments::default();
     let (submitter, submissions) = queues(refused.clone());
     let api = AgentApi {
         feed,
-        members: Arc::new(Members { operators, committee: committee(), key: replica_keys()[0].clone() }),
-        in_force: watch::channel(InForce::new(&genesis())).1,
+        members: Arc::new(EpochMembers { operators, committee: committee(), key: replica_keys()[0].clone() }),
+        in_force: watch::channel(ActivePolicies::new(&genesis())).1,
         // A watch channel's value stays readable after its sender is dropped.
         operations: watch::channel(Arc::new(state.operations().clone())).1,
         beliefs: watch::channel(Arc::new(state.belief(0).into_iter().collect())).1,
@@ -87,7 +88,7 @@ pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
         series: watch::channel(Arc::default()).1,
         evidence: watch::channel(Arc::default()).1,
         conduct: watch::channel(None).1,
-        heard: HeardAgents::default(),
+        heard: AgentActivity::default(),
         submitter,
         refused,
         closed: ClosedEpoch::default(),
@@ -95,7 +96,7 @@ pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
     (api, submissions)
 }
 
-impl Replica {
+impl ApiHarness {
     /// Creates a replica whose mock consensus accepts every submission.
     pub(super) fn new() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), [target()])));
@@ -114,7 +115,7 @@ impl Replica {
 
     /// Marks the agent's receipt with this counter as logged.
     pub(super) fn log_receipt(&self, counter: u64) {
-        let taken = |operations: &mut Arc<Operations>| {
+        let taken = |operations: &mut Arc<OperatorState>| {
             Arc::make_mut(operations).take_receipt_counter(0, agent_key().public().id(), counter)
         };
         self.operations
@@ -124,7 +125,8 @@ impl Replica {
     /// Simulates an operator request being ordered in a block that this replica did not see.
     pub(super) fn order(&self, envelope: &[u8]) {
         let operators = verified_root().operators().clone();
-        let mut state = State::new(genesis(), committee(), operators).expect("the genesis is valid");
+        let mut state =
+            ReplicatedState::new(genesis(), committee(), operators).expect("the genesis is valid");
         let command = ControlCommand::OperatorRequest { envelope: envelope.to_vec() }.encode();
         state.apply(&command.head, &SharedBody::of(&command.body));
         self.operations.send_replace(Arc::new(state.operations().clone()));
@@ -138,15 +140,15 @@ impl Replica {
     }
 
     /// Records `change` in the request log as committed at `height`.
-    pub(super) fn note(&self, change: &Change, height: Height) {
+    pub(super) fn record_change(&self, change: &FoldChange, height: Height) {
         self.requests.send_modify(|log| {
             Arc::make_mut(log).note(change, height);
         });
     }
 
     /// Applies `evidence` as if it had been ordered.
-    pub(super) fn prove(&mut self, evidence: Evidence) {
-        let mut state = State::new(genesis(), committee(), verified_root().operators().clone())
+    pub(super) fn log_evidence(&mut self, evidence: Evidence) {
+        let mut state = ReplicatedState::new(genesis(), committee(), verified_root().operators().clone())
             .expect("the genesis is valid");
         let command = ControlCommand::Evidence(evidence).encode();
         state.apply(&command.head, &SharedBody::of(&command.body));
@@ -154,7 +156,7 @@ impl Replica {
     }
 
     /// Returns the number of documents rejected for this reason.
-    pub(super) fn refused_for(&self, reason: &str) -> u64 {
+    pub(super) fn rejection_count(&self, reason: &str) -> u64 {
         self.api
             .refused
             .counts()
@@ -164,7 +166,7 @@ impl Replica {
             .sum()
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Feed)) {
+    pub(super) fn update_feed(&self, change: impl FnOnce(&mut Feed)) {
         self.feed.send_modify(|feed| change(Arc::make_mut(feed)));
     }
 
@@ -183,7 +185,7 @@ impl Replica {
         let api = self.api.clone();
         let Some(submissions) = &mut self.submissions else { return send(api, request).await };
         let control = async {
-            while let Some(Submission { command, answer, .. }) = submissions.next().await {
+            while let Some(CommandSubmission { command, answer, .. }) = submissions.next().await {
                 self.taken.push(
                     ControlCommand::decode(command.head(), &SharedBody::of(command.body()))
                         .expect("the command decodes"),
@@ -210,7 +212,7 @@ async fn send(api: AgentApi, request: Request<Body>) -> (StatusCode, Value) {
 async fn send_bytes(api: AgentApi, request: Request<Body>) -> (StatusCode, Vec<u8>) {
     let (method, target) = (request.method().to_string(), request.uri().to_string());
     let response = router(api).oneshot(request).await.expect("a router does not fail");
-    let response = described(&method, &target, response).await;
+    let response = assert_matches_openapi(&method, &target, response).await;
     let status = response.status();
     let body = response.into_body().collect().await.expect("the body is in memory").to_bytes();
     (status, body.to_vec())

@@ -6,10 +6,10 @@
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::api::Submission;
+use crate::api::CommandSubmission;
 use quorate_consensus::{Command, EpochEnd, certify::Endorsement};
 use quorate_consensus_io::task::ConsensusRequest;
-use quorate_cycle::{Cycle, Seal};
+use quorate_cycle::{Cycle, SigningRecord};
 use quorate_knowledge::log::command::EncodedCommand;
 use quorate_types::{Height, ReplicaIndex};
 
@@ -17,15 +17,15 @@ const LOG_TARGET: &str = "quorate::replica::control::endorsements";
 
 /// The journal records, endorsements and commands produced by one step of the cycle.
 #[derive(Debug, Default)]
-pub(super) struct Leaving {
+pub(super) struct OutgoingBatch {
     notes: Vec<Vec<u8>>,
     endorsements: Vec<Endorsement>,
     commands: Vec<Command>,
 }
 
-impl Leaving {
-    pub(super) fn note(&mut self, seal: &Seal) {
-        self.notes.push(note(seal));
+impl OutgoingBatch {
+    pub(super) fn add_signing_record(&mut self, seal: &SigningRecord) {
+        self.notes.push(encode_signing_record(seal));
     }
 
     pub(super) fn endorse(&mut self, endorsement: Endorsement) {
@@ -44,7 +44,7 @@ impl Leaving {
     }
 
     /// Drops the endorsements and commands, so that messages sent before a restart are not sent again.
-    pub(super) fn keep_notes_only(&mut self) {
+    pub(super) fn keep_records_only(&mut self) {
         self.endorsements.clear();
         self.commands.clear();
     }
@@ -56,42 +56,47 @@ impl Leaving {
 
 /// A handle for sending requests to the task that owns consensus and the journal.
 #[derive(Debug)]
-pub(super) struct Endorsements(pub(super) mpsc::Sender<ConsensusRequest>);
+pub(super) struct ConsensusRequestSender(pub(super) mpsc::Sender<ConsensusRequest>);
 
-impl Endorsements {
+impl ConsensusRequestSender {
     /// Sends the batch in one request. If `is_awaited` is set, waits for the journal records to be durable
     /// and returns false if that fails.
-    pub(super) async fn send(&self, leaving: Leaving, is_awaited: bool) -> bool {
+    pub(super) async fn send(&self, leaving: OutgoingBatch, is_awaited: bool) -> bool {
         if leaving.is_empty() {
             return true;
         }
-        let (told, durable) = oneshot::channel();
-        let Leaving { notes, endorsements: then, commands: submit } = leaving;
-        self.request(ConsensusRequest::Endorse { notes, then, submit, durable: is_awaited.then_some(told) })
-            .await;
+        let (reported, durable) = oneshot::channel();
+        let OutgoingBatch { notes, endorsements: then, commands: submit } = leaving;
+        self.request(ConsensusRequest::Endorse {
+            notes,
+            then,
+            submit,
+            durable: is_awaited.then_some(reported),
+        })
+        .await;
         !is_awaited || durable.await.is_ok()
     }
 
     /// Submits a receipt or operator request, already verified by the API, for ordering.
-    pub(super) async fn order(&self, submission: Submission) {
-        let Submission { command, share, answer } = submission;
+    pub(super) async fn order(&self, submission: CommandSubmission) {
+        let CommandSubmission { command, share, answer } = submission;
         self.request(ConsensusRequest::Submit { share, command, answer: Some(answer) }).await;
     }
 
     /// Resends this replica's endorsements to a peer that has reconnected and may have missed them.
-    pub(super) async fn remind(&self, peer: ReplicaIndex, cycle: &Cycle) {
+    pub(super) async fn resend_endorsements(&self, peer: ReplicaIndex, cycle: &Cycle) {
         self.request(ConsensusRequest::Remind { to: peer, endorsements: cycle.endorsements() }).await;
     }
 
     /// Reports to consensus that this peer sent an invalid endorsement.
-    pub(super) async fn refuse(&self, peer: ReplicaIndex) {
+    pub(super) async fn report_invalid_endorsement(&self, peer: ReplicaIndex) {
         self.request(ConsensusRequest::Unsound(peer)).await;
     }
 
     /// Sends consensus the state snapshot at a checkpoint height, with all signing records that must survive
     /// a restart. `installed` is the height of the newest state that consensus installed. `ends` is set if
     /// this checkpoint ends the epoch.
-    pub(super) async fn name_state(
+    pub(super) async fn submit_checkpoint(
         &self,
         height: Height,
         cycle: &Cycle,
@@ -100,7 +105,7 @@ impl Endorsements {
     ) {
         match cycle.snapshot_in_chunks() {
             Ok(snapshot) => {
-                let notes = cycle.seals().iter().map(note).collect();
+                let notes = cycle.signing_records().iter().map(encode_signing_record).collect();
                 self.request(ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends }).await;
             }
             Err(error) => {
@@ -120,7 +125,7 @@ impl Endorsements {
 
 /// Encodes a signing record without spare capacity. `borsh::to_vec` reserves 1 KiB, and a checkpoint holds 17
 /// records per target.
-fn note(seal: &Seal) -> Vec<u8> {
+fn encode_signing_record(seal: &SigningRecord) -> Vec<u8> {
     let mut note = Vec::with_capacity(borsh::object_length(seal).expect("counting bytes does not fail"));
     borsh::to_writer(&mut note, seal).expect("writing to memory does not fail");
     note

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::event::{ReplicaEvent, describe};
-use quorate_cycle::{Alarm, Decided};
+use quorate_cycle::{CycleAlarm, CycleResult};
 use quorate_documents::{certified::Certified, finding::Finding, genesis::policies_digest, plan::Plan};
 use quorate_knowledge::{
     evidence::VerifiedEvidence,
     log::{
-        change::{Change, ClosedWindow, TargetFact},
+        change::{FoldChange, MergedWindow, TargetFact},
         refusal::OperatorRefusal,
     },
     windows::snapshot::Finality,
@@ -21,40 +21,40 @@ use quorate_types::{Committee, CycleNumber, Digest, Height, KeyId, Millis, Repli
 
 const LOG_TARGET: &str = "quorate::replica::control::events";
 
-pub(super) struct Events {
+pub(super) struct ReplicaEventEmitter {
     /// This replica's name.
     replica: String,
     committee: Arc<Committee>,
     window: Millis,
-    told: mpsc::Sender<ReplicaEvent>,
+    sender: mpsc::Sender<ReplicaEvent>,
     waiting: Vec<ReplicaEvent>,
     /// Whether the journal is being replayed.
     is_replaying: bool,
 }
 
-impl Events {
+impl ReplicaEventEmitter {
     pub(super) fn new(
         me: ReplicaIndex,
         committee: Arc<Committee>,
         window: Millis,
-        told: mpsc::Sender<ReplicaEvent>,
+        sender: mpsc::Sender<ReplicaEvent>,
     ) -> Self {
         let replica = me.to_string();
-        Self { replica, committee, window, told, waiting: Vec::new(), is_replaying: false }
+        Self { replica, committee, window, sender, waiting: Vec::new(), is_replaying: false }
     }
 
     pub(super) const fn set_replaying(&mut self, is_replaying: bool) {
         self.is_replaying = is_replaying;
     }
 
-    pub(super) const fn is_waiting(&self) -> bool {
+    pub(super) const fn has_buffered_events(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Sends the buffered events without blocking. Events are dropped if the channel is full.
-    pub(super) fn tell(&mut self) {
+    pub(super) fn flush(&mut self) {
         for event in std::mem::take(&mut self.waiting) {
-            let _ = self.told.try_send(event);
+            let _ = self.sender.try_send(event);
         }
     }
 
@@ -81,12 +81,12 @@ impl Events {
         self.push(ReplicaEvent::Alarm { by: replica.clone(), replica, detail });
     }
 
-    pub(super) fn alarm(&mut self, by: &str, alarm: &Alarm) {
+    pub(super) fn alarm(&mut self, by: &str, alarm: &CycleAlarm) {
         let (replica, by) = (self.replica.clone(), by.to_owned());
         self.push(ReplicaEvent::Alarm { replica, by, detail: describe(alarm) });
     }
 
-    pub(super) fn decided(&mut self, decided: &Decided) {
+    pub(super) fn plans_derived(&mut self, decided: &CycleResult) {
         for (digest, plan) in &decided.plans {
             self.push(ReplicaEvent::PlanDerived {
                 replica: self.replica.clone(),
@@ -104,86 +104,94 @@ impl Events {
             replica: self.replica.clone(),
             cycle: plan.document().seq,
             digest: plan.digest(),
-            signers: self.names(plan.signers()),
+            signers: self.signer_names(plan.signers()),
         });
     }
 
     /// Emits events and log messages for a block's changes. `since_close` returns the time since a cycle's
     /// window closed.
-    pub(super) fn changed(&mut self, changes: &[Change], since_close: impl Fn(CycleNumber) -> Millis) {
+    pub(super) fn record_changes(
+        &mut self,
+        changes: &[FoldChange],
+        since_close: impl Fn(CycleNumber) -> Millis,
+    ) {
         for change in changes {
             match change {
-                Change::WindowClosed(closed) => self.window_closed(closed),
-                Change::Found { cycle, finding } => self.found(*cycle, finding),
-                Change::PlanLogged(plan) => self.plan_logged(plan, since_close(plan.document().seq)),
-                Change::ReceiptLogged { receipt, .. } => self.push(ReplicaEvent::ReceiptLogged {
+                FoldChange::WindowClosed(closed) => self.window_closed(closed),
+                FoldChange::Found { cycle, finding } => self.record_finding(*cycle, finding),
+                FoldChange::PlanLogged(plan) => self.plan_logged(plan, since_close(plan.document().seq)),
+                FoldChange::ReceiptLogged { receipt, .. } => self.push(ReplicaEvent::ReceiptLogged {
                     replica: self.replica.clone(),
                     target: receipt.target.clone(),
                     seq: receipt.seq,
                     outcome: receipt.outcome.clone(),
                     after: receipt.after,
                 }),
-                Change::EffectSettled { target, seq, effect, .. } => self.push(ReplicaEvent::EffectSettled {
-                    replica: self.replica.clone(),
-                    target: target.clone(),
-                    seq: *seq,
-                    effect: effect.as_str().to_owned(),
-                }),
-                Change::OperatorRequestLogged { request, .. } => self.push(ReplicaEvent::OperatorRequest {
-                    replica: self.replica.clone(),
-                    operator: request.operator().name.clone(),
-                    digest: request.digest(),
-                    request: request.request().request.to_string(),
-                }),
-                Change::OperatorRequestRefused { request, why } => {
+                FoldChange::EffectSettled { target, seq, effect, .. } => {
+                    self.push(ReplicaEvent::EffectSettled {
+                        replica: self.replica.clone(),
+                        target: target.clone(),
+                        seq: *seq,
+                        effect: effect.as_str().to_owned(),
+                    })
+                }
+                FoldChange::OperatorRequestLogged { request, .. } => {
+                    self.push(ReplicaEvent::OperatorRequest {
+                        replica: self.replica.clone(),
+                        operator: request.operator().name.clone(),
+                        digest: request.digest(),
+                        request: request.request().request.to_string(),
+                    })
+                }
+                FoldChange::OperatorRequestRefused { request, why } => {
                     self.request_refused(request.as_ref(), why);
                 }
-                Change::PoliciesChanged(change) => self.push(ReplicaEvent::PoliciesChanged {
+                FoldChange::PoliciesChanged(change) => self.push(ReplicaEvent::PoliciesChanged {
                     replica: self.replica.clone(),
                     count: change.after.len(),
                     policies: policies_digest(&change.after),
                     signed_by: change.signed_by.keys().cloned().collect(),
                     targets: change.targets.clone(),
                 }),
-                Change::EvidenceLogged(evidence) => self.evidence(evidence),
-                Change::Conduct(fact) => {
+                FoldChange::EvidenceLogged(evidence) => self.evidence(evidence),
+                FoldChange::Conduct(fact) => {
                     self.push(ReplicaEvent::Conduct {
                         replica: self.replica.clone(),
                         fact: (**fact).clone(),
                     });
                 }
-                Change::ReportRefused { replica, why } => tracing::debug!(
+                FoldChange::ReportRefused { replica, why } => tracing::debug!(
                     target: LOG_TARGET, %replica, ?why, "a report was rejected"
                 ),
-                Change::PlanRefused { plan, why } => tracing::debug!(
+                FoldChange::PlanRefused { plan, why } => tracing::debug!(
                     target: LOG_TARGET, ?plan, ?why, "a plan was rejected and not logged"
                 ),
-                Change::ReceiptRefused { target, why } => {
+                FoldChange::ReceiptRefused { target, why } => {
                     tracing::warn!(target: LOG_TARGET, ?target, ?why, "an ordered receipt was rejected and has no effect");
                 }
-                Change::EpochEnded(next) => self.push(ReplicaEvent::EpochEnded {
+                FoldChange::EpochEnded(next) => self.push(ReplicaEvent::EpochEnded {
                     replica: self.replica.clone(),
                     next: next.committee().epoch(),
                     replicas: next.committee().size().replicas(),
                 }),
-                Change::Target { target, fact } => log_fact(target, fact),
-                Change::RootRefused(why) => tracing::warn!(
+                FoldChange::Target { target, fact } => log_fact(target, fact),
+                FoldChange::RootRefused(why) => tracing::warn!(
                     target: LOG_TARGET, %why, "an ordered root was rejected and does not start an epoch"
                 ),
-                Change::EvidenceRefused { offender, why } => {
+                FoldChange::EvidenceRefused { offender, why } => {
                     tracing::debug!(target: LOG_TARGET, %offender, %why, "ordered evidence was rejected and has no effect");
                 }
                 // These changes need no event, because the status shows them.
-                Change::AdviceScored { .. }
-                | Change::TimeMoved(_)
-                | Change::Gap { .. }
-                | Change::HeadDerived(_)
-                | Change::Malformed => {}
+                FoldChange::AdviceScored { .. }
+                | FoldChange::TimeMoved(_)
+                | FoldChange::Gap { .. }
+                | FoldChange::HeadDerived(_)
+                | FoldChange::Malformed => {}
             }
         }
     }
 
-    fn window_closed(&mut self, closed: &ClosedWindow) {
+    fn window_closed(&mut self, closed: &MergedWindow) {
         self.push(ReplicaEvent::WindowFinal {
             replica: self.replica.clone(),
             cycle: closed.cycle,
@@ -196,7 +204,7 @@ impl Events {
         });
     }
 
-    fn found(&mut self, cycle: CycleNumber, finding: &Finding) {
+    fn record_finding(&mut self, cycle: CycleNumber, finding: &Finding) {
         self.push(ReplicaEvent::Found {
             replica: self.replica.clone(),
             cycle,
@@ -216,7 +224,7 @@ impl Events {
             cycle: *seq,
             target: target.clone(),
             digest: plan.digest(),
-            signers: self.names(plan.signers()),
+            signers: self.signer_names(plan.signers()),
             since_close_ms: since_close.as_millis(),
         });
     }
@@ -247,8 +255,9 @@ impl Events {
     }
 
     /// Returns the names of the replicas with these keys, in committee order.
-    fn names(&self, signers: &[KeyId]) -> Vec<String> {
-        let mut places: Vec<_> = signers.iter().filter_map(|key| self.committee.place_of_id(*key)).collect();
+    fn signer_names(&self, signers: &[KeyId]) -> Vec<String> {
+        let mut places: Vec<_> =
+            signers.iter().filter_map(|key| self.committee.index_of_key_id(*key)).collect();
         places.sort_unstable();
         places.into_iter().map(|place| place.to_string()).collect()
     }

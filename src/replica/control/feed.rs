@@ -7,20 +7,20 @@ use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::watch;
 
 use quorate_documents::{advice::Advice, certified::Certified, head::Head};
-use quorate_execute::feed::{Feed, Recalled};
-use quorate_knowledge::{fold::State, log::change::Change};
+use quorate_execute::feed::{Feed, RestoredDocuments};
+use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange};
 use quorate_types::TargetId;
 
-pub(super) struct Served(watch::Sender<Arc<Feed>>);
+pub(super) struct FeedPublisher(watch::Sender<Arc<Feed>>);
 
-impl Served {
+impl FeedPublisher {
     pub(super) fn new(feed: Feed, published: watch::Sender<Arc<Feed>>) -> Self {
         published.send_replace(Arc::new(feed));
         Self(published)
     }
 
     /// Resets the feed's targets, plans and advice to match a restored state.
-    pub(super) fn restored(&self, state: &State) {
+    pub(super) fn restore_from(&self, state: &ReplicatedState) {
         self.publish(|feed| {
             feed.set_targets(present_targets(state));
             feed.restart_plans(state.newest_plans().cloned());
@@ -29,14 +29,14 @@ impl Served {
     }
 
     /// Restores the documents that were served before the restart.
-    pub(super) fn recall(&self, documents: Recalled) {
-        self.publish(|feed| feed.recall(documents));
+    pub(super) fn restore_documents(&self, documents: RestoredDocuments) {
+        self.publish(|feed| feed.restore(documents));
     }
 
     /// Applies a block's changes. `state` is the state after that block.
-    pub(super) fn changed(&self, changes: &[Change], state: &State) {
-        let is_reconfigured = changes.iter().any(|change| matches!(change, Change::PoliciesChanged(_)));
-        if !is_reconfigured && !changes.iter().any(|change| matches!(change, Change::PlanLogged(_))) {
+    pub(super) fn apply_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
+        let is_reconfigured = changes.iter().any(|change| matches!(change, FoldChange::PoliciesChanged(_)));
+        if !is_reconfigured && !changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))) {
             return;
         }
         self.publish(|feed| {
@@ -47,7 +47,7 @@ impl Served {
                 feed.keep_advice_of(&state.genesis().policies);
             }
             for change in changes {
-                if let Change::PlanLogged(plan) = change {
+                if let FoldChange::PlanLogged(plan) = change {
                     // The state has the same plan, unless a newer one follows in this block.
                     let newest =
                         state.newest_plan(&plan.document().target).filter(|it| it.digest() == plan.digest());
@@ -58,7 +58,7 @@ impl Served {
     }
 
     /// Adds the evidence bundle that plans were derived from.
-    pub(super) fn bundle(&self, bundle: &Arc<[u8]>) {
+    pub(super) fn add_bundle(&self, bundle: &Arc<[u8]>) {
         self.publish(|feed| feed.keep_bundle(Arc::clone(bundle)));
     }
 
@@ -79,6 +79,6 @@ impl Served {
     }
 }
 
-fn present_targets(state: &State) -> BTreeSet<TargetId> {
+fn present_targets(state: &ReplicatedState) -> BTreeSet<TargetId> {
     state.genesis().present_targets().map(|(_, target)| target.id.clone()).collect()
 }

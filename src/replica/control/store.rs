@@ -2,28 +2,28 @@
 //!
 //! No method blocks. Invariant: each folded block is sent to the store task once, in order.
 
-use crate::storing::{StoreEnds, StoreProgress};
-use quorate_cycle::Folded;
+use crate::storing::{StoreChannels, StoreProgress};
+use quorate_cycle::FoldedBlock;
 use quorate_documents::{certified::Certified, head::Head};
 use quorate_types::Height;
 
-pub(super) struct Store(pub(super) Option<StoreEnds>);
+pub(super) struct StoreHandle(pub(super) Option<StoreChannels>);
 
-impl Store {
+impl StoreHandle {
     /// Restarts the queue above `height`, because the state at that height was not folded by this process.
-    pub(super) fn begin_above(&self, height: Height) {
+    pub(super) fn restart_above(&self, height: Height) {
         if let Some(store) = &self.0 {
-            store.queue.begin_above(height);
+            store.queue.restart_above(height);
         }
     }
 
-    pub(super) fn folded(&self, folded: Folded) {
+    pub(super) fn push_block(&self, folded: FoldedBlock) {
         if let Some(store) = &self.0 {
             store.queue.push(folded);
         }
     }
 
-    pub(super) fn head(&self, head: &Certified<Head>) {
+    pub(super) fn push_head(&self, head: &Certified<Head>) {
         if let Some(store) = &self.0 {
             // Errors are ignored: a head that does not fit in the channel is superseded by the next one, and
             // the store task may have exited.

@@ -8,26 +8,26 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Control, Ended, Remembered, Surroundings, windows::Windows};
+use super::{ControlContext, ControlExit, ControlRecoveryData, ControlTask, windows::WindowCloser};
 use crate::{
     api::{AgentApi, ClosedEpoch},
     event::ReplicaEvent,
+    external::ExternalState,
     metrics::Metrics,
-    outside::Outside,
-    published::Published,
+    publisher::StatePublisher,
     running::start_monitor,
 };
 use quorate_api::status::{AlarmKind, NotReadyReason, StatusSnapshot};
 use quorate_consensus::{
-    Block, Checkpoint, CheckpointCertificate, Command, CommittedBlock, Payload, QuorumCertificate, Snapshot,
-    StableCheckpoint,
+    Block, Checkpoint, CheckpointCertificate, Command, CommittedBlock, Payload, QuorumCertificate,
+    StableCheckpoint, StateSnapshot,
     certify::{Endorsement, SubjectKind},
 };
 use quorate_consensus_io::{
-    task::{ConsensusRequest, ConsensusStatus, Event},
-    transport::{Inbox, Links, LinksConfig, Past},
+    task::{ConsensusEvent, ConsensusRequest, ConsensusStatus},
+    transport::{LinkInbox, LinksConfig, PastEpochs, PeerLinks},
 };
-use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_documents::{
     fixtures::{agent_key, operator_keys, replica_keys, target, verified_root},
     genesis::{Genesis, Parameters},
@@ -39,18 +39,18 @@ use quorate_documents::{
 use quorate_execute::feed::Feed;
 use quorate_ingest::task;
 use quorate_knowledge::{
-    fold::State,
+    fold::ReplicatedState,
     log::command::ControlCommand,
-    operator_request::{OperatorAction, OperatorRequest, Selection, StopMode},
+    operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection},
 };
-use quorate_monitor::{Batch, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos};
+use quorate_monitor::{Batch, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos};
 use quorate_runtime::{clock, telemetry::CycleTracer};
 use quorate_types::{
     Committee, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View,
 };
 
 /// The timeout for each wait. The tests are fast, but a loaded machine can be slow.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const ME: ReplicaIndex = ReplicaIndex::new(0);
 
@@ -68,7 +68,7 @@ fn genesis() -> Genesis {
         agent: agent_key().public(),
         seen: Vec::new(),
         labels: Default::default(),
-        mode: quorate_documents::policy::Mode::Act,
+        mode: quorate_documents::policy::PolicyMode::Act,
     };
     Genesis {
         rules: Rules::NEWEST,
@@ -94,7 +94,7 @@ fn cycle(committee: &Arc<Committee>) -> Cycle {
 }
 
 /// The consensus requests that resulted from folding one block.
-struct Led {
+struct FoldOutcome {
     /// The endorsements that the control task asked to send.
     endorsed: Vec<Endorsement>,
     /// The height of the newest installed state, according to the checkpoint request.
@@ -103,23 +103,23 @@ struct Led {
 
 /// A test fixture: the control task of a single-replica cluster, and a reference control cycle that is always
 /// correct.
-struct Rig {
+struct ControlFixture {
     committee: Arc<Committee>,
-    right: Cycle,
+    reference: Cycle,
     tip: QuorumCertificate,
     seconds: u64,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<ConsensusEvent>,
     requests: mpsc::Receiver<ConsensusRequest>,
     status: watch::Receiver<StatusSnapshot>,
-    told: mpsc::Receiver<ReplicaEvent>,
+    replica_events: mpsc::Receiver<ReplicaEvent>,
     stop: watch::Sender<bool>,
-    control: JoinHandle<Ended>,
+    control: JoinHandle<ControlExit>,
     consensus: watch::Sender<ConsensusStatus>,
     api: AgentApi,
-    _links: (Links, Inbox),
+    _links: (PeerLinks, LinkInbox),
 }
 
-impl Rig {
+impl ControlFixture {
     #[expect(clippy::too_many_lines, reason = "it sets up replacements for all other tasks")]
     async fn start() -> Self {
         let key = replica_keys()[0].clone();
@@ -130,7 +130,7 @@ impl Rig {
         let peers = vec![listener.local_addr().expect("it is bound").to_string()];
         let now = clock::wall_clock;
         let config = LinksConfig {
-            past: Past::default(),
+            past: PastEpochs::default(),
             committee: Committee::clone(&committee),
             me: ME,
             secret: key,
@@ -138,23 +138,27 @@ impl Rig {
             peers,
             now,
         };
-        let (links, inbox) = Links::start(config).expect("the configuration is valid");
-        let right = cycle(&committee);
+        let (links, inbox) = PeerLinks::start(config).expect("the configuration is valid");
+        let reference = cycle(&committee);
         let feed = Feed::new(verified_root(), [target()]);
         let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
-        let (published, api, submissions) =
-            Published::new(right.state(), replica_keys()[0].clone(), feed_receiver, ClosedEpoch::default());
+        let (published, api, submissions) = StatePublisher::new(
+            reference.state(),
+            replica_keys()[0].clone(),
+            feed_receiver,
+            ClosedEpoch::default(),
+        );
         let (status_sender, status) =
             watch::channel(StatusSnapshot::starting(&committee, ME, &genesis(), 1_000));
         let (request_sender, requests) = mpsc::channel(64);
         let (events, event_receiver) = mpsc::channel(64);
         let (consensus_sender, consensus) = watch::channel(ConsensusStatus::default());
-        let (told_sender, told) = mpsc::channel(1_024);
+        let (reported_sender, replica_events) = mpsc::channel(1_024);
         let (stop, stopping) = watch::channel(false);
         let (monitor, ..) = start_monitor(&genesis(), Default::default(), Default::default());
-        let around = Surroundings {
-            trouble: watch::Sender::new(None),
-            folder: std::env::temp_dir(),
+        let around = ControlContext {
+            injected_fault: watch::Sender::new(None),
+            data_dir: std::env::temp_dir(),
             committee: Arc::clone(&committee),
             me: ME,
             requests: request_sender,
@@ -170,22 +174,22 @@ impl Rig {
             status: status_sender,
             metrics: Arc::new(Metrics::new()),
             tracer: CycleTracer::off(),
-            outside: Outside::default(),
-            told: told_sender,
+            outside: ExternalState::default(),
+            event_sender: reported_sender,
             stop: stopping,
         };
-        let nothing = Remembered::default();
-        let control = tokio::spawn(Control::run(cycle(&committee), feed, around, nothing, String::new()));
+        let nothing = ControlRecoveryData::default();
+        let control = tokio::spawn(ControlTask::run(cycle(&committee), feed, around, nothing, String::new()));
         let tip = QuorumCertificate::genesis(&committee);
         Self {
             committee,
-            right,
+            reference,
             tip,
             seconds: 1_000,
             events,
             requests,
             status,
-            told,
+            replica_events,
             stop,
             control,
             consensus: consensus_sender,
@@ -194,18 +198,18 @@ impl Rig {
         }
     }
 
-    async fn tell(&self, event: Event) {
+    async fn send_event(&self, event: ConsensusEvent) {
         self.events.send(event).await.expect("the task runs");
     }
 
     /// Advances time by one slot and commits a block with a tick. Returns the outcome and the number of heads
     /// that the reference cycle derived.
-    async fn pass_a_slot(&mut self) -> (Led, usize) {
+    async fn advance_slot(&mut self) -> (FoldOutcome, usize) {
         self.seconds += 10;
         let tick = Tick { replica: ME, signed_at: UnixMillis::new(self.seconds * 1_000) };
         let signed = tick.sign(&self.committee.domain(0), &replica_keys()[0]);
         let heads = self.commit(ControlCommand::Tick(signed)).await;
-        (timeout(PATIENCE, self.folded()).await.expect("the committed block is folded"), heads)
+        (timeout(TIMEOUT, self.wait_for_checkpoint()).await.expect("the committed block is folded"), heads)
     }
 
     /// Commits a block with this command. Returns the number of heads that the reference cycle derived.
@@ -216,19 +220,20 @@ impl Rig {
         let block = Arc::new(Block::new(view, ME, self.tip.clone(), payload));
         self.tip =
             QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
-        self.right.commit(&block);
+        self.reference.commit(&block);
         let mut heads = 0;
-        while let Some(output) = self.right.poll_output() {
-            if let Output::Endorse(endorsement) = output {
+        while let Some(output) = self.reference.poll_output() {
+            if let CycleOutput::Endorse(endorsement) = output {
                 heads += usize::from(endorsement.subject.kind == SubjectKind::Head);
             }
         }
-        self.tell(Event::Committed(CommittedBlock { block, certificate: self.tip.clone() })).await;
+        self.send_event(ConsensusEvent::Committed(CommittedBlock { block, certificate: self.tip.clone() }))
+            .await;
         heads
     }
 
     /// Acts as the consensus task until the control task requests a checkpoint for the newest block.
-    async fn folded(&mut self) -> Led {
+    async fn wait_for_checkpoint(&mut self) -> FoldOutcome {
         let mut endorsed = Vec::new();
         loop {
             match self.requests.recv().await.expect("the task runs") {
@@ -238,7 +243,7 @@ impl Rig {
                 }
                 ConsensusRequest::Checkpoint { height, installed, .. } => {
                     assert_eq!(height, self.tip.height);
-                    return Led { endorsed, installed };
+                    return FoldOutcome { endorsed, installed };
                 }
                 other @ (ConsensusRequest::Submit { .. }
                 | ConsensusRequest::SubmitAll(_)
@@ -254,45 +259,45 @@ impl Rig {
     }
 
     /// Returns a checkpoint for the newest block, with the reference cycle's state.
-    fn certified(&self) -> (StableCheckpoint, Snapshot) {
-        let snapshot = Snapshot::of(&self.right.snapshot()).expect("small");
+    fn certified(&self) -> (StableCheckpoint, StateSnapshot) {
+        let snapshot = StateSnapshot::of(&self.reference.snapshot()).expect("small");
         let QuorumCertificate { view, height, block, .. } = self.tip.clone();
         let checkpoint = Checkpoint { height, view, block, state: snapshot.id() };
         let certificate = CheckpointCertificate { checkpoint, signatures: Vec::new() };
         (StableCheckpoint { certificate, qc: self.tip.clone() }, snapshot)
     }
 
-    async fn shows(&mut self, what: &str, shown: impl FnMut(&StatusSnapshot) -> bool) {
-        let shown = timeout(PATIENCE, self.status.wait_for(shown)).await;
+    async fn wait_for_status(&mut self, what: &str, shown: impl FnMut(&StatusSnapshot) -> bool) {
+        let shown = timeout(TIMEOUT, self.status.wait_for(shown)).await;
         assert!(shown.is_ok_and(|seen| seen.is_ok()), "the status does not show {what}");
     }
 }
 
-fn says_diverged(status: &StatusSnapshot) -> bool {
+fn reports_diverged(status: &StatusSnapshot) -> bool {
     status.not_ready.iter().any(|why| why.reason == NotReadyReason::Diverged)
 }
 
 #[tokio::test]
-async fn a_replica_that_has_diverged_says_so_and_endorses_nothing_until_it_begins_at_the_certified_state() {
-    let mut rig = Rig::start().await;
+async fn a_diverged_replica_reports_it_and_endorses_nothing_until_it_installs_the_certified_state() {
+    let mut rig = ControlFixture::start().await;
     let mut before = 0;
     for _ in 0..3 {
-        let (led, heads) = rig.pass_a_slot().await;
+        let (led, heads) = rig.advance_slot().await;
         assert_eq!((led.endorsed.len(), led.installed), (heads, Height::ZERO));
         before += heads;
     }
     assert!(before > 0, "heads are derived");
 
     let (certified, _) = rig.certified();
-    let own = Snapshot::of(b"something else").expect("small").id();
-    rig.tell(Event::Diverged { certified, own }).await;
-    rig.shows("why it is not ready", says_diverged).await;
+    let own = StateSnapshot::of(b"something else").expect("small").id();
+    rig.send_event(ConsensusEvent::Diverged { certified, own }).await;
+    rig.wait_for_status("why it is not ready", reports_diverged).await;
     let is_alarm =
         |status: &StatusSnapshot| status.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Diverged);
-    rig.shows("the alarm", is_alarm).await;
+    rig.wait_for_status("the alarm", is_alarm).await;
     let mut held = 0;
     for _ in 0..3 {
-        let (led, heads) = rig.pass_a_slot().await;
+        let (led, heads) = rig.advance_slot().await;
         assert!(led.endorsed.is_empty(), "{:?}", led.endorsed);
         held += heads;
     }
@@ -300,11 +305,11 @@ async fn a_replica_that_has_diverged_says_so_and_endorses_nothing_until_it_begin
 
     let (checkpoint, snapshot) = rig.certified();
     let height = checkpoint.height();
-    rig.tell(Event::Installed { checkpoint, snapshot }).await;
-    rig.shows("that the divergence is resolved", |status| !says_diverged(status)).await;
+    rig.send_event(ConsensusEvent::Installed { checkpoint, snapshot }).await;
+    rig.wait_for_status("that the divergence is resolved", |status| !reports_diverged(status)).await;
     let mut after = 0;
     for _ in 0..3 {
-        let (led, heads) = rig.pass_a_slot().await;
+        let (led, heads) = rig.advance_slot().await;
         assert_eq!(
             (led.endorsed.len(), led.installed),
             (heads, height),
@@ -315,23 +320,23 @@ async fn a_replica_that_has_diverged_says_so_and_endorses_nothing_until_it_begin
     assert!(after > 0);
 
     rig.stop.send_replace(true);
-    assert_eq!(rig.control.await.expect("it does not panic"), Ended::Stopped);
-    let mut told = Vec::new();
-    while let Ok(event) = rig.told.try_recv() {
+    assert_eq!(rig.control.await.expect("it does not panic"), ControlExit::Stopped);
+    let mut reported = Vec::new();
+    while let Ok(event) = rig.replica_events.try_recv() {
         if let ReplicaEvent::Alarm { detail, .. } = event {
-            told.push(detail);
+            reported.push(detail);
         } else if let ReplicaEvent::Installed { height, .. } = event {
-            told.push(format!("installed {height}"));
+            reported.push(format!("installed {height}"));
         }
     }
-    let [alarm, installed] = told.as_slice() else { panic!("{told:?}") };
+    let [alarm, installed] = reported.as_slice() else { panic!("{reported:?}") };
     assert!(alarm.contains("a quorum certified the state"), "{alarm}");
     assert_eq!(*installed, format!("installed {height}"));
 }
 
 #[tokio::test]
-async fn a_replica_whose_journal_was_lost_says_so_and_endorses_nothing() {
-    let mut rig = Rig::start().await;
+async fn a_replica_with_a_lost_journal_reports_it_and_endorses_nothing() {
+    let mut rig = ControlFixture::start().await;
     let forgotten = ConsensusStatus { forgotten: Some(View::new(7)), ..ConsensusStatus::default() };
     rig.consensus.send_replace(forgotten);
     let says_lost = |status: &StatusSnapshot| {
@@ -339,10 +344,10 @@ async fn a_replica_whose_journal_was_lost_says_so_and_endorses_nothing() {
             why.reason == NotReadyReason::JournalRefused && why.detail.contains("signed in view 7")
         })
     };
-    rig.shows("why it is not ready", says_lost).await;
+    rig.wait_for_status("why it is not ready", says_lost).await;
     let mut heads = 0;
     for _ in 0..3 {
-        let (led, derived) = rig.pass_a_slot().await;
+        let (led, derived) = rig.advance_slot().await;
         assert!(led.endorsed.is_empty(), "{:?}", led.endorsed);
         heads += derived;
     }
@@ -350,16 +355,19 @@ async fn a_replica_whose_journal_was_lost_says_so_and_endorses_nothing() {
 }
 
 #[tokio::test]
-async fn whoever_hears_of_a_request_finds_it_in_the_status() {
-    let mut rig = Rig::start().await;
-    rig.pass_a_slot().await;
+async fn the_status_reflects_a_request_before_its_event_or_outcome_is_published() {
+    let mut rig = ControlFixture::start().await;
+    rig.advance_slot().await;
     let request = OperatorRequest {
         v: 1,
         cluster: rig.committee.cluster(),
         epoch: rig.committee.epoch(),
         counter: 1,
         expires_at: UnixMillis::new(4_000_000_000_000),
-        request: OperatorAction::Stop { targets: Selection::These([target()].into()), mode: StopMode::Hold },
+        request: OperatorAction::Stop {
+            targets: TargetSelection::These([target()].into()),
+            mode: StopMode::Hold,
+        },
     };
     let envelope = request.sign(&operator_keys()[0]).to_json();
     let digest = Digest::of(&request.to_bytes());
@@ -367,28 +375,27 @@ async fn whoever_hears_of_a_request_finds_it_in_the_status() {
     // acknowledges them.
     rig.commit(ControlCommand::OperatorRequest { envelope }).await;
 
-    let is_event = |told: &ReplicaEvent| matches!(told, ReplicaEvent::OperatorRequest { .. });
-    let event = async { while !is_event(&rig.told.recv().await.expect("the task runs")) {} };
-    timeout(PATIENCE, event).await.expect("the event is published");
+    let is_event = |reported: &ReplicaEvent| matches!(reported, ReplicaEvent::OperatorRequest { .. });
+    let event = async { while !is_event(&rig.replica_events.recv().await.expect("the task runs")) {} };
+    timeout(TIMEOUT, event).await.expect("the event is published");
     let shown = |status: &StatusSnapshot| (status.height, status.targets[0].mode);
     let expected = (rig.tip.height, Mode::Hold);
     assert_eq!(shown(&rig.status.borrow()), expected, "when the event is published");
 
     let outcome = rig.api.requests.wait_for(|log| log.outcome(digest).is_some());
-    let outcome = timeout(PATIENCE, outcome).await.expect("the outcome is published").expect("the task runs");
+    let outcome = timeout(TIMEOUT, outcome).await.expect("the outcome is published").expect("the task runs");
     let height = outcome.outcome(digest).and_then(|outcome| outcome.height);
     assert_eq!(height, Some(rig.tip.height));
     assert_eq!(shown(&rig.status.borrow()), expected, "when the outcome is published");
 }
 
 #[tokio::test]
-async fn a_window_that_began_to_close_under_other_policies_is_partial_for_the_sources_that_they_did_not_name()
-{
-    const BEGAN: UnixMillis = UnixMillis::new(1_000_000_000);
+async fn a_window_that_started_closing_under_old_policies_is_partial_for_unnamed_sources() {
+    const STARTED_AT: UnixMillis = UnixMillis::new(1_000_000_000);
     let genesis = genesis();
     let window = genesis.parameters.window;
     let parameters = MonitorParameters::of(genesis.rules, &genesis.parameters);
-    let (monitor, _) = task::spawn(Monitor::new(parameters, BEGAN), || BEGAN);
+    let (monitor, _) = task::spawn(Monitor::new(parameters, STARTED_AT), || STARTED_AT);
     let series = SeriesKey {
         source: SourceId::new("unnamed").expect("a valid name"),
         name: "depth".to_owned(),
@@ -397,21 +404,24 @@ async fn a_window_that_began_to_close_under_other_policies_is_partial_for_the_so
     };
     let is_queued = || {
         let mut batch = Batch::default();
-        for time in [BEGAN, BEGAN.plus(window)].map(UnixNanos::from_millis) {
-            let measure = Measure::Level(Quantity::ZERO);
-            batch.push(&series, Sample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time, measure });
+        for time in [STARTED_AT, STARTED_AT.plus(window)].map(UnixNanos::from_millis) {
+            let measure = SampleValue::Level(Quantity::ZERO);
+            batch.push(
+                &series,
+                MetricSample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time, measure },
+            );
         }
         monitor.queue(batch, None).is_ok()
     };
     // Queue batches until one is rejected because the queue is full.
     while is_queued() {}
 
-    let mut windows = Windows::new(monitor.clone(), genesis.parameters, BEGAN);
-    let closes = |windows: u64| BEGAN.plus(window.times(windows)).plus(genesis.parameters.grace);
+    let mut windows = WindowCloser::new(monitor.clone(), genesis.parameters, STARTED_AT);
+    let closes = |windows: u64| STARTED_AT.plus(window.times(windows)).plus(genesis.parameters.grace);
     windows.close_due(closes(1)).await;
     let root = verified_root();
-    windows.follow(
-        &State::new(genesis.clone(), root.committee().clone(), root.operators().clone())
+    windows.apply_policies(
+        &ReplicatedState::new(genesis.clone(), root.committee().clone(), root.operators().clone())
             .expect("the genesis is valid"),
     );
     windows.close_due(closes(2)).await;

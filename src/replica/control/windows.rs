@@ -4,28 +4,28 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use quorate_cycle::Reporting;
+use quorate_cycle::ReportSchedule;
 use quorate_documents::genesis::Parameters;
-use quorate_ingest::task::{Closing, MonitorHandle};
-use quorate_knowledge::fold::State;
-use quorate_monitor::{Catalog, Closed, Tally, UnselectedSeries};
+use quorate_ingest::task::{MonitorHandle, PendingClose};
+use quorate_knowledge::fold::ReplicatedState;
+use quorate_monitor::{Catalog, IngestTally, UnselectedSeries, WindowResult};
 use quorate_types::{UnixMillis, WindowIndex};
 
-pub(super) struct Windows {
+pub(super) struct WindowCloser {
     monitor: MonitorHandle,
-    reporting: Reporting,
+    reporting: ReportSchedule,
     /// The windows that the monitor is still aggregating, oldest first. Other work does not block on the
     /// monitor.
-    closings: VecDeque<Closing>,
+    closings: VecDeque<PendingClose>,
     /// The number of `closings` that started under earlier policies. The set of sources that those policies
     /// left unnamed is no longer known.
-    by_other_policies: usize,
+    closings_under_old_policies: usize,
 }
 
-impl Windows {
+impl WindowCloser {
     pub(super) fn new(monitor: MonitorHandle, parameters: Parameters, now: UnixMillis) -> Self {
-        let reporting = Reporting::resume_after(None, parameters, now);
-        Self { monitor, reporting, closings: VecDeque::new(), by_other_policies: 0 }
+        let reporting = ReportSchedule::resume_after(None, parameters, now);
+        Self { monitor, reporting, closings: VecDeque::new(), closings_under_old_policies: 0 }
     }
 
     /// Resumes after the newest window that was reported before a restart.
@@ -35,19 +35,19 @@ impl Windows {
         parameters: Parameters,
         now: UnixMillis,
     ) {
-        self.reporting = Reporting::resume_after(newest, parameters, now);
+        self.reporting = ReportSchedule::resume_after(newest, parameters, now);
     }
 
     /// Continues after `window`. The monitor still holds all data for later windows.
-    pub(super) const fn go_on_after(&mut self, window: WindowIndex, parameters: Parameters) {
-        self.reporting = Reporting::go_on_after(window, parameters);
+    pub(super) const fn continue_after(&mut self, window: WindowIndex, parameters: Parameters) {
+        self.reporting = ReportSchedule::continue_after(window, parameters);
     }
 
     /// Applies the policies in force, which may have changed the sources, the series and the timing.
-    pub(super) fn follow(&mut self, state: &State) {
+    pub(super) fn apply_policies(&mut self, state: &ReplicatedState) {
         let genesis = state.genesis();
         self.reporting.retime(genesis.parameters);
-        self.by_other_policies = self.closings.len();
+        self.closings_under_old_policies = self.closings.len();
         self.monitor.name_sources(genesis);
         self.monitor.select(Arc::clone(state.selection()));
     }
@@ -63,13 +63,13 @@ impl Windows {
     /// `None` if it was already closed.
     ///
     /// Never resolves if no window is pending. This method is cancel safe.
-    pub(super) async fn next(&mut self) -> (WindowIndex, Option<Closed>) {
+    pub(super) async fn next(&mut self) -> (WindowIndex, Option<WindowResult>) {
         let Some(oldest) = self.closings.front_mut() else { return std::future::pending().await };
         let (window, mut closed) = (oldest.window(), oldest.closed().await.ok());
         self.closings.pop_front();
-        let by_other_policies = self.by_other_policies > 0;
-        self.by_other_policies = self.by_other_policies.saturating_sub(1);
-        if let Some(Closed { unseen, .. }) = &mut closed {
+        let by_other_policies = self.closings_under_old_policies > 0;
+        self.closings_under_old_policies = self.closings_under_old_policies.saturating_sub(1);
+        if let Some(WindowResult { unseen, .. }) = &mut closed {
             unseen.anything |= (unseen.others || unseen.unheard_others) && by_other_policies;
         }
         (window, closed)
@@ -86,7 +86,7 @@ impl Windows {
     }
 
     /// Returns the ingest counts for each source.
-    pub(super) fn sources(&self) -> Tally {
+    pub(super) fn sources(&self) -> IngestTally {
         self.monitor.counters().sources()
     }
 }

@@ -11,16 +11,16 @@ use std::fmt;
 use strum::VariantArray as _;
 
 use quorate_api::status::{StatusSnapshot, Vital};
-use quorate_knowledge::conduct::{Overview, Response};
+use quorate_knowledge::conduct::{ConductOverview, ConductResponse};
 
 /// A gauge's labels and its value.
-type Line = (Vec<(&'static str, String)>, i64);
+type GaugeSample = (Vec<(&'static str, String)>, i64);
 
 fn gauge(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    lines: impl IntoIterator<Item = Line>,
+    lines: impl IntoIterator<Item = GaugeSample>,
 ) -> fmt::Result {
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     lines
@@ -28,19 +28,19 @@ fn gauge(
         .try_for_each(|(labels, value)| ConstGauge::new(value).encode(family.encode_family(&labels)?))
 }
 
-fn single(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: i64) -> fmt::Result {
+fn unlabelled_gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: i64) -> fmt::Result {
     ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
 }
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> fmt::Result {
     if let Some(margin) = &status.margin {
-        single(
+        unlabelled_gauge(
             encoder,
             "margin_failures",
             "How many more replicas may stop before the quorum is lost",
             margin.failures,
         )?;
-        single(
+        unlabelled_gauge(
             encoder,
             "margin_liars",
             "How many more Byzantine replicas the cluster can tolerate",
@@ -67,7 +67,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
     status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed(encoder, conduct))
 }
 
-fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &Overview) -> fmt::Result {
+fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductOverview) -> fmt::Result {
     let replicas =
         || conduct.replicas.iter().map(|summary| (("replica", summary.replica.to_string()), summary));
     let standings = replicas().map(|(replica, summary)| (vec![replica], summary.standing.into()));
@@ -80,7 +80,7 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &Overview) -> fmt
     });
     gauge(encoder, "pattern", "1 for each misbehaviour pattern observed for a replica", patterns)?;
     let responses = replicas().flat_map(|(replica, summary)| {
-        Response::VARIANTS.iter().map(move |response| {
+        ConductResponse::VARIANTS.iter().map(move |response| {
             (
                 vec![replica.clone(), ("response", response.to_string())],
                 summary.responses.contains(response).into(),
@@ -93,7 +93,7 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &Overview) -> fmt
         "1 while a conduct response applies to a replica, whether enforced or only displayed",
         responses,
     )?;
-    single(
+    unlabelled_gauge(
         encoder,
         "responses_on",
         "1 while the owners have enabled conduct responses",
@@ -102,7 +102,12 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &Overview) -> fmt
     let links = conduct.reach.bad_links().into_iter();
     let links = links.map(|(one, other)| (vec![("one", one.to_string()), ("other", other.to_string())], 1));
     gauge(encoder, "bad_link", "1 for each pair of replicas that cannot exchange messages", links)?;
-    single(encoder, "threat_level", "0 low, 1 medium, 2 high, 3 critical", conduct.threat.level as i64)?;
+    unlabelled_gauge(
+        encoder,
+        "threat_level",
+        "0 low, 1 medium, 2 high, 3 critical",
+        conduct.threat.level as i64,
+    )?;
     let runs = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());
-    single(encoder, "drill", "1 while a drill runs", runs.into())
+    unlabelled_gauge(encoder, "drill", "1 while a drill runs", runs.into())
 }

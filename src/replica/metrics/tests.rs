@@ -9,30 +9,33 @@ use http_body_util::BodyExt as _;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
-use super::{By, Metrics, Of, Sources, router};
-use crate::api::{DocumentKind, RefusedDocuments, Stage};
+use super::{KindLabel, MetricSources, Metrics, TargetLabel, router};
+use crate::api::{RefusedDocuments, RejectionStage, SubmissionKind};
 use quorate_api::{
-    entrance::EntranceMetrics,
-    status::{AlarmKind, HinderedPolicyStatus, Margin, RecordStatus, Vital, VitalKind},
+    listener::ListenerMetrics,
+    status::{AlarmKind, BlockedPolicyStatus, Margin, RecordStatus, Vital, VitalKind},
     testing::snapshot,
 };
 use quorate_consensus_io::task::ConsensusStatus;
 use quorate_ingest::task::MonitorCounters;
 use quorate_knowledge::{
-    conduct::{NotedPattern, Overview, Pattern, Reach, ReplicaSummary, Response, Threat, ThreatLevel},
+    conduct::{
+        ActivePattern, ConductOverview, ConductPattern, ConductResponse, Reachability, ReplicaSummary,
+        Threat, ThreatLevel,
+    },
     log::{
-        change::Change,
+        change::FoldChange,
         refusal::{PlanRefusal, ReportRefusal},
     },
 };
-use quorate_monitor::{Reason, Tally};
+use quorate_monitor::{IngestTally, RefusalReason};
 use quorate_types::{Height, Millis, ReplicaIndex, UnixMillis};
 
 /// Returns a conduct overview in which r0 has a misbehaviour pattern and receives nothing from r1.
-fn troubled() -> Overview {
+fn conduct_with_faults() -> ConductOverview {
     let (r0, r1) = (ReplicaIndex::new(0), ReplicaIndex::new(1));
-    let noted = NotedPattern {
-        pattern: Pattern::Lagging,
+    let noted = ActivePattern {
+        pattern: ConductPattern::Lagging,
         since_ms: UnixMillis::ZERO,
         witnesses: [].into(),
         percent: 80,
@@ -43,16 +46,16 @@ fn troubled() -> Overview {
         standing: 93,
         patterns: vec![noted],
         offences: Vec::new(),
-        responses: [Response::Noted].into(),
+        responses: [ConductResponse::Noted].into(),
         quarantines: 0,
         quarantine_left_ms: Millis::ZERO,
     };
-    Overview {
+    ConductOverview {
         epoch: Default::default(),
         protocol: Default::default(),
         judged_ms: UnixMillis::ZERO,
         replicas: vec![summary],
-        reach: Reach(vec![Some([r1].into()), None, Some([].into())]),
+        reach: Reachability(vec![Some([r1].into()), None, Some([].into())]),
         threat: Threat { level: ThreatLevel::High, history: Vec::new() },
         standby: Vec::new(),
         settings: Default::default(),
@@ -62,35 +65,35 @@ fn troubled() -> Overview {
 }
 
 /// Applies some changes and returns the `/metrics` output, with at least one sample of every metric.
-async fn scraped() -> String {
+async fn scrape() -> String {
     let metrics = Metrics::new();
     for (_, _, family) in metrics.by_kind() {
-        drop(family.get_or_create(&By { kind: "any" }));
+        drop(family.get_or_create(&KindLabel { kind: "any" }));
     }
-    drop(metrics.receipts_lost.get_or_create(&Of { target: "pool".to_owned() }));
+    drop(metrics.receipts_lost.get_or_create(&TargetLabel { target: "pool".to_owned() }));
     let (sender, status) = watch::channel(snapshot());
     let rejected = [((ReplicaIndex::new(2), "malformed"), 9)].into();
     let consensus = ConsensusStatus { syncs: 7, rejected, ..ConsensusStatus::default() };
     let (_consensus, consensus) = watch::channel(consensus);
-    let mut tally = Tally::default();
-    tally.others.refused.insert(Reason::BadSource, 1);
-    let cause = quorate_monitor::Loss::Late;
+    let mut tally = IngestTally::default();
+    tally.others.refused.insert(RefusalReason::BadSource, 1);
+    let cause = quorate_monitor::LossCause::Late;
     tally.others.incomplete =
-        Some(quorate_monitor::Incomplete { cause, since: UnixMillis::ZERO, relay: None });
-    let sources = Sources {
+        Some(quorate_monitor::IncompleteData { cause, since: UnixMillis::ZERO, relay: None });
+    let sources = MetricSources {
         status,
         consensus,
         monitor: Arc::new(MonitorCounters::of(tally)),
         door: Arc::default(),
-        entrance: EntranceMetrics::default(),
+        entrance: ListenerMetrics::default(),
         refused: RefusedDocuments::default(),
         journal: "/".into(),
     };
-    sources.refused.count(DocumentKind::Receipt, Stage::Fold, "replayed");
+    sources.refused.count(SubmissionKind::Receipt, RejectionStage::Fold, "replayed");
     let app = router(&metrics, sources);
-    metrics.changed(&Change::PlanRefused { plan: None, why: PlanRefusal::Late });
+    metrics.changed(&FoldChange::PlanRefused { plan: None, why: PlanRefusal::Late });
     let replica = ReplicaIndex::new(1);
-    let refused = Change::ReportRefused { replica, why: ReportRefusal::BadSignature };
+    let refused = FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature };
     metrics.changed(&refused);
     metrics.changed(&refused);
     metrics.plan_took(Millis::new(40));
@@ -98,10 +101,11 @@ async fn scraped() -> String {
         status.height = Height::new(42);
         let (kind, warning) = (VitalKind::VoteDelay, Some(String::new()));
         status.vitals.push(Vital { kind, peer: Some(replica), now: 90_000, usual: Some(2_000), warning });
-        (status.margin, status.conduct) = (Some(Margin { liars: -1, ..Margin::default() }), Some(troubled()));
+        (status.margin, status.conduct) =
+            (Some(Margin { liars: -1, ..Margin::default() }), Some(conduct_with_faults()));
         status.raise(AlarmKind::OtherPlan, "r3", String::new(), UnixMillis::ZERO);
         let [policy, by] = ["silence", "never_seen"].map(str::to_owned);
-        status.hindered.push(HinderedPolicyStatus { policy, by, detail: String::new() });
+        status.hindered.push(BlockedPolicyStatus { policy, by, detail: String::new() });
         let policy = "backlog".to_owned();
         status.targets[0].records = vec![RecordStatus { policy, better: 3, worse: 1, inconclusive: 2 }];
     });
@@ -113,8 +117,8 @@ async fn scraped() -> String {
 }
 
 #[tokio::test]
-async fn counters_count_changes_and_gauges_show_the_status_of_the_moment() {
-    let text = scraped().await;
+async fn counters_count_changes_and_gauges_show_the_current_status() {
+    let text = scrape().await;
     for line in [
         "quorate_plans_refused_total{kind=\"late\"} 1",
         "quorate_reports_refused_total{kind=\"bad_signature\"} 2",
@@ -159,7 +163,7 @@ async fn counters_count_changes_and_gauges_show_the_status_of_the_moment() {
 fn a_removed_target_loses_its_series() {
     let (metrics, mut genesis) = (Metrics::new(), crate::api::testing::genesis());
     let changed = [genesis.targets[0].id.clone()];
-    let labels = Of { target: changed[0].to_string() };
+    let labels = TargetLabel { target: changed[0].to_string() };
     drop(metrics.receipts_lost.get_or_create(&labels));
     metrics.drop_removed(&changed, &genesis);
     assert!(metrics.receipts_lost.get(&labels).is_some());

@@ -9,12 +9,12 @@
 use std::{collections::VecDeque, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
-use super::queue::{Run, Unstored};
-use quorate_consensus::{ArchiveError, Base, Block};
+use super::queue::{BlockSequence, PendingBlock};
+use quorate_consensus::{ArchiveError, Block, CheckpointRecord};
 use quorate_consensus_io::task::ConsensusRequest;
-use quorate_cycle::{Cycle, CycleConfig, Folded, Output, Withheld};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput, FoldedBlock, WithheldEndorsements};
 use quorate_knowledge::fold::RestoreError;
-use quorate_store::StoreBase;
+use quorate_store::StoreCheckpoint;
 use quorate_types::Height;
 
 /// The reason why the next block cannot be replayed from the journal.
@@ -48,9 +48,9 @@ impl From<ArchiveError> for FollowError {
 /// A handle to the task that owns the journal. That task exits when all its senders are dropped, so the
 /// sender is weak to avoid keeping it alive.
 #[derive(Clone, Debug)]
-pub(super) struct Journal(pub(super) mpsc::WeakSender<ConsensusRequest>);
+pub(super) struct JournalHandle(pub(super) mpsc::WeakSender<ConsensusRequest>);
 
-impl Journal {
+impl JournalHandle {
     /// Notifies the journal that only blocks above this height are still needed.
     pub(super) async fn keep_above(&self, stored: Height) {
         if let Some(journal) = self.0.upgrade() {
@@ -60,10 +60,10 @@ impl Journal {
     }
 
     async fn read_above(&self, above: Height) -> Result<VecDeque<Arc<Block>>, FollowError> {
-        Ok(self.ask(|answer| ConsensusRequest::Read { above, answer }).await??.into())
+        Ok(self.send_request(|answer| ConsensusRequest::Read { above, answer }).await??.into())
     }
 
-    async fn ask<T>(
+    async fn send_request<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> ConsensusRequest,
     ) -> Result<T, FollowError> {
@@ -75,35 +75,37 @@ impl Journal {
     }
 }
 
-pub(super) struct Follower {
+pub(super) struct JournalReplayer {
     cycle: Cycle,
-    journal: Journal,
+    journal: JournalHandle,
     /// Blocks read from the journal but not yet folded.
     read: VecDeque<Arc<Block>>,
     /// The height of the newest folded block.
     height: Height,
-    folded: Run,
+    folded: BlockSequence,
 }
 
-impl Follower {
+impl JournalReplayer {
     /// Starts a replay that reaches the block above `stored`.
     ///
     /// If the journal no longer has that block, the replay starts at the earliest available checkpoint, which
     /// is also returned. The heights up to that checkpoint are missing.
-    pub(super) async fn begin(
+    pub(super) async fn start(
         config: &CycleConfig,
-        journal: &Journal,
+        journal: &JournalHandle,
         stored: Height,
-    ) -> Result<(Self, Option<StoreBase>), FollowError> {
+    ) -> Result<(Self, Option<StoreCheckpoint>), FollowError> {
         let mut cycle = Cycle::new(config.clone()).expect("the control loop started with the same genesis");
-        cycle.withhold(Withheld::Everything);
-        let base = journal.ask(|answer| ConsensusRequest::ReadBase { for_height: stored, answer }).await??;
+        cycle.withhold(WithheldEndorsements::Everything);
+        let base = journal
+            .send_request(|answer| ConsensusRequest::ReadBase { for_height: stored, answer })
+            .await??;
         let (mut height, mut missing) = (Height::ZERO, None);
-        if let Some(Base { checkpoint, snapshot }) = base {
+        if let Some(CheckpointRecord { checkpoint, snapshot }) = base {
             height = checkpoint.height();
             cycle.install(&snapshot.to_bytes()).map_err(|error| FollowError::State(height, error))?;
             let state = cycle.state();
-            missing = (height > stored).then(|| StoreBase {
+            missing = (height > stored).then(|| StoreCheckpoint {
                 height,
                 block: checkpoint.checkpoint().block,
                 state: checkpoint.checkpoint().state.root(),
@@ -112,17 +114,17 @@ impl Follower {
             });
         }
         let read = journal.read_above(height).await?;
-        let folded = Run::above(height.max(stored));
+        let folded = BlockSequence::above(height.max(stored));
         Ok((Self { cycle, journal: journal.clone(), read, height, folded }, missing))
     }
 
-    /// Folds blocks up to the height `through`, and returns the next batch like [`Run::after`].
-    pub(super) async fn after(
+    /// Folds blocks up to the height `through`, and returns the next batch like [`BlockSequence::batch_after`].
+    pub(super) async fn batch_after(
         &mut self,
         stored: Height,
         through: Height,
         most: usize,
-    ) -> Result<Option<Vec<Arc<Unstored>>>, FollowError> {
+    ) -> Result<Option<Vec<Arc<PendingBlock>>>, FollowError> {
         self.folded.drop_through(stored);
         while self.height < through && !self.folded.fills_a_transaction() {
             let folded = match self.next().await {
@@ -137,11 +139,11 @@ impl Follower {
                 self.folded.push(folded.into());
             }
         }
-        Ok(self.folded.after(stored, most))
+        Ok(self.folded.batch_after(stored, most))
     }
 
     /// Folds the next committed block. Returns `None` if there is none.
-    async fn next(&mut self) -> Result<Option<Folded>, FollowError> {
+    async fn next(&mut self) -> Result<Option<FoldedBlock>, FollowError> {
         if self.read.is_empty() {
             self.read = self.journal.read_above(self.height).await?;
         }
@@ -151,15 +153,15 @@ impl Follower {
         let mut folded = None;
         while let Some(output) = self.cycle.poll_output() {
             match output {
-                Output::Folded(of_block) => folded = Some(of_block),
-                Output::Decided(_)
-                | Output::Seal(_)
-                | Output::Endorse(_)
-                | Output::Submit(_)
-                | Output::PlanCertified(_)
-                | Output::AdviceCertified { .. }
-                | Output::HeadCertified(_)
-                | Output::Alarm(_) => {}
+                CycleOutput::Folded(of_block) => folded = Some(of_block),
+                CycleOutput::Decided(_)
+                | CycleOutput::Seal(_)
+                | CycleOutput::Endorse(_)
+                | CycleOutput::Submit(_)
+                | CycleOutput::PlanCertified(_)
+                | CycleOutput::AdviceCertified { .. }
+                | CycleOutput::HeadCertified(_)
+                | CycleOutput::Alarm(_) => {}
             }
         }
         Ok(folded)

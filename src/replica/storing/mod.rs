@@ -20,17 +20,17 @@
 //! Invariants: blocks are stored in height order, each once. Memory use is bounded, however far the store
 //! lags.
 
-mod first;
 mod follower;
 mod progress;
 mod queue;
 mod source;
+mod startup;
 mod task;
 #[cfg(test)]
 mod tests;
 
-pub use first::StoreStartError;
-pub(crate) use first::{StoreConfig, connect_first};
 pub(crate) use progress::StoreProgress;
-pub(crate) use source::Former;
-pub(crate) use task::{Follows, StoreEnds, StoreTask};
+pub(crate) use source::PreviousEpoch;
+pub use startup::StoreStartError;
+pub(crate) use startup::{StoreConfig, connect_first};
+pub(crate) use task::{StoreChannels, StoreTask, StoreTaskInputs};

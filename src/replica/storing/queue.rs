@@ -1,6 +1,6 @@
 //! The queue of folded blocks between the control loop and the store task.
 //!
-//! This module does not fold or store, and neither side blocks the other. Invariants: a [`Run`] has no gaps
+//! This module does not fold or store, and neither side blocks the other. Invariants: a [`BlockSequence`] has no gaps
 //! in its heights, and the queue's last block is the newest that the loop has folded.
 
 use std::{
@@ -10,9 +10,9 @@ use std::{
 use tokio::sync::watch;
 
 use quorate_consensus::Command;
-use quorate_cycle::Folded;
+use quorate_cycle::FoldedBlock;
 use quorate_documents::head::HeadEntry;
-use quorate_knowledge::log::change::{Change, ClosedWindow};
+use quorate_knowledge::log::change::{FoldChange, MergedWindow};
 use quorate_store::{AppliedBlock, BlockHeader};
 use quorate_types::Height;
 
@@ -33,22 +33,22 @@ const SERIES_BYTES: usize = 2 * 1024;
 
 /// A folded block that is waiting to be stored.
 #[derive(Debug)]
-pub(super) struct Unstored {
+pub(super) struct PendingBlock {
     pub(super) block: AppliedBlock,
     rows: usize,
     bytes: usize,
 }
 
-impl From<Folded> for Unstored {
-    fn from(folded: Folded) -> Self {
-        let Folded { block, changes, bundles } = folded;
-        let windows = || changes.iter().filter_map(closed);
+impl From<FoldedBlock> for PendingBlock {
+    fn from(folded: FoldedBlock) -> Self {
+        let FoldedBlock { block, changes, bundles } = folded;
+        let windows = || changes.iter().filter_map(as_closed_window);
         // The data in all other changes comes from the block's commands, so their size serves as the
         // estimate.
-        let said: usize = block.payload().commands().iter().map(Command::size_bytes).sum();
+        let output: usize = block.payload().commands().iter().map(Command::size_bytes).sum();
         let bytes = size_of::<Self>()
-            + said
-            + changes.len() * size_of::<Change>()
+            + output
+            + changes.len() * size_of::<FoldChange>()
             + windows().map(window_bytes).sum::<usize>()
             + changes.iter().map(head_bytes).sum::<usize>()
             + bundles.iter().map(|bundle| bundle.len()).sum::<usize>();
@@ -65,49 +65,53 @@ impl From<Folded> for Unstored {
     }
 }
 
-impl Unstored {
+impl PendingBlock {
     pub(super) const fn height(&self) -> Height {
         self.block.header.height
     }
 }
 
-const fn closed(change: &Change) -> Option<&ClosedWindow> {
-    if let Change::WindowClosed(closed) = change { Some(closed) } else { None }
+const fn as_closed_window(change: &FoldChange) -> Option<&MergedWindow> {
+    if let FoldChange::WindowClosed(closed) = change { Some(closed) } else { None }
 }
 
 /// Estimates the size of a derived head. It lists every target in its shard, which the size of the commands
 /// does not account for.
-fn head_bytes(change: &Change) -> usize {
-    if let Change::HeadDerived(head) = change { head.targets.len() * 2 * size_of::<HeadEntry>() } else { 0 }
+fn head_bytes(change: &FoldChange) -> usize {
+    if let FoldChange::HeadDerived(head) = change {
+        head.targets.len() * 2 * size_of::<HeadEntry>()
+    } else {
+        0
+    }
 }
 
-fn window_rows(closed: &ClosedWindow) -> usize {
+fn window_rows(closed: &MergedWindow) -> usize {
     closed.readings.len() + closed.series.values().map(BTreeMap::len).sum::<usize>()
 }
 
-fn window_bytes(closed: &ClosedWindow) -> usize {
+fn window_bytes(closed: &MergedWindow) -> usize {
     let written = borsh::object_length(closed).expect("computing the encoded length does not fail");
     written + closed.series.len() * SERIES_BYTES
 }
 
 /// A sequence of folded blocks with consecutive heights.
 #[derive(Debug)]
-pub(super) struct Run {
+pub(super) struct BlockSequence {
     /// The height just below the first block. If the sequence is empty, the height of the newest folded
     /// block.
     below: Height,
-    blocks: VecDeque<Arc<Unstored>>,
+    blocks: VecDeque<Arc<PendingBlock>>,
     rows: usize,
     bytes: usize,
 }
 
-impl Run {
+impl BlockSequence {
     /// Creates an empty sequence whose first block will be the one above `height`.
     pub(super) const fn above(height: Height) -> Self {
         Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0 }
     }
 
-    pub(super) fn push(&mut self, block: Unstored) {
+    pub(super) fn push(&mut self, block: PendingBlock) {
         self.rows += block.rows;
         self.bytes += block.bytes;
         self.blocks.push_back(Arc::new(block));
@@ -144,13 +148,13 @@ impl Run {
     ///
     /// The block at `stored` is included if it is still present, so that the database can compare it with its
     /// own copy.
-    pub(super) fn after(&self, stored: Height, most: usize) -> Option<Vec<Arc<Unstored>>> {
+    pub(super) fn batch_after(&self, stored: Height, most: usize) -> Option<Vec<Arc<PendingBlock>>> {
         if stored < self.below {
             return None;
         }
         let blocks = self.blocks.iter().skip_while(|block| block.height() < stored).take(most);
         let (mut rows, mut bytes) = (0, 0);
-        let fits = |(place, block): &(usize, &Arc<Unstored>)| {
+        let fits = |(place, block): &(usize, &Arc<PendingBlock>)| {
             (rows, bytes) = (rows + block.rows, bytes + block.bytes);
             *place == 0 || rows <= TRANSACTION_ROWS && bytes <= TRANSACTION_BYTES
         };
@@ -165,17 +169,17 @@ impl Run {
 
 /// The control loop's end of the queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Queue(watch::Sender<Run>);
+pub(crate) struct BlockQueueSender(watch::Sender<BlockSequence>);
 
-impl Queue {
-    pub(super) fn new() -> (Self, Queued) {
-        let (queue, seen) = watch::channel(Run::above(Height::ZERO));
-        (Self(queue.clone()), Queued { queue, seen })
+impl BlockQueueSender {
+    pub(super) fn new() -> (Self, BlockQueueReceiver) {
+        let (queue, seen) = watch::channel(BlockSequence::above(Height::ZERO));
+        (Self(queue.clone()), BlockQueueReceiver { queue, seen })
     }
 
     /// Appends the next folded block and its changes (STORE-1).
-    pub(crate) fn push(&self, folded: Folded) {
-        let block = Unstored::from(folded);
+    pub(crate) fn push(&self, folded: FoldedBlock) {
+        let block = PendingBlock::from(folded);
         self.0.send_modify(|run| {
             run.push(block);
             run.shrink_to(QUEUE_BYTES);
@@ -184,22 +188,22 @@ impl Queue {
 
     /// Resets the queue after the control loop installs a state that it did not fold. The next block is the
     /// one above `height`.
-    pub(crate) fn begin_above(&self, height: Height) {
-        self.0.send_replace(Run::above(height));
+    pub(crate) fn restart_above(&self, height: Height) {
+        self.0.send_replace(BlockSequence::above(height));
     }
 }
 
 /// The store's end of the queue.
 #[derive(Debug)]
-pub(super) struct Queued {
-    queue: watch::Sender<Run>,
-    seen: watch::Receiver<Run>,
+pub(super) struct BlockQueueReceiver {
+    queue: watch::Sender<BlockSequence>,
+    seen: watch::Receiver<BlockSequence>,
 }
 
-impl Queued {
-    /// Returns the blocks for the next transaction, like [`Run::after`].
-    pub(super) fn after(&mut self, stored: Height, most: usize) -> Option<Vec<Arc<Unstored>>> {
-        self.seen.borrow_and_update().after(stored, most)
+impl BlockQueueReceiver {
+    /// Returns the blocks for the next transaction, like [`BlockSequence::batch_after`].
+    pub(super) fn batch_after(&mut self, stored: Height, most: usize) -> Option<Vec<Arc<PendingBlock>>> {
+        self.seen.borrow_and_update().batch_after(stored, most)
     }
 
     /// Returns the height above which the queue has every block.

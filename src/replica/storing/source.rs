@@ -7,28 +7,28 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::{
-    follower::{FollowError, Follower, Journal},
-    queue::{Queued, Unstored},
+    follower::{FollowError, JournalHandle, JournalReplayer},
+    queue::{BlockQueueReceiver, PendingBlock},
 };
 use quorate_consensus_io::task::ConsensusRequest;
 use quorate_cycle::CycleConfig;
-use quorate_store::StoreBase;
+use quorate_store::StoreCheckpoint;
 use quorate_types::Height;
 
 const LOG_TARGET: &str = "quorate::replica::storing::source";
 
 /// The data to store next, above a given stored height.
 #[derive(Debug)]
-pub(super) enum Next {
+pub(super) enum NextBatch {
     /// The blocks to store. Empty if all committed blocks are stored.
-    Blocks(Vec<Arc<Unstored>>),
+    Blocks(Vec<Arc<PendingBlock>>),
     /// The blocks up to this checkpoint are unavailable. The journal continues from it.
-    Missing(StoreBase),
+    Missing(StoreCheckpoint),
 }
 
 /// Access to the previous epoch's blocks in this replica's journal.
 #[derive(Debug)]
-pub(crate) struct Former {
+pub(crate) struct PreviousEpoch {
     /// This replica's control cycle configuration in the previous epoch.
     pub(crate) config: CycleConfig,
     /// The last height of the previous epoch.
@@ -37,33 +37,40 @@ pub(crate) struct Former {
     pub(crate) journal: mpsc::Sender<ConsensusRequest>,
 }
 
-pub(super) struct Source {
-    queue: Queued,
+pub(super) struct BlockSource {
+    queue: BlockQueueReceiver,
     /// The previous epoch, or `None` once all its available blocks are stored.
-    former: Option<Former>,
-    journal: Journal,
+    former: Option<PreviousEpoch>,
+    journal: JournalHandle,
     config: CycleConfig,
-    follower: Option<Follower>,
+    follower: Option<JournalReplayer>,
     /// The maximum number of blocks in the next transaction (STORE-6).
-    most: usize,
+    max_blocks: usize,
 }
 
-impl Source {
+impl BlockSource {
     pub(super) const fn new(
-        queue: Queued,
+        queue: BlockQueueReceiver,
         journal: mpsc::WeakSender<ConsensusRequest>,
         config: CycleConfig,
-        former: Option<Former>,
+        former: Option<PreviousEpoch>,
     ) -> Self {
-        Self { queue, former, journal: Journal(journal), config, follower: None, most: usize::MAX }
+        Self {
+            queue,
+            former,
+            journal: JournalHandle(journal),
+            config,
+            follower: None,
+            max_blocks: usize::MAX,
+        }
     }
 
     /// Returns the data for the next transaction, starting above the newest stored height.
-    pub(super) async fn next(&mut self, stored: Height) -> Result<Next, FollowError> {
+    pub(super) async fn next(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
         // STORE-7
         if self.former.as_ref().is_some_and(|former| stored < former.last) {
             match self.catch_up(stored).await {
-                Ok(Next::Blocks(blocks)) if blocks.is_empty() => {}
+                Ok(NextBatch::Blocks(blocks)) if blocks.is_empty() => {}
                 Ok(next) => return Ok(next),
                 Err(error) => tracing::warn!(
                     target: LOG_TARGET, %error, "cannot store the remaining blocks of the previous epoch"
@@ -74,48 +81,52 @@ impl Source {
             self.follower = None;
         }
         // STORE-2
-        if let Some(blocks) = self.queue.after(stored, self.most) {
+        if let Some(blocks) = self.queue.batch_after(stored, self.max_blocks) {
             if self.follower.take().is_some() {
                 tracing::info!(target: LOG_TARGET, %stored, "the store has caught up with the control loop");
             }
-            return Ok(Next::Blocks(blocks));
+            return Ok(NextBatch::Blocks(blocks));
         }
         self.catch_up(stored).await
     }
 
     /// Replays blocks from the journal of the epoch that contains the next block (STORE-3).
-    async fn catch_up(&mut self, stored: Height) -> Result<Next, FollowError> {
-        let most = self.most;
+    async fn catch_up(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
+        let most = self.max_blocks;
         let (config, journal, through) = match &self.former {
-            Some(Former { config, last, journal }) => (config, Journal(journal.downgrade()), *last),
+            Some(PreviousEpoch { config, last, journal }) => {
+                (config, JournalHandle(journal.downgrade()), *last)
+            }
             None => (&self.config, self.journal.clone(), self.queue.below()),
         };
         if let Some(follower) = &mut self.follower {
-            match follower.after(stored, through, most).await {
-                Ok(Some(blocks)) => return Ok(Next::Blocks(blocks)),
+            match follower.batch_after(stored, through, most).await {
+                Ok(Some(blocks)) => return Ok(NextBatch::Blocks(blocks)),
                 // Restart the replay: Postgres holds fewer blocks than before, or the journal was pruned.
                 Ok(None) | Err(FollowError::Pruned) => {}
                 Err(error) => return Err(error),
             }
         }
         tracing::info!(target: LOG_TARGET, %stored, "the store is catching up from the journal");
-        let (follower, missing) = Follower::begin(config, &journal, stored).await?;
+        let (follower, missing) = JournalReplayer::start(config, &journal, stored).await?;
         let follower = self.follower.insert(follower);
         match missing {
-            Some(base) => Ok(Next::Missing(base)),
-            None => Ok(Next::Blocks(follower.after(stored, through, most).await?.unwrap_or_default())),
+            Some(base) => Ok(NextBatch::Missing(base)),
+            None => {
+                Ok(NextBatch::Blocks(follower.batch_after(stored, through, most).await?.unwrap_or_default()))
+            }
         }
     }
 
     /// Records that blocks up to `height` were stored, and doubles the batch limit (STORE-6).
-    pub(super) fn stored(&mut self, height: Height) {
-        self.most = self.most.saturating_mul(2);
+    pub(super) fn record_stored(&mut self, height: Height) {
+        self.max_blocks = self.max_blocks.saturating_mul(2);
         self.queue.drop_through(height);
     }
 
     /// Resets the batch limit to one block, in case the batch caused the failure (STORE-6).
-    pub(super) const fn failed(&mut self) {
-        self.most = 1;
+    pub(super) const fn record_failure(&mut self) {
+        self.max_blocks = 1;
     }
 
     /// Waits for the next block that the control loop folds.

@@ -11,24 +11,26 @@ use tokio::{
 };
 
 use super::{
-    first::{StoreConfig, StoreStartError},
     follower::FollowError,
     progress::StoreProgress,
-    queue::{Queue, Unstored},
-    source::{Former, Next, Source},
+    queue::{BlockQueueSender, PendingBlock},
+    source::{BlockSource, NextBatch, PreviousEpoch},
+    startup::{StoreConfig, StoreStartError},
 };
 use quorate_api::status::StoreState;
 use quorate_consensus_io::task::{ConsensusRequest, ConsensusStatus};
 use quorate_cycle::CycleConfig;
 use quorate_documents::{certified::Certified, head::Head};
-use quorate_knowledge::{StoreTrouble, conduct::Trouble};
+use quorate_knowledge::{StoreFailureKind, conduct::DrillFault};
 use quorate_runtime::{
     causes::with_causes,
+    circuit_breaker::CircuitBreakerLimits,
     clock::Stopwatch,
-    edge::EdgeLimits,
-    edges::{SharedEdge, UnderWay},
+    dependencies::{InFlightAttempt, SharedCircuitBreaker},
 };
-use quorate_store::{ApplyError, Budget, ConnectError, LogGap, StoreBase, Swept, Writer};
+use quorate_store::{
+    ApplyError, ConnectError, LogGap, StorageBudget, StoreCheckpoint, StoreWriter, SweepOutcome,
+};
 use quorate_types::{Height, Millis, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::replica::storing::task";
@@ -38,7 +40,7 @@ const LOG_TARGET: &str = "quorate::replica::storing::task";
 const HEAD_QUEUE: usize = 64;
 
 /// The backoff settings for reconnecting.
-const LIMITS: EdgeLimits = EdgeLimits {
+const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::new(250),
     longest: Millis::from_secs(5),
@@ -50,33 +52,33 @@ const LIMITS: EdgeLimits = EdgeLimits {
 const RESTORE_WAIT: Millis = Millis::from_secs(30);
 
 /// The interval between pings on an idle connection.
-const PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The interval between retention sweeps, in agreed time.
-const SWEEP: Millis = Millis::from_secs(3600);
+const SWEEP_INTERVAL: Millis = Millis::from_secs(3600);
 
 /// The channels through which the control task communicates with the store task.
 #[derive(Debug)]
-pub(crate) struct StoreEnds {
+pub(crate) struct StoreChannels {
     /// The queue of folded blocks.
-    pub(crate) queue: Queue,
+    pub(crate) queue: BlockQueueSender,
     /// Heads that a quorum certified.
     pub(crate) heads: mpsc::Sender<Box<Certified<Head>>>,
     /// The store task's progress.
     pub(crate) progress: watch::Receiver<StoreProgress>,
     /// The circuit breaker that tracks whether the database is reachable.
-    pub(crate) edge: SharedEdge,
+    pub(crate) breaker: SharedCircuitBreaker,
 }
 
 /// The channels through which the store task reads the journal and watches the rest of the replica.
 #[derive(Debug)]
-pub(crate) struct Follows {
+pub(crate) struct StoreTaskInputs {
     /// The channel to the task that owns the journal.
     pub(crate) journal: mpsc::WeakSender<ConsensusRequest>,
     /// The status of the consensus task.
     pub(crate) consensus: watch::Receiver<ConsensusStatus>,
     /// The fault that a drill is currently injecting at this replica.
-    pub(crate) trouble: watch::Receiver<Option<Trouble>>,
+    pub(crate) injected_fault: watch::Receiver<Option<DrillFault>>,
     /// The replica's shutdown signal.
     pub(crate) stop: watch::Receiver<bool>,
 }
@@ -84,21 +86,21 @@ pub(crate) struct Follows {
 /// The task that writes folded blocks and certified heads to Postgres.
 pub(crate) struct StoreTask {
     config: StoreConfig,
-    budget: Budget,
-    edge: SharedEdge,
-    source: Source,
+    budget: StorageBudget,
+    breaker: SharedCircuitBreaker,
+    source: BlockSource,
     /// The stored height that was last sent to the journal.
     kept_above: Height,
     interval: u64,
     heads: mpsc::Receiver<Box<Certified<Head>>>,
     consensus: watch::Receiver<ConsensusStatus>,
     progress: watch::Sender<StoreProgress>,
-    trouble: watch::Receiver<Option<Trouble>>,
+    injected_fault: watch::Receiver<Option<DrillFault>>,
     stop: watch::Receiver<bool>,
     /// Whether the journal was compared with the database.
     is_checked: bool,
     /// The hour of agreed time in which the last retention sweep ran.
-    swept: Option<u64>,
+    last_sweep_hour: Option<u64>,
     /// Whether this process has stored something.
     has_stored: bool,
     /// The time since the database was first found empty after this process had written to it.
@@ -107,16 +109,16 @@ pub(crate) struct StoreTask {
 
 /// An error that ended the use of a database connection.
 #[derive(Debug)]
-struct Failure {
-    trouble: StoreTrouble,
-    words: String,
+struct ConnectionFailure {
+    kind: StoreFailureKind,
+    message: String,
 }
 
 /// The reason why a database connection is no longer used.
-enum Ended {
+enum DisconnectReason {
     /// The replica is stopping.
     Stopped,
-    Failed(Failure),
+    Failed(ConnectionFailure),
 }
 
 impl StoreTask {
@@ -126,51 +128,51 @@ impl StoreTask {
         config: StoreConfig,
         cycle: CycleConfig,
         height: Height,
-        follows: Follows,
-        former: Option<Former>,
-    ) -> (Self, StoreEnds) {
-        let Follows { journal, consensus, trouble, stop } = follows;
-        let (queue, queued) = Queue::new();
+        follows: StoreTaskInputs,
+        former: Option<PreviousEpoch>,
+    ) -> (Self, StoreChannels) {
+        let StoreTaskInputs { journal, consensus, injected_fault, stop } = follows;
+        let (queue, queued) = BlockQueueSender::new();
         let (head_sender, heads) = mpsc::channel(HEAD_QUEUE);
         let (progress, seen) = watch::channel(StoreProgress::new(height));
         let interval = cycle.genesis.parameters.checkpoint_interval;
-        let edge = SharedEdge::new("database", LIMITS);
+        let breaker = SharedCircuitBreaker::new("database", LIMITS);
         let task = Self {
-            budget: Budget::new(cycle.genesis.rules, config.max_gb),
+            budget: StorageBudget::new(cycle.genesis.rules, config.max_gb),
             config,
-            edge: edge.clone(),
-            source: Source::new(queued, journal, cycle, former),
+            breaker: breaker.clone(),
+            source: BlockSource::new(queued, journal, cycle, former),
             kept_above: Height::ZERO,
             interval,
             heads,
             consensus,
             progress,
-            trouble,
+            injected_fault,
             stop,
             is_checked: false,
-            swept: None,
+            last_sweep_hour: None,
             has_stored: false,
             emptied: None,
         };
-        (task, StoreEnds { queue, heads: head_sender, progress: seen, edge })
+        (task, StoreChannels { queue, heads: head_sender, progress: seen, breaker })
     }
 
     /// Stores committed blocks until the replica stops. `first` is an already open connection, if any.
-    pub(crate) async fn run(mut self, mut first: Option<Writer>) -> Result<(), StoreStartError> {
+    pub(crate) async fn run(mut self, mut first: Option<StoreWriter>) -> Result<(), StoreStartError> {
         let mut stop = self.stop.clone();
         self.is_checked = first.is_some();
         // Prevent journal pruning until the database has reported its height.
         self.source.keep_above(Height::ZERO).await;
         loop {
             let mut attempt = tokio::select! {
-                attempt = self.edge.ready() => Some(attempt),
+                attempt = self.breaker.ready() => Some(attempt),
                 () = stopped(&mut stop) => return Ok(()),
             };
             let connected = match (self.check_drill(), first.take()) {
                 (Err(failure), _) => Err(failure),
                 (Ok(()), Some(writer)) => Ok(writer),
                 (Ok(()), None) => tokio::select! {
-                    connected = self.connect() => connected.map_err(|error| Failure::of(error.trouble(), &error)),
+                    connected = self.connect() => connected.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error)),
                     () = stopped(&mut stop) => return Ok(()),
                 },
             };
@@ -181,26 +183,26 @@ impl StoreTask {
                         self.is_checked = true;
                     }
                     match self.store(&mut writer, &mut attempt).await {
-                        Ok(()) | Err(Ended::Stopped) => {
+                        Ok(()) | Err(DisconnectReason::Stopped) => {
                             writer.close().await;
                             return Ok(());
                         }
-                        Err(Ended::Failed(failure)) => failure,
+                        Err(DisconnectReason::Failed(failure)) => failure,
                     }
                 }
                 Err(failure) => failure,
             };
             // If the connection worked, its attempt was already recorded as a success. Record this failure as
             // a new attempt.
-            if let Some(attempt) = attempt.or_else(|| self.edge.begin()) {
+            if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
                 let longest = Duration::from_millis(LIMITS.longest.as_millis());
-                attempt.failed(&failure.words, (!failure.trouble.passes()).then_some(longest));
+                attempt.failed(&failure.message, (!failure.kind.is_transient()).then_some(longest));
             }
             self.report(failure);
         }
     }
 
-    async fn connect(&mut self) -> Result<Writer, ConnectError> {
+    async fn connect(&mut self) -> Result<StoreWriter, ConnectError> {
         if !self.has_stored || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_WAIT) {
             return self.config.connect().await;
         }
@@ -213,71 +215,75 @@ impl StoreTask {
     }
 
     /// Fails as if Postgres were unreachable while a drill simulates a Postgres outage.
-    fn check_drill(&self) -> Result<(), Failure> {
-        if matches!(*self.trouble.borrow(), Some(Trouble::StopPostgres {})) {
-            return Err(Failure {
-                trouble: StoreTrouble::Unreachable,
-                words: "a drill is simulating a database outage".to_owned(),
+    fn check_drill(&self) -> Result<(), ConnectionFailure> {
+        if matches!(*self.injected_fault.borrow(), Some(DrillFault::StopPostgres {})) {
+            return Err(ConnectionFailure {
+                kind: StoreFailureKind::Unreachable,
+                message: "a drill is simulating a database outage".to_owned(),
             });
         }
         Ok(())
     }
 
-    fn report(&mut self, failure: Failure) {
-        let Failure { trouble, words } = failure;
-        self.source.failed();
+    fn report(&mut self, failure: ConnectionFailure) {
+        let ConnectionFailure { kind, message } = failure;
+        self.source.record_failure();
         self.progress.send_modify(|progress| {
-            let state = StoreState::Trouble(trouble);
+            let state = StoreState::Trouble(kind);
             if progress.state != state {
                 tracing::warn!(
-                    target: LOG_TARGET, state = trouble.as_str(), failure = words, "cannot store blocks in the database"
+                    target: LOG_TARGET, state = kind.as_str(), failure = message, "cannot store blocks in the database"
                 );
             }
             progress.retries += 1;
             progress.state = state;
-            progress.failure = Some(words);
+            progress.failure = Some(message);
         });
     }
 
     /// Stores blocks and heads over one connection until it fails or the replica stops.
-    async fn store(&mut self, writer: &mut Writer, attempt: &mut Option<UnderWay>) -> Result<(), Ended> {
+    async fn store(
+        &mut self,
+        writer: &mut StoreWriter,
+        attempt: &mut Option<InFlightAttempt>,
+    ) -> Result<(), DisconnectReason> {
         let mut stop = self.stop.clone();
         writer.set_budget(self.budget);
-        self.show(writer);
-        self.tell_kept(writer, true).await;
+        self.publish_progress(writer);
+        self.notify_journal(writer, true).await;
         let leftovers = writer.drop_leftovers().await;
-        self.count_swept(leftovers)?;
+        self.record_sweep(leftovers)?;
         let mut lives = false;
         while !*stop.borrow() {
             self.check_drill()?;
             while let Ok(head) = self.heads.try_recv() {
-                record(writer, &head).await?;
+                record_head(writer, &head).await?;
             }
             let blocks = match self.source.next(writer.applied().height).await? {
-                Next::Blocks(blocks) => blocks,
-                Next::Missing(base) => {
-                    self.pass_over(writer, &base).await?;
+                NextBatch::Blocks(blocks) => blocks,
+                NextBatch::Missing(base) => {
+                    self.skip_to_checkpoint(writer, &base).await?;
                     continue;
                 }
             };
             if !blocks.is_empty() {
                 self.apply(writer, &blocks).await?;
                 lives = true;
-                self.works(attempt);
-                self.tell_kept(writer, false).await;
+                self.mark_healthy(attempt);
+                self.notify_journal(writer, false).await;
                 self.sweep(writer).await?;
                 continue;
             }
             // A connection counts as healthy only after an operation has succeeded on it.
             if !lives {
-                writer.ping().await.map_err(|error| Failure::of(error.trouble(), &error))?;
+                writer.ping().await.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error))?;
                 lives = true;
-                self.works(attempt);
+                self.mark_healthy(attempt);
             }
             tokio::select! {
                 () = self.source.changed() => {}
-                Some(head) = self.heads.recv() => record(writer, &head).await?,
-                () = sleep(PING) => lives = false,
+                Some(head) = self.heads.recv() => record_head(writer, &head).await?,
+                () = sleep(PING_INTERVAL) => lives = false,
                 () = stopped(&mut stop) => return Ok(()),
             }
         }
@@ -286,44 +292,52 @@ impl StoreTask {
 
     /// Skips ahead to a checkpoint. Earlier blocks that the journal no longer holds stay missing, and a row
     /// records the gap (STORE-4).
-    async fn pass_over(&self, writer: &mut Writer, base: &StoreBase) -> Result<(), Failure> {
+    async fn skip_to_checkpoint(
+        &self,
+        writer: &mut StoreWriter,
+        base: &StoreCheckpoint,
+    ) -> Result<(), ConnectionFailure> {
         let gap = LogGap { first: writer.applied().height.next(), last: base.height };
         let signed = self.note_signed(writer);
-        let begun = writer.begin_at(base, signed).await;
-        begun.map_err(|error| Failure::of(error.trouble(), &error))?;
+        let begun = writer.skip_to_checkpoint(base, signed).await;
+        begun.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error))?;
         tracing::warn!(
             target: LOG_TARGET,
             first = %gap.first, last = %gap.last, "skipped blocks that are no longer in the journal; they will be missing from the database"
         );
-        self.show(writer);
+        self.publish_progress(writer);
         Ok(())
     }
 
     /// Stores blocks in one transaction.
-    async fn apply(&mut self, writer: &mut Writer, blocks: &[Arc<Unstored>]) -> Result<(), Failure> {
+    async fn apply(
+        &mut self,
+        writer: &mut StoreWriter,
+        blocks: &[Arc<PendingBlock>],
+    ) -> Result<(), ConnectionFailure> {
         let signed = self.note_signed(writer);
         let blocks: Vec<_> = blocks.iter().map(|unstored| &unstored.block).collect();
         let applied = writer.apply_all(&blocks, signed).await;
-        applied.map_err(|error| Failure::of(error.trouble(), &error))?;
-        self.source.stored(writer.applied().height);
+        applied.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error))?;
+        self.source.record_stored(writer.applied().height);
         (self.has_stored, self.emptied) = (true, None);
         // Record every successful transaction, so that failures can be compared with successes.
-        if let Some(attempt) = self.edge.begin() {
-            attempt.answered();
+        if let Some(attempt) = self.breaker.try_start() {
+            attempt.succeeded();
         }
-        self.show(writer);
+        self.publish_progress(writer);
         Ok(())
     }
 
     /// Passes the journal's newest durably signed view and height to the writer, and returns the view.
-    fn note_signed(&self, writer: &mut Writer) -> View {
+    fn note_signed(&self, writer: &mut StoreWriter) -> View {
         let consensus = self.consensus.borrow();
         writer.note_signed(consensus.signed, consensus.signed_height);
         consensus.signed
     }
 
     /// Publishes the stored height, its agreed time and any gap.
-    fn show(&self, writer: &Writer) {
+    fn publish_progress(&self, writer: &StoreWriter) {
         let (applied, gap) = (writer.applied(), writer.gap());
         self.progress.send_modify(|progress| {
             (progress.applied, progress.agreed_time, progress.gap) =
@@ -333,7 +347,7 @@ impl StoreTask {
 
     /// Sends the stored height to the journal once per checkpoint interval, or immediately if `at_once` is
     /// set. More frequent updates would not allow more pruning.
-    async fn tell_kept(&mut self, writer: &Writer, at_once: bool) {
+    async fn notify_journal(&mut self, writer: &StoreWriter, at_once: bool) {
         let stored = writer.applied().height;
         let passed = |height: Height| height.number() / self.interval;
         if at_once || passed(stored) > passed(self.kept_above) {
@@ -342,9 +356,9 @@ impl StoreTask {
         }
     }
 
-    fn works(&self, attempt: &mut Option<UnderWay>) {
+    fn mark_healthy(&self, attempt: &mut Option<InFlightAttempt>) {
         if let Some(attempt) = attempt.take() {
-            attempt.answered();
+            attempt.succeeded();
         }
         self.progress.send_if_modified(|progress| {
             let recovers = progress.state != StoreState::Storing;
@@ -359,48 +373,50 @@ impl StoreTask {
 
     /// Creates the next day's tables and drops expired daily tables, once per hour of agreed time. A failure
     /// to drop a table does not prevent blocks from being stored.
-    async fn sweep(&mut self, writer: &mut Writer) -> Result<(), Failure> {
+    async fn sweep(&mut self, writer: &mut StoreWriter) -> Result<(), ConnectionFailure> {
         let now = writer.applied().agreed_time;
-        let hour = now.as_millis() / SWEEP.as_millis();
-        if now == UnixMillis::ZERO || self.swept == Some(hour) {
+        let hour = now.as_millis() / SWEEP_INTERVAL.as_millis();
+        if now == UnixMillis::ZERO || self.last_sweep_hour == Some(hour) {
             return Ok(());
         }
         // Mark this hour as done first, so a failed sweep is retried in an hour and does not delay blocks
         // until then.
-        self.swept = Some(hour);
+        self.last_sweep_hour = Some(hour);
         let swept = writer.sweep(self.config.keep_days, now).await;
-        if self.count_swept(swept)? {
-            self.swept = None;
+        if self.record_sweep(swept)? {
+            self.last_sweep_hour = None;
         }
         Ok(())
     }
 
     /// Records the result of a sweep and returns whether more tables remain to be dropped.
-    fn count_swept(&self, swept: Result<Swept, ApplyError>) -> Result<bool, Failure> {
+    fn record_sweep(&self, swept: Result<SweepOutcome, ApplyError>) -> Result<bool, ConnectionFailure> {
         match swept {
-            Ok(Swept { dropped, has_more }) => {
+            Ok(SweepOutcome { dropped, has_more }) => {
                 if dropped > 0 {
                     tracing::info!(target: LOG_TARGET, tables = dropped, "dropped daily tables older than the retention period");
                     self.progress.send_modify(|progress| progress.tables_dropped += dropped);
                 }
                 Ok(has_more)
             }
-            Err(error @ ApplyError::Statement(_)) if error.trouble() != StoreTrouble::Unreachable => {
+            Err(error @ ApplyError::Statement(_))
+                if error.failure_kind() != StoreFailureKind::Unreachable =>
+            {
                 tracing::warn!(
                     target: LOG_TARGET, error = %with_causes(&error), "cannot drop expired daily tables; will retry later"
                 );
                 self.progress.send_modify(|progress| progress.sweeps_failed += 1);
                 Ok(false)
             }
-            Err(error) => Err(Failure::of(error.trouble(), &error)),
+            Err(error) => Err(ConnectionFailure::of(error.failure_kind(), &error)),
         }
     }
 }
 
-async fn record(writer: &mut Writer, head: &Certified<Head>) -> Result<(), Failure> {
+async fn record_head(writer: &mut StoreWriter, head: &Certified<Head>) -> Result<(), ConnectionFailure> {
     let Err(error) = writer.record_certified_head(head).await else { return Ok(()) };
-    match error.trouble() {
-        Some(trouble) => Err(Failure::of(trouble, &error)),
+    match error.failure_kind() {
+        Some(failure) => Err(ConnectionFailure::of(failure, &error)),
         // The next head supersedes this one.
         None => {
             tracing::warn!(
@@ -411,26 +427,26 @@ async fn record(writer: &mut Writer, head: &Certified<Head>) -> Result<(), Failu
     }
 }
 
-impl From<Failure> for Ended {
-    fn from(failure: Failure) -> Self {
+impl From<ConnectionFailure> for DisconnectReason {
+    fn from(failure: ConnectionFailure) -> Self {
         Self::Failed(failure)
     }
 }
 
-impl From<FollowError> for Ended {
+impl From<FollowError> for DisconnectReason {
     fn from(error: FollowError) -> Self {
         match error {
             FollowError::ConsensusGone => Self::Stopped,
             FollowError::Pruned | FollowError::Journal(_) | FollowError::State(..) => {
-                Self::Failed(Failure::of(StoreTrouble::Faulty, &error))
+                Self::Failed(ConnectionFailure::of(StoreFailureKind::Faulty, &error))
             }
         }
     }
 }
 
-impl Failure {
-    fn of(trouble: StoreTrouble, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self { trouble, words: with_causes(error) }
+impl ConnectionFailure {
+    fn of(kind: StoreFailureKind, error: &(dyn std::error::Error + 'static)) -> Self {
+        Self { kind, message: with_causes(error) }
     }
 }
 

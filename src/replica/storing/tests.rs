@@ -5,15 +5,15 @@ use tokio::sync::mpsc;
 
 use super::{
     follower::FollowError,
-    queue::{QUEUE_BYTES, Queue, Run, TRANSACTION_BYTES},
-    source::{Former, Next, Source},
+    queue::{BlockQueueSender, BlockSequence, QUEUE_BYTES, TRANSACTION_BYTES},
+    source::{BlockSource, NextBatch, PreviousEpoch},
 };
 use quorate_consensus::{
-    ArchiveError, Base, Block, Checkpoint, CheckpointCertificate, Command, Payload, QuorumCertificate,
-    Snapshot, StableCheckpoint,
+    ArchiveError, Block, Checkpoint, CheckpointCertificate, CheckpointRecord, Command, Payload,
+    QuorumCertificate, StableCheckpoint, StateSnapshot,
 };
 use quorate_consensus_io::task::ConsensusRequest;
-use quorate_cycle::{Cycle, CycleConfig, Folded, Output};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput, FoldedBlock};
 use quorate_documents::{
     fixtures::verified_root,
     genesis::{Genesis, Parameters},
@@ -23,7 +23,7 @@ use quorate_store::AppliedBlock;
 use quorate_types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, SecretKey, View};
 
 /// The number of blocks that the mock journal returns per read.
-const PIECE: usize = 3;
+const BLOCKS_PER_READ: usize = 3;
 
 fn config() -> CycleConfig {
     let key = SecretKey::from_seed(&[1; 32]);
@@ -59,21 +59,21 @@ fn chain(blocks: u64) -> Vec<Arc<Block>> {
 }
 
 /// Folds the blocks as the control loop would.
-fn folded(chain: &[Arc<Block>]) -> Vec<Folded> {
+fn folded(chain: &[Arc<Block>]) -> Vec<FoldedBlock> {
     let mut cycle = Cycle::new(config()).expect("the genesis is valid");
     chain.iter().for_each(|block| cycle.commit(block));
-    let folded = |output| if let Output::Folded(folded) = output { Some(folded) } else { None };
+    let folded = |output| if let CycleOutput::Folded(folded) = output { Some(folded) } else { None };
     iter::from_fn(|| cycle.poll_output()).filter_map(folded).collect()
 }
 
 /// Spawns a mock journal task that serves the chain in batches and reports each requested height. Blocks up
 /// to `base` are treated as pruned.
-fn owner(
+fn spawn_mock_journal(
     chain: Vec<Arc<Block>>,
-    base: Option<Base>,
+    base: Option<CheckpointRecord>,
 ) -> (mpsc::Sender<ConsensusRequest>, mpsc::UnboundedReceiver<Height>) {
     let (requests, mut asked) = mpsc::channel(1);
-    let (tell, told) = mpsc::unbounded_channel();
+    let (tell, reported) = mpsc::unbounded_channel();
     let through = base.as_ref().map_or(Height::ZERO, |base| base.checkpoint.height());
     tokio::spawn(async move {
         while let Some(request) = asked.recv().await {
@@ -85,7 +85,7 @@ fn owner(
                 ConsensusRequest::Read { above, answer } => {
                     let _ = tell.send(above);
                     let from = usize::try_from(above.number()).expect("a small height").min(chain.len());
-                    let piece = chain[from..].iter().take(PIECE).cloned().collect();
+                    let piece = chain[from..].iter().take(BLOCKS_PER_READ).cloned().collect();
                     let _ = answer.send(Ok(piece));
                 }
                 other @ (ConsensusRequest::Submit { .. }
@@ -100,37 +100,37 @@ fn owner(
             }
         }
     });
-    (requests, told)
+    (requests, reported)
 }
 
 /// Returns an unsigned checkpoint of the state after these blocks.
-fn base(chain: &[Arc<Block>]) -> Base {
+fn unsigned_checkpoint(chain: &[Arc<Block>]) -> CheckpointRecord {
     let mut cycle = Cycle::new(config()).expect("the genesis is valid");
     chain.iter().for_each(|block| cycle.commit(block));
-    let snapshot = Snapshot::of(&cycle.snapshot()).expect("it is small");
+    let snapshot = StateSnapshot::of(&cycle.snapshot()).expect("it is small");
     let last = chain.last().expect("there is a block");
     let (height, view, block) = (last.height(), last.view(), last.id());
     let checkpoint = Checkpoint { height, view, block, state: snapshot.id() };
     let qc = QuorumCertificate { view, height, block, signatures: Vec::new() };
     let certificate = CheckpointCertificate { checkpoint, signatures: Vec::new() };
-    Base { checkpoint: StableCheckpoint { certificate, qc }, snapshot }
+    CheckpointRecord { checkpoint: StableCheckpoint { certificate, qc }, snapshot }
 }
 
 /// Returns the next batch of blocks above a stored height.
-async fn next(source: &mut Source, stored: Height) -> Vec<AppliedBlock> {
+async fn next(source: &mut BlockSource, stored: Height) -> Vec<AppliedBlock> {
     let next = source.next(stored).await.expect("the journal answers");
-    let Next::Blocks(blocks) = next else { panic!("expected blocks, got {next:?}") };
+    let NextBatch::Blocks(blocks) = next else { panic!("expected blocks, got {next:?}") };
     blocks.iter().map(|unstored| unstored.block.clone()).collect()
 }
 
 /// Simulates storing all blocks above a height, and returns them.
-async fn store(source: &mut Source, mut stored: Height) -> Vec<AppliedBlock> {
+async fn store(source: &mut BlockSource, mut stored: Height) -> Vec<AppliedBlock> {
     let mut all = Vec::new();
     loop {
         let blocks = next(source, stored).await;
         let Some(newest) = blocks.last() else { return all };
         stored = newest.header.height;
-        source.stored(stored);
+        source.record_stored(stored);
         all.extend(blocks);
     }
 }
@@ -140,15 +140,15 @@ fn heights(blocks: &[AppliedBlock]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn the_journal_is_read_only_up_to_where_the_queue_begins() {
+async fn journal_reads_stop_where_the_queue_starts() {
     let chain = chain(9);
-    let (requests, mut told) = owner(chain.clone(), None);
-    let (queue, queued) = Queue::new();
-    let mut source = Source::new(queued, requests.downgrade(), config(), None);
+    let (requests, mut reported) = spawn_mock_journal(chain.clone(), None);
+    let (queue, queued) = BlockQueueSender::new();
+    let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
     assert!(store(&mut source, Height::ZERO).await.is_empty(), "nothing is committed");
 
     // The loop has folded five blocks that are not in the queue.
-    queue.begin_above(Height::new(5));
+    queue.restart_above(Height::new(5));
     folded(&chain).into_iter().skip(5).for_each(|folded| queue.push(folded));
     let stored = store(&mut source, Height::ZERO).await;
     assert_eq!(heights(&stored), Vec::from_iter(1..=9));
@@ -158,7 +158,7 @@ async fn the_journal_is_read_only_up_to_where_the_queue_begins() {
 
     // Simulate a restore from a backup: the lost blocks are no longer in the queue.
     assert_eq!(heights(&store(&mut source, Height::new(7)).await), [8, 9]);
-    let asked: Vec<_> = iter::from_fn(|| told.try_recv().ok()).map(Height::number).collect();
+    let asked: Vec<_> = iter::from_fn(|| reported.try_recv().ok()).map(Height::number).collect();
     assert_eq!(
         asked,
         [0, 3, 0, 3, 6],
@@ -170,18 +170,18 @@ async fn the_journal_is_read_only_up_to_where_the_queue_begins() {
 }
 
 #[tokio::test]
-async fn the_journal_is_taken_up_at_a_checkpoint_and_what_is_missing_below_it_is_said() {
+async fn replay_starts_at_a_checkpoint_and_reports_the_gap_below_it() {
     let chain = chain(5);
-    let (requests, _told) = owner(chain.clone(), Some(base(&chain[..3])));
+    let (requests, _reported) = spawn_mock_journal(chain.clone(), Some(unsigned_checkpoint(&chain[..3])));
     // Each case has the stored height and whether heights below the checkpoint are missing.
     for (stored, is_missing) in [(1, true), (3, false), (4, false)] {
-        let (queue, queued) = Queue::new();
-        queue.begin_above(Height::new(5));
-        let mut source = Source::new(queued, requests.downgrade(), config(), None);
+        let (queue, queued) = BlockQueueSender::new();
+        queue.restart_above(Height::new(5));
+        let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
         let mut stored = Height::new(stored);
         if is_missing {
             let next = source.next(stored).await.expect("the journal answers");
-            let Next::Missing(base) = next else { panic!("{next:?} above {stored}") };
+            let NextBatch::Missing(base) = next else { panic!("{next:?} above {stored}") };
             assert_eq!((base.height, base.block), (Height::new(3), chain[2].id()));
             stored = base.height;
         }
@@ -191,27 +191,27 @@ async fn the_journal_is_taken_up_at_a_checkpoint_and_what_is_missing_below_it_is
 }
 
 #[tokio::test]
-async fn what_is_missing_of_the_epoch_before_comes_from_its_own_journal() {
+async fn missing_blocks_of_the_previous_epoch_are_read_from_its_journal() {
     let chain = chain(9);
     // `held` is the number of blocks in the previous epoch's journal. That epoch ended at height 6, so its
     // later blocks are void.
     for (held, missing) in [(7, None), (4, Some(6))] {
-        let (journal, _told) = owner(chain[..held].to_vec(), None);
-        let former = Some(Former { config: config(), last: Height::new(6), journal });
-        let (requests, _asked) = owner(chain.clone(), Some(base(&chain[..6])));
-        let (queue, queued) = Queue::new();
-        queue.begin_above(Height::new(8));
+        let (journal, _reported) = spawn_mock_journal(chain[..held].to_vec(), None);
+        let former = Some(PreviousEpoch { config: config(), last: Height::new(6), journal });
+        let (requests, _asked) = spawn_mock_journal(chain.clone(), Some(unsigned_checkpoint(&chain[..6])));
+        let (queue, queued) = BlockQueueSender::new();
+        queue.restart_above(Height::new(8));
         folded(&chain).into_iter().skip(8).for_each(|folded| queue.push(folded));
-        let mut source = Source::new(queued, requests.downgrade(), config(), former);
+        let mut source = BlockSource::new(queued, requests.downgrade(), config(), former);
         let (mut stored, mut all) = (Height::new(1), Vec::new());
         let mut gap = None;
         loop {
             match source.next(stored).await.expect("the journals answer") {
-                Next::Missing(base) => {
+                NextBatch::Missing(base) => {
                     gap = Some(base.height.number());
                     stored = base.height;
                 }
-                Next::Blocks(blocks) => {
+                NextBatch::Blocks(blocks) => {
                     let new = blocks.iter().map(|block| block.height()).filter(|height| *height > stored);
                     let new: Vec<Height> = new.collect();
                     let Some(newest) = new.last() else { break };
@@ -227,52 +227,52 @@ async fn what_is_missing_of_the_epoch_before_comes_from_its_own_journal() {
 }
 
 #[tokio::test]
-async fn after_a_failure_one_block_is_stored_by_itself_and_then_more_and_more() {
+async fn the_batch_size_resets_to_one_after_a_failure_and_then_doubles() {
     let chain = chain(9);
-    let (requests, _told) = owner(Vec::new(), None);
-    let (queue, queued) = Queue::new();
-    let mut source = Source::new(queued, requests.downgrade(), config(), None);
+    let (requests, _reported) = spawn_mock_journal(Vec::new(), None);
+    let (queue, queued) = BlockQueueSender::new();
+    let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
     folded(&chain).into_iter().for_each(|folded| queue.push(folded));
     assert_eq!(next(&mut source, Height::ZERO).await.len(), 9);
-    source.failed();
+    source.record_failure();
     let mut stored = Height::ZERO;
     for expected in [1, 2, 4, 2] {
         let blocks = next(&mut source, stored).await;
         assert_eq!(blocks.len(), expected, "above {stored}");
         stored = blocks.last().expect("there are some").header.height;
-        source.stored(stored);
+        source.record_stored(stored);
     }
 }
 
 /// Folds the blocks and pads each with a bundle of `bytes` bytes.
-fn of_bytes(chain: &[Arc<Block>], bytes: usize) -> impl Iterator<Item = Folded> {
+fn fold_with_padding(chain: &[Arc<Block>], bytes: usize) -> impl Iterator<Item = FoldedBlock> {
     let bundle: Arc<[u8]> = vec![0; bytes].into();
-    folded(chain).into_iter().map(move |folded| Folded { bundles: vec![Arc::clone(&bundle)], ..folded })
+    folded(chain).into_iter().map(move |folded| FoldedBlock { bundles: vec![Arc::clone(&bundle)], ..folded })
 }
 
 #[test]
-fn a_transaction_takes_one_block_of_any_size_or_as_many_as_are_small_together() {
+fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
     let chain = chain(4);
     for (bytes, expected) in
         [(1, 4), (TRANSACTION_BYTES / 3, 2), (TRANSACTION_BYTES / 2, 1), (2 * TRANSACTION_BYTES, 1)]
     {
-        let mut run = Run::above(Height::ZERO);
-        of_bytes(&chain, bytes).for_each(|folded| run.push(folded.into()));
-        let taken = run.after(Height::ZERO, usize::MAX).expect("the sequence starts at height 1");
+        let mut run = BlockSequence::above(Height::ZERO);
+        fold_with_padding(&chain, bytes).for_each(|folded| run.push(folded.into()));
+        let taken = run.batch_after(Height::ZERO, usize::MAX).expect("the sequence starts at height 1");
         assert_eq!(taken.len(), expected, "of {bytes} bytes each");
         assert_eq!(taken[0].height(), Height::new(1));
     }
 }
 
 #[test]
-fn the_queue_gives_up_its_oldest_blocks_and_keeps_the_newest_whatever_its_size() {
+fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
     let chain = chain(4);
     for (bytes, kept) in [(1, 4), (QUEUE_BYTES / 3, 2), (QUEUE_BYTES, 1)] {
-        let (queue, mut queued) = Queue::new();
-        of_bytes(&chain, bytes).for_each(|folded| queue.push(folded));
+        let (queue, mut queued) = BlockQueueSender::new();
+        fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded));
         let below = Height::new(4 - kept);
         assert_eq!(queued.below(), below, "of {bytes} bytes each");
-        assert!(queued.after(below, 1).is_some());
-        assert_eq!(below > Height::ZERO, queued.after(Height::ZERO, 1).is_none());
+        assert!(queued.batch_after(below, 1).is_some());
+        assert_eq!(below > Height::ZERO, queued.batch_after(Height::ZERO, 1).is_none());
     }
 }

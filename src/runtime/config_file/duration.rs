@@ -6,33 +6,35 @@ use serde::{
 };
 use std::fmt;
 
-use quorate_types::{Millis, SPAN_UNITS};
+use quorate_types::{DURATION_UNITS, Millis};
 
 /// A duration written with a unit, such as `"500ms"`, `"10s"`, `"15m"` or `"1h"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SpanText(pub Millis);
+pub struct DurationText(pub Millis);
 
 /// Parses a duration such as `10s`. Returns `None` if the text is not a valid duration.
 #[must_use]
 pub fn parse_span(text: &str) -> Option<Millis> {
     let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);
-    let (_, size) = SPAN_UNITS.into_iter().find(|(known, _)| *known == unit)?;
+    let (_, size) = DURATION_UNITS.into_iter().find(|(known, _)| *known == unit)?;
     number.parse::<u64>().ok()?.checked_mul(size).map(Millis::new)
 }
 
-impl<'de> Deserialize<'de> for SpanText {
+impl<'de> Deserialize<'de> for DurationText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        const FORM: &str = "a duration with a unit, such as \"500ms\", \"10s\", \"15m\" or \"1h\"";
-        struct Text;
-        impl Visitor<'_> for Text {
-            type Value = SpanText;
+        const EXPECTED_FORMAT: &str = "a duration with a unit, such as \"500ms\", \"10s\", \"15m\" or \"1h\"";
+        struct DurationVisitor;
+        impl Visitor<'_> for DurationVisitor {
+            type Value = DurationText;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(FORM)
+                f.write_str(EXPECTED_FORMAT)
             }
-            fn visit_str<E: Error>(self, text: &str) -> Result<SpanText, E> {
-                parse_span(text).map(SpanText).ok_or_else(|| E::custom(format!("{text:?} is not {FORM}")))
+            fn visit_str<E: Error>(self, text: &str) -> Result<DurationText, E> {
+                parse_span(text)
+                    .map(DurationText)
+                    .ok_or_else(|| E::custom(format!("{text:?} is not {EXPECTED_FORMAT}")))
             }
         }
-        deserializer.deserialize_any(Text)
+        deserializer.deserialize_any(DurationVisitor)
     }
 }

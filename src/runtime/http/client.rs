@@ -32,8 +32,8 @@ use hyper_util::{
 use rustls::RootCertStore;
 
 pub use self::settings::{ClientSettings, ClientSettingsError};
-use self::settings::{Credentials, authorities_of, system_authorities, tls};
-use crate::{causes::with_causes, clock::wall_clock, edges::UnderWay};
+use self::settings::{Credentials, load_ca_file, system_authorities, tls_client_config};
+use crate::{causes::with_causes, clock::wall_clock, dependencies::InFlightAttempt};
 use quorate_types::UnixMillis;
 
 /// The default `User-Agent` header. A forwarded request keeps its original one, if it has one.
@@ -41,7 +41,7 @@ const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env
 
 /// The time and size limits for one response.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct ResponseLimits {
     /// The time allowed for receiving the complete response.
     pub timeout: Duration,
     /// The maximum size of the response body in bytes.
@@ -50,7 +50,7 @@ pub struct Bounds {
 
 /// A complete HTTP response with any status code.
 #[derive(Clone, Debug)]
-pub struct HttpAnswer {
+pub struct HttpResponse {
     /// The status code.
     pub status: StatusCode,
     /// The complete response body.
@@ -110,7 +110,7 @@ pub enum HttpError {
 impl HttpError {
     /// Replaces the address in this error with `shown`. Use this if the real address may contain a secret.
     #[must_use]
-    pub fn naming(self, shown: &str) -> Self {
+    pub fn with_address(self, shown: &str) -> Self {
         let shown = shown.to_owned();
         match self {
             Self::Address(_) => Self::Address(shown),
@@ -127,11 +127,11 @@ impl HttpError {
 /// An HTTP client with a connection pool. Clones share the pool.
 #[derive(Clone, Debug, Default)]
 pub struct HttpClient {
-    shared: Arc<Shared>,
+    shared: Arc<HttpClientInner>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct HttpClientInner {
     /// The trusted CA certificates. If `None`, the system's are loaded on first use.
     authorities: Option<RootCertStore>,
     credentials: Credentials,
@@ -155,11 +155,11 @@ impl HttpClient {
     /// Returns [`ClientSettingsError`] if a file is unreadable or invalid.
     pub fn with(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
         let ClientSettings { ca, token_file, is_for_engines } = settings;
-        let shared = Shared {
-            authorities: ca.as_deref().map(authorities_of).transpose()?,
+        let shared = HttpClientInner {
+            authorities: ca.as_deref().map(load_ca_file).transpose()?,
             credentials: token_file.as_deref().map(Credentials::read).transpose()?.unwrap_or_default(),
             proxies: is_for_engines.then(Matcher::from_env),
-            ..Shared::default()
+            ..HttpClientInner::default()
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -170,14 +170,14 @@ impl HttpClient {
     /// # Errors
     /// Returns [`HttpError::Address`] or [`HttpError::TokenInClear`].
     pub fn check(&self, address: &str) -> Result<(), HttpError> {
-        self.authorized(address).map(drop)
+        self.uri_and_token(address).map(drop)
     }
 
     /// Sends a GET request.
     ///
     /// # Errors
     /// Returns [`HttpError`] if no complete response arrives within `bounds`.
-    pub async fn get(&self, address: &str, bounds: Bounds) -> Result<HttpAnswer, HttpError> {
+    pub async fn get(&self, address: &str, bounds: ResponseLimits) -> Result<HttpResponse, HttpError> {
         self.send(Method::GET, address, HeaderMap::new(), Bytes::new(), bounds).await
     }
 
@@ -190,8 +190,8 @@ impl HttpClient {
         address: &str,
         media_type: &str,
         body: impl Into<Bytes>,
-        bounds: Bounds,
-    ) -> Result<HttpAnswer, HttpError> {
+        bounds: ResponseLimits,
+    ) -> Result<HttpResponse, HttpError> {
         let media_type =
             HeaderValue::from_str(media_type).map_err(|_| HttpError::MediaType(media_type.to_owned()))?;
         let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, media_type)]);
@@ -207,8 +207,8 @@ impl HttpClient {
         address: &str,
         headers: HeaderMap,
         body: Bytes,
-        bounds: Bounds,
-    ) -> Result<HttpAnswer, HttpError> {
+        bounds: ResponseLimits,
+    ) -> Result<HttpResponse, HttpError> {
         self.send(Method::POST, address, headers, body, bounds).await
     }
 
@@ -223,9 +223,9 @@ impl HttpClient {
         address: &str,
         headers: HeaderMap,
         body: Bytes,
-        bounds: Bounds,
-    ) -> Result<HttpAnswer, HttpError> {
-        let (uri, token) = self.authorized(address)?;
+        bounds: ResponseLimits,
+    ) -> Result<HttpResponse, HttpError> {
+        let (uri, token) = self.uri_and_token(address)?;
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = method;
         *request.uri_mut() = uri;
@@ -242,14 +242,14 @@ impl HttpClient {
     }
 
     /// Parses and validates the address, and returns it with the token to send there.
-    fn authorized(&self, address: &str) -> Result<(Uri, Option<&HeaderValue>), HttpError> {
+    fn uri_and_token(&self, address: &str) -> Result<(Uri, Option<&HeaderValue>), HttpError> {
         let not_an_address = || HttpError::Address(address.to_owned());
         let uri: Uri = address.parse().map_err(|_| not_an_address())?;
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
             return Err(not_an_address());
         };
         let token = self.shared.credentials.for_address(&uri);
-        if token.is_some() && uri.scheme_str() == Some("http") && !is_this_machine(host) {
+        if token.is_some() && uri.scheme_str() == Some("http") && !is_loopback_host(host) {
             return Err(HttpError::TokenInClear(address.to_owned()));
         }
         Ok((uri, token))
@@ -260,7 +260,7 @@ impl HttpClient {
         address: &str,
         request: Request<Body>,
         most: usize,
-    ) -> Result<HttpAnswer, HttpError> {
+    ) -> Result<HttpResponse, HttpError> {
         let address = || address.to_owned();
         let response = if request.uri().scheme_str() != Some("https") {
             self.shared.plain().request(request).await
@@ -275,7 +275,7 @@ impl HttpClient {
                 source: "the server does not use TLS; try http://".into(),
             },
             Some(why) => HttpError::Untrusted { address: address(), why },
-            None if is_no_http(&source) => HttpError::Unreachable {
+            None if is_http_parse_error(&source) => HttpError::Unreachable {
                 address: address(),
                 source: "the response is not plain HTTP; try https://".into(),
             },
@@ -283,9 +283,9 @@ impl HttpClient {
         })?;
         let status = response.status();
         let retry_after = response.headers().get(header::RETRY_AFTER);
-        let retry_after = retry_after.and_then(|value| wait_asked(value.to_str().ok()?, wall_clock()));
+        let retry_after = retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, wall_clock()));
         match Limited::new(response.into_body(), most).collect().await {
-            Ok(body) => Ok(HttpAnswer { status, body: body.to_bytes(), retry_after }),
+            Ok(body) => Ok(HttpResponse { status, body: body.to_bytes(), retry_after }),
             Err(error) if error.is::<LengthLimitError>() => {
                 Err(HttpError::TooLarge { address: address(), most })
             }
@@ -294,7 +294,7 @@ impl HttpClient {
     }
 }
 
-impl Shared {
+impl HttpClientInner {
     fn plain(&self) -> &Client<HttpConnector, Body> {
         self.plain.get_or_init(|| Client::builder(TokioExecutor::new()).build(HttpConnector::new()))
     }
@@ -310,7 +310,7 @@ impl Shared {
     /// Returns the proxy to use for this address. Loopback addresses never use one, regardless of the
     /// environment.
     fn proxy_for(&self, address: &Uri) -> Option<Intercept> {
-        let proxies = self.proxies.as_ref().filter(|_| !address.host().is_some_and(is_this_machine));
+        let proxies = self.proxies.as_ref().filter(|_| !address.host().is_some_and(is_loopback_host));
         proxies?.intercept(address)
     }
 
@@ -332,7 +332,7 @@ impl Shared {
     fn over_tls<C>(&self, connector: C) -> HttpsConnector<C> {
         let authorities = self.authorities.clone().unwrap_or_else(system_authorities);
         HttpsConnectorBuilder::new()
-            .with_tls_config(tls(authorities))
+            .with_tls_config(tls_client_config(authorities))
             .https_only()
             .enable_http1()
             .wrap_connector(connector)
@@ -341,15 +341,15 @@ impl Shared {
 
 /// Records a request's outcome in its circuit breaker. A 5xx or 429 response counts as a failure. Returns
 /// `true` if the server has just recovered.
-pub fn end_attempt(attempt: UnderWay, answer: &Result<HttpAnswer, HttpError>) -> bool {
+pub fn end_attempt(attempt: InFlightAttempt, answer: &Result<HttpResponse, HttpError>) -> bool {
     match answer {
-        Ok(HttpAnswer { status, retry_after, .. })
+        Ok(HttpResponse { status, retry_after, .. })
             if status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS =>
         {
             attempt.failed(format_args!("the server responded with {status}"), *retry_after);
             false
         }
-        Ok(_) => attempt.answered(),
+        Ok(_) => attempt.succeeded(),
         Err(error) => {
             attempt.failed(with_causes(error), None);
             false
@@ -362,11 +362,11 @@ pub fn end_attempt(attempt: UnderWay, answer: &Result<HttpAnswer, HttpError>) ->
 pub fn is_confidential(address: &str) -> bool {
     address
         .parse::<Uri>()
-        .is_ok_and(|uri| uri.scheme_str() == Some("https") || uri.host().is_some_and(is_this_machine))
+        .is_ok_and(|uri| uri.scheme_str() == Some("https") || uri.host().is_some_and(is_loopback_host))
 }
 
 /// Returns whether `host` is `localhost` or a loopback address, without using DNS.
-fn is_this_machine(host: &str) -> bool {
+fn is_loopback_host(host: &str) -> bool {
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     address.map_or(host.eq_ignore_ascii_case("localhost"), |address| address.to_canonical().is_loopback())
 }
@@ -389,13 +389,13 @@ fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<rustls::Error>
 }
 
 /// Returns whether the response could not be parsed as HTTP, as happens when the server expects TLS.
-fn is_no_http(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_http_parse_error(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |cause| cause.source());
     causes.any(|cause| cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse))
 }
 
 /// Parses a `Retry-After` value into a delay from `now`. A date in the past gives a zero delay.
-fn wait_asked(value: &str, now: UnixMillis) -> Option<Duration> {
+fn parse_retry_after(value: &str, now: UnixMillis) -> Option<Duration> {
     let value = value.trim();
     if let Ok(seconds) = value.parse() {
         return Some(Duration::from_secs(seconds));
@@ -405,9 +405,18 @@ fn wait_asked(value: &str, now: UnixMillis) -> Option<Duration> {
     Some(until.duration_since(now).unwrap_or_default())
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl HttpError {
+    #[must_use]
+    pub fn naming(self, shown: &str) -> Self {
+        self.with_address(shown)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Bounds, HttpClient, HttpError, Matcher, Shared, wait_asked};
+    use super::{HttpClient, HttpClientInner, HttpError, Matcher, ResponseLimits, parse_retry_after};
     use crate::causes::with_causes;
     use axum::{
         Router,
@@ -421,7 +430,7 @@ mod tests {
         net::TcpListener,
     };
 
-    const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 100 };
+    const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 100 };
 
     async fn server() -> String {
         let routes = Router::new()
@@ -437,7 +446,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_comes_back_whole_whatever_its_status() {
+    async fn a_response_is_returned_in_full_for_any_status() {
         let (client, server) = (HttpClient::new(), server().await);
         let answer = client.get(&format!("{server}/small"), BOUNDS).await.expect("it answers");
         assert_eq!((answer.status, answer.body.as_ref()), (StatusCode::OK, b"small".as_ref()));
@@ -450,7 +459,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_says_who_sends_it_unless_it_is_somebody_elses() {
+    async fn the_user_agent_is_set_unless_the_request_has_one() {
         let (client, server) = (HttpClient::new(), server().await);
         let address = format!("{server}/agent");
         let own = client.get(&address, BOUNDS).await.expect("it answers");
@@ -461,7 +470,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_wrong_scheme_is_told_as_such() {
+    async fn using_the_wrong_scheme_produces_a_hint() {
         let plain = server().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let encrypted = format!("http://{}/", listener.local_addr().expect("it is bound"));
@@ -473,15 +482,21 @@ mod tests {
         };
         let client = HttpClient::new();
         let (spoken, ()) = tokio::join!(client.get(&encrypted, BOUNDS), alert);
-        let told = with_causes(&spoken.expect_err("it is not HTTP"));
-        assert!(told.ends_with("does not answer: the response is not plain HTTP; try https://"), "{told}");
+        let reported = with_causes(&spoken.expect_err("it is not HTTP"));
+        assert!(
+            reported.ends_with("does not answer: the response is not plain HTTP; try https://"),
+            "{reported}"
+        );
         let spoken = client.get(&plain.replace("http:", "https:"), BOUNDS).await;
-        let told = with_causes(&spoken.expect_err("it is not TLS"));
-        assert!(told.ends_with("does not answer: the server does not use TLS; try http://"), "{told}");
+        let reported = with_causes(&spoken.expect_err("it is not TLS"));
+        assert!(
+            reported.ends_with("does not answer: the server does not use TLS; try http://"),
+            "{reported}"
+        );
     }
 
     #[test]
-    fn a_wait_is_asked_for_in_seconds_or_until_a_date() {
+    fn retry_after_accepts_seconds_or_a_date() {
         // Sun, 06 Nov 1994 08:49:37 GMT.
         let now = UnixMillis::new(784_111_777_000);
         let rows = [
@@ -496,17 +511,17 @@ mod tests {
             ("", None),
         ];
         for (value, expected) in rows {
-            assert_eq!(wait_asked(value, now), expected.map(Duration::from_secs), "{value:?}");
+            assert_eq!(parse_retry_after(value, now), expected.map(Duration::from_secs), "{value:?}");
         }
     }
 
     /// The proxy rejects the tunnel, so the CONNECT request is all that it receives.
     #[tokio::test]
-    async fn an_engine_is_reached_through_the_proxy_that_is_for_it() {
+    async fn requests_to_an_engine_use_the_configured_proxy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let proxy = format!("http://user:word@{}", listener.local_addr().expect("it is bound"));
         let proxies = Matcher::builder().https(proxy).no("inside.example").build();
-        let shared = Arc::new(Shared { proxies: Some(proxies), ..Shared::default() });
+        let shared = Arc::new(HttpClientInner { proxies: Some(proxies), ..HttpClientInner::default() });
         let client = HttpClient { shared: Arc::clone(&shared) };
         let answer = async {
             let (mut stream, _) = listener.accept().await.expect("the client connects");
@@ -529,13 +544,13 @@ mod tests {
         let (client, server) = (HttpClient::new(), server().await);
         let answer = client.get(&format!("{server}/large"), BOUNDS).await;
         assert!(matches!(answer, Err(HttpError::TooLarge { most: 100, .. })));
-        let bounds = Bounds { timeout: Duration::from_millis(10), ..BOUNDS };
+        let bounds = ResponseLimits { timeout: Duration::from_millis(10), ..BOUNDS };
         let answer = client.get(&format!("{server}/never"), bounds).await;
         assert!(matches!(answer, Err(HttpError::Timeout { .. })));
     }
 
     #[tokio::test]
-    async fn an_address_that_is_none_and_a_closed_port_are_told_apart() {
+    async fn an_invalid_address_and_a_closed_port_give_different_errors() {
         let client = HttpClient::new();
         for address in ["", "/v1/heads", "localhost:1", "ftp://localhost/", "http://"] {
             assert!(matches!(client.get(address, BOUNDS).await, Err(HttpError::Address(_))), "{address}");

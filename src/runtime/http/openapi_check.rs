@@ -8,7 +8,7 @@ use http_body_util::BodyExt as _;
 use serde_json::{Map, Value};
 
 /// Asserts that the response matches the OpenAPI document, and returns it unchanged.
-pub async fn described(method: &str, target: &str, response: Response) -> Response {
+pub async fn assert_matches_openapi(method: &str, target: &str, response: Response) -> Response {
     /// The OpenAPI document, read at run time because it may have changed since this program was compiled.
     static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
@@ -17,14 +17,14 @@ pub async fn described(method: &str, target: &str, response: Response) -> Respon
     let (head, body) = response.into_parts();
     let body = body.collect().await.expect("the body is in memory").to_bytes();
     let kind = head.headers.get(header::CONTENT_TYPE).map(|kind| kind.to_str().expect("it is text"));
-    let objection = objection(&DOCUMENT, (method, target), (head.status.as_u16(), kind), &body);
+    let objection = find_mismatch(&DOCUMENT, (method, target), (head.status.as_u16(), kind), &body);
     assert_eq!(objection, None);
     Response::from_parts(head, body.into())
 }
 
 /// Returns how a response differs from the OpenAPI document, or `None` if it matches. The request is given as
 /// a method and a target, and the response as a status and a media type, which defaults to JSON.
-pub fn objection(
+pub fn find_mismatch(
     document: &Value,
     (method, target): (&str, &str),
     (status, kind): (u16, Option<&str>),
@@ -32,7 +32,7 @@ pub fn objection(
 ) -> Option<String> {
     let path = target.split('?').next().unwrap_or_default();
     let paths = document["paths"].as_object().expect("`paths` is an object");
-    let operation = paths.iter().find(|(template, _)| is_of(path, template));
+    let operation = paths.iter().find(|(template, _)| matches_path_template(path, template));
     let operation = operation.map(|(_, methods)| &methods[method.to_lowercase()]);
     let object =
         |why: &str| Some(format!("{method} {path} responded with {status} and content type {kind:?}: {why}"));
@@ -55,27 +55,28 @@ pub fn objection(
     };
     let schema = form.get("schema").filter(|_| name.ends_with("json"))?;
     match serde_json::from_slice(body) {
-        Ok(value) => {
-            Schemas(document).fits(schema, &value).err().and_then(|why| object(&format!("{why}, in {value}")))
-        }
+        Ok(value) => SchemaValidator(document)
+            .validate(schema, &value)
+            .err()
+            .and_then(|why| object(&format!("{why}, in {value}"))),
         Err(error) => object(&error.to_string()),
     }
 }
 
-fn is_of(path: &str, template: &str) -> bool {
+fn matches_path_template(path: &str, template: &str) -> bool {
     let (parts, wanted) = (path.split('/'), template.split('/'));
     parts.clone().count() == wanted.clone().count()
         && parts.zip(wanted).all(|(part, wanted)| part == wanted || wanted.starts_with('{'))
 }
 
-type Known<'a> = Result<BTreeSet<&'a str>, String>;
+type DocumentedMembers<'a> = Result<BTreeSet<&'a str>, String>;
 
 /// A validator for the subset of JSON Schema that the OpenAPI document uses. Any other keyword is an error.
-struct Schemas<'a>(&'a Value);
+struct SchemaValidator<'a>(&'a Value);
 
-impl<'a> Schemas<'a> {
+impl<'a> SchemaValidator<'a> {
     /// Checks that the value matches the schema and has no undocumented members.
-    fn fits(&self, schema: &'a Value, value: &'a Value) -> Result<(), String> {
+    fn validate(&self, schema: &'a Value, value: &'a Value) -> Result<(), String> {
         let Some(schema) = schema.as_object() else {
             return if *schema == Value::Bool(true) {
                 Ok(())
@@ -83,41 +84,43 @@ impl<'a> Schemas<'a> {
                 Err("the schema allows no value here".to_owned())
             };
         };
-        let known = self.known(schema, value)?;
+        let known = self.documented_members(schema, value)?;
         let unknown = members(value).find(|(name, _)| !known.contains(name.as_str()));
         unknown.map_or(Ok(()), |(name, _)| Err(format!("`{name}` is not documented")))
     }
 
     /// Checks the value against each keyword of the schema, and returns the members that the schema
     /// documents.
-    fn known(&self, schema: &'a Map<String, Value>, value: &'a Value) -> Known<'a> {
+    fn documented_members(&self, schema: &'a Map<String, Value>, value: &'a Value) -> DocumentedMembers<'a> {
         let mut known = BTreeSet::new();
         for (keyword, rule) in schema {
-            known.extend(self.judge(schema, keyword, rule, value)?);
+            known.extend(self.check_keyword(schema, keyword, rule, value)?);
         }
         Ok(known)
     }
 
-    fn judge(
+    fn check_keyword(
         &self,
         schema: &'a Map<String, Value>,
         keyword: &str,
         rule: &'a Value,
         value: &'a Value,
-    ) -> Known<'a> {
+    ) -> DocumentedMembers<'a> {
         let list = || rule.as_array().into_iter().flatten();
         let mut names = list().chain([rule]).filter_map(Value::as_str);
         let is_so = match keyword {
             "$ref" => {
                 let place = rule.as_str().and_then(|place| place.strip_prefix('#'));
                 let schema = place.and_then(|place| self.0.pointer(place)?.as_object());
-                return self
-                    .known(schema.ok_or_else(|| format!("the reference {rule} does not resolve"))?, value);
+                return self.documented_members(
+                    schema.ok_or_else(|| format!("the reference {rule} does not resolve"))?,
+                    value,
+                );
             }
             "properties" => {
                 let described =
                     members(value).filter_map(|(name, member)| Some((name, member, rule.get(name)?)));
-                let judged = described.map(|(name, member, rule)| (name, self.fits(rule, member)));
+                let judged = described.map(|(name, member, rule)| (name, self.validate(rule, member)));
                 return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
             }
             // Next to `patternProperties`, this keyword only forbids names that match no pattern. The Rust
@@ -132,22 +135,23 @@ impl<'a> Schemas<'a> {
                 } else {
                     rule
                 };
-                let judged = others.map(|(name, member)| (name, self.fits(rule, member)));
+                let judged = others.map(|(name, member)| (name, self.validate(rule, member)));
                 return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
             }
             "oneOf" | "anyOf" => {
                 let schemas = list().filter_map(Value::as_object);
-                let fitting: Vec<_> = schemas.filter_map(|schema| self.known(schema, value).ok()).collect();
+                let fitting: Vec<_> =
+                    schemas.filter_map(|schema| self.documented_members(schema, value).ok()).collect();
                 if fitting.len() == 1 || (keyword == "anyOf" && !fitting.is_empty()) {
                     return Ok(fitting.into_iter().flatten().collect());
                 }
                 false
             }
             "items" => {
-                value.as_array().into_iter().flatten().try_for_each(|item| self.fits(rule, item))?;
+                value.as_array().into_iter().flatten().try_for_each(|item| self.validate(rule, item))?;
                 true
             }
-            "type" => names.any(|name| is_a(name, value)),
+            "type" => names.any(|name| has_json_type(name, value)),
             "required" => names.all(|name| value.get(name).is_some()),
             "enum" => list().any(|one| one == value),
             "const" => rule == value,
@@ -165,7 +169,7 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
-fn is_a(name: &str, value: &Value) -> bool {
+fn has_json_type(name: &str, value: &Value) -> bool {
     match name {
         "integer" => value.is_u64() || value.is_i64(),
         "number" => value.is_number(),

@@ -20,7 +20,7 @@ use crate::secret_file::{SecretFileError, open_secret};
 const LOG_TARGET: &str = "quorate::http::reload";
 
 /// The interval at which files are checked for changes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum file size, enough for any certificate chain or token list.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
@@ -30,7 +30,7 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 ///
 /// # Errors
 /// Returns the error of the first call to `load`.
-pub fn follow<T, E>(
+pub fn watch_files<T, E>(
     what: &'static str,
     files: Vec<PathBuf>,
     load: impl Fn() -> Result<T, E> + Send + 'static,
@@ -41,15 +41,15 @@ where
 {
     // Read the metadata before the contents, so that a change between the two reads is detected at the next
     // poll.
-    let mut known: Vec<Stamp> = files.iter().map(|file| stamp(file)).collect();
+    let mut known: Vec<FileFingerprint> = files.iter().map(|file| fingerprint(file)).collect();
     let (sender, receiver) = watch::channel(load()?);
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 () = sender.closed() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            let seen: Vec<Stamp> = files.iter().map(|file| stamp(file)).collect();
+            let seen: Vec<FileFingerprint> = files.iter().map(|file| fingerprint(file)).collect();
             if seen == known {
                 continue;
             }
@@ -69,25 +69,25 @@ where
 }
 
 /// The metadata that changes when a file is written or replaced: device, inode, length and change time.
-type Stamp = Option<(u64, u64, u64, i64, i64)>;
+type FileFingerprint = Option<(u64, u64, u64, i64, i64)>;
 
-fn stamp(file: &Path) -> Stamp {
+fn fingerprint(file: &Path) -> FileFingerprint {
     let seen = fs::metadata(file).ok()?;
     Some((seen.dev(), seen.ino(), seen.len(), seen.ctime(), seen.ctime_nsec()))
 }
 
 /// Reads a file, and fails if it exceeds the size limit.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
-    read_open(File::open(path)?)
+    read_limited(File::open(path)?)
 }
 
 /// Reads a secret file, after checking its permissions. The size limit of `read` applies.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     let unreadable = |source| SecretFileError::Unreadable { path: path.to_owned(), source };
-    read_open(open_secret(path)?).map_err(unreadable)
+    read_limited(open_secret(path)?).map_err(unreadable)
 }
 
-fn read_open(file: File) -> io::Result<Vec<u8>> {
+fn read_limited(file: File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {

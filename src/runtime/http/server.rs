@@ -7,11 +7,11 @@
 //! number of connections is bounded both in total and per client.
 
 pub mod bounds;
+mod connection_limiter;
 mod counters;
+mod deadlines;
 mod exchange;
-mod places;
 mod tls;
-mod watch;
 
 use std::{net::SocketAddr, sync::Arc, task::Poll, time::Duration};
 
@@ -27,24 +27,27 @@ use tokio::{
 };
 
 pub use self::{
-    bounds::Bounds,
-    counters::{Cut, HttpCounters, HttpMetrics},
+    bounds::ServerLimits,
+    counters::{HttpCounters, HttpMetrics, TerminationReason},
     exchange::LINEAGE_PATHS,
     tls::{Tls, TlsError, TlsFiles},
 };
 use self::{
-    bounds::{BODY_TIMEOUT, LINGER_BYTES, LINGER_TIMEOUT, MAX_HEAD_BYTES, MAX_HEADERS, MAX_TURNED_AWAY},
-    exchange::Exchange,
-    places::{Place, Places},
-    watch::{Transport, Watch, Watched},
+    bounds::{
+        BODY_TIMEOUT, LINGER_BYTES, LINGER_TIMEOUT, MAX_HEAD_BYTES, MAX_HEADERS, MAX_PENDING_REJECTIONS,
+    },
+    connection_limiter::{ConnectionLimiter, ConnectionPermit},
+    deadlines::{ConnectionDeadlines, TrackedTransport, Transport},
+    exchange::RequestService,
 };
 
 /// The backoff after `accept` fails. The usual cause is too many open files, which resolves as connections
 /// close.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The response sent to a client that exceeds a connection limit.
-const NO_PLACE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 30\r\ncontent-length: 0\r\n\
+const OVER_CAPACITY_RESPONSE: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 30\r\ncontent-length: 0\r\n\
     connection: close\r\n\r\n";
 
 /// An error from binding a listen address.
@@ -74,7 +77,7 @@ pub async fn serve(listener: TcpListener, router: Router, stop: channel::Receive
 #[derive(Clone, Debug, Default)]
 pub struct Server {
     /// The limits and timeouts applied to clients.
-    pub bounds: Bounds,
+    pub bounds: ServerLimits,
     /// The server's certificate. If `None`, the server uses plain HTTP.
     pub tls: Option<Tls>,
     /// The counters for connections and requests.
@@ -99,11 +102,12 @@ impl Server {
 
     async fn accept_all(self, listener: TcpListener, router: Router, mut stop: channel::Receiver<bool>) {
         let Self { bounds, tls, counters } = self;
-        let places = Places::new(&bounds, Arc::clone(&counters));
+        let places = ConnectionLimiter::new(&bounds, Arc::clone(&counters));
         let drain = bounds.drain;
-        let serving = Serving { router, tls, bounds: Arc::new(bounds), counters, stop: stop.clone() };
+        let serving =
+            ConnectionContext { router, tls, bounds: Arc::new(bounds), counters, stop: stop.clone() };
         let mut connections = JoinSet::new();
-        let turns = Arc::new(Semaphore::new(MAX_TURNED_AWAY));
+        let turns = Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS));
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -111,21 +115,23 @@ impl Server {
                 _ = stop.wait_for(|stop| *stop) => break,
             };
             let Ok((stream, address)) = accepted else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
-            serving.counters.accepted();
-            match places.take(address.ip()) {
+            serving.counters.record_accept();
+            match places.try_acquire(address.ip()) {
                 Ok(place) => {
-                    connections.spawn(serving.clone().connection(stream, address, place));
+                    connections.spawn(serving.clone().serve_connection(stream, address, place));
                 }
                 Err(cut) => {
-                    serving.counters.cut(cut);
+                    serving.counters.record_termination(cut);
                     match Arc::clone(&turns).try_acquire_owned() {
-                        Ok(turn) => drop(connections.spawn(serving.clone().turn_away(stream, turn))),
+                        Ok(turn) => {
+                            drop(connections.spawn(serving.clone().reject_over_capacity(stream, turn)))
+                        }
                         // If the response cannot be written immediately, the client sees only a closed
                         // connection.
-                        Err(_) if serving.tls.is_none() => drop(stream.try_write(NO_PLACE)),
+                        Err(_) if serving.tls.is_none() => drop(stream.try_write(OVER_CAPACITY_RESPONSE)),
                         Err(_) => {}
                     }
                 }
@@ -134,7 +140,8 @@ impl Server {
         drop(listener);
         let drained = async { while connections.join_next().await.is_some() {} };
         if timeout(drain, drained).await.is_err() {
-            (0..connections.len()).for_each(|_| serving.counters.cut(Cut::Stopped));
+            (0..connections.len())
+                .for_each(|_| serving.counters.record_termination(TerminationReason::Stopped));
             connections.shutdown().await;
         }
     }
@@ -146,28 +153,28 @@ pub struct ClientName(pub Arc<str>);
 
 /// The state that each connection's task needs.
 #[derive(Clone, Debug)]
-struct Serving {
+struct ConnectionContext {
     router: Router,
     tls: Option<Tls>,
-    bounds: Arc<Bounds>,
+    bounds: Arc<ServerLimits>,
     counters: Arc<HttpCounters>,
     stop: channel::Receiver<bool>,
 }
 
-impl Serving {
-    async fn connection(mut self, stream: TcpStream, address: SocketAddr, _place: Place) {
+impl ConnectionContext {
+    async fn serve_connection(mut self, stream: TcpStream, address: SocketAddr, _place: ConnectionPermit) {
         // Responses are small, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
-        let Some(transport) = self.encrypt(stream).await else { return };
-        let watch = Watch::new(Arc::clone(&self.bounds));
-        let exchange = Exchange {
+        let Some(transport) = self.accept_transport(stream).await else { return };
+        let watch = ConnectionDeadlines::new(Arc::clone(&self.bounds));
+        let exchange = RequestService {
             router: self.router.clone(),
             client: ClientName(address.ip().to_canonical().to_string().into()),
-            watch: Arc::clone(&watch),
+            deadlines: Arc::clone(&watch),
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),
         };
-        let io = TokioIo::new(Watched { transport, watch: Arc::clone(&watch) });
+        let io = TokioIo::new(TrackedTransport { transport, deadlines: Arc::clone(&watch) });
         let mut connection = builder().serve_connection(io, exchange);
         let mut stopping = false;
         let ended = loop {
@@ -177,10 +184,10 @@ impl Serving {
             });
             tokio::select! {
                 ended = work => break ended,
-                cut = watch.overdue() => {
-                    self.counters.cut(cut);
-                    if cut == Cut::AnswerNotTaken {
-                        connection.into_parts().io.into_inner().transport.forget_unsent();
+                cut = watch.wait_for_timeout() => {
+                    self.counters.record_termination(cut);
+                    if cut == TerminationReason::AnswerNotTaken {
+                        connection.into_parts().io.into_inner().transport.discard_unsent();
                     }
                     return;
                 }
@@ -190,9 +197,9 @@ impl Serving {
                 }
             }
         };
-        let refused = ended.as_ref().err().and_then(refused_head);
+        let refused = ended.as_ref().err().and_then(classify_head_error);
         if let Some(cut) = refused {
-            self.counters.cut(cut);
+            self.counters.record_termination(cut);
         }
         let transport = connection.into_parts().io.into_inner().transport;
         close(transport, refused.is_some() || watch.answered_early()).await;
@@ -200,13 +207,13 @@ impl Serving {
 
     /// Sends a 503 response to a client that exceeds a connection limit. If the connection were simply
     /// closed, an exporter would retry immediately and tie up its worker while doing so.
-    async fn turn_away(self, stream: TcpStream, _turn: OwnedSemaphorePermit) {
+    async fn reject_over_capacity(self, stream: TcpStream, _turn: OwnedSemaphorePermit) {
         let mut stop = self.stop.clone();
         let answer = async {
-            let Some(mut transport) = self.encrypt(stream).await else { return };
+            let Some(mut transport) = self.accept_transport(stream).await else { return };
             // Clients do not accept a response before they have started to send a request.
             let begun = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
-            if matches!(begun, Ok(Ok(1..))) && transport.write_all(NO_PLACE).await.is_ok() {
+            if matches!(begun, Ok(Ok(1..))) && transport.write_all(OVER_CAPACITY_RESPONSE).await.is_ok() {
                 close(transport, true).await;
             }
         };
@@ -216,12 +223,12 @@ impl Serving {
         }
     }
 
-    async fn encrypt(&self, stream: TcpStream) -> Option<Transport> {
+    async fn accept_transport(&self, stream: TcpStream) -> Option<Transport> {
         let Some(tls) = &self.tls else { return Some(Transport::Plain(stream)) };
         match timeout(self.bounds.handshake, tls.acceptor().accept(stream)).await {
             Ok(Ok(stream)) => return Some(Transport::Encrypted(Box::new(stream))),
-            Ok(Err(_)) => self.counters.cut(Cut::HandshakeFailed),
-            Err(_) => self.counters.cut(Cut::HandshakeTimeout),
+            Ok(Err(_)) => self.counters.record_termination(TerminationReason::HandshakeFailed),
+            Err(_) => self.counters.record_termination(TerminationReason::HandshakeTimeout),
         }
         None
     }
@@ -241,11 +248,11 @@ fn builder() -> http1::Builder {
 
 /// Classifies an invalid request head. Returns `None` if the client simply disconnected, which is not
 /// counted.
-fn refused_head(error: &hyper::Error) -> Option<Cut> {
+fn classify_head_error(error: &hyper::Error) -> Option<TerminationReason> {
     if error.is_parse_too_large() {
-        Some(Cut::HeadTooLarge)
+        Some(TerminationReason::HeadTooLarge)
     } else if error.is_parse() {
-        Some(Cut::Malformed)
+        Some(TerminationReason::Malformed)
     } else {
         None
     }

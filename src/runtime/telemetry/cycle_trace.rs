@@ -3,7 +3,7 @@
 //!
 //! The trace ID is derived from the cluster and the cycle number. Every plan carries that number as its
 //! sequence number, so an agent can compute the trace ID of the plan that it applies. A process records a
-//! [`Stage`] with all its child stages once it has finished. Invariant: the top stage has no parent, and
+//! [`CycleStage`] with all its child stages once it has finished. Invariant: the top stage has no parent, and
 //! every other span is recorded together with its parent, so no span is orphaned.
 
 use std::{
@@ -17,8 +17,8 @@ use opentelemetry::{
 };
 use opentelemetry_sdk::trace::{IdGenerator as _, RandomIdGenerator, SpanData, SpanEvents, SpanLinks};
 
-use super::export::Exporter;
-use crate::edges::SharedEdge;
+use super::export::TraceExporter;
+use crate::dependencies::SharedCircuitBreaker;
 use quorate_types::{CycleNumber, Digest, Hasher, UnixMillis};
 
 /// Returns the trace ID of one cycle of a cluster.
@@ -41,16 +41,16 @@ pub fn system_time(time: UnixMillis) -> SystemTime {
 
 /// A finished stage of a control cycle in one process, exported as a span.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Stage {
+pub struct CycleStage {
     name: Cow<'static, str>,
     start: SystemTime,
     end: SystemTime,
     attributes: Vec<KeyValue>,
     failure: Option<String>,
-    parts: Vec<Stage>,
+    parts: Vec<CycleStage>,
 }
 
-impl Stage {
+impl CycleStage {
     /// Creates a stage that lasted from `start` to `end`. An end before the start is clamped to the start.
     pub fn new(name: impl Into<Cow<'static, str>>, start: SystemTime, end: SystemTime) -> Self {
         let end = end.max(start);
@@ -82,11 +82,11 @@ impl Stage {
 /// A cloneable handle that records control cycles as traces. It discards them if tracing is off.
 #[derive(Clone, Debug)]
 pub struct CycleTracer {
-    exporter: Option<Exporter>,
+    exporter: Option<TraceExporter>,
 }
 
 impl CycleTracer {
-    pub(super) const fn new(exporter: Option<Exporter>) -> Self {
+    pub(super) const fn new(exporter: Option<TraceExporter>) -> Self {
         Self { exporter }
     }
 
@@ -98,8 +98,8 @@ impl CycleTracer {
 
     /// Returns the collector's circuit breaker, or `None` if tracing is off.
     #[must_use]
-    pub fn edge(&self) -> Option<SharedEdge> {
-        self.exporter.as_ref().map(|exporter| exporter.edge().clone())
+    pub fn circuit_breaker(&self) -> Option<SharedCircuitBreaker> {
+        self.exporter.as_ref().map(|exporter| exporter.circuit_breaker().clone())
     }
 
     /// Returns whether tracing is on. If it is off, callers can skip building stages.
@@ -110,17 +110,17 @@ impl CycleTracer {
 
     /// Records this process's work in a cycle. It may be called again for the same cycle to record later
     /// work.
-    pub fn record(&self, cluster: Digest, cycle: CycleNumber, stage: Stage) {
+    pub fn record(&self, cluster: Digest, cycle: CycleNumber, stage: CycleStage) {
         if let Some(exporter) = &self.exporter {
-            queue(exporter, trace_id(cluster, cycle), SpanId::INVALID, stage);
+            queue_spans(exporter, trace_id(cluster, cycle), SpanId::INVALID, stage);
         }
     }
 }
 
-fn queue(exporter: &Exporter, trace: TraceId, parent: SpanId, stage: Stage) {
+fn queue_spans(exporter: &TraceExporter, trace: TraceId, parent: SpanId, stage: CycleStage) {
     let id = RandomIdGenerator::default().new_span_id();
     for part in stage.parts {
-        queue(exporter, trace, id, part);
+        queue_spans(exporter, trace, id, part);
     }
     exporter.queue(SpanData {
         span_context: SpanContext::new(trace, id, TraceFlags::SAMPLED, false, TraceState::NONE),
@@ -137,6 +137,15 @@ fn queue(exporter: &Exporter, trace: TraceId, parent: SpanId, stage: Stage) {
         status: stage.failure.map_or(Status::Unset, Status::error),
         instrumentation_scope: InstrumentationScope::builder("quorate").build(),
     });
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CycleTracer {
+    #[must_use]
+    pub fn edge(&self) -> Option<SharedCircuitBreaker> {
+        self.circuit_breaker()
+    }
 }
 
 #[cfg(test)]

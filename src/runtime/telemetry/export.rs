@@ -18,14 +18,14 @@ use opentelemetry_sdk::{
     },
 };
 
-use crate::{edge::EdgeLimits, edges::SharedEdge};
+use crate::{circuit_breaker::CircuitBreakerLimits, dependencies::SharedCircuitBreaker};
 use quorate_types::Millis;
 
 const LOG_TARGET: &str = "quorate::process::telemetry::export";
 
 /// The retry backoff for a collector that is down. Spans exported during the backoff are dropped, as they
 /// would be if the queue were full.
-const LIMITS: EdgeLimits = EdgeLimits {
+const COLLECTOR_BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::from_secs(1),
     longest: Millis::from_secs(15),
@@ -40,7 +40,7 @@ const MAX_QUEUED_SPANS: usize = 2048;
 const MAX_BATCH_SPANS: usize = 512;
 
 /// The interval between exports, short enough that a cycle appears in the collector soon after it finishes.
-const BATCH_EVERY: Duration = Duration::from_secs(1);
+const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for one export request. It is shorter than the batch processor's timeout, so that this module
 /// sees the failure and logs it.
@@ -66,13 +66,13 @@ pub enum TracesError {
 
 /// A handle to the queue of finished spans.
 #[derive(Clone, Debug)]
-pub(super) struct Exporter {
+pub(super) struct TraceExporter {
     processor: Arc<BatchSpanProcessor<runtime::Tokio>>,
-    edge: SharedEdge,
+    breaker: SharedCircuitBreaker,
 }
 
 /// Starts the task that exports spans.
-pub(super) fn start(collector: &str, instance: &str) -> Result<Exporter, TracesError> {
+pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, TracesError> {
     let exporter = opentelemetry_otlp::SpanExporter::builder()
         .with_http()
         .with_endpoint(endpoint(collector)?)
@@ -83,11 +83,12 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<Exporter, TracesE
     let limits = BatchConfigBuilder::default()
         .with_max_queue_size(MAX_QUEUED_SPANS)
         .with_max_export_batch_size(MAX_BATCH_SPANS)
-        .with_scheduled_delay(BATCH_EVERY)
+        .with_scheduled_delay(EXPORT_INTERVAL)
         .with_max_export_timeout(EXPORT_TIMEOUT)
         .build();
-    let edge = SharedEdge::new("traces", LIMITS);
-    let outage = Outage { exporter, collector: collector.to_owned(), edge: edge.clone() };
+    let breaker = SharedCircuitBreaker::new("traces", COLLECTOR_BACKOFF);
+    let outage =
+        CircuitBreakingExporter { exporter, collector: collector.to_owned(), breaker: breaker.clone() };
     // Use the Tokio runtime. The default processor runs on a separate thread, where the HTTP client has no
     // reactor.
     let mut processor = BatchSpanProcessor::builder(outage, runtime::Tokio).with_batch_config(limits).build();
@@ -97,7 +98,7 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<Exporter, TracesE
         KeyValue::new("service.instance.id", instance.to_owned()),
     ]);
     processor.set_resource(&resource.build());
-    Ok(Exporter { processor: Arc::new(processor), edge })
+    Ok(TraceExporter { processor: Arc::new(processor), breaker })
 }
 
 /// Validates the collector's address, and appends the standard OTLP traces path if it has no path.
@@ -113,10 +114,10 @@ pub(super) fn endpoint(address: &str) -> Result<String, TracesError> {
     }
 }
 
-impl Exporter {
+impl TraceExporter {
     /// Returns the collector's circuit breaker.
-    pub(super) const fn edge(&self) -> &SharedEdge {
-        &self.edge
+    pub(super) const fn circuit_breaker(&self) -> &SharedCircuitBreaker {
+        &self.breaker
     }
 
     /// Queues a finished span, or drops it when the queue is full.
@@ -135,10 +136,10 @@ impl Exporter {
                 target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown"
             ),
             Ok(Err(error)) => {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown")
+                tracing::warn!(target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown");
             }
             Err(_) => {
-                tracing::warn!(target: LOG_TARGET, "timed out exporting the remaining spans at shutdown")
+                tracing::warn!(target: LOG_TARGET, "timed out exporting the remaining spans at shutdown");
             }
         }
     }
@@ -147,16 +148,16 @@ impl Exporter {
 /// A span exporter behind a circuit breaker. It logs once when exports start to fail and once when they
 /// recover.
 #[derive(Debug)]
-struct Outage<E> {
+struct CircuitBreakingExporter<E> {
     exporter: E,
     collector: String,
-    edge: SharedEdge,
+    breaker: SharedCircuitBreaker,
 }
 
-impl<E: SpanExporter> SpanExporter for Outage<E> {
+impl<E: SpanExporter> SpanExporter for CircuitBreakingExporter<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let was_away = self.edge.is_away();
-        let Some(attempt) = self.edge.begin() else { return Ok(()) };
+        let was_away = self.breaker.is_down();
+        let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
         let result = self.exporter.export(batch).await;
         if let Err(error) = &result {
             attempt.failed(error, None);
@@ -165,7 +166,7 @@ impl<E: SpanExporter> SpanExporter for Outage<E> {
                     target: LOG_TARGET, collector = self.collector, %error, "cannot export traces to the collector"
                 );
             }
-        } else if attempt.answered() {
+        } else if attempt.succeeded() {
             tracing::info!(target: LOG_TARGET, collector = self.collector, "exporting traces to the collector has recovered");
         }
         result
@@ -185,7 +186,7 @@ mod tests {
     use super::endpoint;
 
     #[test]
-    fn a_collector_is_named_by_its_address_alone_or_with_a_path() {
+    fn a_collector_address_must_be_http_and_may_include_a_path() {
         for (address, expected) in [
             ("http://127.0.0.1:4318", Some("http://127.0.0.1:4318/v1/traces")),
             ("http://localhost:4318/", Some("http://localhost:4318/v1/traces")),

@@ -79,7 +79,7 @@ mod tests {
     use super::parse_filter;
 
     #[test]
-    fn a_filter_that_does_not_parse_is_refused_and_an_empty_one_means_info() {
+    fn an_invalid_filter_is_rejected_and_an_empty_one_means_info() {
         assert!(parse_filter("quorate=loud").is_err());
         for empty in ["", " ", ","] {
             assert_eq!(parse_filter(empty).expect("it is empty").default_level(), Some(LevelFilter::INFO));

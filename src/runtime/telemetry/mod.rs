@@ -10,7 +10,7 @@ mod logs;
 mod setup;
 mod work_spans;
 
-pub use cycle_trace::{CycleTracer, Stage, system_time, trace_id};
+pub use cycle_trace::{CycleStage, CycleTracer, system_time, trace_id};
 pub use export::TracesError;
 pub use logs::{LogFormat, LogsError};
-pub use setup::{Telemetry, TelemetryConfig, TelemetryError, check_collector, init};
+pub use setup::{TelemetryConfig, TelemetryError, TelemetryHandle, check_collector, init};

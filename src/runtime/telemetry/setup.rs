@@ -2,7 +2,7 @@
 
 use super::{
     cycle_trace::CycleTracer,
-    export::{self, Exporter, TracesError},
+    export::{self, TraceExporter, TracesError},
     logs::{self, LogFormat, LogsError},
     work_spans,
 };
@@ -35,21 +35,21 @@ pub enum TelemetryError {
 /// A handle to a process's running telemetry. Call [`Self::shutdown`] before exiting, or the spans of the
 /// last second are lost.
 #[derive(Debug)]
-pub struct Telemetry {
-    exporter: Option<Exporter>,
+pub struct TelemetryHandle {
+    exporter: Option<TraceExporter>,
 }
 
 /// Starts logging, and tracing if a collector is configured. Call this once, inside the tokio runtime.
 ///
 /// # Errors
 /// Returns [`TelemetryError`] if the log filter or the collector's address is invalid.
-pub fn init(config: &TelemetryConfig) -> Result<Telemetry, TelemetryError> {
+pub fn init(config: &TelemetryConfig) -> Result<TelemetryHandle, TelemetryError> {
     let exporter = match &config.otlp_traces {
         Some(collector) => Some(export::start(collector, &config.service_instance)?),
         None => None,
     };
     logs::start(config.log_format, &config.log_filter, exporter.as_ref().map(work_spans::layer))?;
-    Ok(Telemetry { exporter })
+    Ok(TelemetryHandle { exporter })
 }
 
 /// Checks the URL of a trace collector without connecting to it.
@@ -61,7 +61,7 @@ pub fn check_collector(url: &str) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-impl Telemetry {
+impl TelemetryHandle {
     /// Returns the handle that records control cycles. It discards them if tracing is off.
     #[must_use]
     pub fn tracer(&self) -> CycleTracer {

@@ -14,30 +14,31 @@ use std::time::Duration;
 use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
-use super::export::Exporter;
+use super::export::TraceExporter;
 
 /// The `tracing` target whose spans are exported: this program's, but not those of its libraries.
-const OWN: &str = "quorate";
+const EXPORTED_TARGET: &str = "quorate";
 
 /// Returns the layer that exports this program's `tracing` spans.
-pub(super) fn layer<S>(exporter: &Exporter) -> impl Layer<S>
+pub(super) fn layer<S>(exporter: &TraceExporter) -> impl Layer<S>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
-    let provider = SdkTracerProvider::builder().with_span_processor(Queue(exporter.clone())).build();
+    let provider =
+        SdkTracerProvider::builder().with_span_processor(SharedQueueProcessor(exporter.clone())).build();
     tracing_opentelemetry::layer()
-        .with_tracer(provider.tracer(OWN))
+        .with_tracer(provider.tracer(EXPORTED_TARGET))
         .with_location(false)
         .with_threads(false)
-        .with_filter(Targets::new().with_target(OWN, LevelFilter::INFO))
+        .with_filter(Targets::new().with_target(EXPORTED_TARGET, LevelFilter::INFO))
 }
 
 /// A span processor that forwards to the shared export queue. The queue outlives the provider that owns this
 /// processor.
 #[derive(Debug)]
-struct Queue(Exporter);
+struct SharedQueueProcessor(TraceExporter);
 
-impl SpanProcessor for Queue {
+impl SpanProcessor for SharedQueueProcessor {
     fn on_start(&self, _: &mut Span, _: &Context) {}
 
     fn on_end(&self, span: SpanData) {

@@ -22,7 +22,7 @@ fn signed_by(count: usize, body: &[u8]) -> Envelope {
 }
 
 #[test]
-fn the_encoding_before_signing_is_that_of_dsse() {
+fn pae_matches_the_dsse_specification() {
     assert_eq!(
         pae("http://example.com/HelloWorld", b"hello world"),
         b"DSSEv1 29 http://example.com/HelloWorld 11 hello world"
@@ -40,13 +40,13 @@ fn a_quorum_of_distinct_keys_passes_and_one_fewer_does_not() {
 }
 
 #[test]
-fn a_threshold_of_zero_still_asks_for_one_signature() {
+fn a_threshold_of_zero_still_requires_one_signature() {
     let verdict = signed_by(0, b"{}").verify(TYPE, &public(), 0);
     assert_eq!(verdict, Err(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }));
 }
 
 #[test]
-fn one_unknown_or_false_signature_refuses_the_whole_envelope() {
+fn one_unknown_or_invalid_signature_rejects_the_whole_envelope() {
     let envelope = signed_by(4, b"{}");
     let known = &public()[..3];
     assert!(matches!(envelope.verify(TYPE, known, 3), Err(EnvelopeError::UnknownKey(_))));
@@ -57,7 +57,7 @@ fn one_unknown_or_false_signature_refuses_the_whole_envelope() {
 }
 
 #[test]
-fn a_signature_for_one_type_is_void_for_another() {
+fn a_signature_for_one_document_type_is_invalid_for_another() {
     let body = b"{}".to_vec();
     let other = "application/vnd.quorate.head.v1+json";
     let moved = Envelope::new(other, body, signed_by(4, b"{}").signatures().to_vec());
@@ -76,7 +76,7 @@ fn a_signature_whose_nonce_point_has_a_small_order_is_refused() {
 }
 
 #[test]
-fn no_encoding_of_a_point_of_small_order_is_a_key() {
+fn small_order_points_are_rejected_as_keys_in_every_encoding() {
     let refused = refused_encodings();
     assert_eq!(refused.small_order_points.len(), 8);
     for point in refused.small_order_points.iter().chain(&refused.second_encodings_of_small_order_points) {
@@ -113,7 +113,7 @@ fn hex<const N: usize>(text: &str) -> [u8; N] {
 }
 
 #[test]
-fn every_second_encoding_of_an_envelope_is_refused() {
+fn non_canonical_envelope_encodings_are_rejected() {
     let json = String::from_utf8(signed_by(3, b"{\"a\":1}").to_json()).expect("JSON is UTF-8");
     let first = json.find("{\"keyid\"").expect("there are signatures");
     let second = json[first + 1..].find("{\"keyid\"").expect("there are two") + first + 1;
@@ -157,7 +157,7 @@ fn every_second_encoding_of_an_envelope_is_refused() {
 }
 
 #[test]
-fn the_bounds_of_body_and_envelope_hold_to_the_byte() {
+fn body_and_envelope_size_limits_are_exact() {
     let largest = signed_by(4, &vec![b' '; MAX_DOCUMENT_BYTES]).to_json();
     assert!(Envelope::from_json(&largest).is_ok());
     let larger = signed_by(4, &vec![b' '; MAX_DOCUMENT_BYTES + 1]).to_json();
@@ -167,7 +167,7 @@ fn the_bounds_of_body_and_envelope_hold_to_the_byte() {
 }
 
 #[test]
-fn no_single_changed_bit_of_an_envelope_passes() {
+fn flipping_any_bit_invalidates_an_envelope() {
     let json = signed_by(3, b"{\"a\":1}").to_json();
     for place in 0..json.len() {
         for bit in 0..8 {

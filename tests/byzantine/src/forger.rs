@@ -5,17 +5,17 @@
 //! It takes part in consensus honestly. Invariant: everything that it signs is well-formed, so it can be
 //! detected only because no honest replica derives the same values.
 
-use crate::member::{Member, Moment, ordered};
+use crate::member::{AdversaryEvent, AdversaryReplica, to_consensus_command};
 use quorate_config::ReplicaConfig;
-use quorate_consensus::certify::{Endorsement, Subject, SubjectKind};
+use quorate_consensus::certify::{Endorsement, EndorsementSubject, SubjectKind};
 use quorate_consensus_io::task::ConsensusRequest;
-use quorate_cycle::{Decided, Output, Withheld};
+use quorate_cycle::{CycleOutput, CycleResult, WithheldEndorsements};
 use quorate_documents::{
     observation::{SeriesKey, SeriesSummary, WindowSummary},
     plan::{DesiredState, PLAN_TYPE},
     policy::{Policy, TargetKind},
 };
-use quorate_monitor::Unseen;
+use quorate_monitor::UnseenSources;
 use quorate_replica::Membership;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Quantity, ReplicaIndex, SecretKey, SourceId};
@@ -26,36 +26,38 @@ const FORGED_BACKLOG: i64 = 1_000_000;
 /// Forges reports and endorsements until shutdown is requested.
 pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyhow::Result<()> {
     let (me, key) = (membership.me, membership.key.clone());
-    let mut member = Member::join(config, membership).await?;
+    let mut member = AdversaryReplica::join(config, membership).await?;
     // Otherwise the local cycle would count an honest signature from this replica and use it in a
     // certificate.
-    member.cycle.withhold(Withheld::Plans);
+    member.cycle.withhold(WithheldEndorsements::Plans);
     loop {
         match member.next().await {
-            Moment::Moved | Moment::Committed(_) => {}
-            Moment::Window(window) => {
+            AdversaryEvent::Moved | AdversaryEvent::Committed(_) => {}
+            AdversaryEvent::Window(window) => {
                 let forged = forged_summary(&member.cycle.state().genesis().policies);
-                member.cycle.report(window, forged, &Unseen::default(), wall_clock());
+                member.cycle.report(window, forged, &UnseenSources::default(), wall_clock());
             }
-            Moment::Ended => return Ok(()),
+            AdversaryEvent::Ended => return Ok(()),
         }
         let (mut notes, mut then, mut submit) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(output) = member.cycle.poll_output() {
             match output {
-                Output::Seal(seal) => notes.push(borsh::to_vec(&seal)?),
+                CycleOutput::Seal(seal) => notes.push(borsh::to_vec(&seal)?),
                 // Endorse heads honestly, so that only plans and samples differ from those of an honest
                 // replica.
-                Output::Endorse(endorsement) if endorsement.subject.kind == SubjectKind::Head => {
+                CycleOutput::Endorse(endorsement) if endorsement.subject.kind == SubjectKind::Head => {
                     then.push(endorsement);
                 }
-                Output::Submit(command) => submit.push(ordered(command)?),
-                Output::Decided(decided) => then.extend(forged_endorsements(&member, &decided, me, &key)),
-                Output::Endorse(_)
-                | Output::Folded(_)
-                | Output::PlanCertified(_)
-                | Output::AdviceCertified { .. }
-                | Output::HeadCertified(_)
-                | Output::Alarm(_) => {}
+                CycleOutput::Submit(command) => submit.push(to_consensus_command(command)?),
+                CycleOutput::Decided(decided) => {
+                    then.extend(forged_endorsements(&member, &decided, me, &key))
+                }
+                CycleOutput::Endorse(_)
+                | CycleOutput::Folded(_)
+                | CycleOutput::PlanCertified(_)
+                | CycleOutput::AdviceCertified { .. }
+                | CycleOutput::HeadCertified(_)
+                | CycleOutput::Alarm(_) => {}
             }
         }
         member.requests.send(ConsensusRequest::Endorse { notes, then, submit, durable: None }).await?;
@@ -82,8 +84,8 @@ fn forged_summary(policies: &[Policy]) -> WindowSummary {
 
 /// Returns endorsements of plans that set every pool to its maximum, instead of the derived plans.
 fn forged_endorsements(
-    member: &Member,
-    decided: &Decided,
+    member: &AdversaryReplica,
+    decided: &CycleResult,
     me: ReplicaIndex,
     key: &SecretKey,
 ) -> Vec<Endorsement> {
@@ -109,7 +111,7 @@ fn forged_endorsements(
                 // The bytes of an uncertified plan are never read, so any content works.
                 None => format!("{target}: {slots} slots").into_bytes(),
             };
-            let subject = Subject {
+            let subject = EndorsementSubject {
                 kind: SubjectKind::Plan,
                 number: decided.cycle.number(),
                 of: target.as_str().to_owned(),

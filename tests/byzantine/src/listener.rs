@@ -14,28 +14,28 @@ use std::{
 
 use quorate_config::ReplicaConfig;
 use quorate_consensus::{
-    Config, Core, History, Input, Message, Output, ViewTimes,
-    batches::{BatchOutput, Batches, LEAST_NAMED_BYTES},
+    Config, ConsensusHistory, Core, Input, Message, Output, ViewTimes,
+    batches::{BatchOutput, Batches, MIN_REFERENCED_BATCH_BYTES},
     journal::{Identity, JournalConfig, SEGMENT_BYTES},
 };
 use quorate_consensus_io::{
-    task::Frame,
-    transport::{Class, LinkSender, Links, LinksConfig, LinksStatus, Past},
+    task::PeerPayload,
+    transport::{LinkSender, LinksConfig, LinksStatus, PastEpochs, PeerLinks, SendPriority},
 };
 use quorate_disk::{FileDisk, SALT_BYTES, Salt};
 use quorate_documents::rules::Rules;
 use quorate_replica::Membership;
-use quorate_runtime::{clock::wall_clock, http::server, lifecycle::asked_to_end};
+use quorate_runtime::{clock::wall_clock, http::server, lifecycle::wait_for_shutdown_request};
 use quorate_types::Millis;
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// The interval at which link status is polled and the file is flushed.
-const HOUSEKEEPING: Duration = Duration::from_millis(100);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Records frames until shutdown is requested.
 pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &Path) -> anyhow::Result<()> {
-    let (links, mut inbox) = Links::start(LinksConfig {
-        past: Past::default(),
+    let (links, mut inbox) = PeerLinks::start(LinksConfig {
+        past: PastEpochs::default(),
         committee: membership.root.committee().clone(),
         me: membership.me,
         secret: membership.key.clone(),
@@ -43,11 +43,11 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
         peers: membership.addresses(config),
         now: wall_clock,
     })?;
-    let mut seat = Seat::take(membership, links.sender())?;
+    let mut seat = RecordingReplica::open(membership, links.sender())?;
     let mut wire = BufWriter::new(File::create(file)?);
-    let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
+    let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
     housekeeping.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut end = tokio::spawn(asked_to_end());
+    let mut end = tokio::spawn(wait_for_shutdown_request());
     let (began, mut connects) = (Instant::now(), Vec::new());
     let clock = || Millis::new(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX));
     loop {
@@ -58,24 +58,24 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
             inbound = inbox.recv() => {
                 let Some(inbound) = inbound else { break };
                 match borsh::from_slice(&inbound.frame) {
-                    Ok(Frame::Consensus(message)) => seat.batches.receive(clock(), inbound.from, message),
-                    Ok(Frame::Batch(message)) => seat.batches.handle(clock(), inbound.from, message),
-                    Ok(Frame::Endorsement(_)) | Err(_) => borsh::to_writer(&mut wire, &(inbound.from, &*inbound.frame))?,
+                    Ok(PeerPayload::Consensus(message)) => seat.batches.receive(clock(), inbound.from, message),
+                    Ok(PeerPayload::Batch(message)) => seat.batches.handle(clock(), inbound.from, message),
+                    Ok(PeerPayload::Endorsement(_)) | Err(_) => borsh::to_writer(&mut wire, &(inbound.from, &*inbound.frame))?,
                 }
             }
             () = tokio::time::sleep_until(timer) => inputs.push(Input::Timer),
             _ = housekeeping.tick() => {
                 wire.flush()?;
-                inputs.extend(connected(&links.sender().status(), &mut connects));
+                inputs.extend(newly_connected(&links.sender().status(), &mut connects));
             }
             _ = &mut end => break,
         }
-        inputs.extend(seat.write_down(clock(), &mut wire)?);
+        inputs.extend(seat.record_messages(clock(), &mut wire)?);
         for input in inputs {
             // An invalid message from a peer has already been recorded, so the error is ignored.
             let _ = seat.core.handle(clock(), input);
         }
-        seat.carry_out()?;
+        seat.process_outputs()?;
     }
     wire.flush()?;
     links.shutdown().await;
@@ -83,16 +83,16 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
 }
 
 /// The consensus core and journal of the replica that the listener replaces.
-struct Seat {
+struct RecordingReplica {
     core: Core,
     batches: Batches,
-    history: History<FileDisk>,
+    history: ConsensusHistory<FileDisk>,
     links: LinkSender,
 }
 
-impl Seat {
+impl RecordingReplica {
     /// Opens the replica's journal and resumes from it.
-    fn take(membership: Membership, links: LinkSender) -> anyhow::Result<Self> {
+    fn open(membership: Membership, links: LinkSender) -> anyhow::Result<Self> {
         let Membership { root, genesis, me, key, epochs } = membership;
         let identity = Identity { cluster: root.committee().cluster(), key: key.public().id() };
         let consensus = Config {
@@ -106,17 +106,17 @@ impl Seat {
         // A fixed salt is enough, because this journal is never attacked.
         let salt = Salt::new([0; SALT_BYTES]);
         let journal = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-        let (history, mut core, _) = History::open(disk, journal, consensus)?;
+        let (history, mut core, _) = ConsensusHistory::open(disk, journal, consensus)?;
         if root.root().rules.and_then(Rules::numbered).unwrap_or(genesis.rules).suspects_before_view_changes()
         {
             core.enable_suspicions();
         }
-        Ok(Self { core, batches: Batches::new(me, LEAST_NAMED_BYTES), history, links })
+        Ok(Self { core, batches: Batches::new(me, MIN_REFERENCED_BATCH_BYTES), history, links })
     }
 
     /// Records and returns the messages that are complete. Missing batches are requested from the leader
     /// immediately, without waiting.
-    fn write_down(&mut self, now: Millis, wire: &mut BufWriter<File>) -> anyhow::Result<Vec<Input>> {
+    fn record_messages(&mut self, now: Millis, wire: &mut BufWriter<File>) -> anyhow::Result<Vec<Input>> {
         self.batches.handle_timer(self.batches.next_timeout().unwrap_or(now));
         let mut inputs = Vec::new();
         while let Some(output) = self.batches.poll_output() {
@@ -124,12 +124,16 @@ impl Seat {
                 BatchOutput::Deliver(from, message) => {
                     borsh::to_writer(
                         &mut *wire,
-                        &(from, borsh::to_vec(&Frame::Consensus(message.clone()))?),
+                        &(from, borsh::to_vec(&PeerPayload::Consensus(message.clone()))?),
                     )?;
                     inputs.push(Input::Message { from, message });
                 }
                 BatchOutput::Ask(to, missing) => {
-                    self.links.send(to, borsh::to_vec(&Frame::Batch(missing))?.into(), Class::Urgent)?;
+                    self.links.send(
+                        to,
+                        borsh::to_vec(&PeerPayload::Batch(missing))?.into(),
+                        SendPriority::Urgent,
+                    )?;
                 }
                 BatchOutput::Answer(..) | BatchOutput::Refuse(..) => {}
             }
@@ -138,7 +142,7 @@ impl Seat {
     }
 
     /// Processes the core's outputs, except those meant for the application.
-    fn carry_out(&mut self) -> anyhow::Result<()> {
+    fn process_outputs(&mut self) -> anyhow::Result<()> {
         while let Some(output) = self.core.poll_output() {
             let (to, message) = match output {
                 Output::Persist(record) | Output::Append(record) => {
@@ -158,7 +162,7 @@ impl Seat {
                 | Output::Install { .. } => continue,
             };
             let class = class(&message);
-            let frame = borsh::to_vec(&Frame::Consensus(message))?.into();
+            let frame = borsh::to_vec(&PeerPayload::Consensus(message))?.into();
             // The link layer handles links that are down.
             let _ = match to {
                 Some(peer) => self.links.send(peer, frame, class),
@@ -170,7 +174,7 @@ impl Seat {
 }
 
 /// Returns an input for each peer whose link came up since the last call.
-fn connected(status: &LinksStatus, seen: &mut Vec<u64>) -> Vec<Input> {
+fn newly_connected(status: &LinksStatus, seen: &mut Vec<u64>) -> Vec<Input> {
     seen.resize(status.peers.len(), 0);
     let new = status.peers.iter().zip(seen).filter_map(|(peer, seen)| {
         let before = std::mem::replace(seen, peer.connects);
@@ -179,9 +183,9 @@ fn connected(status: &LinksStatus, seen: &mut Vec<u64>) -> Vec<Input> {
     new.collect()
 }
 
-const fn class(message: &Message) -> Class {
+const fn class(message: &Message) -> SendPriority {
     match message {
-        Message::Pbft(message) if message.is_bulk() => Class::Bulk,
+        Message::Pbft(message) if message.is_bulk() => SendPriority::Bulk,
         Message::Commands(_)
         | Message::Committed(_)
         | Message::BlockResponse(_)
@@ -189,12 +193,12 @@ const fn class(message: &Message) -> Class {
         | Message::Checkpoint(_)
         | Message::Gone(_)
         | Message::ChunkRequest(_)
-        | Message::Chunks(_) => Class::Bulk,
+        | Message::Chunks(_) => SendPriority::Bulk,
         Message::Proposal(_)
         | Message::Vote(_)
         | Message::Timeout(_)
         | Message::Certificates(_)
         | Message::BlockRequest(_)
-        | Message::Pbft(_) => Class::Urgent,
+        | Message::Pbft(_) => SendPriority::Urgent,
     }
 }

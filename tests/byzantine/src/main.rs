@@ -17,10 +17,10 @@ use quorate_replica::Membership;
 
 /// Run an adversary instead of a replica
 #[derive(Debug, Parser)]
-struct Arguments {
+struct AdversaryArgs {
     /// How the adversary behaves
     #[arg(value_enum)]
-    behaviour: Behaviour,
+    behaviour: AdversaryBehaviour,
     /// Configuration file of the replica to replace
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -30,7 +30,7 @@ struct Arguments {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Behaviour {
+enum AdversaryBehaviour {
     /// Votes for a second block in each view
     DoubleVoter,
     /// Reports samples that no source sent, and endorses plans that no other replica derives
@@ -41,10 +41,10 @@ enum Behaviour {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Arguments { behaviour, config, wire } = Arguments::parse();
+    let AdversaryArgs { behaviour, config, wire } = AdversaryArgs::parse();
     // An adversary leaves real, permanent evidence, so it must never replace a production replica by mistake.
     anyhow::ensure!(
-        config.canonicalize()?.ancestors().any(|folder| folder.join("dev.json").is_file()),
+        config.canonicalize()?.ancestors().any(|directory| directory.join("dev.json").is_file()),
         "{}: adversaries run only in a cluster that `quorate dev` created",
         config.display()
     );
@@ -52,8 +52,8 @@ async fn main() -> anyhow::Result<()> {
     let config = ReplicaConfig::resolve(flags)?;
     let membership = Membership::read(&config)?;
     match behaviour {
-        Behaviour::DoubleVoter => double_voter::run(&config, membership).await,
-        Behaviour::Forger => forger::run(&config, membership).await,
-        Behaviour::Listener => listener::run(&config, membership, &wire.unwrap_or_default()).await,
+        AdversaryBehaviour::DoubleVoter => double_voter::run(&config, membership).await,
+        AdversaryBehaviour::Forger => forger::run(&config, membership).await,
+        AdversaryBehaviour::Listener => listener::run(&config, membership, &wire.unwrap_or_default()).await,
     }
 }

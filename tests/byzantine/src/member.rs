@@ -7,16 +7,16 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_config::ReplicaConfig;
-use quorate_consensus::{Block, Command, Config, Recovered, ViewTimes};
+use quorate_consensus::{Block, Command, Config, RecoveredHistory, ViewTimes};
 use quorate_consensus_io::{
-    task::{self, ConsensusRequest, Event, Handles},
-    transport::{LinkSender, Links, LinksConfig, Past},
+    task::{self, ConsensusEvent, ConsensusHandles, ConsensusRequest},
+    transport::{LinkSender, LinksConfig, PastEpochs, PeerLinks},
 };
-use quorate_cycle::{Cycle, CycleConfig, Seal};
+use quorate_cycle::{Cycle, CycleConfig, SigningRecord};
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_knowledge::log::command::EncodedCommand;
 use quorate_replica::Membership;
-use quorate_runtime::{clock::wall_clock, http::server, lifecycle::asked_to_end};
+use quorate_runtime::{clock::wall_clock, http::server, lifecycle::wait_for_shutdown_request};
 use quorate_types::{Committee, WindowIndex};
 use tokio::{
     sync::mpsc,
@@ -26,24 +26,24 @@ use tokio::{
 
 /// How often an adversary checks the clock. This is several times per window, even for the shortest window in
 /// the tests.
-const BEAT: Duration = Duration::from_millis(25);
+const TICK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// An adversary's running state as a member of the committee.
 #[derive(Debug)]
-pub(crate) struct Member {
+pub(crate) struct AdversaryReplica {
     pub(crate) cycle: Cycle,
     pub(crate) requests: mpsc::Sender<ConsensusRequest>,
-    events: mpsc::Receiver<Event>,
+    events: mpsc::Receiver<ConsensusEvent>,
     next_window: WindowIndex,
-    beats: Interval,
-    end: JoinHandle<()>,
+    ticks: Interval,
+    shutdown_signal: JoinHandle<()>,
     pub(crate) links: LinkSender,
-    _links: Links,
+    _links: PeerLinks,
 }
 
 /// An event that an adversary reacts to.
 #[derive(Debug)]
-pub(crate) enum Moment {
+pub(crate) enum AdversaryEvent {
     /// The control cycle has advanced and may have pending outputs.
     Moved,
     /// The control cycle has applied this block.
@@ -54,7 +54,7 @@ pub(crate) enum Moment {
     Ended,
 }
 
-impl Member {
+impl AdversaryReplica {
     /// Joins the committee with the replica's key, journal and address.
     pub(crate) async fn join(config: &ReplicaConfig, membership: Membership) -> anyhow::Result<Self> {
         let Membership { root, genesis, me, key, .. } = membership;
@@ -70,8 +70,8 @@ impl Member {
         // never attacked, so a fixed salt is enough.
         let salt = Salt::new([0; SALT_BYTES]);
         let (opened, recovered) = task::open(core, &config.data_dir.join("journal"), salt)?;
-        let (links, inbox) = Links::start(LinksConfig {
-            past: Past::default(),
+        let (links, inbox) = PeerLinks::start(LinksConfig {
+            past: PastEpochs::default(),
             committee: Committee::clone(&committee),
             me,
             secret: key.clone(),
@@ -79,7 +79,7 @@ impl Member {
             peers: config.peers.clone(),
             now: wall_clock,
         })?;
-        let (Handles { requests, events, status: _ }, ends) = task::channels();
+        let (ConsensusHandles { requests, events, status: _ }, ends) = task::channels();
         tokio::spawn(task::run(opened, links.sender(), inbox, ends));
         let mut cycle = Cycle::new(CycleConfig {
             former: Vec::new(),
@@ -89,11 +89,11 @@ impl Member {
             me,
             key,
         })?;
-        let Recovered { notes, base, blocks, torn: _ } = recovered;
+        let RecoveredHistory { notes, base, blocks, torn: _ } = recovered;
         if let Some(base) = base {
             cycle.install(&base.snapshot.to_bytes())?;
         }
-        for seal in notes.iter().filter_map(|note| borsh::from_slice::<Seal>(note).ok()) {
+        for seal in notes.iter().filter_map(|note| borsh::from_slice::<SigningRecord>(note).ok()) {
             cycle.restore(seal);
         }
         for committed in blocks {
@@ -102,52 +102,61 @@ impl Member {
         // Discard the outputs of the replay, because the replica has already handled them.
         while cycle.poll_output().is_some() {}
         let next_window = WindowIndex::containing(wall_clock(), cycle.state().genesis().parameters.window);
-        let mut beats = tokio::time::interval(BEAT);
-        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let end = tokio::spawn(asked_to_end());
-        Ok(Self { cycle, requests, events, next_window, beats, end, links: links.sender(), _links: links })
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let shutdown_signal = tokio::spawn(wait_for_shutdown_request());
+        Ok(Self {
+            cycle,
+            requests,
+            events,
+            next_window,
+            ticks,
+            shutdown_signal,
+            links: links.sender(),
+            _links: links,
+        })
     }
 
     /// Waits for the next event and passes it to the control cycle.
-    pub(crate) async fn next(&mut self) -> Moment {
+    pub(crate) async fn next(&mut self) -> AdversaryEvent {
         tokio::select! {
             event = self.events.recv() => match event {
-                Some(Event::Committed(committed)) => {
+                Some(ConsensusEvent::Committed(committed)) => {
                     self.cycle.commit(&committed.block);
-                    return Moment::Committed(committed.block);
+                    return AdversaryEvent::Committed(committed.block);
                 }
-                Some(Event::Endorsement { from, endorsement }) => {
+                Some(ConsensusEvent::Endorsement { from, endorsement }) => {
                     // An adversary raises no alarms about other replicas.
                     let _ = self.cycle.receive(from, endorsement);
                 }
                 Some(
-                    Event::PeerConnected(_)
-                    | Event::Stable(_)
-                    | Event::Diverged { .. }
-                    | Event::Evidence(_),
+                    ConsensusEvent::PeerConnected(_)
+                    | ConsensusEvent::Stable(_)
+                    | ConsensusEvent::Diverged { .. }
+                    | ConsensusEvent::Evidence(_),
                 ) => {}
-                Some(Event::Installed { snapshot, .. }) => {
+                Some(ConsensusEvent::Installed { snapshot, .. }) => {
                     // An adversary need not report its state correctly, so an unreadable snapshot is ignored.
                     let _ = self.cycle.install(&snapshot.to_bytes());
                 }
-                None => return Moment::Ended,
+                None => return AdversaryEvent::Ended,
             },
-            _ = self.beats.tick() => {
+            _ = self.ticks.tick() => {
                 let (now, parameters) = (wall_clock(), self.cycle.state().genesis().parameters);
                 self.cycle.tick(now);
                 let window = self.next_window;
                 if now >= window.close(parameters.window).plus(parameters.grace) {
                     self.next_window = window.next();
-                    return Moment::Window(window);
+                    return AdversaryEvent::Window(window);
                 }
             }
-            _ = &mut self.end => return Moment::Ended,
+            _ = &mut self.shutdown_signal => return AdversaryEvent::Ended,
         }
-        Moment::Moved
+        AdversaryEvent::Moved
     }
 }
 
 /// Converts an encoded control command to a consensus command.
-pub(crate) fn ordered(command: EncodedCommand) -> anyhow::Result<Command> {
+pub(crate) fn to_consensus_command(command: EncodedCommand) -> anyhow::Result<Command> {
     Ok(Command::new(command.head, command.body)?)
 }

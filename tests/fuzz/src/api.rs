@@ -21,14 +21,14 @@ use tower::ServiceExt as _;
 use crate::{
     commands::{head, plan, receipt, stop},
     evidence::double_vote,
-    script::Script,
-    world::{WORLD, sealed},
+    script::FuzzScript,
+    world::{CLUSTER, signed_envelope},
 };
 use quorate_documents::{certified::Certified, head::HEAD_TYPE, plan::PLAN_TYPE};
 use quorate_execute::feed::Feed;
 use quorate_knowledge::log::command::{ControlCommand, SharedBody};
 use quorate_replica::api::{
-    AgentApi, ClosedEpoch, HeardAgents, InForce, Members, RefusedDocuments, queues, router,
+    ActivePolicies, AgentActivity, AgentApi, ClosedEpoch, EpochMembers, RefusedDocuments, queues, router,
 };
 
 const PATHS: [&str; 12] = [
@@ -47,34 +47,34 @@ const PATHS: [&str; 12] = [
 ];
 
 /// A runtime that exists only so that timers can be created. It runs no tasks.
-static TIMERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
+static TIMER_RUNTIME: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime with only timers can always be built")
 });
 
 static FEED: LazyLock<Arc<Feed>> = LazyLock::new(|| {
-    let targets = WORLD.genesis.targets.iter().map(|target| target.id.clone());
-    let mut feed = Feed::new(WORLD.root.clone(), targets);
+    let targets = CLUSTER.genesis.targets.iter().map(|target| target.id.clone());
+    let mut feed = Feed::new(CLUSTER.root.clone(), targets);
     let plan = plan(1, 1);
-    let certified = |kind: &str, body: Vec<u8>| sealed(kind, body, &WORLD.replicas);
-    let verified = Certified::verify(&certified(PLAN_TYPE, plan.to_bytes()), WORLD.committee());
+    let certified = |kind: &str, body: Vec<u8>| signed_envelope(kind, body, &CLUSTER.replicas);
+    let verified = Certified::verify(&certified(PLAN_TYPE, plan.to_bytes()), CLUSTER.committee());
     assert!(feed.log_plan(verified.expect("the plan is certified")));
     let head = certified(HEAD_TYPE, head(&plan, 1).to_bytes());
-    assert!(feed.publish_head(Certified::verify(&head, WORLD.committee()).expect("the head is certified")));
+    assert!(feed.publish_head(Certified::verify(&head, CLUSTER.committee()).expect("the head is certified")));
     Arc::new(feed)
 });
 
 /// Fuzzes one replica with a sequence of API requests.
 pub fn requests(bytes: &[u8]) {
-    let mut script = Script::new(bytes);
-    let mut state = WORLD.state();
+    let mut script = FuzzScript::new(bytes);
+    let mut state = CLUSTER.state();
     let proven = ControlCommand::Evidence(double_vote(1, 1)).encode();
     drop(state.apply(&proven.head, &SharedBody::of(&proven.body)));
-    let (operators, committee) = (WORLD.root.operators().clone(), WORLD.committee().clone());
-    let members = Members { operators, committee, key: WORLD.replicas[0].clone() };
+    let (operators, committee) = (CLUSTER.root.operators().clone(), CLUSTER.committee().clone());
+    let members = EpochMembers { operators, committee, key: CLUSTER.replicas[0].clone() };
     let (_feed, feed) = watch::channel(Arc::clone(&FEED));
     let (_operations, operations) = watch::channel(Arc::new(state.operations().clone()));
-    let (_in_force, in_force) = watch::channel(InForce::new(&WORLD.genesis));
+    let (_in_force, in_force) = watch::channel(ActivePolicies::new(&CLUSTER.genesis));
     let (_series, series) = watch::channel(Arc::default());
     let (_evidence, evidence) = watch::channel(Arc::new(state.evidence().clone()));
     let (_requests, requests) = watch::channel(Arc::default());
@@ -93,20 +93,20 @@ pub fn requests(bytes: &[u8]) {
         conduct: watch::channel(state.conduct().cloned().map(Arc::new)).1,
         submitter,
         refused,
-        heard: HeardAgents::default(),
+        heard: AgentActivity::default(),
         closed: ClosedEpoch::default(),
     };
     for _ in 0..8 {
-        if script.is_over() {
+        if script.is_exhausted() {
             break;
         }
         if let Some(request) = request(&mut script) {
-            ask(&api, request);
+            send_and_check(&api, request);
         }
     }
 }
 
-fn request(script: &mut Script<'_>) -> Option<Request<Body>> {
+fn request(script: &mut FuzzScript<'_>) -> Option<Request<Body>> {
     let path = PATHS[script.pick(PATHS.len())];
     let method = if script.pick(4) == 0 { Method::POST } else { Method::GET };
     let mut uri = path.as_bytes().to_vec();
@@ -117,10 +117,10 @@ fn request(script: &mut Script<'_>) -> Option<Request<Body>> {
     uri.extend_from_slice(script.take(length));
     let body = match script.pick(4) {
         0 => script.bytes().to_vec(),
-        1 => receipt(&plan(1, script.number()), script.number(), &WORLD.agents[script.pick(3)]),
-        2 => stop(script.number(), &WORLD.operators[script.pick(3)]),
+        1 => receipt(&plan(1, script.number()), script.number(), &CLUSTER.agents[script.pick(3)]),
+        2 => stop(script.number(), &CLUSTER.operators[script.pick(3)]),
         _ => {
-            let mut changed = stop(1, &WORLD.operators[0]);
+            let mut changed = stop(1, &CLUSTER.operators[0]);
             script.mutate(&mut changed);
             changed
         }
@@ -129,8 +129,8 @@ fn request(script: &mut Script<'_>) -> Option<Request<Body>> {
     Request::builder().method(method).uri(uri.as_slice()).body(Body::from(body)).ok()
 }
 
-fn ask(api: &AgentApi, request: Request<Body>) {
-    let _timers = TIMERS.enter();
+fn send_and_check(api: &AgentApi, request: Request<Body>) {
+    let _timers = TIMER_RUNTIME.enter();
     let answer = async {
         let response = router(api.clone()).oneshot(request).await.expect("a router does not fail");
         let status = response.status();

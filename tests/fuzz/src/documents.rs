@@ -3,7 +3,7 @@
 //!
 //! Invariant: an accepted document round-trips through its canonical bytes.
 
-use crate::world::{WORLD, sealed};
+use crate::world::{CLUSTER, signed_envelope};
 use quorate_api::{Heads, Plans, status::StatusSnapshot};
 use quorate_documents::{
     certified::{Certified, QuorumDocument},
@@ -18,7 +18,7 @@ use quorate_types::{Envelope, Epoch, PublicKey, Signature, from_strict_json};
 
 /// Parses the input as an envelope, and as each type of enveloped document.
 pub fn envelopes(bytes: &[u8]) {
-    let committee = WORLD.committee();
+    let committee = CLUSTER.committee();
     let decoded = Envelope::from_json(bytes);
     if let Ok(envelope) = &decoded {
         let again = Envelope::from_json(&envelope.to_json());
@@ -28,9 +28,9 @@ pub fn envelopes(bytes: &[u8]) {
         Certified::<Plan>::verify(bytes, committee).is_ok(),
         Certified::<Head>::verify(bytes, committee).is_ok(),
         VerifiedRoot::first(bytes).is_ok(),
-        VerifiedReceipt::verify(bytes, &WORLD.agents[0].public(), committee.cluster()).is_ok(),
+        VerifiedReceipt::verify(bytes, &CLUSTER.agents[0].public(), committee.cluster()).is_ok(),
         claimed_target(bytes).is_ok(),
-        VerifiedOperatorRequest::verify(bytes, WORLD.root.operators(), committee.cluster(), Epoch::new(1))
+        VerifiedOperatorRequest::verify(bytes, CLUSTER.root.operators(), committee.cluster(), Epoch::new(1))
             .is_ok(),
     ];
     assert!(decoded.is_ok() || taken == [false; 6], "an invalid envelope is never accepted as a document");
@@ -39,15 +39,15 @@ pub fn envelopes(bytes: &[u8]) {
 /// Signs an arbitrary body with all required keys and verifies it. The first byte selects the document type.
 pub fn documents(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
-    let (committee, cluster) = (WORLD.committee(), WORLD.committee().cluster());
+    let (committee, cluster) = (CLUSTER.committee(), CLUSTER.committee().cluster());
     match kind % 5 {
-        0 => certified::<Plan>(body, Plan::to_bytes),
-        1 => certified::<Head>(body, Head::to_bytes),
+        0 => check_certified_round_trip::<Plan>(body, Plan::to_bytes),
+        1 => check_certified_round_trip::<Head>(body, Head::to_bytes),
         2 => {
-            let envelope = sealed(RECEIPT_TYPE, body.to_vec(), [&WORLD.agents[0]]);
-            let verify = |bytes: &[u8]| VerifiedReceipt::verify(bytes, &WORLD.agents[0].public(), cluster);
+            let envelope = signed_envelope(RECEIPT_TYPE, body.to_vec(), [&CLUSTER.agents[0]]);
+            let verify = |bytes: &[u8]| VerifiedReceipt::verify(bytes, &CLUSTER.agents[0].public(), cluster);
             if let Ok(receipt) = verify(&envelope) {
-                let again = sealed(RECEIPT_TYPE, receipt.receipt().to_bytes(), [&WORLD.agents[0]]);
+                let again = signed_envelope(RECEIPT_TYPE, receipt.receipt().to_bytes(), [&CLUSTER.agents[0]]);
                 assert_eq!(
                     verify(&again).map(|again| again.receipt().clone()).as_ref(),
                     Ok(receipt.receipt())
@@ -56,12 +56,12 @@ pub fn documents(bytes: &[u8]) {
             }
         }
         3 => {
-            let envelope = sealed(OPERATOR_REQUEST_TYPE, body.to_vec(), [&WORLD.operators[0]]);
+            let envelope = signed_envelope(OPERATOR_REQUEST_TYPE, body.to_vec(), [&CLUSTER.operators[0]]);
             let verify = |bytes: &[u8]| {
-                VerifiedOperatorRequest::verify(bytes, WORLD.root.operators(), cluster, committee.epoch())
+                VerifiedOperatorRequest::verify(bytes, CLUSTER.root.operators(), cluster, committee.epoch())
             };
             if let Ok(request) = verify(&envelope) {
-                let again = request.request().sign(&WORLD.operators[0]).to_json();
+                let again = request.request().sign(&CLUSTER.operators[0]).to_json();
                 assert_eq!(
                     verify(&again).map(|again| again.request().clone()).as_ref(),
                     Ok(request.request())
@@ -70,21 +70,23 @@ pub fn documents(bytes: &[u8]) {
             }
         }
         _ => {
-            let envelope = sealed(ROOT_TYPE, body.to_vec(), &WORLD.owners);
+            let envelope = signed_envelope(ROOT_TYPE, body.to_vec(), &CLUSTER.owners);
             if let Ok(root) = VerifiedRoot::first(&envelope) {
-                let again = VerifiedRoot::first(&sealed(ROOT_TYPE, root.root().to_bytes(), &WORLD.owners));
+                let again =
+                    VerifiedRoot::first(&signed_envelope(ROOT_TYPE, root.root().to_bytes(), &CLUSTER.owners));
                 assert_eq!(again.map(|again| again.root().clone()).as_ref(), Ok(root.root()));
             }
         }
     }
 }
 
-fn certified<T: QuorumDocument + Clone + PartialEq + std::fmt::Debug>(
+fn check_certified_round_trip<T: QuorumDocument + Clone + PartialEq + std::fmt::Debug>(
     body: &[u8],
     to_bytes: fn(&T) -> Vec<u8>,
 ) {
-    let committee = WORLD.committee();
-    let verify = |body: Vec<u8>| Certified::<T>::verify(&sealed(T::TYPE, body, &WORLD.replicas), committee);
+    let committee = CLUSTER.committee();
+    let verify =
+        |body: Vec<u8>| Certified::<T>::verify(&signed_envelope(T::TYPE, body, &CLUSTER.replicas), committee);
     if let Ok(certified) = verify(body.to_vec()) {
         let again = verify(to_bytes(certified.document()));
         assert_eq!(again.map(|again| again.document().clone()).as_ref(), Ok(certified.document()));
@@ -94,7 +96,7 @@ fn certified<T: QuorumDocument + Clone + PartialEq + std::fmt::Debug>(
 /// Parses the input as each response that replicas send to agents and operator tools, and as an agent's
 /// stored state.
 pub fn answers(bytes: &[u8]) {
-    let committee = WORLD.committee();
+    let committee = CLUSTER.committee();
     // Each parser may accept or reject the input. The only requirement is that none panics.
     if let Ok(Heads { heads }) = from_strict_json(bytes) {
         heads.into_iter().for_each(|head| drop(Certified::<Head>::verify_envelope(head, committee)));
@@ -103,8 +105,8 @@ pub fn answers(bytes: &[u8]) {
         plans.into_iter().for_each(|plan| drop(Certified::<Plan>::verify_envelope(plan, committee)));
     }
     drop(serde_json::from_slice::<StatusSnapshot>(bytes));
-    if let Ok(state) = AgentState::from_bytes(bytes, &WORLD.roots(), &WORLD.target(1)) {
-        let again = AgentState::from_bytes(&state.to_bytes(), &WORLD.roots(), &WORLD.target(1));
+    if let Ok(state) = AgentState::from_bytes(bytes, &CLUSTER.roots(), &CLUSTER.target(1)) {
+        let again = AgentState::from_bytes(&state.to_bytes(), &CLUSTER.roots(), &CLUSTER.target(1));
         assert!(
             again.is_ok_and(|again| again.to_bytes() == state.to_bytes()),
             "an agent's state round-trips"

@@ -8,8 +8,8 @@ use borsh::BorshSerialize;
 const PROTOCOL: u8 = Protocol::HotStuff2.number();
 
 use crate::{
-    script::Script,
-    world::{REPLICAS, WORLD, place},
+    script::FuzzScript,
+    world::{CLUSTER, REPLICAS, replica_index},
 };
 use quorate_knowledge::{conduct::VerifiedCase, evidence::VerifiedEvidence};
 use quorate_types::{
@@ -19,30 +19,30 @@ use quorate_types::{
 /// Verifies a JSON document, encoded evidence, or statements signed by one replica. The first byte selects
 /// which.
 pub fn evidence(bytes: &[u8]) {
-    let mut script = Script::new(bytes);
+    let mut script = FuzzScript::new(bytes);
     assert!(
-        VerifiedCase::verify(bytes.get(1..).unwrap_or_default(), WORLD.committee()).is_err(),
+        VerifiedCase::verify(bytes.get(1..).unwrap_or_default(), CLUSTER.committee()).is_err(),
         "arbitrary bytes never verify as a signed case"
     );
     let read = match script.pick(3) {
-        0 => VerifiedEvidence::from_json(script.rest(), WORLD.committee()).ok(),
-        1 => borsh::from_slice(script.rest()).ok().and_then(verified),
-        _ => verified(signed(&mut script)),
+        0 => VerifiedEvidence::from_json(script.rest(), CLUSTER.committee()).ok(),
+        1 => borsh::from_slice(script.rest()).ok().and_then(try_verify),
+        _ => try_verify(generate_signed_evidence(&mut script)),
     };
     if let Some(read) = read {
-        let again = VerifiedEvidence::from_json(&read.to_json(), WORLD.committee());
+        let again = VerifiedEvidence::from_json(&read.to_json(), CLUSTER.committee());
         assert_eq!(again.as_ref(), Ok(&read), "evidence round-trips");
     }
 }
 
-fn verified(evidence: Evidence) -> Option<VerifiedEvidence> {
-    VerifiedEvidence::verify(evidence, WORLD.committee()).ok()
+fn try_verify(evidence: Evidence) -> Option<VerifiedEvidence> {
+    VerifiedEvidence::verify(evidence, CLUSTER.committee()).ok()
 }
 
 /// Generates evidence from statements signed by an offender that the script selects.
-fn signed(script: &mut Script<'_>) -> Evidence {
+fn generate_signed_evidence(script: &mut FuzzScript<'_>) -> Evidence {
     let offender = script.pick(REPLICAS);
-    let key = &WORLD.replicas[offender];
+    let key = &CLUSTER.replicas[offender];
     if script.flag() {
         let mut one = || {
             let kind = u8::try_from(script.pick(8)).ok().and_then(StatementKind::numbered);
@@ -50,29 +50,29 @@ fn signed(script: &mut Script<'_>) -> Evidence {
             sign(key, kind, protocol, script.bytes())
         };
         let (first, second) = (one(), one());
-        return Evidence::contradiction(place(offender), first, second);
+        return Evidence::contradiction(replica_index(offender), first, second);
     }
     let (view, block) = (View::new(script.number()), Digest::of(&[script.byte()]));
     let certificates = script.rest().to_vec();
     let proposal =
         sign_value(key, StatementKind::Proposal, PROTOCOL, &(view, block, Digest::of(&certificates)));
-    Evidence::InvalidCertificate { offender: place(offender), proposal, certificates }
+    Evidence::InvalidCertificate { offender: replica_index(offender), proposal, certificates }
 }
 
 /// Returns evidence of two conflicting votes by one replica in one view.
 pub(crate) fn double_vote(offender: usize, view: u64) -> Evidence {
     let vote = |block: &[u8]| {
         let body = (View::new(view), 1_u64, Digest::of(block));
-        sign_value(&WORLD.replicas[offender], StatementKind::Vote, PROTOCOL, &body)
+        sign_value(&CLUSTER.replicas[offender], StatementKind::Vote, PROTOCOL, &body)
     };
-    Evidence::contradiction(place(offender), vote(b"one"), vote(b"other"))
+    Evidence::contradiction(replica_index(offender), vote(b"one"), vote(b"other"))
 }
 
 /// Returns evidence of a proposal that carries invalid certificates.
 pub(crate) fn invalid_certificate(offender: usize, certificates: Vec<u8>) -> Evidence {
     let body = (View::new(1), Digest::of(b"block"), Digest::of(&certificates));
-    let proposal = sign_value(&WORLD.replicas[offender], StatementKind::Proposal, PROTOCOL, &body);
-    Evidence::InvalidCertificate { offender: place(offender), proposal, certificates }
+    let proposal = sign_value(&CLUSTER.replicas[offender], StatementKind::Proposal, PROTOCOL, &body);
+    Evidence::InvalidCertificate { offender: replica_index(offender), proposal, certificates }
 }
 
 fn sign_value(
@@ -85,7 +85,7 @@ fn sign_value(
 }
 
 fn sign(key: &SecretKey, kind: StatementKind, protocol: u8, body: &[u8]) -> SignedStatement {
-    let bytes = statement_bytes(kind, &WORLD.committee().domain(protocol), body);
+    let bytes = statement_bytes(kind, &CLUSTER.committee().domain(protocol), body);
     let signature = key.sign(&bytes);
     SignedStatement { bytes, signature }
 }

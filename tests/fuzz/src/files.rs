@@ -3,11 +3,11 @@
 //!
 //! Invariant: an accepted policy file can be written out again and yields the same genesis.
 
-use crate::world::WORLD;
+use crate::world::CLUSTER;
 use quorate_agent::config::AgentFile;
-use quorate_config::{Completion, PolicyFile, ReplicaConfig, policy_text};
+use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, policy_text};
 use quorate_documents::{genesis::Genesis, rules::Rules};
-use quorate_tables::Table;
+use quorate_tables::CsvTable;
 
 /// Parses the input as a policy file and checks that it round-trips.
 pub fn policies(bytes: &[u8]) {
@@ -20,9 +20,9 @@ pub fn policies(bytes: &[u8]) {
         }
     };
     drop(file.notes());
-    let agent = WORLD.agents[0].public();
+    let agent = CLUSTER.agents[0].public();
     let agents = file.targets().map(|target| (target.clone(), agent)).collect();
-    let completion = Completion { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
+    let completion = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
     let Ok(genesis) = file.genesis(&completion) else { return };
     genesis.check().expect("an accepted policy file yields a valid genesis");
     let again = PolicyFile::parse("again.toml", &policy_text(&genesis))
@@ -47,11 +47,11 @@ pub fn configuration(bytes: &[u8]) {
 
 /// Parses the input as a table with a time column and any other columns.
 pub fn tables(bytes: &[u8]) {
-    let Ok(table) = Table::parse(bytes, &["value"], &["timestamp", "count"]) else { return };
+    let Ok(table) = CsvTable::parse(bytes, &["value"], &["timestamp", "count"]) else { return };
     for row in table.rows() {
         let Ok(row) = row else { return };
         drop(row.time());
-        for column in table.others() {
+        for column in table.value_columns() {
             if let Ok(Some(number)) = row.number(column) {
                 assert!(number.parse::<f64>().is_ok(), "{number:?} was returned as a number but is not one");
             }

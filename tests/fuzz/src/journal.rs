@@ -11,43 +11,43 @@ use std::{
 };
 
 use crate::{
-    script::Script,
-    world::{WORLD, place},
+    script::FuzzScript,
+    world::{CLUSTER, replica_index},
 };
 use quorate_consensus::{
-    Config, Record, Recovery, ViewTimes,
+    Config, ConsensusRecord, CoreRecovery, ViewTimes,
     journal::{Identity, Journal, JournalConfig},
 };
-use quorate_cycle::Seal;
+use quorate_cycle::SigningRecord;
 use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
 
 /// The segment size, small enough that a few entries fill several segments.
 const SEGMENT_BYTES: u64 = 512;
 
 /// The maximum number of entries that a script appends.
-const MOST_ENTRIES: usize = 32;
+const MAX_ENTRIES: usize = 32;
 
 /// Decodes a sequence of length-prefixed consensus records and notes, as a replica does during recovery.
 pub fn records(bytes: &[u8]) {
-    let mut script = Script::new(bytes);
+    let mut script = FuzzScript::new(bytes);
     let config = Config {
-        committee: Arc::new(WORLD.committee().clone()),
-        me: place(0),
-        key: WORLD.replicas[0].clone(),
+        committee: Arc::new(CLUSTER.committee().clone()),
+        me: replica_index(0),
+        key: CLUSTER.replicas[0].clone(),
         times: ViewTimes::default(),
-        checkpoint_interval: WORLD.genesis.parameters.checkpoint_interval,
+        checkpoint_interval: CLUSTER.genesis.parameters.checkpoint_interval,
     };
-    let mut recovery = Recovery::new(config);
-    while !script.is_over() {
+    let mut recovery = CoreRecovery::new(config);
+    while !script.is_exhausted() {
         let entry = script.bytes();
-        if let Ok(seal) = borsh::from_slice::<Seal>(entry) {
+        if let Ok(seal) = borsh::from_slice::<SigningRecord>(entry) {
             assert_eq!(
                 borsh::to_vec(&seal).expect("writing to memory does not fail"),
                 entry,
                 "a note has one encoding"
             );
         }
-        let Ok(record) = borsh::from_slice::<Record>(entry) else { continue };
+        let Ok(record) = borsh::from_slice::<ConsensusRecord>(entry) else { continue };
         assert_eq!(
             borsh::to_vec(&record).expect("writing to memory does not fail"),
             entry,
@@ -63,17 +63,17 @@ pub fn records(bytes: &[u8]) {
 
 /// Writes valid segments, corrupts them as the script directs, and reopens the journal.
 pub fn segments(bytes: &[u8]) {
-    let mut script = Script::new(bytes);
-    let files = Files::default();
+    let mut script = FuzzScript::new(bytes);
+    let files = InMemoryFiles::default();
     let config = JournalConfig {
-        identity: Identity { cluster: WORLD.committee().cluster(), key: WORLD.replicas[0].public().id() },
+        identity: Identity { cluster: CLUSTER.committee().cluster(), key: CLUSTER.replicas[0].public().id() },
         salt: Salt::new([7; SALT_BYTES]),
         segment_bytes: SEGMENT_BYTES,
     };
     let mut written = Vec::new();
     let (mut journal, _) =
         Journal::open(files.clone(), config, |_| {}).expect("an empty directory opens as a new journal");
-    for _ in 0..script.pick(MOST_ENTRIES) {
+    for _ in 0..script.pick(MAX_ENTRIES) {
         let (kind, length) = (script.byte(), usize::from(script.byte()));
         let payload = script.take(length).to_vec();
         let _ = journal.append(kind, &payload).expect("writing to memory does not fail");
@@ -83,8 +83,8 @@ pub fn segments(bytes: &[u8]) {
         written.push((kind, payload));
     }
     drop(journal);
-    while !script.is_over() {
-        files.change(&mut script);
+    while !script.is_exhausted() {
+        files.mutate(&mut script);
     }
     let mut shown = Vec::new();
     let opened =
@@ -109,11 +109,11 @@ pub fn segments(bytes: &[u8]) {
 
 /// An in-memory directory.
 #[derive(Clone, Debug, Default)]
-struct Files(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
+struct InMemoryFiles(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
 
-impl Files {
+impl InMemoryFiles {
     /// Applies one scripted mutation to a file or to the directory.
-    fn change(&self, script: &mut Script<'_>) {
+    fn mutate(&self, script: &mut FuzzScript<'_>) {
         let mut files = self.0.borrow_mut();
         let names: BTreeSet<String> = files.keys().cloned().collect();
         let Some(name) = names.iter().nth(script.pick(names.len())).cloned() else {
@@ -131,7 +131,7 @@ impl Files {
         }
     }
 
-    fn with<T>(&self, name: &str, act: impl FnOnce(&mut Vec<u8>) -> Option<T>) -> Result<T, DiskError> {
+    fn with_file<T>(&self, name: &str, act: impl FnOnce(&mut Vec<u8>) -> Option<T>) -> Result<T, DiskError> {
         let mut files = self.0.borrow_mut();
         files.get_mut(name).and_then(act).ok_or_else(|| missing(name))
     }
@@ -141,7 +141,7 @@ fn missing(name: &str) -> DiskError {
     DiskError::Io { name: name.to_owned(), error: "no such file or byte range".to_owned() }
 }
 
-impl Disk for Files {
+impl Disk for InMemoryFiles {
     fn list(&self) -> Result<Vec<String>, DiskError> {
         Ok(self.0.borrow().keys().cloned().collect())
     }
@@ -154,14 +154,14 @@ impl Disk for Files {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-        self.with(name, |file| {
+        self.with_file(name, |file| {
             file.extend_from_slice(bytes);
             Some(())
         })
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        self.with(name, |_| Some(()))
+        self.with_file(name, |_| Some(()))
     }
 
     fn sync_folder(&mut self) -> Result<(), DiskError> {
@@ -169,18 +169,18 @@ impl Disk for Files {
     }
 
     fn len(&self, name: &str) -> Result<u64, DiskError> {
-        self.with(name, |file| Some(file.len() as u64))
+        self.with_file(name, |file| Some(file.len() as u64))
     }
 
     fn read(&self, name: &str, offset: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
-        self.with(name, |file| {
+        self.with_file(name, |file| {
             let from = usize::try_from(offset).ok()?;
             file.get(from..from.checked_add(bytes)?).map(<[u8]>::to_vec)
         })
     }
 
     fn truncate(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        self.with(name, |file| {
+        self.with_file(name, |file| {
             file.truncate(usize::try_from(bytes).ok()?);
             Some(())
         })

@@ -27,7 +27,7 @@ use quorate_config::POLICY_EXAMPLE;
 
 /// A fuzz target and its memory limit.
 #[derive(Debug)]
-pub struct Target {
+pub struct FuzzTarget {
     /// The name of the target, which is also the name of its corpus directory.
     pub name: &'static str,
     /// The function that runs the target on one input.
@@ -43,44 +43,59 @@ pub struct Target {
 /// `base_bytes` covers what a decoder may allocate before it reads any content: borsh reserves 1 MiB for a
 /// byte string's claimed length, a decompressor allocates its window, and the expression parser its tree. The
 /// rest of the limit is a fixed multiple of the input size, with headroom above what the corpora use.
-pub const TARGETS: &[Target] = &[
-    Target { name: "frames", run: messages::frames, base_bytes: 16 * KIB, bytes_per_byte: 16 },
-    Target { name: "messages", run: messages::messages, base_bytes: 2 * MIB, bytes_per_byte: 64 },
-    Target { name: "replica", run: messages::replica, base_bytes: 4 * MIB, bytes_per_byte: 1024 },
-    Target { name: "endorsements", run: messages::endorsements, base_bytes: 2 * MIB, bytes_per_byte: 1024 },
-    Target { name: "records", run: journal::records, base_bytes: 3 * MIB, bytes_per_byte: 64 },
-    Target { name: "segments", run: journal::segments, base_bytes: 64 * KIB, bytes_per_byte: 64 },
-    Target { name: "envelopes", run: documents::envelopes, base_bytes: 16 * KIB, bytes_per_byte: 64 },
-    Target { name: "documents", run: documents::documents, base_bytes: 64 * KIB, bytes_per_byte: 128 },
-    Target { name: "answers", run: documents::answers, base_bytes: 32 * KIB, bytes_per_byte: 128 },
-    Target { name: "evidence", run: evidence::evidence, base_bytes: 2 * MIB, bytes_per_byte: 256 },
-    Target { name: "commands", run: commands::commands, base_bytes: 2 * MIB, bytes_per_byte: 256 },
-    Target { name: "fold", run: commands::fold, base_bytes: 4 * MIB, bytes_per_byte: 4096 },
-    Target { name: "cycle", run: commands::cycle, base_bytes: 4 * MIB, bytes_per_byte: 8192 },
-    Target { name: "snapshots", run: snapshots::snapshots, base_bytes: 4 * MIB, bytes_per_byte: 8192 },
-    Target { name: "snapshot_bytes", run: snapshots::bytes, base_bytes: 2 * MIB, bytes_per_byte: 64 },
-    Target { name: "otlp", run: telemetry::otlp, base_bytes: 64 * KIB, bytes_per_byte: 256 },
-    Target {
+pub const TARGETS: &[FuzzTarget] = &[
+    FuzzTarget { name: "frames", run: messages::frames, base_bytes: 16 * KIB, bytes_per_byte: 16 },
+    FuzzTarget { name: "messages", run: messages::messages, base_bytes: 2 * MIB, bytes_per_byte: 64 },
+    FuzzTarget { name: "replica", run: messages::replica, base_bytes: 4 * MIB, bytes_per_byte: 1024 },
+    FuzzTarget {
+        name: "endorsements",
+        run: messages::endorsements,
+        base_bytes: 2 * MIB,
+        bytes_per_byte: 1024,
+    },
+    FuzzTarget { name: "records", run: journal::records, base_bytes: 3 * MIB, bytes_per_byte: 64 },
+    FuzzTarget { name: "segments", run: journal::segments, base_bytes: 64 * KIB, bytes_per_byte: 64 },
+    FuzzTarget { name: "envelopes", run: documents::envelopes, base_bytes: 16 * KIB, bytes_per_byte: 64 },
+    FuzzTarget { name: "documents", run: documents::documents, base_bytes: 64 * KIB, bytes_per_byte: 128 },
+    FuzzTarget { name: "answers", run: documents::answers, base_bytes: 32 * KIB, bytes_per_byte: 128 },
+    FuzzTarget { name: "evidence", run: evidence::evidence, base_bytes: 2 * MIB, bytes_per_byte: 256 },
+    FuzzTarget { name: "commands", run: commands::commands, base_bytes: 2 * MIB, bytes_per_byte: 256 },
+    FuzzTarget { name: "fold", run: commands::fold, base_bytes: 4 * MIB, bytes_per_byte: 4096 },
+    FuzzTarget { name: "cycle", run: commands::cycle, base_bytes: 4 * MIB, bytes_per_byte: 8192 },
+    FuzzTarget { name: "snapshots", run: snapshots::snapshots, base_bytes: 4 * MIB, bytes_per_byte: 8192 },
+    FuzzTarget { name: "snapshot_bytes", run: snapshots::bytes, base_bytes: 2 * MIB, bytes_per_byte: 64 },
+    FuzzTarget { name: "otlp", run: telemetry::otlp, base_bytes: 64 * KIB, bytes_per_byte: 256 },
+    FuzzTarget {
         name: "otlp_compressed",
         run: telemetry::otlp_compressed,
         base_bytes: 16 * MIB,
         bytes_per_byte: 64,
     },
-    Target { name: "remote_write", run: telemetry::remote_write, base_bytes: 16 * MIB, bytes_per_byte: 1024 },
-    Target { name: "samples", run: telemetry::samples, base_bytes: 64 * KIB, bytes_per_byte: 256 },
-    Target { name: "lineage", run: lineage::events, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
-    Target { name: "lineage_sql", run: lineage::sql, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
-    Target { name: "recordings", run: telemetry::recordings, base_bytes: 16 * MIB, bytes_per_byte: 8192 },
-    Target { name: "api", run: api::requests, base_bytes: 256 * KIB, bytes_per_byte: 256 },
-    Target { name: "policies", run: files::policies, base_bytes: 16 * MIB, bytes_per_byte: 512 },
-    Target { name: "configuration", run: files::configuration, base_bytes: 64 * KIB, bytes_per_byte: 256 },
-    Target { name: "tables", run: files::tables, base_bytes: 256 * KIB, bytes_per_byte: 256 },
+    FuzzTarget {
+        name: "remote_write",
+        run: telemetry::remote_write,
+        base_bytes: 16 * MIB,
+        bytes_per_byte: 1024,
+    },
+    FuzzTarget { name: "samples", run: telemetry::samples, base_bytes: 64 * KIB, bytes_per_byte: 256 },
+    FuzzTarget { name: "lineage", run: lineage::events, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
+    FuzzTarget { name: "lineage_sql", run: lineage::sql, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
+    FuzzTarget { name: "recordings", run: telemetry::recordings, base_bytes: 16 * MIB, bytes_per_byte: 8192 },
+    FuzzTarget { name: "api", run: api::requests, base_bytes: 256 * KIB, bytes_per_byte: 256 },
+    FuzzTarget { name: "policies", run: files::policies, base_bytes: 16 * MIB, bytes_per_byte: 512 },
+    FuzzTarget {
+        name: "configuration",
+        run: files::configuration,
+        base_bytes: 64 * KIB,
+        bytes_per_byte: 256,
+    },
+    FuzzTarget { name: "tables", run: files::tables, base_bytes: 256 * KIB, bytes_per_byte: 256 },
 ];
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-impl Target {
+impl FuzzTarget {
     /// Returns the target with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
@@ -97,14 +112,14 @@ impl Target {
 
     /// Returns the memory limit for this input, in bytes.
     #[must_use]
-    pub const fn bound(&self, input: &[u8]) -> usize {
+    pub const fn memory_limit(&self, input: &[u8]) -> usize {
         self.base_bytes + self.bytes_per_byte * input.len()
     }
 }
 
 /// Runs a target and returns its peak memory use in bytes, above what was allocated before. Nothing else may
 /// run in the process at the same time.
-pub fn run_counted(target: &Target, input: &[u8], allocator: &PeakAlloc) -> usize {
+pub fn measure_peak_memory(target: &FuzzTarget, input: &[u8], allocator: &PeakAlloc) -> usize {
     allocator.reset_peak_usage();
     let before = allocator.current_usage();
     (target.run)(input);
@@ -112,8 +127,8 @@ pub fn run_counted(target: &Target, input: &[u8], allocator: &PeakAlloc) -> usiz
 }
 
 /// Runs a target and panics if it exceeds its memory limit.
-pub fn run_within_its_bound(target: &Target, input: &[u8], allocator: &PeakAlloc) {
-    let (held, most) = (run_counted(target, input, allocator), target.bound(input));
+pub fn run_with_memory_limit(target: &FuzzTarget, input: &[u8], allocator: &PeakAlloc) {
+    let (held, most) = (measure_peak_memory(target, input, allocator), target.memory_limit(input));
     assert!(
         held <= most,
         "a {}-byte input to {} used {held} bytes of memory; the limit is {most}",

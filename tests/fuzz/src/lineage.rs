@@ -1,18 +1,18 @@
 //! Fuzzes OpenLineage events and their SQL. Invariant: reordering or duplicating events does not change the
 //! findings.
 
-use quorate_lineage::{Confidence, Event, Inbox, Tracker, decode, examine};
+use quorate_lineage::{Confidence, EventInbox, LineageEvent, Tracker, decode, examine};
 use quorate_types::Millis;
 use serde_json::{Value, json};
 
 /// Parses each line of the input as a request body with events, and analyses the events.
 pub fn events(bytes: &[u8]) {
     let bodies = bytes.split(|byte| *byte == b'\n').filter_map(|line| decode(line).ok());
-    let events: Vec<Event> = bodies.flatten().flatten().flatten().collect();
-    let again: Vec<Event> = events.iter().rev().chain(&events).cloned().collect();
-    let Some(now) = events.iter().map(Event::at).max() else { return };
+    let events: Vec<LineageEvent> = bodies.flatten().flatten().flatten().collect();
+    let again: Vec<LineageEvent> = events.iter().rev().chain(&events).cloned().collect();
+    let Some(now) = events.iter().map(LineageEvent::at).max() else { return };
     let [one, other] = [events, again].map(|events| {
-        let (mut inbox, mut tracker) = (Inbox::default(), Tracker::default());
+        let (mut inbox, mut tracker) = (EventInbox::default(), Tracker::default());
         // Events that are rejected because of their timestamp are part of the result.
         events.iter().for_each(|event| _ = inbox.add(event.clone(), now));
         let windows =
@@ -30,7 +30,8 @@ pub fn sql(bytes: &[u8]) {
         ["postgres", "generic", "mysql", "hive", "snowflake", "bigquery", "mssql", "clickhouse"];
     let Some((dialect, sql)) = bytes.split_first() else { return };
     events(
-        writers(&String::from_utf8_lossy(sql), DIALECTS[usize::from(*dialect) % DIALECTS.len()]).as_bytes(),
+        overlapping_writers(&String::from_utf8_lossy(sql), DIALECTS[usize::from(*dialect) % DIALECTS.len()])
+            .as_bytes(),
     );
 }
 
@@ -43,7 +44,7 @@ fn lines(events: &[Value]) -> String {
     events.iter().map(Value::to_string).collect::<Vec<_>>().join("\n")
 }
 
-fn writers(sql: &str, dialect: &str) -> String {
+fn overlapping_writers(sql: &str, dialect: &str) -> String {
     let [a, b] = [(1, "a"), (2, "b")].map(|(second, run)| {
         let mut start = event(second, "START", run);
         start["job"]["facets"] = json!({"sql": {"query": sql, "dialect": dialect}});
@@ -83,7 +84,7 @@ pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         json!({"name": "p", "slots": 1, "running": [{"job": "s"}], "waiting": [{"job": "d.t", "slots": 1}]});
     pools["run"]["facets"] = json!({"quorate_pools": {"pools": [pool]}});
     let all = [
-        ("lineage", "writers", writers(REBUILD, "postgres")),
+        ("lineage", "writers", overlapping_writers(REBUILD, "postgres")),
         ("lineage", "steps", lines(&steps.collect::<Vec<_>>())),
         ("lineage", "circle", lines(&[sensor, pools])),
         ("lineage_sql", "rebuild", format!("0{REBUILD}")),

@@ -6,9 +6,9 @@ use std::{fs, path::PathBuf};
 use anyhow::Context as _;
 
 fn main() -> anyhow::Result<()> {
-    let folder: PathBuf = std::env::args_os().nth(1).context("usage: quorate-fuzz DIRECTORY")?.into();
+    let directory: PathBuf = std::env::args_os().nth(1).context("usage: quorate-fuzz DIRECTORY")?.into();
     for target in quorate_fuzz::TARGETS {
-        let corpus = folder.join(target.name);
+        let corpus = directory.join(target.name);
         fs::create_dir_all(&corpus).with_context(|| format!("cannot create {}", corpus.display()))?;
         for entry in fs::read_dir(&corpus)? {
             let path = entry?.path();
@@ -18,7 +18,7 @@ fn main() -> anyhow::Result<()> {
         }
     }
     for (target, name, bytes) in quorate_fuzz::seeds::all() {
-        let path = folder.join(target).join(format!("seed-{name}.bin"));
+        let path = directory.join(target).join(format!("seed-{name}.bin"));
         fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())

@@ -10,18 +10,18 @@ use borsh::BorshSerialize;
 use bytes::BytesMut;
 
 use crate::{
-    script::Script,
-    world::{REPLICAS, WORLD, place},
+    script::FuzzScript,
+    world::{CLUSTER, REPLICAS, replica_index},
 };
 use quorate_consensus::{
-    Asked, Block, BlockId, BlockRequest, BlockResponse, Certificates, Checkpoint, CheckpointCertificate,
-    CheckpointVote, ChunkRequest, Chunks, Command, Config, Core, Gone, Input, Message, Output, Payload,
-    PbftMessage, Proposal, QuorumCertificate, Record, Recovery, SignedTimeoutView, Snapshot,
-    StableCheckpoint, Timeout, TimeoutCertificate, ViewTimes, Vote,
+    Block, BlockId, BlockRequest, BlockResponse, CatchUpRequest, Certificates, Checkpoint,
+    CheckpointCertificate, CheckpointVote, ChunkRequest, Chunks, Command, Config, ConsensusRecord, Core,
+    CoreRecovery, GoneResponse, Input, Message, Output, Payload, PbftMessage, Proposal, QuorumCertificate,
+    SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate, ViewTimes, Vote,
     batches::Batches,
-    certify::{Certification, Collector, Endorsement, Subject, SubjectKind},
+    certify::{Certification, Endorsement, EndorsementCollector, EndorsementSubject, SubjectKind},
 };
-use quorate_consensus_io::{task, transport::Frame};
+use quorate_consensus_io::{task, transport::LinkFrame};
 use quorate_documents::plan::PLAN_TYPE;
 use quorate_knowledge::evidence::VerifiedEvidence;
 use quorate_types::{
@@ -30,13 +30,13 @@ use quorate_types::{
 };
 
 /// The maximum number of steps in a script. Longer scripts find no additional bugs.
-const MOST_STEPS: usize = 64;
+const MAX_STEPS: usize = 64;
 
 /// Decodes the input as a stream of frames from a connection.
 pub fn frames(bytes: &[u8]) {
     let mut arrived = BytesMut::from(bytes);
     let mut again = Vec::new();
-    while let Ok(Some(frame)) = Frame::take(&mut arrived) {
+    while let Ok(Some(frame)) = LinkFrame::take(&mut arrived) {
         again.extend(frame.to_bytes());
     }
     assert_eq!(bytes.get(..again.len()), Some(again.as_slice()), "frames re-encode to the received bytes");
@@ -44,14 +44,14 @@ pub fn frames(bytes: &[u8]) {
 
 /// Decodes the input as the payload of one data frame, and delivers it.
 pub fn messages(bytes: &[u8]) {
-    let decoded = borsh::from_slice::<task::Frame>(bytes);
-    let commands = if let Ok(task::Frame::Consensus(Message::Commands(commands))) = &decoded {
+    let decoded = borsh::from_slice::<task::PeerPayload>(bytes);
+    let commands = if let Ok(task::PeerPayload::Consensus(Message::Commands(commands))) = &decoded {
         Some(commands)
     } else {
         None
     };
     assert_eq!(
-        task::batch_in(&bytes.to_vec().into()).as_ref(),
+        task::decode_batch(&bytes.to_vec().into()).as_ref(),
         commands,
         "the link layer decodes the same batch"
     );
@@ -61,24 +61,24 @@ pub fn messages(bytes: &[u8]) {
         bytes,
         "a message has one encoding"
     );
-    let committee = WORLD.committee();
+    let committee = CLUSTER.committee();
     match frame {
-        task::Frame::Consensus(message) => {
+        task::PeerPayload::Consensus(message) => {
             verify(message.clone(), committee);
-            let mut core = Recovery::new(config(0)).finish();
-            deliver(&mut core, Millis::ZERO, place(1), message, &mut Vec::new());
+            let mut core = CoreRecovery::new(config(0)).finish();
+            deliver(&mut core, Millis::ZERO, replica_index(1), message, &mut Vec::new());
         }
-        task::Frame::Batch(message) => {
-            let mut batches = Batches::new(place(0), 0);
+        task::PeerPayload::Batch(message) => {
+            let mut batches = Batches::new(replica_index(0), 0);
             batches.sent(Millis::ZERO, &Message::Commands(batch()));
-            batches.handle(Millis::ZERO, place(1), message);
+            batches.handle(Millis::ZERO, replica_index(1), message);
             batches.handle_timer(Millis::from_secs(1));
             assert_eq!(batches.next_timeout(), None, "no message waits forever for a batch");
         }
-        task::Frame::Endorsement(endorsement) => {
-            let mut collector = Collector::new(Arc::new(committee.clone()), place(0));
+        task::PeerPayload::Endorsement(endorsement) => {
+            let mut collector = EndorsementCollector::new(Arc::new(committee.clone()), replica_index(0));
             // The `endorsements` target checks whether it is accepted.
-            let _ = collector.receive(place(1), endorsement);
+            let _ = collector.receive(replica_index(1), endorsement);
         }
     }
 }
@@ -89,13 +89,15 @@ fn batch() -> Vec<Command> {
 }
 
 /// Returns a proposal outline that refers to the result of `batch` instead of carrying its commands.
-pub(crate) fn outline() -> task::Frame {
-    let genesis = QuorumCertificate::genesis(WORLD.committee());
-    let block = Arc::new(Block::new(View::new(1), place(1), genesis, Payload::new(batch())));
+pub(crate) fn outline() -> task::PeerPayload {
+    let genesis = QuorumCertificate::genesis(CLUSTER.committee());
+    let block = Arc::new(Block::new(View::new(1), replica_index(1), genesis, Payload::new(batch())));
     let whole = Message::Proposal(Proposal { block, entry: None, signature: Signature::from_bytes([0; 64]) });
-    let mut leader = Batches::new(place(1), 0);
+    let mut leader = Batches::new(replica_index(1), 0);
     leader.sent(Millis::ZERO, &Message::Commands(batch()));
-    task::Frame::Batch(leader.outline(Millis::ZERO, place(0), &whole).expect("the leader has the batch"))
+    task::PeerPayload::Batch(
+        leader.outline(Millis::ZERO, replica_index(0), &whole).expect("the leader has the batch"),
+    )
 }
 
 fn verify(message: Message, committee: &Committee) {
@@ -110,7 +112,7 @@ fn verify(message: Message, committee: &Committee) {
         }
         Message::BlockResponse(BlockResponse { tip, .. }) => drop(tip.verify(committee)),
         Message::CheckpointVote(vote) => drop(vote.verify(committee)),
-        Message::Checkpoint(stable) | Message::Gone(Gone { checkpoint: stable, .. }) => {
+        Message::Checkpoint(stable) | Message::Gone(GoneResponse { checkpoint: stable, .. }) => {
             drop(stable.verify(committee));
         }
         Message::Pbft(PbftMessage::ViewChange(change)) => drop(change.verify(committee)),
@@ -125,22 +127,28 @@ fn verify(message: Message, committee: &Committee) {
 
 fn config(me: usize) -> Config {
     Config {
-        committee: Arc::new(WORLD.committee().clone()),
-        me: place(me),
-        key: WORLD.replicas[me].clone(),
+        committee: Arc::new(CLUSTER.committee().clone()),
+        me: replica_index(me),
+        key: CLUSTER.replicas[me].clone(),
         times: ViewTimes::default(),
         checkpoint_interval: 2,
     }
 }
 
-fn deliver(core: &mut Core, now: Millis, from: ReplicaIndex, message: Message, records: &mut Vec<Record>) {
+fn deliver(
+    core: &mut Core,
+    now: Millis,
+    from: ReplicaIndex,
+    message: Message,
+    records: &mut Vec<ConsensusRecord>,
+) {
     // Rejecting the message is a valid outcome.
     let _ = core.handle(now, Input::Message { from, message });
-    let _ = carry_out(core, records);
+    let _ = process_outputs(core, records);
 }
 
 /// Processes the core's outputs. Returns whether the replica installed a checkpoint.
-fn carry_out(core: &mut Core, records: &mut Vec<Record>) -> bool {
+fn process_outputs(core: &mut Core, records: &mut Vec<ConsensusRecord>) -> bool {
     let mut installed = false;
     while let Some(output) = core.poll_output() {
         match output {
@@ -151,7 +159,7 @@ fn carry_out(core: &mut Core, records: &mut Vec<Record>) -> bool {
                 let _ = core.handle(Millis::ZERO, Input::StateAt { height, snapshot, installed });
             }
             Output::Install { .. } => installed = true,
-            Output::Evidence(evidence) => proves(*evidence),
+            Output::Evidence(evidence) => assert_evidence_verifies(*evidence),
             Output::Send { .. }
             | Output::Broadcast(_)
             | Output::ServeFromJournal { .. }
@@ -164,19 +172,19 @@ fn carry_out(core: &mut Core, records: &mut Vec<Record>) -> bool {
 }
 
 /// Asserts that evidence produced by a replica passes independent verification.
-fn proves(evidence: Evidence) {
-    let verified = VerifiedEvidence::verify(evidence, WORLD.committee());
+fn assert_evidence_verifies(evidence: Evidence) {
+    let verified = VerifiedEvidence::verify(evidence, CLUSTER.committee());
     assert!(verified.is_ok(), "{verified:?}");
 }
 
 /// Returns a snapshot of an application state. The replica under test has state 0.
-fn state(which: u8) -> Snapshot {
-    Snapshot::of(&[which]).expect("the state is within the size limit")
+fn state(which: u8) -> StateSnapshot {
+    StateSnapshot::of(&[which]).expect("the state is within the size limit")
 }
 
 /// Three Byzantine peers of the replica under test, which sign whatever the script selects.
 #[derive(Debug)]
-struct Peers {
+struct ByzantinePeers {
     committee: Committee,
     blocks: Vec<Arc<Block>>,
     certificates: Vec<QuorumCertificate>,
@@ -185,15 +193,15 @@ struct Peers {
 
 /// Fuzzes one replica's consensus core with peers that may sign anything.
 pub fn replica(bytes: &[u8]) {
-    let mut script = Script::new(bytes);
-    let committee = WORLD.committee().clone();
+    let mut script = FuzzScript::new(bytes);
+    let committee = CLUSTER.committee().clone();
     let genesis = QuorumCertificate::genesis(&committee);
     let mut peers =
-        Peers { committee, blocks: Vec::new(), certificates: vec![genesis], timeouts: Vec::new() };
-    let (mut core, mut records, mut now) = (Recovery::new(config(0)).finish(), Vec::new(), Millis::ZERO);
+        ByzantinePeers { committee, blocks: Vec::new(), certificates: vec![genesis], timeouts: Vec::new() };
+    let (mut core, mut records, mut now) = (CoreRecovery::new(config(0)).finish(), Vec::new(), Millis::ZERO);
     let mut is_installed = false;
-    for _ in 0..MOST_STEPS {
-        if script.is_over() {
+    for _ in 0..MAX_STEPS {
+        if script.is_exhausted() {
             break;
         }
         match script.pick(8) {
@@ -202,7 +210,7 @@ pub fn replica(bytes: &[u8]) {
                 let _ = core.handle(now, Input::Timer);
             }
             1 => {
-                let _ = core.handle(now, Input::PeerConnected(place(script.pick(REPLICAS))));
+                let _ = core.handle(now, Input::PeerConnected(replica_index(script.pick(REPLICAS))));
             }
             2 => {
                 let command = Command::new(script.take(8).to_vec(), script.take(4).to_vec());
@@ -216,14 +224,14 @@ pub fn replica(bytes: &[u8]) {
                 }
             }
         }
-        is_installed |= carry_out(&mut core, &mut records);
+        is_installed |= process_outputs(&mut core, &mut records);
     }
-    votes_once_a_view(&records);
+    assert_one_vote_per_view(&records);
     if is_installed {
         // The journal now starts with a checkpoint record, which the driver writes and this target does not.
         return;
     }
-    let mut recovery = Recovery::new(config(0));
+    let mut recovery = CoreRecovery::new(config(0));
     for record in records {
         recovery.record(record).expect("a replica recovers from its own journal");
     }
@@ -231,27 +239,27 @@ pub fn replica(bytes: &[u8]) {
     assert_eq!(read, committed, "recovery restores the committed height");
 }
 
-fn votes_once_a_view(records: &[Record]) {
+fn assert_one_vote_per_view(records: &[ConsensusRecord]) {
     let mut last = View::ZERO;
     for record in records {
-        if let Record::Vote { vote, .. } = record {
+        if let ConsensusRecord::Vote { vote, .. } = record {
             assert!(vote.view > last, "a second vote in view {}", vote.view);
             last = vote.view;
         }
     }
 }
 
-impl Peers {
+impl ByzantinePeers {
     /// Generates the next message and its sender. Some messages are corrupted.
-    fn message(&mut self, script: &mut Script<'_>, view: View) -> (ReplicaIndex, Option<Message>) {
-        let from = place(1 + script.pick(REPLICAS - 1));
+    fn message(&mut self, script: &mut FuzzScript<'_>, view: View) -> (ReplicaIndex, Option<Message>) {
+        let from = replica_index(1 + script.pick(REPLICAS - 1));
         let message = match script.pick(16) {
             0 => return (from, borsh::from_slice(script.bytes()).ok()),
             1 | 2 => self.proposal(script, view),
             3 => Message::Vote(self.vote(script, from, view)),
             4 => Message::Timeout(self.timeout(script, from, view)),
             5 => {
-                let (high_qc, high_tc) = (self.certificate(script), self.entry(script, view));
+                let (high_qc, high_tc) = (self.certificate(script), self.entry_certificate(script, view));
                 Message::Certificates(Certificates { high_qc, high_tc })
             }
             6 => Message::Commands(commands(script)),
@@ -260,14 +268,14 @@ impl Peers {
                 let signature = self.sign(from, StatementKind::Checkpoint, &checkpoint);
                 Message::CheckpointVote(CheckpointVote { checkpoint, voter: from, signature })
             }
-            10 => Message::Checkpoint(self.stable(script)),
+            10 => Message::Checkpoint(self.stable_checkpoint(script)),
             11 => {
                 let asked = if script.flag() {
-                    Asked::Blocks(self.block_request(script))
+                    CatchUpRequest::Blocks(self.block_request(script))
                 } else {
-                    Asked::Chunks(self.chunk_request(script))
+                    CatchUpRequest::Chunks(self.chunk_request(script))
                 };
-                Message::Gone(Gone { asked, checkpoint: self.stable(script) })
+                Message::Gone(GoneResponse { asked, checkpoint: self.stable_checkpoint(script) })
             }
             12 => Message::ChunkRequest(self.chunk_request(script)),
             13 => {
@@ -296,48 +304,49 @@ impl Peers {
         (from, Some(message))
     }
 
-    fn block_request(&self, script: &mut Script<'_>) -> BlockRequest {
+    fn block_request(&self, script: &mut FuzzScript<'_>) -> BlockRequest {
         let (target, target_height) = self.block(script);
         BlockRequest { target, target_height, above: Height::new(script.number()) }
     }
 
-    fn chunk_request(&self, script: &mut Script<'_>) -> ChunkRequest {
+    fn chunk_request(&self, script: &mut FuzzScript<'_>) -> ChunkRequest {
         let (height, which) = (self.certificate(script).height, script.byte() % 2);
         ChunkRequest { height, root: state(which).id().root(), first: u32::from(which) }
     }
 
-    fn proposal(&mut self, script: &mut Script<'_>, view: View) -> Message {
-        let view = near(script, view);
-        let leader = if script.pick(4) == 0 { place(script.pick(REPLICAS)) } else { self.leader(view) };
+    fn proposal(&mut self, script: &mut FuzzScript<'_>, view: View) -> Message {
+        let view = nearby_view(script, view);
+        let leader =
+            if script.pick(4) == 0 { replica_index(script.pick(REPLICAS)) } else { self.leader(view) };
         let justify = self.certificate(script);
         let block = Arc::new(Block::new(view, leader, justify, Payload::new(commands(script))));
         self.blocks.push(Arc::clone(&block));
         // Every proposed block gets a certificate that later messages can use.
         let certificate = self.certify(script, view, block.height(), block.id());
         self.certificates.push(certificate);
-        let entry = self.entry(script, view);
+        let entry = self.entry_certificate(script, view);
         let certificates =
             borsh::to_vec(&(block.justify(), &entry)).expect("writing to memory does not fail");
-        let said = (view, block.id(), Digest::of(&certificates));
-        let signature = self.sign(leader, StatementKind::Proposal, &said);
+        let output = (view, block.id(), Digest::of(&certificates));
+        let signature = self.sign(leader, StatementKind::Proposal, &output);
         Message::Proposal(Proposal { block, entry, signature })
     }
 
-    fn vote(&self, script: &mut Script<'_>, voter: ReplicaIndex, view: View) -> Vote {
+    fn vote(&self, script: &mut FuzzScript<'_>, voter: ReplicaIndex, view: View) -> Vote {
         let (block, height) = self.block(script);
-        let view = near(script, view);
+        let view = nearby_view(script, view);
         let signature = self.sign(voter, StatementKind::Vote, &(view, height, block));
         Vote { view, height, block, voter, signature }
     }
 
-    fn timeout(&self, script: &mut Script<'_>, sender: ReplicaIndex, view: View) -> Timeout {
-        let (view, high_qc) = (near(script, view), self.certificate(script));
+    fn timeout(&self, script: &mut FuzzScript<'_>, sender: ReplicaIndex, view: View) -> Timeout {
+        let (view, high_qc) = (nearby_view(script, view), self.certificate(script));
         let signature = self.sign(sender, StatementKind::Timeout, &(view, high_qc.view));
         Timeout { view, high_qc, entry: self.timeouts.last().cloned(), sender, signature }
     }
 
     /// Generates a timeout certificate for the previous view, or `None`.
-    fn entry(&mut self, script: &mut Script<'_>, view: View) -> Option<TimeoutCertificate> {
+    fn entry_certificate(&mut self, script: &mut FuzzScript<'_>, view: View) -> Option<TimeoutCertificate> {
         if script.flag() {
             return None;
         }
@@ -347,7 +356,7 @@ impl Peers {
             high_qc_view: high_qc.view,
             signature: self.sign(signer, StatementKind::Timeout, &(view, high_qc.view)),
         };
-        let timeouts = (1..REPLICAS).map(|signer| part(place(signer))).collect();
+        let timeouts = (1..REPLICAS).map(|signer| part(replica_index(signer))).collect();
         let certificate = TimeoutCertificate { view, timeouts, high_qc };
         self.timeouts.push(certificate.clone());
         Some(certificate)
@@ -355,42 +364,43 @@ impl Peers {
 
     fn certify(
         &self,
-        script: &mut Script<'_>,
+        script: &mut FuzzScript<'_>,
         view: View,
         height: Height,
         block: BlockId,
     ) -> QuorumCertificate {
         let signers = if script.pick(8) == 0 { 2 } else { 1 }..REPLICAS;
         let sign = |signer: usize| {
-            let signer = place(signer);
+            let signer = replica_index(signer);
             (signer, self.sign(signer, StatementKind::Vote, &(view, height, block)))
         };
         QuorumCertificate { view, height, block, signatures: signers.map(sign).collect() }
     }
 
-    fn certificate(&self, script: &mut Script<'_>) -> QuorumCertificate {
+    fn certificate(&self, script: &mut FuzzScript<'_>) -> QuorumCertificate {
         let back = script.pick(self.certificates.len());
         let certificate = self.certificates.iter().rev().nth(back);
         certificate.cloned().unwrap_or_else(|| QuorumCertificate::genesis(&self.committee))
     }
 
-    fn checkpoint(&self, script: &mut Script<'_>) -> Checkpoint {
+    fn checkpoint(&self, script: &mut FuzzScript<'_>) -> Checkpoint {
         let of = self.certificate(script);
         let state = state(script.byte() % 2).id();
         Checkpoint { height: of.height, view: of.view, block: of.block, state }
     }
 
-    fn stable(&self, script: &mut Script<'_>) -> StableCheckpoint {
+    fn stable_checkpoint(&self, script: &mut FuzzScript<'_>) -> StableCheckpoint {
         let qc = self.certificate(script);
         let state = state(script.byte() % 2).id();
         let checkpoint = Checkpoint { height: qc.height, view: qc.view, block: qc.block, state };
-        let sign =
-            |signer: usize| (place(signer), self.sign(place(signer), StatementKind::Checkpoint, &checkpoint));
+        let sign = |signer: usize| {
+            (replica_index(signer), self.sign(replica_index(signer), StatementKind::Checkpoint, &checkpoint))
+        };
         let signatures = (1..REPLICAS).map(sign).collect();
         StableCheckpoint { certificate: CheckpointCertificate { checkpoint, signatures }, qc }
     }
 
-    fn block(&self, script: &mut Script<'_>) -> (BlockId, Height) {
+    fn block(&self, script: &mut FuzzScript<'_>) -> (BlockId, Height) {
         let back = script.pick(self.blocks.len() + 1);
         let block = self.blocks.iter().rev().nth(back);
         block.map_or((QuorumCertificate::genesis(&self.committee).block, Height::ZERO), |block| {
@@ -407,12 +417,12 @@ impl Peers {
 
     fn sign(&self, signer: ReplicaIndex, kind: StatementKind, body: &impl BorshSerialize) -> Signature {
         let body = borsh::to_vec(body).expect("writing to memory does not fail");
-        let key = &WORLD.replicas[signer.as_usize()];
+        let key = &CLUSTER.replicas[signer.as_usize()];
         key.sign(&statement_bytes(kind, &self.committee.consensus_domain(), &body))
     }
 }
 
-fn near(script: &mut Script<'_>, view: View) -> View {
+fn nearby_view(script: &mut FuzzScript<'_>, view: View) -> View {
     match script.pick(8) {
         0 => View::new(script.number()),
         1 => view.next(),
@@ -421,7 +431,7 @@ fn near(script: &mut Script<'_>, view: View) -> View {
     }
 }
 
-fn commands(script: &mut Script<'_>) -> Vec<Command> {
+fn commands(script: &mut FuzzScript<'_>) -> Vec<Command> {
     let count = usize::from(b"\0\0\0\x01\x01\x02\x03"[script.pick(7)]);
     let one = |_| {
         let (head, body) = (script.take(4).to_vec(), script.take(2).to_vec());
@@ -432,37 +442,37 @@ fn commands(script: &mut Script<'_>) -> Vec<Command> {
 
 /// Fuzzes the endorsement collector with peers that may endorse anything.
 pub fn endorsements(bytes: &[u8]) {
-    let mut script = Script::new(bytes);
-    let committee = Arc::new(WORLD.committee().clone());
-    let mut collector = Collector::new(Arc::clone(&committee), place(0));
+    let mut script = FuzzScript::new(bytes);
+    let committee = Arc::new(CLUSTER.committee().clone());
+    let mut collector = EndorsementCollector::new(Arc::clone(&committee), replica_index(0));
     let mut certified = BTreeSet::new();
-    for _ in 0..4 * MOST_STEPS {
-        if script.is_over() {
+    for _ in 0..4 * MAX_STEPS {
+        if script.is_exhausted() {
             break;
         }
         let subject = subject(&mut script);
         let body = vec![b'0' + script.byte() % 2];
-        let said = match script.pick(6) {
+        let output = match script.pick(6) {
             0 => collector
-                .endorse(&subject, PLAN_TYPE, body, &WORLD.replicas[0])
-                .map_or_else(Vec::new, |(_, said)| said),
+                .endorse(&subject, PLAN_TYPE, body, &CLUSTER.replicas[0])
+                .map_or_else(Vec::new, |(_, output)| output),
             1 => collector.collect(&subject, PLAN_TYPE, body),
             2 => collector.settle_plans(script.number()),
             3 => {
                 let decoded = borsh::from_slice::<Endorsement>(script.bytes());
                 decoded
                     .ok()
-                    .and_then(|endorsement| collector.receive(place(1), endorsement).ok())
+                    .and_then(|endorsement| collector.receive(replica_index(1), endorsement).ok())
                     .unwrap_or_default()
             }
             _ => {
                 let from = 1 + script.pick(REPLICAS - 1);
-                let endorsement = endorsement(subject, &body, from, &WORLD.replicas[from]);
-                collector.receive(place(from), endorsement).unwrap_or_default()
+                let endorsement = endorsement(subject, &body, from, &CLUSTER.replicas[from]);
+                collector.receive(replica_index(from), endorsement).unwrap_or_default()
             }
         };
-        for said in said {
-            match said {
+        for output in output {
+            match output {
                 Certification::Certified { subject, envelope } => {
                     let keys = committee.iter().map(|(_, key)| key);
                     envelope
@@ -471,28 +481,32 @@ pub fn endorsements(bytes: &[u8]) {
                     certified.insert(subject);
                 }
                 Certification::Proven(evidence) => {
-                    assert_ne!(evidence.offender(), place(0), "the local replica never contradicts itself");
-                    proves(evidence);
+                    assert_ne!(
+                        evidence.offender(),
+                        replica_index(0),
+                        "the local replica never contradicts itself"
+                    );
+                    assert_evidence_verifies(evidence);
                 }
                 Certification::Contradicted { by, .. } => {
-                    assert_ne!(by, place(0), "the local replica never contradicts itself");
+                    assert_ne!(by, replica_index(0), "the local replica never contradicts itself");
                 }
             }
         }
     }
     assert!(
-        collector.own().iter().all(|own| own.signer == place(0)),
+        collector.own().iter().all(|own| own.signer == replica_index(0)),
         "only the local replica's endorsements are resent"
     );
 }
 
-fn subject(script: &mut Script<'_>) -> Subject {
+fn subject(script: &mut FuzzScript<'_>) -> EndorsementSubject {
     let kind = if script.flag() { SubjectKind::Plan } else { SubjectKind::Head };
-    Subject { kind, number: script.number(), of: ["pool", "dag", ""][script.pick(3)].to_owned() }
+    EndorsementSubject { kind, number: script.number(), of: ["pool", "dag", ""][script.pick(3)].to_owned() }
 }
 
 /// Returns peer `from`'s endorsement of `body`.
 #[must_use]
-pub fn endorsement(subject: Subject, body: &[u8], from: usize, key: &SecretKey) -> Endorsement {
-    Endorsement::sign(subject, PLAN_TYPE, body, WORLD.committee(), (place(from), key))
+pub fn endorsement(subject: EndorsementSubject, body: &[u8], from: usize, key: &SecretKey) -> Endorsement {
+    Endorsement::sign(subject, PLAN_TYPE, body, CLUSTER.committee(), (replica_index(from), key))
 }

@@ -6,11 +6,11 @@
 
 /// The unread part of a fuzz input, consumed as a sequence of choices.
 #[derive(Clone, Debug)]
-pub struct Script<'a> {
+pub struct FuzzScript<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Script<'a> {
+impl<'a> FuzzScript<'a> {
     /// Creates a script that reads from `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
@@ -19,7 +19,7 @@ impl<'a> Script<'a> {
 
     /// Returns whether all bytes have been consumed.
     #[must_use]
-    pub const fn is_over(&self) -> bool {
+    pub const fn is_exhausted(&self) -> bool {
         self.rest.is_empty()
     }
 

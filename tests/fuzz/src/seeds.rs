@@ -9,23 +9,25 @@ use bytes::Bytes;
 use serde_json::json;
 
 use crate::{
-    commands::{BEGIN, Log, blocks_of, head, new_cycle, plan, receipt, report, stop},
+    commands::{
+        LogGenerator, START_MS, generate_and_commit_blocks, head, new_cycle, plan, receipt, report, stop,
+    },
     evidence::{double_vote, invalid_certificate},
     messages::{endorsement, outline},
-    script::Script,
+    script::FuzzScript,
     telemetry::NOW,
-    world::{POLICIES, REPLICAS, WORLD, place, sealed},
+    world::{CLUSTER, POLICIES, REPLICAS, replica_index, signed_envelope},
 };
 use quorate_config::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 use quorate_consensus::{
-    Command, Config, Core, Input, Message, Output, Record, Recovery, Snapshot, ViewTimes,
-    certify::{Subject, SubjectKind},
+    Command, Config, ConsensusRecord, Core, CoreRecovery, Input, Message, Output, StateSnapshot, ViewTimes,
+    certify::{EndorsementSubject, SubjectKind},
 };
 use quorate_consensus_io::{
     task,
-    transport::{Frame, Greeting, Hello, Process},
+    transport::{Greeting, Hello, LinkFrame, ProcessId},
 };
-use quorate_cycle::Seal;
+use quorate_cycle::SigningRecord;
 use quorate_documents::{head::HEAD_TYPE, observation::Tick, plan::PLAN_TYPE, root::ROOT_TYPE};
 use quorate_execute::agent::AgentState;
 use quorate_ingest::recording::{self, RecordedRequest};
@@ -39,16 +41,24 @@ use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 pub type Seed = (&'static str, String, Vec<u8>);
 
 /// The number of messages kept as seeds for each message kind. The first ones differ the most.
-const OF_EACH_KIND: usize = 2;
+const SEEDS_PER_KIND: usize = 2;
 
 /// The maximum size of an OTLP body that is used as a seed.
-const MOST_BODY_BYTES: usize = 5_000;
+const MAX_BODY_BYTES: usize = 5_000;
 
 /// Returns the seeds of all targets.
 #[must_use]
 pub fn all() -> Vec<Seed> {
-    let parts =
-        [links(), disks(), documents(), commands(), telemetry(), files(), scripts(), crate::lineage::seeds()];
+    let parts = [
+        link_seeds(),
+        journal_seeds(),
+        documents(),
+        commands(),
+        telemetry(),
+        files(),
+        scripts(),
+        crate::lineage::seeds(),
+    ];
     parts.into_iter().flatten().collect()
 }
 
@@ -61,55 +71,55 @@ fn encoded(value: &impl borsh::BorshSerialize) -> Vec<u8> {
 }
 
 /// Prefixes `bytes` with their length, which is the form that a script reads.
-fn measured(bytes: &[u8]) -> Vec<u8> {
+fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("seeds are small");
     [length.to_le_bytes().as_slice(), bytes].concat()
 }
 
-fn links() -> Vec<Seed> {
-    let run = Run::of_a_few_views();
-    let subject = Subject { kind: SubjectKind::Plan, number: 3, of: "pool".to_owned() };
-    let endorsement = endorsement(subject, b"1", 1, &WORLD.replicas[1]);
+fn link_seeds() -> Vec<Seed> {
+    let run = ConsensusTrace::record_a_few_views();
+    let subject = EndorsementSubject { kind: SubjectKind::Plan, number: 3, of: "pool".to_owned() };
+    let endorsement = endorsement(subject, b"1", 1, &CLUSTER.replicas[1]);
     let first = run.messages.first().map(|(_, bytes)| bytes.clone()).unwrap_or_default();
-    let pong = Frame::Pong { number: 7, time: UnixMillis::new(BEGIN) };
+    let pong = LinkFrame::Pong { number: 7, time: UnixMillis::new(START_MS) };
     let sent = [
-        Frame::Hello(Greeting {
-            hello: Hello::of(WORLD.committee()),
-            process: Process::numbered(1),
-            met: Some(Process::numbered(2)),
+        LinkFrame::Hello(Greeting {
+            hello: Hello::of(CLUSTER.committee()),
+            process: ProcessId::numbered(1),
+            met: Some(ProcessId::numbered(2)),
         }),
-        Frame::Ping { number: 7 },
+        LinkFrame::Ping { number: 7 },
         pong,
-        Frame::Data(Bytes::from(first)),
+        LinkFrame::Data(Bytes::from(first)),
     ];
     let mut seeds = vec![
-        seed("frames", "connection", sent.iter().flat_map(Frame::to_bytes).collect::<Vec<_>>()),
-        seed("frames", "empty-data", Frame::Data(Bytes::new()).to_bytes()),
+        seed("frames", "connection", sent.iter().flat_map(LinkFrame::to_bytes).collect::<Vec<_>>()),
+        seed("frames", "empty-data", LinkFrame::Data(Bytes::new()).to_bytes()),
         seed("messages", "outline", encoded(&outline())),
-        seed("messages", "endorsement", encoded(&task::Frame::Endorsement(endorsement.clone()))),
+        seed("messages", "endorsement", encoded(&task::PeerPayload::Endorsement(endorsement.clone()))),
         seed(
             "endorsements",
             "received",
-            [b"\x01\x03\x00\x00\x03".as_slice(), &measured(&encoded(&endorsement))].concat(),
+            [b"\x01\x03\x00\x00\x03".as_slice(), &length_prefixed(&encoded(&endorsement))].concat(),
         ),
     ];
     seeds.extend(run.messages.into_iter().map(|(name, bytes)| seed("messages", name, bytes)));
     seeds
 }
 
-fn disks() -> Vec<Seed> {
-    let run = Run::of_a_few_views();
+fn journal_seeds() -> Vec<Seed> {
+    let run = ConsensusTrace::record_a_few_views();
     let tick = tick();
     let seals = [
-        Seal::Report { window: WindowIndex::new(100), head: tick.head, body: tick.body },
-        Seal::Endorsed {
-            subject: Subject { kind: SubjectKind::Head, number: 3, of: "0".to_owned() },
+        SigningRecord::Report { window: WindowIndex::new(100), head: tick.head, body: tick.body },
+        SigningRecord::Endorsed {
+            subject: EndorsementSubject { kind: SubjectKind::Head, number: 3, of: "0".to_owned() },
             digest: Digest::of(b"head"),
         },
     ];
-    let notes: Vec<u8> = seals.iter().flat_map(|seal| measured(&encoded(seal))).collect();
+    let notes: Vec<u8> = seals.iter().flat_map(|seal| length_prefixed(&encoded(seal))).collect();
     let history: Vec<u8> =
-        run.records.iter().take(40).flat_map(|record| measured(&encoded(record))).collect();
+        run.records.iter().take(40).flat_map(|record| length_prefixed(&encoded(record))).collect();
     vec![
         seed("records", "notes", notes),
         seed("records", "history", history),
@@ -129,21 +139,21 @@ fn disks() -> Vec<Seed> {
 
 /// The messages and journal records of four honest replicas that order a few commands, with one view timing
 /// out.
-struct Run {
+struct ConsensusTrace {
     messages: Vec<(String, Vec<u8>)>,
-    records: Vec<Record>,
+    records: Vec<ConsensusRecord>,
 }
 
-impl Run {
-    fn of_a_few_views() -> Self {
+impl ConsensusTrace {
+    fn record_a_few_views() -> Self {
         let config = |me: usize| Config {
-            committee: std::sync::Arc::new(WORLD.committee().clone()),
-            me: place(me),
-            key: WORLD.replicas[me].clone(),
+            committee: std::sync::Arc::new(CLUSTER.committee().clone()),
+            me: replica_index(me),
+            key: CLUSTER.replicas[me].clone(),
             times: ViewTimes::default(),
             checkpoint_interval: 2,
         };
-        let mut cores: Vec<Core> = (0..REPLICAS).map(|me| Recovery::new(config(me)).finish()).collect();
+        let mut cores: Vec<Core> = (0..REPLICAS).map(|me| CoreRecovery::new(config(me)).finish()).collect();
         let mut run = Self { messages: Vec::new(), records: Vec::new() };
         let mut underway: VecDeque<(usize, usize, Message)> = VecDeque::new();
         for round in 0..6_u8 {
@@ -152,46 +162,51 @@ impl Run {
                 Command::new(vec![round], vec![b'x'; 8]).expect("the command is within the size limit");
             let _ = cores[usize::from(round) % REPLICAS].handle(now, Input::Submit(command));
             for (me, core) in cores.iter_mut().enumerate() {
-                run.carry_out(me, core, &mut underway);
+                run.process_outputs(me, core, &mut underway);
             }
             if round == 3 {
                 // Drop all messages in flight, so that the view times out on every replica.
                 underway.clear();
                 for (me, core) in cores.iter_mut().enumerate() {
                     let _ = core.handle(now.plus(Millis::from_secs(10)), Input::Timer);
-                    run.carry_out(me, core, &mut underway);
+                    run.process_outputs(me, core, &mut underway);
                 }
             }
             for _ in 0..2_000 {
                 let Some((from, to, message)) = underway.pop_front() else { break };
-                let _ = cores[to].handle(now, Input::Message { from: place(from), message });
-                run.carry_out(to, &mut cores[to], &mut underway);
+                let _ = cores[to].handle(now, Input::Message { from: replica_index(from), message });
+                run.process_outputs(to, &mut cores[to], &mut underway);
             }
             underway.clear();
             for (me, core) in cores.iter_mut().enumerate() {
-                let _ = core.handle(now, Input::PeerConnected(place((me + 1) % REPLICAS)));
-                run.carry_out(me, core, &mut underway);
+                let _ = core.handle(now, Input::PeerConnected(replica_index((me + 1) % REPLICAS)));
+                run.process_outputs(me, core, &mut underway);
             }
         }
         run
     }
 
-    fn carry_out(&mut self, me: usize, core: &mut Core, underway: &mut VecDeque<(usize, usize, Message)>) {
+    fn process_outputs(
+        &mut self,
+        me: usize,
+        core: &mut Core,
+        underway: &mut VecDeque<(usize, usize, Message)>,
+    ) {
         while let Some(output) = core.poll_output() {
             match output {
                 Output::Persist(record) | Output::Append(record) if me == 0 => self.records.push(record),
                 Output::Send { to, message } => {
-                    self.keep(&message);
+                    self.record_message(&message);
                     underway.push_back((me, to.as_usize(), message));
                 }
                 Output::Broadcast(message) => {
-                    self.keep(&message);
+                    self.record_message(&message);
                     let others = (0..REPLICAS).filter(|other| *other != me);
                     underway.extend(others.map(|to| (me, to, message.clone())));
                 }
                 Output::Commit(committed) => {
                     let height = committed.block.height();
-                    let state = Snapshot::of(&height.number().to_le_bytes())
+                    let state = StateSnapshot::of(&height.number().to_le_bytes())
                         .expect("the state is within the size limit");
                     let (snapshot, installed) = (state.id(), core.installed());
                     let _ = core.handle(Millis::ZERO, Input::StateAt { height, snapshot, installed });
@@ -208,7 +223,7 @@ impl Run {
         }
     }
 
-    fn keep(&mut self, message: &Message) {
+    fn record_message(&mut self, message: &Message) {
         let kind = match message {
             Message::Proposal(_) => "proposal",
             Message::Vote(_) => "vote",
@@ -227,17 +242,18 @@ impl Run {
         };
         let kept =
             self.messages.iter().filter(|(name, _)| name.trim_end_matches(char::is_numeric) == kind).count();
-        if kept < OF_EACH_KIND {
-            self.messages.push((format!("{kind}{kept}"), encoded(&task::Frame::Consensus(message.clone()))));
+        if kept < SEEDS_PER_KIND {
+            self.messages
+                .push((format!("{kind}{kept}"), encoded(&task::PeerPayload::Consensus(message.clone()))));
         }
     }
 }
 
 fn documents() -> Vec<Seed> {
-    let (plan, agent) = (plan(1, 1), &WORLD.agents[0]);
+    let (plan, agent) = (plan(1, 1), &CLUSTER.agents[0]);
     let head = head(&plan, 1);
-    let (receipt, stop) = (receipt(&plan, 1, agent), stop(1, &WORLD.operators[0]));
-    let certified = |kind, body| sealed(kind, body, &WORLD.replicas[..3]);
+    let (receipt, stop) = (receipt(&plan, 1, agent), stop(1, &CLUSTER.operators[0]));
+    let certified = |kind, body| signed_envelope(kind, body, &CLUSTER.replicas[..3]);
     let (plan_envelope, head_envelope) =
         (certified(PLAN_TYPE, plan.to_bytes()), certified(HEAD_TYPE, head.to_bytes()));
     let list =
@@ -249,15 +265,15 @@ fn documents() -> Vec<Seed> {
             .to_vec()
     };
     let body = |kind: u8, body: Vec<u8>| [&[kind], body.as_slice()].concat();
-    let state = AgentState::new(WORLD.committee().cluster(), WORLD.target(1));
+    let state = AgentState::new(CLUSTER.committee().cluster(), CLUSTER.target(1));
     let (key, signature) = (agent.public().to_bytes(), agent.sign(b"message"));
     let proven =
-        VerifiedEvidence::verify(double_vote(1, 7), WORLD.committee()).expect("the evidence verifies");
+        VerifiedEvidence::verify(double_vote(1, 7), CLUSTER.committee()).expect("the evidence verifies");
     // The view, height and block of a certificate without signatures, followed by no timeout certificate.
     let certificates = encoded(&(3_u64, 2_u64, Digest::of(b"block"), 0_u32, false));
     // Two votes of the first replica for different blocks in view 1.
     let vote = |block: u8| {
-        [&[2, 1], measured(&[&[1], [0; 15].as_slice(), &[block; 32]].concat()).as_slice()].concat()
+        [&[2, 1], length_prefixed(&[&[1], [0; 15].as_slice(), &[block; 32]].concat()).as_slice()].concat()
     };
     let votes = [[2, 0, 1].as_slice(), &vote(1), &vote(2)].concat();
     let key_and_signature = [key.as_slice(), signature.as_bytes(), b"message"];
@@ -270,7 +286,7 @@ fn documents() -> Vec<Seed> {
         seed("documents", "head", body(1, head.to_bytes())),
         seed("documents", "receipt", body(2, body_of(&receipt))),
         seed("documents", "stop", body(3, body_of(&stop))),
-        seed("documents", "root", body(4, WORLD.root.root().to_bytes())),
+        seed("documents", "root", body(4, CLUSTER.root.root().to_bytes())),
         seed("evidence", "document", [&[0], proven.to_json().as_slice()].concat()),
         seed("evidence", "encoded", [&[1], encoded(proven.evidence()).as_slice()].concat()),
         seed(
@@ -283,29 +299,34 @@ fn documents() -> Vec<Seed> {
         seed("envelopes", "head", head_envelope),
         seed("envelopes", "receipt", receipt),
         seed("envelopes", "stop", stop),
-        seed("envelopes", "root", sealed(ROOT_TYPE, WORLD.root.root().to_bytes(), &WORLD.owners)),
+        seed(
+            "envelopes",
+            "root",
+            signed_envelope(ROOT_TYPE, CLUSTER.root.root().to_bytes(), &CLUSTER.owners),
+        ),
     ]
 }
 
 fn tick() -> EncodedCommand {
-    let tick = Tick { replica: place(0), signed_at: UnixMillis::new(BEGIN) };
-    ControlCommand::Tick(tick.sign(&WORLD.committee().domain(0), &WORLD.replicas[0])).encode()
+    let tick = Tick { replica: replica_index(0), signed_at: UnixMillis::new(START_MS) };
+    ControlCommand::Tick(tick.sign(&CLUSTER.committee().domain(0), &CLUSTER.replicas[0])).encode()
 }
 
 fn commands() -> Vec<Seed> {
     let plan = plan(1, 1);
     let one = |name: &str, command: EncodedCommand| {
-        seed("commands", name, [measured(&command.head), command.body].concat())
+        seed("commands", name, [length_prefixed(&command.head), command.body].concat())
     };
-    let report = report(0, WindowIndex::new(100), BEGIN + 12_000, false, crate::commands::example_summary());
-    let envelope = sealed(PLAN_TYPE, plan.to_bytes(), &WORLD.replicas[..3]);
+    let report =
+        report(0, WindowIndex::new(100), START_MS + 12_000, false, crate::commands::example_summary());
+    let envelope = signed_envelope(PLAN_TYPE, plan.to_bytes(), &CLUSTER.replicas[..3]);
     vec![
         one("tick", tick()),
         one("report", report.encode()),
         one("certified", ControlCommand::Certified { envelope }.encode()),
-        one("receipt", ControlCommand::Receipt { envelope: receipt(&plan, 1, &WORLD.agents[0]) }.encode()),
+        one("receipt", ControlCommand::Receipt { envelope: receipt(&plan, 1, &CLUSTER.agents[0]) }.encode()),
         one("evidence", ControlCommand::Evidence(double_vote(1, 7)).encode()),
-        one("stop", ControlCommand::OperatorRequest { envelope: stop(1, &WORLD.operators[0]) }.encode()),
+        one("stop", ControlCommand::OperatorRequest { envelope: stop(1, &CLUSTER.operators[0]) }.encode()),
     ]
 }
 
@@ -323,7 +344,7 @@ fn telemetry() -> Vec<Seed> {
     for (name, packed) in recorded {
         let requests = recording::parse(Path::new(name), *packed).expect("the file is a valid recording");
         let small =
-            requests.iter().filter(|request| request.body.len() < MOST_BODY_BYTES && request.is_metrics());
+            requests.iter().filter(|request| request.body.len() < MAX_BODY_BYTES && request.is_metrics());
         // One request per size class and kind is enough, because fuzzing finds the cases in between.
         for request in small.step_by(9) {
             let form = u8::from(request.content_type.as_deref().is_some_and(|kind| kind.contains("json")));
@@ -344,14 +365,14 @@ fn telemetry() -> Vec<Seed> {
     seeds.extend(written.iter().step_by(5).map(|request| {
         seed("remote_write", format!("prometheus{}", request.n), [&[0], request.body.as_slice()].concat())
     }));
-    seeds.push(seed("remote_write", "plain", [&[1], written_series().as_slice()].concat()));
+    seeds.push(seed("remote_write", "plain", [&[1], remote_write_request().as_slice()].concat()));
     seeds.push(seed("samples", "each-kind", plain_samples()));
     seeds.push(seed("samples", "none", r#"{"source":"engine","samples":[]}"#));
     seeds
 }
 
-/// Returns a `WriteRequest` for one counter, with a sample at the current time and a staleness marker.
-fn written_series() -> Vec<u8> {
+/// Returns a `PrompbWriteRequest` for one counter, with a sample at the current time and a staleness marker.
+fn remote_write_request() -> Vec<u8> {
     let field = |tag: u8, bytes: &[u8]| {
         let length = u8::try_from(bytes.len()).expect("a seed is small");
         [&[tag, length], bytes].concat()
@@ -451,8 +472,8 @@ fn scripts() -> Vec<Seed> {
     let busy =
         [begin, window, plan, receipt, window, stop, plan, resume, proven, window, plan, replayed].concat();
     let quiet = [begin, window, window, &[0, 200], begin, window, &[8, 1, 1, 1, 1, 0, 0, 2], window].concat();
-    let (mut cycle, mut log) = (new_cycle(0), Log::new());
-    drop(blocks_of(&mut log, &mut Script::new(&busy), &mut cycle, usize::MAX));
+    let (mut cycle, mut log) = (new_cycle(0), LogGenerator::new());
+    drop(generate_and_commit_blocks(&mut log, &mut FuzzScript::new(&busy), &mut cycle, usize::MAX));
     let views: Vec<u8> =
         (0..24_u8).flat_map(|step| [3 + step % 5, step % 3, 1 + step % 9, 7, 1, 0, 3, 1]).collect();
     let endorsed: Vec<u8> = (0..24_u8).flat_map(|step| [1, step % 4, 0, 0, step % 6, step % 3]).collect();
@@ -461,7 +482,7 @@ fn scripts() -> Vec<Seed> {
         b'e', b't', b'=', b'p', b'o', b'o', b'l', 0, 0, 0, 4, 0, 0, 0, 1, 1, 3, 0, 5, 0, 0, 0, 2, 9, 1,
     ];
     let evidence =
-        VerifiedEvidence::verify(double_vote(1, 1), WORLD.committee()).expect("the evidence verifies");
+        VerifiedEvidence::verify(double_vote(1, 1), CLUSTER.committee()).expect("the evidence verifies");
     let digest = evidence.digest().to_string();
     let proven = [&[8, 1, 0, 0, 0, 0, 0, 9, 1, 0, 64], digest.as_bytes(), &[0, 0, 0]].concat();
     vec![

@@ -4,21 +4,21 @@
 //! snapshot re-encodes to exactly the same bytes.
 
 use crate::{
-    commands::{Log, blocks_of, new_cycle, outputs},
-    script::Script,
+    commands::{LogGenerator, drain_outputs, generate_and_commit_blocks, new_cycle},
+    script::FuzzScript,
 };
 use quorate_types::UnixMillis;
 
 /// The maximum number of commands before the snapshot, and again after it.
-const MOST_COMMANDS: usize = 24;
+const MAX_COMMANDS: usize = 24;
 
 /// Runs a log through one cycle, installs its snapshot in a second cycle, and runs the rest of the log
 /// through both.
 pub fn snapshots(bytes: &[u8]) {
-    let (mut log, mut other, mut script) = (Log::new(), Log::new(), Script::new(bytes));
+    let (mut log, mut other, mut script) = (LogGenerator::new(), LogGenerator::new(), FuzzScript::new(bytes));
     let mut cycle = new_cycle(0);
-    let commands = script.pick(MOST_COMMANDS);
-    drop(blocks_of(&mut log, &mut script, &mut cycle, commands));
+    let commands = script.pick(MAX_COMMANDS);
+    drop(generate_and_commit_blocks(&mut log, &mut script, &mut cycle, commands));
     let snapshot = cycle.snapshot();
     let mut restored = new_cycle(1);
     if script.flag() {
@@ -33,11 +33,11 @@ pub fn snapshots(bytes: &[u8]) {
     }
     restored.install(&snapshot).expect("a cycle accepts another cycle's snapshot");
     assert_eq!(restored.root(), cycle.root(), "a snapshot contains the whole state");
-    for block in blocks_of(&mut log, &mut script, &mut cycle, MOST_COMMANDS) {
+    for block in generate_and_commit_blocks(&mut log, &mut script, &mut cycle, MAX_COMMANDS) {
         restored.commit(&block);
         restored.tick(UnixMillis::new(log.now));
     }
-    drop(outputs(&mut restored, &mut other));
+    drop(drain_outputs(&mut restored, &mut other));
     assert_eq!(restored.root(), cycle.root(), "the restored cycle stays equal to the original");
 }
 

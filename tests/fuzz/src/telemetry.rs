@@ -10,19 +10,19 @@ use flate2::{
     write::{GzEncoder, ZlibEncoder},
 };
 
-use crate::{script::Script, world::WORLD};
+use crate::{script::FuzzScript, world::CLUSTER};
 use quorate_documents::rules::Rules;
 use quorate_ingest::{
     body::DecodeError,
-    form::Form,
-    otlp::{Format, decode_within, map_times},
+    form::BodyFormat,
+    otlp::{OtlpFormat, decode_within, map_times},
     recording,
 };
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{UnixMillis, WindowIndex};
 
 /// The maximum decompressed body size on the ingest endpoint's fast path.
-const MOST_BYTES: usize = 256 * 1024;
+const MAX_BODY_BYTES: usize = 256 * 1024;
 
 /// The monitor's current time, which is also the timestamp of the samples in the seeds.
 pub const NOW: UnixMillis = UnixMillis::new(1_760_000_000_000);
@@ -33,23 +33,23 @@ pub fn otlp(bytes: &[u8]) {
     let format = format(*form);
     // Replay uses a separate parser for the same bytes, so fuzz that too.
     drop(map_times(body, Some(format.content_type()), None, &|time| time.wrapping_add(1)));
-    let Ok(batch) = decode_within(body, format, None, MOST_BYTES) else { return };
-    observe(&batch);
+    let Ok(batch) = decode_within(body, format, None, MAX_BODY_BYTES) else { return };
+    ingest_and_check(&batch);
 }
 
 /// Decodes a compressed OTLP body, or compresses a plain one and then decodes it. The leading bytes select
 /// the format and the compression.
 pub fn otlp_compressed(bytes: &[u8]) {
-    let mut script = Script::new(bytes);
+    let mut script = FuzzScript::new(bytes);
     let (format, is_gzip, is_compressed) = (format(script.byte()), script.flag(), script.flag());
     let encoding = if is_gzip { "gzip" } else { "deflate" };
     let decode = |body: &[u8], encoding: Option<&str>| -> Result<Batch, DecodeError> {
-        decode_within(body, format, encoding, MOST_BYTES)
+        decode_within(body, format, encoding, MAX_BODY_BYTES)
     };
     let body = script.rest();
     if is_compressed {
         if let Ok(batch) = decode(body, Some(encoding)) {
-            observe(&batch);
+            ingest_and_check(&batch);
         }
         return;
     }
@@ -61,7 +61,10 @@ pub fn otlp_compressed(bytes: &[u8]) {
         writer.write_all(body).and_then(|()| writer.finish())
     };
     let compressed = decode(&compressed.expect("writing to memory does not fail"), Some(encoding));
-    assert_eq!(compressed.map(|batch| told(&batch)), decode(body, None).map(|batch| told(&batch)));
+    assert_eq!(
+        compressed.map(|batch| comparable_summary(&batch)),
+        decode(body, None).map(|batch| comparable_summary(&batch))
+    );
 }
 
 /// Decodes a remote write body. The first byte selects whether the input is used as is or compressed first.
@@ -74,31 +77,31 @@ pub fn remote_write(bytes: &[u8]) {
         compressed = snap::raw::Encoder::new().compress_vec(body).expect("writing to memory does not fail");
         &compressed
     };
-    if let Ok(batch) = Form::RemoteWrite.decode(body, Some("snappy"), MOST_BYTES) {
-        observe(&batch);
+    if let Ok(batch) = BodyFormat::RemoteWrite.decode(body, Some("snappy"), MAX_BODY_BYTES) {
+        ingest_and_check(&batch);
     }
 }
 
 /// Decodes the input as plain JSON samples.
 pub fn samples(bytes: &[u8]) {
-    if let Ok(batch) = Form::Samples.decode(bytes, None, MOST_BYTES) {
-        observe(&batch);
+    if let Ok(batch) = BodyFormat::Samples.decode(bytes, None, MAX_BODY_BYTES) {
+        ingest_and_check(&batch);
     }
 }
 
-fn format(form: u8) -> Format {
-    [Format::Protobuf, Format::Json][usize::from(form & 1)]
+fn format(form: u8) -> OtlpFormat {
+    [OtlpFormat::Protobuf, OtlpFormat::Json][usize::from(form & 1)]
 }
 
-fn told(batch: &Batch) -> (usize, String) {
+fn comparable_summary(batch: &Batch) -> (usize, String) {
     (
         batch.len(),
         format!("{:?}{:?}", batch.refused(), batch.points().map(|point| point.identity).collect::<Vec<_>>()),
     )
 }
 
-fn observe(batch: &Batch) {
-    let parameters = &WORLD.genesis.parameters;
+fn ingest_and_check(batch: &Batch) {
+    let parameters = &CLUSTER.genesis.parameters;
     let mut monitor = Monitor::new(MonitorParameters::of(Rules::NEWEST, parameters), NOW);
     let ingested = monitor.ingest(batch, NOW);
     let refused: u64 = ingested.rejected.values().sum();

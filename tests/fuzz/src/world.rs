@@ -6,13 +6,13 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use quorate_config::{Completion, PolicyFile};
+use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{
     genesis::Genesis,
     root::{EpochParameters, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, Roots, VerifiedRoot},
     rules::Rules,
 };
-use quorate_knowledge::fold::State;
+use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::{
     Committee, Digest, Envelope, Epoch, Protocol, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
 };
@@ -25,7 +25,7 @@ pub const POLICIES: &str = include_str!("world.toml");
 
 /// The keys, genesis and root of the test cluster.
 #[derive(Debug)]
-pub struct World {
+pub struct FuzzCluster {
     /// The replicas' keys, in order.
     pub replicas: Vec<SecretKey>,
     /// The operators' keys: one for the first owner, two for the second.
@@ -41,9 +41,9 @@ pub struct World {
 }
 
 /// The test cluster that all fuzz targets share.
-pub static WORLD: LazyLock<World> = LazyLock::new(World::new);
+pub static CLUSTER: LazyLock<FuzzCluster> = LazyLock::new(FuzzCluster::new);
 
-impl World {
+impl FuzzCluster {
     fn new() -> Self {
         let keys = |seeds: std::ops::Range<u8>| -> Vec<SecretKey> {
             seeds.map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
@@ -52,7 +52,7 @@ impl World {
         let (agents, operators) = (keys(21..31), keys(31..34));
         let genesis = genesis(&agents);
         let root = root(&replicas, &owners, &operators, &genesis);
-        let envelope = sealed(ROOT_TYPE, root.to_bytes(), &owners);
+        let envelope = signed_envelope(ROOT_TYPE, root.to_bytes(), &owners);
         let root = VerifiedRoot::first(&envelope).expect("the test cluster's root verifies");
         Self { replicas, operators, agents, owners, genesis, root }
     }
@@ -71,9 +71,10 @@ impl World {
 
     /// Returns the initial replicated state, before any command is applied.
     #[must_use]
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> ReplicatedState {
         let operators = self.root.operators().clone();
-        State::new(self.genesis.clone(), self.committee().clone(), operators).expect("the genesis is valid")
+        ReplicatedState::new(self.genesis.clone(), self.committee().clone(), operators)
+            .expect("the genesis is valid")
     }
 
     /// Returns the ID of the genesis target at this index. The index wraps around, and one value selects an
@@ -87,13 +88,13 @@ impl World {
 
 /// Converts a number to a replica index, modulo the committee size.
 #[must_use]
-pub fn place(replica: usize) -> ReplicaIndex {
+pub fn replica_index(replica: usize) -> ReplicaIndex {
     ReplicaIndex::new(u16::try_from(replica % REPLICAS).expect("committees are small"))
 }
 
 /// Returns the JSON of an envelope that holds `body` and is signed by `signers`.
 #[must_use]
-pub fn sealed<'a>(
+pub fn signed_envelope<'a>(
     document_type: &str,
     body: Vec<u8>,
     signers: impl IntoIterator<Item = &'a SecretKey>,
@@ -107,7 +108,7 @@ fn genesis(agents: &[SecretKey]) -> Genesis {
     let file = PolicyFile::parse("world.toml", POLICIES).expect("the test cluster's policies are valid");
     let agent = agents.first().expect("there are agents").public();
     let agents: BTreeMap<TargetId, _> = file.targets().map(|target| (target.clone(), agent)).collect();
-    let completion = Completion { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
+    let completion = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
     file.genesis(&completion).expect("the test cluster's policies are complete")
 }
 

@@ -12,8 +12,8 @@ use std::{
 
 use peak_alloc::PeakAlloc;
 use quorate_fuzz::{
-    TARGETS, Target, run_within_its_bound,
-    script::Script,
+    FuzzTarget, TARGETS, run_with_memory_limit,
+    script::FuzzScript,
     seeds::{self, Seed},
 };
 
@@ -21,10 +21,10 @@ use quorate_fuzz::{
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
 /// The number of mutations derived from each corpus file. `QUORATE_CHANGED` overrides it.
-const CHANGED: u64 = 24;
+const MUTATIONS_PER_INPUT: u64 = 24;
 
 /// The maximum total size of all corpora, which keeps a clone of the repository small.
-const MOST_CORPUS_BYTES: usize = 1024 * 1024;
+const MAX_CORPUS_BYTES: usize = 1024 * 1024;
 
 fn corpus() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
@@ -32,7 +32,7 @@ fn corpus() -> PathBuf {
 
 /// Returns the committed inputs and freshly generated seeds, because an encoding may have changed since the
 /// corpus was written.
-fn inputs(target: &Target, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
+fn inputs(target: &FuzzTarget, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
     let entries = fs::read_dir(corpus().join(target.name)).expect("each target has a corpus");
     let mut paths: Vec<PathBuf> =
         entries.map(|entry| entry.expect("the corpus directory is readable").path()).collect();
@@ -53,8 +53,10 @@ fn inputs(target: &Target, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
 /// Replays all corpora in a single test, because the memory of concurrent tests would be counted too.
 #[test]
 fn no_input_panics_or_takes_more_memory_than_its_bound() {
-    let changed =
-        std::env::var("QUORATE_CHANGED").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(CHANGED);
+    let changed = std::env::var("QUORATE_CHANGED")
+        .ok()
+        .and_then(|rounds| rounds.parse().ok())
+        .unwrap_or(MUTATIONS_PER_INPUT);
     let (mut bytes, seeds) = (0, seeds::all());
     for target in TARGETS {
         target.warm_up();
@@ -64,16 +66,16 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
             bytes += input.len();
             // The test harness captures this output and shows it on failure.
             println!("{name}");
-            run_within_its_bound(target, &input, &ALLOCATOR);
+            run_with_memory_limit(target, &input, &ALLOCATOR);
             for round in 0..changed {
                 let mut input = input.clone();
-                Script::new(&noise(round, &input)).mutate(&mut input);
+                FuzzScript::new(&noise(round, &input)).mutate(&mut input);
                 println!("{name}, mutation {round}");
-                run_within_its_bound(target, &input, &ALLOCATOR);
+                run_with_memory_limit(target, &input, &ALLOCATOR);
             }
         }
     }
-    assert!(bytes <= MOST_CORPUS_BYTES, "the corpora total {bytes} bytes, which exceeds the limit");
+    assert!(bytes <= MAX_CORPUS_BYTES, "the corpora total {bytes} bytes, which exceeds the limit");
 }
 
 /// Returns pseudo-random bytes that depend only on the input and the round.

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::harness::cluster::{Cluster, Options, TARGET, quorate};
+use crate::harness::cluster::{DevTestCluster, Options, TARGET, quorate};
 use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 const AGENT_FILE: &str = r#"
@@ -34,26 +34,32 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
     };
     let targets = (0..256).map(filler).collect::<String>() + "[[target]]";
     let policy = vec![("[[target]]", &*targets.leak())];
-    let cluster =
-        Cluster::start(&Options { replicas: Some(1), speed: Some("10"), policy, ..Options::default() });
+    let cluster = DevTestCluster::start(&Options {
+        replicas: Some(1),
+        speed: Some("10"),
+        policy,
+        ..Options::default()
+    });
     let engine = cluster.engine();
-    engine.wait_for_slots(30);
-    cluster.told("agent", "serving", |told| told["targets"] == 257);
-    cluster.told("agent", "applied", |told| told["target"] == TARGET && told["state"]["slots"] == 6);
-    engine.wait_for_slots(0);
+    engine.set_backlog(30);
+    cluster.wait_for_event("agent", "serving", |reported| reported["targets"] == 257);
+    cluster.wait_for_event("agent", "applied", |reported| {
+        reported["target"] == TARGET && reported["state"]["slots"] == 6
+    });
+    engine.set_backlog(0);
     cluster.eventually("the replica to be polled by the agent of each target", || {
         cluster.status(0).filter(|status| status.targets.iter().all(|target| target.agent_asked_ms.is_some()))
     });
 
     let command = |line: &str| -> Command {
         let mut command = quorate();
-        command.current_dir(cluster.folder()).args(line.split(' '));
+        command.current_dir(cluster.directory()).args(line.split(' '));
         command
             .env("QUORATE_ROOT", "root.json")
             .env("QUORATE_REPLICAS", format!("http://{}", cluster.http(0)));
         command
     };
-    fs::write(cluster.folder().join("second.toml"), AGENT_FILE).expect("the test has write access");
+    fs::write(cluster.directory().join("second.toml"), AGENT_FILE).expect("the test has write access");
     let enroll =
         "agent enroll --target a* --agent-key second.key.pub --operator-key operators/operator-0.key";
     for (line, code, words) in [
@@ -65,15 +71,15 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
         ("agent run --config second.toml --state-dir agent/state", 1, "another agent uses"),
     ] {
         let ended = command(line).output().expect("the binary starts");
-        let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+        let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
         assert!(
-            ended.status.code() == Some(code) && said.contains(words),
-            "{line}: {}: {said}",
+            ended.status.code() == Some(code) && text.contains(words),
+            "{line}: {}: {text}",
             ended.status
         );
     }
 
-    let output = File::create(cluster.folder().join("second.jsonl")).expect("the test has write access");
+    let output = File::create(cluster.directory().join("second.jsonl")).expect("the test has write access");
     let mut second = command("-o jsonl agent run --config second.toml");
     let mut second = second
         .env(END_WITH_PARENT, "1")
@@ -84,11 +90,13 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
     cluster.eventually("both receipts", || (cluster.events("r0", "receipt_logged").len() >= 2).then_some(()));
     // `wait` closes the agent's standard input, which makes it exit.
     assert!(second.wait().expect("it was started").success());
-    let told: Vec<Value> =
+    let reported: Vec<Value> =
         cluster.text("second.jsonl").lines().map(|line| serde_json::from_str(line).expect(line)).collect();
     assert!(
-        told.iter().any(|told| told["targets"] == 1 && told["unmatched"][0] == "prefect/{pool}"),
-        "{told:?}"
+        reported
+            .iter()
+            .any(|reported| reported["targets"] == 1 && reported["unmatched"][0] == "prefect/{pool}"),
+        "{reported:?}"
     );
     assert_eq!(cluster.text("calls"), "extract_pool read\n", "the plan had taken effect");
 }

@@ -14,18 +14,18 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::replica::{Behaviour, Quorum, Replica, plan_of_today};
-use crate::harness::fixture::{TARGET, agent_key, root, sealed_root, slots};
+use super::replica::{MockQuorum, MockReplica, MockReplicaBehaviour, recent_plan};
+use crate::harness::fixture::{TARGET, agent_key, root, signed_root, slots};
 use quorate_documents::{
     plan::{Plan, Preconditions},
-    receipt::{Outcome, Receipt, Refusal, VerifiedReceipt},
+    receipt::{Receipt, ReceiptOutcome, Refusal, VerifiedReceipt},
     root::VerifiedRoot,
 };
 use quorate_runtime::{clock::Stopwatch, lifecycle::END_WITH_PARENT};
 use quorate_types::{CycleNumber, Digest, Millis, PublicKey, SecretKey};
 
 /// The test timeout. It is generous so that a loaded machine does not cause failures.
-const PATIENCE: Millis = Millis::from_secs(300);
+const TIMEOUT: Millis = Millis::from_secs(300);
 
 /// An actuator script whose target is a file. It changes the file under a lock, only if the state differs
 /// from the desired one, and logs each change.
@@ -56,23 +56,23 @@ exit 0
 
 /// A temporary directory that holds a file-backed target, initially with 3 slots, and the agents'
 /// directories.
-pub(crate) struct Site {
-    folder: TempDir,
+pub(crate) struct AgentSandbox {
+    directory: TempDir,
     target: String,
     cluster: Digest,
     agent: PublicKey,
 }
 
-impl Site {
+impl AgentSandbox {
     /// Creates a sandbox for the fixture's cluster.
     fn new() -> Self {
-        Self::of(TARGET, &sealed_root(&root()), &agent_key())
+        Self::for_cluster(TARGET, &signed_root(&root()), &agent_key())
     }
 
     /// Creates a sandbox for the cluster with the given root.
-    pub(crate) fn of(target: &str, root: &[u8], agent: &SecretKey) -> Self {
+    pub(crate) fn for_cluster(target: &str, root: &[u8], agent: &SecretKey) -> Self {
         let site = Self {
-            folder: tempfile::tempdir().expect("a temporary directory"),
+            directory: tempfile::tempdir().expect("a temporary directory"),
             target: target.to_owned(),
             cluster: VerifiedRoot::first(root).expect("the root is valid").committee().cluster(),
             agent: agent.public(),
@@ -87,7 +87,7 @@ impl Site {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
@@ -105,12 +105,12 @@ impl Site {
 
     fn quorate(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.args(["-o", "jsonl", "agent"]).current_dir(self.folder.path());
+        command.args(["-o", "jsonl", "agent"]).current_dir(self.directory.path());
         command
     }
 
     /// Starts an agent with the given name. Each name has a separate state directory.
-    pub(crate) fn agent(&self, name: &str, replicas: &[String]) -> Process {
+    pub(crate) fn start_agent(&self, name: &str, replicas: &[String]) -> ExecAgentProcess {
         let log = |kind: &str| {
             let path = self.path(&format!("{name}.{kind}"));
             File::options().create(true).append(true).open(path).expect("the directory is writable")
@@ -123,21 +123,26 @@ impl Site {
             command.args(["--replica", replica]);
         }
         command.args(["--actuator", "exec", "--command", "/bin/sh", "--command-arg", "actuator.sh"]);
-        command.arg("--command-arg").arg(self.folder.path());
+        command.arg("--command-arg").arg(self.directory.path());
         command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
-        Process { child: command.spawn().expect("the binary starts"), name: name.to_owned() }
+        ExecAgentProcess { child: command.spawn().expect("the binary starts"), name: name.to_owned() }
     }
 
     /// Returns the agent's first event of type `event` that matches the predicate.
-    pub(crate) fn told(&self, agent: &Process, event: &str, is_it: impl Fn(&Value) -> bool) -> Option<Value> {
+    pub(crate) fn find_event(
+        &self,
+        agent: &ExecAgentProcess,
+        event: &str,
+        is_it: impl Fn(&Value) -> bool,
+    ) -> Option<Value> {
         let text = self.read(&format!("{}.jsonl", agent.name));
         // The last line may be half written.
         let mut events = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        events.find(|told| told["event"] == event && is_it(told))
+        events.find(|reported| reported["event"] == event && is_it(reported))
     }
 
     /// Returns the newest receipt that the agent has written to disk.
-    pub(crate) fn receipt(&self, agent: &Process) -> Option<Receipt> {
+    pub(crate) fn receipt(&self, agent: &ExecAgentProcess) -> Option<Receipt> {
         let envelope = fs::read(self.path(&format!("{}.envelopes/receipt.json", agent.name))).ok()?;
         let verified = VerifiedReceipt::verify(&envelope, &self.agent, self.cluster);
         Some(verified.expect("the agent signed the receipt").receipt().clone())
@@ -145,7 +150,7 @@ impl Site {
 
     pub(crate) fn eventually<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         let watch = Stopwatch::start();
-        while watch.elapsed() < PATIENCE {
+        while watch.elapsed() < TIMEOUT {
             if let Some(found) = look() {
                 return found;
             }
@@ -153,7 +158,7 @@ impl Site {
             thread::sleep(Duration::from_millis(50));
         }
         let mut logs = String::new();
-        for entry in fs::read_dir(self.folder.path()).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(self.directory.path()).into_iter().flatten().flatten() {
             let text = fs::read_to_string(entry.path()).unwrap_or_default();
             writeln!(logs, "--- {}\n{text}", entry.path().display())
                 .expect("writing to a string cannot fail");
@@ -163,26 +168,26 @@ impl Site {
 }
 
 /// A running agent process that is killed on drop.
-pub(crate) struct Process {
+pub(crate) struct ExecAgentProcess {
     child: Child,
     name: String,
 }
 
-impl Process {
-    fn ended(&mut self, site: &Site) -> ExitStatus {
+impl ExecAgentProcess {
+    fn wait_for_exit(&mut self, site: &AgentSandbox) -> ExitStatus {
         site.eventually("the agent to end", || {
             self.child.try_wait().expect("the child process can be awaited")
         })
     }
 
     /// Stops the agent by closing its standard input, as happens when its parent exits.
-    pub(crate) fn stop(mut self, site: &Site) {
+    pub(crate) fn stop(mut self, site: &AgentSandbox) {
         drop(self.child.stdin.take());
-        assert!(self.ended(site).success());
+        assert!(self.wait_for_exit(site).success());
     }
 }
 
-impl Drop for Process {
+impl Drop for ExecAgentProcess {
     fn drop(&mut self) {
         // Ignore errors: the process may have exited already.
         let _ = self.child.kill();
@@ -190,12 +195,12 @@ impl Drop for Process {
     }
 }
 
-fn urls<const N: usize>(replicas: [&Replica; N]) -> [String; N] {
-    replicas.map(Replica::url)
+fn urls<const N: usize>(replicas: [&MockReplica; N]) -> [String; N] {
+    replicas.map(MockReplica::url)
 }
 
-fn honest(quorum: &Quorum) -> [Replica; 3] {
-    std::array::from_fn(|_| Replica::start(Behaviour::Honest, quorum))
+fn honest(quorum: &MockQuorum) -> [MockReplica; 3] {
+    std::array::from_fn(|_| MockReplica::start(MockReplicaBehaviour::Honest, quorum))
 }
 
 /// Returns a plan with sequence number `seq` that resizes the pool from `from` to `to` slots.
@@ -205,18 +210,20 @@ fn plan_from(seq: u64, from: u32, to: u32) -> Plan {
         preconditions: Preconditions { state: slots(from) },
         desired: slots(to),
         rollback: slots(from),
-        ..plan_of_today()
+        ..recent_plan()
     }
 }
 
 #[test]
-fn two_agents_on_one_target_change_it_once_in_effect_though_a_replica_lies() {
-    let (site, quorum) = (Site::new(), Quorum::start());
+fn two_agents_on_one_target_change_it_once_despite_a_byzantine_replica() {
+    let (site, quorum) = (AgentSandbox::new(), MockQuorum::start());
     let [a, b, c] = honest(&quorum);
-    for (behaviour, seq, from, to) in [(Behaviour::EndlessBody, 37, 3, 6), (Behaviour::Redirect, 38, 6, 4)] {
-        let liar = Replica::start(behaviour, &quorum);
+    for (behaviour, seq, from, to) in
+        [(MockReplicaBehaviour::EndlessBody, 37, 3, 6), (MockReplicaBehaviour::Redirect, 38, 6, 4)]
+    {
+        let liar = MockReplica::start(behaviour, &quorum);
         let before = site.changes().len();
-        let agents = ["one", "two"].map(|name| site.agent(name, &urls([&liar, &a, &b, &c])));
+        let agents = ["one", "two"].map(|name| site.start_agent(name, &urls([&liar, &a, &b, &c])));
         quorum.publish(&plan_from(seq, from, to));
         let outcomes = agents.each_ref().map(|agent| {
             let receipt = || site.receipt(agent).filter(|receipt| receipt.seq == CycleNumber::new(seq));
@@ -224,8 +231,10 @@ fn two_agents_on_one_target_change_it_once_in_effect_though_a_replica_lies() {
             assert_eq!(receipt.after, slots(to), "both agents report the same final state");
             receipt.outcome
         });
-        assert!(outcomes.contains(&Outcome::Applied {}), "{outcomes:?}");
-        let agree = |outcome: &Outcome| matches!(outcome, Outcome::Applied {} | Outcome::Noop {});
+        assert!(outcomes.contains(&ReceiptOutcome::Applied {}), "{outcomes:?}");
+        let agree = |outcome: &ReceiptOutcome| {
+            matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {})
+        };
         assert!(outcomes.iter().all(agree), "{outcomes:?}");
         let change = format!("apply {{\"kind\":\"slots\",\"slots\":{to}}}");
         assert_eq!(site.changes()[before..], [change], "the change is applied exactly once");
@@ -236,21 +245,21 @@ fn two_agents_on_one_target_change_it_once_in_effect_though_a_replica_lies() {
 }
 
 #[test]
-fn an_agent_killed_on_either_side_of_the_change_ends_right_without_a_second_effect() {
+fn an_agent_killed_before_or_after_a_change_recovers_and_applies_it_once() {
     for (marker, changes) in [("kill-before", 0), ("kill-after", 1)] {
-        let (site, quorum) = (Site::new(), Quorum::start());
+        let (site, quorum) = (AgentSandbox::new(), MockQuorum::start());
         let [a, b, c] = honest(&quorum);
         site.write(marker, b"");
         quorum.publish(&plan_from(37, 3, 6));
-        let mut agent = site.agent("agent", &urls([&a, &b, &c]));
-        let ended = agent.ended(&site);
+        let mut agent = site.start_agent("agent", &urls([&a, &b, &c]));
+        let ended = agent.wait_for_exit(&site);
         assert_eq!(ended.signal(), Some(9), "{marker}: {ended}");
         assert_eq!(site.changes().len(), changes, "{marker}: at the moment of the kill");
         assert!(site.receipt(&agent).is_none(), "{marker}: there is no receipt yet");
 
-        let agent = site.agent("agent", &urls([&a, &b, &c]));
+        let agent = site.start_agent("agent", &urls([&a, &b, &c]));
         let receipt = site.eventually("a receipt", || site.receipt(&agent));
-        assert_eq!(receipt.outcome, Outcome::Applied {}, "{marker}");
+        assert_eq!(receipt.outcome, ReceiptOutcome::Applied {}, "{marker}");
         assert_eq!((receipt.before, receipt.after, receipt.counter), (slots(3), slots(6), 1), "{marker}");
         assert_eq!(
             site.changes(),
@@ -262,23 +271,24 @@ fn an_agent_killed_on_either_side_of_the_change_ends_right_without_a_second_effe
 }
 
 #[test]
-fn a_contradiction_ends_the_agent_at_every_start_until_it_is_cleared() {
-    let (site, quorum) = (Site::new(), Quorum::start());
+fn a_contradiction_makes_the_agent_exit_on_every_start_until_it_is_cleared() {
+    let (site, quorum) = (AgentSandbox::new(), MockQuorum::start());
     let [a, b, c] = honest(&quorum);
     quorum.publish(&plan_from(37, 3, 6));
-    let mut agent = site.agent("agent", &urls([&a, &b, &c]));
+    let mut agent = site.start_agent("agent", &urls([&a, &b, &c]));
     site.eventually("a receipt", || site.receipt(&agent));
     quorum.publish(&plan_from(37, 3, 7));
-    assert_eq!(agent.ended(&site).code(), Some(4));
-    let told = site.told(&agent, "equivocation", |_| true).expect("the agent reports the equivocation");
+    assert_eq!(agent.wait_for_exit(&site).code(), Some(4));
+    let reported =
+        site.find_event(&agent, "equivocation", |_| true).expect("the agent reports the equivocation");
     let contradiction =
-        told["contradiction"].as_str().expect("the event identifies the contradiction").to_owned();
+        reported["contradiction"].as_str().expect("the event identifies the contradiction").to_owned();
     let receipt = site.receipt(&agent).expect("the agent wrote a receipt");
-    assert_eq!(receipt.outcome, Outcome::Refused { why: Refusal::Contradiction });
+    assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::Contradiction });
 
     quorum.publish(&plan_from(38, 6, 8));
     assert_eq!(
-        site.agent("agent", &urls([&a, &b, &c])).ended(&site).code(),
+        site.start_agent("agent", &urls([&a, &b, &c])).wait_for_exit(&site).code(),
         Some(4),
         "a restart changes nothing"
     );
@@ -296,9 +306,9 @@ fn a_contradiction_ends_the_agent_at_every_start_until_it_is_cleared() {
         let name = format!("agent.state/contradiction-{contradiction}-{number}.json");
         assert!(site.path(&name).exists(), "the contradictory documents are kept");
     }
-    let agent = site.agent("agent", &urls([&a, &b, &c]));
+    let agent = site.start_agent("agent", &urls([&a, &b, &c]));
     let receipt = || site.receipt(&agent).filter(|receipt| receipt.seq == CycleNumber::new(38));
-    assert_eq!(site.eventually("the next plan's receipt", receipt).outcome, Outcome::Applied {});
+    assert_eq!(site.eventually("the next plan's receipt", receipt).outcome, ReceiptOutcome::Applied {});
     assert_eq!(site.changes().len(), 2);
     agent.stop(&site);
 }

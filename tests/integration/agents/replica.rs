@@ -1,7 +1,7 @@
 //! Mock replicas that serve either the documents that the quorum certified or one of many faulty responses.
 //!
 //! They use threads and plain sockets, because no HTTP server would send such responses. Invariant: honest
-//! replicas of the same [`Quorum`] serve the same head for a given head number.
+//! replicas of the same [`MockQuorum`] serve the same head for a given head number.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -14,7 +14,9 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::fixture::{head_of, plan, replica_keys, seal, sealed_head, sealed_plan, slots, target};
+use crate::harness::fixture::{
+    head_of, plan, replica_keys, sign_envelope, signed_head, signed_plan, slots, target,
+};
 use quorate_documents::{
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
     plan::{PLAN_TYPE, Plan},
@@ -23,10 +25,10 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::{CycleNumber, Digest, HeadNumber, Millis, Shard, TargetId};
 
 /// The interval at which a new head is certified. An agent's `stale_after` is much longer.
-const SLOT: Duration = Duration::from_secs(1);
+const HEAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the fixture's plan, issued one second ago.
-pub(crate) fn plan_of_today() -> Plan {
+pub(crate) fn recent_plan() -> Plan {
     let now = wall_clock();
     Plan {
         issued_at: now.minus(Millis::from_secs(1)),
@@ -38,16 +40,16 @@ pub(crate) fn plan_of_today() -> Plan {
 
 /// A handle to the agreed state that all honest mock replicas share.
 #[derive(Clone, Debug)]
-pub(crate) struct Quorum(Arc<Shared>);
+pub(crate) struct MockQuorum(Arc<MockQuorumInner>);
 
 #[derive(Debug)]
-struct Shared {
-    agreed: Mutex<Agreed>,
+struct MockQuorumInner {
+    agreed: Mutex<MockQuorumState>,
     changed: Condvar,
 }
 
 #[derive(Debug)]
-struct Agreed {
+struct MockQuorumState {
     head: Head,
     envelope: Vec<u8>,
     plan: Option<Plan>,
@@ -56,37 +58,37 @@ struct Agreed {
     receipts: Vec<Vec<u8>>,
 }
 
-impl Quorum {
+impl MockQuorum {
     /// Starts a quorum with no certified plan. It keeps certifying new heads until it is dropped.
     pub(crate) fn start() -> Self {
         let mut head = head_of(1, Mode::Act, &plan());
         head.time = wall_clock();
         head.targets =
             vec![HeadEntry { target: target(), seq: CycleNumber::ZERO, plan: Digest::ZERO, mode: Mode::Act }];
-        let envelope = sealed_head(&head);
-        let agreed = Agreed { head, envelope, plan: None, serves_plan: true, receipts: Vec::new() };
-        let shared = Arc::new(Shared { agreed: Mutex::new(agreed), changed: Condvar::new() });
+        let envelope = signed_head(&head);
+        let agreed = MockQuorumState { head, envelope, plan: None, serves_plan: true, receipts: Vec::new() };
+        let shared = Arc::new(MockQuorumInner { agreed: Mutex::new(agreed), changed: Condvar::new() });
         let weak = Arc::downgrade(&shared);
         thread::spawn(move || {
             while let Some(shared) = weak.upgrade() {
                 Self(shared).change(|_| {});
-                thread::sleep(SLOT);
+                thread::sleep(HEAD_INTERVAL);
             }
         });
         Self(shared)
     }
 
-    fn agreed(&self) -> MutexGuard<'_, Agreed> {
+    fn lock_state(&self) -> MutexGuard<'_, MockQuorumState> {
         self.0.agreed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies `change` and certifies a new head.
-    fn change(&self, change: impl FnOnce(&mut Agreed)) {
-        let mut agreed = self.agreed();
+    fn change(&self, change: impl FnOnce(&mut MockQuorumState)) {
+        let mut agreed = self.lock_state();
         change(&mut agreed);
         agreed.head.number = HeadNumber::new(agreed.head.number.number() + 1);
         agreed.head.time = wall_clock();
-        agreed.envelope = sealed_head(&agreed.head);
+        agreed.envelope = signed_head(&agreed.head);
         self.0.changed.notify_all();
     }
 
@@ -105,26 +107,26 @@ impl Quorum {
 
     /// Returns the receipts that honest replicas accepted.
     pub(crate) fn receipts(&self) -> Vec<Vec<u8>> {
-        self.agreed().receipts.clone()
+        self.lock_state().receipts.clone()
     }
 
     /// Waits up to `wait` for a head numbered higher than `after`, and returns its envelope.
     fn head_after(&self, after: u64, wait: Duration) -> Option<Vec<u8>> {
-        let is_old = |agreed: &mut Agreed| agreed.head.number.number() <= after;
-        let waited = self.0.changed.wait_timeout_while(self.agreed(), wait, is_old);
+        let is_old = |agreed: &mut MockQuorumState| agreed.head.number.number() <= after;
+        let waited = self.0.changed.wait_timeout_while(self.lock_state(), wait, is_old);
         let (agreed, _) = waited.unwrap_or_else(PoisonError::into_inner);
         (agreed.head.number.number() > after).then(|| agreed.envelope.clone())
     }
 
     fn plan_envelope(&self) -> Option<Vec<u8>> {
-        let agreed = self.agreed();
-        agreed.plan.as_ref().filter(|_| agreed.serves_plan).map(sealed_plan)
+        let agreed = self.lock_state();
+        agreed.plan.as_ref().filter(|_| agreed.serves_plan).map(signed_plan)
     }
 }
 
 /// The behaviour of a mock replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Behaviour {
+pub(crate) enum MockReplicaBehaviour {
     Honest,
     /// Accepts connections but never responds.
     Silent,
@@ -178,34 +180,34 @@ pub(crate) enum Behaviour {
 
 /// A mock replica that runs until the test exits.
 #[derive(Debug)]
-pub(crate) struct Replica {
+pub(crate) struct MockReplica {
     address: SocketAddr,
     down: Arc<AtomicBool>,
-    /// The number of requests received at the location that [`Behaviour::Redirect`] points to.
+    /// The number of requests received at the location that [`MockReplicaBehaviour::Redirect`] points to.
     pub(crate) followed: Arc<AtomicU64>,
     /// The peak number of concurrent requests for heads.
     pub(crate) most_at_once: Arc<AtomicU64>,
 }
 
 #[derive(Clone)]
-struct Served {
-    behaviour: Behaviour,
-    quorum: Quorum,
+struct MockReplicaHandler {
+    behaviour: MockReplicaBehaviour,
+    quorum: MockQuorum,
     first_head: Vec<u8>,
     followed: Arc<AtomicU64>,
     open: Arc<AtomicU64>,
     most_at_once: Arc<AtomicU64>,
 }
 
-impl Replica {
-    pub(crate) fn start(behaviour: Behaviour, quorum: &Quorum) -> Self {
+impl MockReplica {
+    pub(crate) fn start(behaviour: MockReplicaBehaviour, quorum: &MockQuorum) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let address = listener.local_addr().expect("it is bound");
-        let down = Arc::new(AtomicBool::new(behaviour == Behaviour::Down));
-        let first_head = quorum.agreed().envelope.clone();
+        let down = Arc::new(AtomicBool::new(behaviour == MockReplicaBehaviour::Down));
+        let first_head = quorum.lock_state().envelope.clone();
         let followed = Arc::new(AtomicU64::new(0));
         let most_at_once = Arc::new(AtomicU64::new(0));
-        let served = Served {
+        let served = MockReplicaHandler {
             behaviour,
             quorum: quorum.clone(),
             first_head,
@@ -232,18 +234,18 @@ impl Replica {
     }
 
     /// Brings the replica up if it was down. It then behaves honestly.
-    pub(crate) fn up(&self) {
+    pub(crate) fn bring_up(&self) {
         self.down.store(false, Ordering::SeqCst);
     }
 }
 
 /// An HTTP request received by a mock replica.
-pub(crate) struct Asked {
+pub(crate) struct MockHttpRequest {
     pub(crate) path: String,
     body: Vec<u8>,
 }
 
-impl Served {
+impl MockReplicaHandler {
     fn exchange(&self, mut stream: TcpStream) -> io::Result<()> {
         while let Some(asked) = read_request(&mut stream)? {
             let is_heads = asked.path.starts_with("/v1/heads");
@@ -260,19 +262,20 @@ impl Served {
         Ok(())
     }
 
-    fn answer(&self, stream: &mut TcpStream, asked: &Asked) -> io::Result<()> {
+    fn answer(&self, stream: &mut TcpStream, asked: &MockHttpRequest) -> io::Result<()> {
         let path = asked.path.as_str();
         if path.starts_with("/elsewhere") {
             self.followed.fetch_add(1, Ordering::SeqCst);
         }
         if path.starts_with("/v1/receipts") {
-            if self.behaviour == Behaviour::Honest || self.behaviour == Behaviour::Down {
-                self.quorum.agreed().receipts.push(asked.body.clone());
+            if self.behaviour == MockReplicaBehaviour::Honest || self.behaviour == MockReplicaBehaviour::Down
+            {
+                self.quorum.lock_state().receipts.push(asked.body.clone());
             }
             return json(stream, "202 Accepted", r#"{"status":"queued"}"#);
         }
         let is_heads = path.starts_with("/v1/heads");
-        if let Some(transport) = self.transport_lie(stream) {
+        if let Some(transport) = self.inject_transport_fault(stream) {
             return transport;
         }
         let documents = if is_heads { self.heads(path) } else { self.plans() };
@@ -289,60 +292,60 @@ impl Served {
 
     /// Returns the documents to send in response to a request for heads.
     fn heads(&self, path: &str) -> Vec<Vec<u8>> {
-        let mut head = self.quorum.agreed().head.clone();
+        let mut head = self.quorum.lock_state().head.clone();
         match self.behaviour {
-            Behaviour::OldHead => vec![self.first_head.clone()],
-            Behaviour::ForgedHead => {
+            MockReplicaBehaviour::OldHead => vec![self.first_head.clone()],
+            MockReplicaBehaviour::ForgedHead => {
                 head.number = HeadNumber::new(1_000_000);
-                vec![seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[..1])]
+                vec![sign_envelope(HEAD_TYPE, head.to_bytes(), &replica_keys()[..1])]
             }
-            Behaviour::OtherShard => {
+            MockReplicaBehaviour::OtherShard => {
                 head.shard = Shard::new(1);
-                vec![sealed_head(&head)]
+                vec![signed_head(&head)]
             }
-            Behaviour::OtherTargets => {
+            MockReplicaBehaviour::OtherTargets => {
                 head.targets[0].target = TargetId::new("other").expect("a valid name");
                 head.number = HeadNumber::new(1_000_000);
-                vec![sealed_head(&head)]
+                vec![signed_head(&head)]
             }
-            Behaviour::TwoHeads => vec![self.first_head.clone(), sealed_head(&head)],
-            Behaviour::Honest
-            | Behaviour::Down
-            | Behaviour::OldPlan
-            | Behaviour::OtherTargetsPlan
-            | Behaviour::UnsignedPlan
-            | Behaviour::NoPlan => self.honest_head(path),
-            Behaviour::Silent
-            | Behaviour::EndlessBody
-            | Behaviour::SlowBody
-            | Behaviour::EndlessInterim
-            | Behaviour::SlowHead
-            | Behaviour::EndlessHeaders
-            | Behaviour::Garbage
-            | Behaviour::Html
-            | Behaviour::OtherJson
-            | Behaviour::ClosesMidway
-            | Behaviour::ClosesAtOnce
-            | Behaviour::Error
-            | Behaviour::NoContent
-            | Behaviour::Redirect => unreachable!("these behaviours never serve a document"),
+            MockReplicaBehaviour::TwoHeads => vec![self.first_head.clone(), signed_head(&head)],
+            MockReplicaBehaviour::Honest
+            | MockReplicaBehaviour::Down
+            | MockReplicaBehaviour::OldPlan
+            | MockReplicaBehaviour::OtherTargetsPlan
+            | MockReplicaBehaviour::UnsignedPlan
+            | MockReplicaBehaviour::NoPlan => self.honest_head(path),
+            MockReplicaBehaviour::Silent
+            | MockReplicaBehaviour::EndlessBody
+            | MockReplicaBehaviour::SlowBody
+            | MockReplicaBehaviour::EndlessInterim
+            | MockReplicaBehaviour::SlowHead
+            | MockReplicaBehaviour::EndlessHeaders
+            | MockReplicaBehaviour::Garbage
+            | MockReplicaBehaviour::Html
+            | MockReplicaBehaviour::OtherJson
+            | MockReplicaBehaviour::ClosesMidway
+            | MockReplicaBehaviour::ClosesAtOnce
+            | MockReplicaBehaviour::Error
+            | MockReplicaBehaviour::NoContent
+            | MockReplicaBehaviour::Redirect => unreachable!("these behaviours never serve a document"),
         }
     }
 
     /// Returns the documents to send in response to a request for plans.
     fn plans(&self) -> Vec<Vec<u8>> {
-        let plan = self.quorum.agreed().plan.clone();
-        let certified = |plan: &Plan| vec![sealed_plan(plan)];
+        let plan = self.quorum.lock_state().plan.clone();
+        let certified = |plan: &Plan| vec![signed_plan(plan)];
         match (self.behaviour, plan) {
-            (Behaviour::NoPlan, _) | (_, None) => Vec::new(),
-            (Behaviour::OldPlan, Some(plan)) => {
+            (MockReplicaBehaviour::NoPlan, _) | (_, None) => Vec::new(),
+            (MockReplicaBehaviour::OldPlan, Some(plan)) => {
                 certified(&Plan { seq: CycleNumber::new(36), desired: slots(9), ..plan })
             }
-            (Behaviour::OtherTargetsPlan, Some(plan)) => {
+            (MockReplicaBehaviour::OtherTargetsPlan, Some(plan)) => {
                 certified(&Plan { target: TargetId::new("other").expect("a valid name"), ..plan })
             }
-            (Behaviour::UnsignedPlan, Some(plan)) => {
-                vec![seal(PLAN_TYPE, plan.to_bytes(), &replica_keys()[..1])]
+            (MockReplicaBehaviour::UnsignedPlan, Some(plan)) => {
+                vec![sign_envelope(PLAN_TYPE, plan.to_bytes(), &replica_keys()[..1])]
             }
             (_, Some(_)) => self.quorum.plan_envelope().into_iter().collect(),
         }
@@ -350,51 +353,57 @@ impl Served {
 
     /// Sends the faulty response of a behaviour that acts at the HTTP or TCP level, whatever the request.
     /// Returns `None` for other behaviours.
-    fn transport_lie(&self, stream: &mut TcpStream) -> Option<io::Result<()>> {
+    fn inject_transport_fault(&self, stream: &mut TcpStream) -> Option<io::Result<()>> {
         let chunked =
             "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ntransfer-encoding: chunked\r\n\r\n";
         Some(match self.behaviour {
-            Behaviour::EndlessBody => {
+            MockReplicaBehaviour::EndlessBody => {
                 let chunk = format!("1000\r\n{}\r\n", " ".repeat(0x1000));
-                endless(stream, chunked, &chunk, Duration::ZERO)
+                write_forever(stream, chunked, &chunk, Duration::ZERO)
             }
-            Behaviour::SlowBody => endless(stream, chunked, "1\r\n \r\n", Duration::from_millis(100)),
-            Behaviour::EndlessInterim => {
-                endless(stream, "", "HTTP/1.1 100 Continue\r\n\r\n", Duration::from_millis(1))
+            MockReplicaBehaviour::SlowBody => {
+                write_forever(stream, chunked, "1\r\n \r\n", Duration::from_millis(100))
             }
-            Behaviour::SlowHead => endless(stream, "HTTP/1.1 200 ", "O", Duration::from_millis(200)),
-            Behaviour::EndlessHeaders => endless(
+            MockReplicaBehaviour::EndlessInterim => {
+                write_forever(stream, "", "HTTP/1.1 100 Continue\r\n\r\n", Duration::from_millis(1))
+            }
+            MockReplicaBehaviour::SlowHead => {
+                write_forever(stream, "HTTP/1.1 200 ", "O", Duration::from_millis(200))
+            }
+            MockReplicaBehaviour::EndlessHeaders => write_forever(
                 stream,
                 "HTTP/1.1 200 OK\r\n",
                 &format!("x: {}\r\n", "x".repeat(4096)),
                 Duration::ZERO,
             ),
-            Behaviour::Silent => endless(stream, "", "", SLOT),
-            Behaviour::Garbage => closing(stream, "\u{1}\u{2}\u{3} this is not HTTP\r\n\r\n"),
-            Behaviour::ClosesMidway => closing(
+            MockReplicaBehaviour::Silent => write_forever(stream, "", "", HEAD_INTERVAL),
+            MockReplicaBehaviour::Garbage => {
+                write_and_close(stream, "\u{1}\u{2}\u{3} this is not HTTP\r\n\r\n")
+            }
+            MockReplicaBehaviour::ClosesMidway => write_and_close(
                 stream,
                 "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 1000\r\n\r\n{\"heads\":[",
             ),
-            Behaviour::ClosesAtOnce => closing(stream, ""),
-            Behaviour::Html => json(stream, "200 OK", "<html>\u{1b}[2J</html>"),
-            Behaviour::OtherJson => json(stream, "200 OK", r#"{"heads":[],"more":1.5}"#),
-            Behaviour::Error => json(stream, "500 Internal Server Error", &"x".repeat(10_000)),
-            Behaviour::NoContent => closing(stream, "HTTP/1.1 204 No Content\r\n\r\n"),
-            Behaviour::Redirect => closing(
+            MockReplicaBehaviour::ClosesAtOnce => write_and_close(stream, ""),
+            MockReplicaBehaviour::Html => json(stream, "200 OK", "<html>\u{1b}[2J</html>"),
+            MockReplicaBehaviour::OtherJson => json(stream, "200 OK", r#"{"heads":[],"more":1.5}"#),
+            MockReplicaBehaviour::Error => json(stream, "500 Internal Server Error", &"x".repeat(10_000)),
+            MockReplicaBehaviour::NoContent => write_and_close(stream, "HTTP/1.1 204 No Content\r\n\r\n"),
+            MockReplicaBehaviour::Redirect => write_and_close(
                 stream,
                 "HTTP/1.1 307 Temporary Redirect\r\nlocation: /elsewhere\r\ncontent-length: 0\r\n\r\n",
             ),
-            Behaviour::Honest
-            | Behaviour::Down
-            | Behaviour::OldHead
-            | Behaviour::ForgedHead
-            | Behaviour::OtherShard
-            | Behaviour::OtherTargets
-            | Behaviour::TwoHeads
-            | Behaviour::OldPlan
-            | Behaviour::OtherTargetsPlan
-            | Behaviour::UnsignedPlan
-            | Behaviour::NoPlan => return None,
+            MockReplicaBehaviour::Honest
+            | MockReplicaBehaviour::Down
+            | MockReplicaBehaviour::OldHead
+            | MockReplicaBehaviour::ForgedHead
+            | MockReplicaBehaviour::OtherShard
+            | MockReplicaBehaviour::OtherTargets
+            | MockReplicaBehaviour::TwoHeads
+            | MockReplicaBehaviour::OldPlan
+            | MockReplicaBehaviour::OtherTargetsPlan
+            | MockReplicaBehaviour::UnsignedPlan
+            | MockReplicaBehaviour::NoPlan => return None,
         })
     }
 }
@@ -414,13 +423,13 @@ pub(crate) fn json(stream: &mut TcpStream, status: &str, body: &str) -> io::Resu
 }
 
 /// Writes `text` and closes the connection.
-fn closing(stream: &mut TcpStream, text: &str) -> io::Result<()> {
+fn write_and_close(stream: &mut TcpStream, text: &str) -> io::Result<()> {
     stream.write_all(text.as_bytes())?;
     stream.shutdown(std::net::Shutdown::Both)
 }
 
 /// Writes `first`, then repeats `again` until the client disconnects.
-fn endless(stream: &mut TcpStream, first: &str, again: &str, pause: Duration) -> io::Result<()> {
+fn write_forever(stream: &mut TcpStream, first: &str, again: &str, pause: Duration) -> io::Result<()> {
     stream.write_all(first.as_bytes())?;
     stream.set_read_timeout(Some(Duration::from_millis(1)))?;
     loop {
@@ -437,7 +446,7 @@ fn endless(stream: &mut TcpStream, first: &str, again: &str, pause: Duration) ->
 }
 
 /// Reads the next request from a connection. Returns `None` if the connection is closed.
-pub(crate) fn read_request(stream: &mut TcpStream) -> io::Result<Option<Asked>> {
+pub(crate) fn read_request(stream: &mut TcpStream) -> io::Result<Option<MockHttpRequest>> {
     let mut bytes = Vec::new();
     let end = loop {
         if let Some(at) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
@@ -457,5 +466,5 @@ pub(crate) fn read_request(stream: &mut TcpStream) -> io::Result<Option<Asked>> 
     body.resize(length.max(already), 0);
     stream.read_exact(&mut body[already..])?;
     let path = head.split(' ').nth(1).unwrap_or_default().to_owned();
-    Ok(Some(Asked { path, body }))
+    Ok(Some(MockHttpRequest { path, body }))
 }

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha512};
 use std::{fs, path::Path};
 
-use super::verifiers::{Documents, assert_all, library, run_python};
-use crate::harness::fixture::{cluster_of, plan, replica_keys, root, sealed_root};
+use super::verifiers::{VerifierInput, assert_all, library_accepts, run_python};
+use crate::harness::fixture::{cluster_of, plan, replica_keys, root, signed_root};
 use quorate_documents::{
     plan::{PLAN_TYPE, Plan},
     root::Root,
@@ -25,7 +25,7 @@ const FILE: &str = "docs/vectors/documents-refused.json";
 
 /// The non-canonical encodings of small-order points, little-endian: y + p where that fits, and x = 0 with
 /// the sign bit set.
-const SECOND_ENCODINGS: [[u8; 32]; 6] = [
+const NON_CANONICAL_ENCODINGS: [[u8; 32]; 6] = [
     bytes(0x01, 0x00, 0x80),
     bytes(0xec, 0xff, 0xff),
     bytes(0xed, 0xff, 0x7f),
@@ -49,13 +49,13 @@ const fn bytes(first: u8, middle: u8, last: u8) -> [u8; 32] {
 
 /// The contents of the committed vector file. Envelopes are stored as strings to preserve their exact bytes.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Vectors {
+struct CraftedVectorFile {
     about: String,
-    cases: Vec<Vector>,
+    cases: Vec<CraftedVector>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Vector {
+struct CraftedVector {
     what: String,
     root: String,
     plan: String,
@@ -95,17 +95,17 @@ fn text(bytes: Vec<u8>) -> String {
 
 /// Returns vectors in which R encodes a small-order point and s = k * a. If R is the identity, the equation
 /// that OpenSSL checks holds.
-fn small_nonces() -> Vec<Vector> {
+fn small_nonces() -> Vec<CraftedVector> {
     let (key, message) = (replica_keys()[0].public(), pae(PLAN_TYPE, &plan().to_bytes()));
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
-    let nonces = points.iter().chain(&SECOND_ENCODINGS).enumerate();
+    let nonces = points.iter().chain(&NON_CANONICAL_ENCODINGS).enumerate();
     nonces
         .map(|(number, nonce)| {
             let s = challenge(nonce, &key.to_bytes(), &message) * secret_scalar();
             let crafted = signature(*nonce, s.to_bytes());
-            Vector {
+            CraftedVector {
                 what: format!("R is encoding {number} of the points of small order, s = k * a"),
-                root: text(sealed_root(&root())),
+                root: text(signed_root(&root())),
                 plan: text(plan_with(&plan(), key.id(), crafted)),
             }
         })
@@ -114,14 +114,14 @@ fn small_nonces() -> Vec<Vector> {
 
 /// Returns vectors in which replica 0's key has a torsion component, which no verifier detects. The plan is
 /// varied until the cofactorless equation holds with a small-order R.
-fn small_nonces_under_a_mixed_key() -> Vec<Vector> {
+fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
     let torsion = EIGHT_TORSION[1];
     let mixed: EdwardsPoint = &secret_scalar() * ED25519_BASEPOINT_TABLE + torsion;
     let mixed = mixed.compress().to_bytes();
     let mut root = root();
     root.replicas[0].ed25519 = Digest::from_bytes(mixed);
     root.replicas[0].keyid = Digest::of(&mixed);
-    let sealed = text(sealed_root(&root));
+    let sealed = text(signed_root(&root));
     let crafted = |nonce_point: &EdwardsPoint| {
         let nonce = nonce_point.compress().to_bytes();
         (0..1000)
@@ -142,7 +142,7 @@ fn small_nonces_under_a_mixed_key() -> Vec<Vector> {
     EIGHT_TORSION
         .iter()
         .enumerate()
-        .map(|(number, point)| Vector {
+        .map(|(number, point)| CraftedVector {
             what: format!("R is point {number} of small order, under a key with a torsion part"),
             root: sealed.clone(),
             plan: text(crafted(point)),
@@ -151,7 +151,7 @@ fn small_nonces_under_a_mixed_key() -> Vec<Vector> {
 }
 
 /// Returns vectors that replace s in a valid signature with an unreduced value.
-fn large_scalars() -> Vec<Vector> {
+fn large_scalars() -> Vec<CraftedVector> {
     let key = &replica_keys()[0];
     let good = *key.sign(&pae(PLAN_TYPE, &plan().to_bytes())).as_bytes();
     let (nonce, s) = good.split_first_chunk::<32>().expect("it has 64 bytes");
@@ -172,9 +172,9 @@ fn large_scalars() -> Vec<Vector> {
     }
     spellings
         .into_iter()
-        .map(|(what, s)| Vector {
+        .map(|(what, s)| CraftedVector {
             what: format!("s is not reduced: {what}"),
-            root: text(sealed_root(&root())),
+            root: text(signed_root(&root())),
             plan: text(plan_with(&plan(), key.public().id(), signature(*nonce, s))),
         })
         .collect()
@@ -191,29 +191,29 @@ fn sum(a: [u8; 32], b: [u8; 32]) -> [u8; 32] {
 
 /// Returns roots in which one replica's key is not a curve point, is non-canonical or has small order. A
 /// quorum of the other replicas signs the plan.
-fn inadmissible_keys() -> Vec<Vector> {
+fn inadmissible_keys() -> Vec<CraftedVector> {
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
     // No curve point has y = 2. y = p + 3 and y = p + 4 are non-canonical encodings of other points.
     let others = [bytes(2, 0, 0), bytes(0xf0, 0xff, 0x7f), bytes(0xf1, 0xff, 0x7f)];
-    let keys = points.into_iter().chain(SECOND_ENCODINGS).chain(others).enumerate();
+    let keys = points.into_iter().chain(NON_CANONICAL_ENCODINGS).chain(others).enumerate();
     keys.map(|(number, key)| {
         let mut root: Root = root();
         root.replicas[0].ed25519 = Digest::from_bytes(key);
         root.replicas[0].keyid = Digest::of(&key);
         let plan = Plan { cluster: cluster_of(&root), ..plan() };
         let signers: &[SecretKey] = &replica_keys()[1..];
-        Vector {
+        CraftedVector {
             what: format!("inadmissible key {number} of a replica"),
-            root: text(sealed_root(&root)),
-            plan: text(crate::harness::fixture::seal(PLAN_TYPE, plan.to_bytes(), signers)),
+            root: text(signed_root(&root)),
+            plan: text(crate::harness::fixture::sign_envelope(PLAN_TYPE, plan.to_bytes(), signers)),
         }
     })
     .collect()
 }
 
-fn made() -> Vectors {
+fn generate_vectors() -> CraftedVectorFile {
     let groups = [small_nonces(), small_nonces_under_a_mixed_key(), large_scalars(), inadmissible_keys()];
-    Vectors {
+    CraftedVectorFile {
         about: "Every verifier of quorate's documents refuses each of these plans under its root; made by \
                 tests/integration/documents/crafted.rs"
             .to_owned(),
@@ -222,33 +222,36 @@ fn made() -> Vectors {
 }
 
 #[test]
-fn crafted_documents_are_the_committed_ones_and_all_three_verifiers_refuse_them() {
-    let made = made();
+fn crafted_documents_match_the_committed_vectors_and_all_three_verifiers_reject_them() {
+    let made = generate_vectors();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
     if std::env::var_os("QUORATE_WRITE_VECTORS").is_some() {
         let text = serde_json::to_string_pretty(&made).expect("texts are valid JSON");
         fs::write(&path, text + "\n").expect("the directory is writable");
     }
-    let committed: Vectors =
+    let committed: CraftedVectorFile =
         serde_json::from_slice(&fs::read(&path).expect("it is committed")).expect("it is JSON");
     assert_eq!(committed, made);
-    let cases = committed.cases.into_iter().map(|Vector { what, root, plan }| {
-        (what, Documents { root: root.into_bytes(), plan: plan.into_bytes(), head: None })
+    let cases = committed.cases.into_iter().map(|CraftedVector { what, root, plan }| {
+        (what, VerifierInput { root: root.into_bytes(), plan: plan.into_bytes(), head: None })
     });
     assert_all(false, &cases.collect::<Vec<_>>());
 }
 
 #[test]
-fn the_same_documents_pass_when_the_crafted_replica_signs_well() {
+fn the_same_documents_pass_with_valid_signatures() {
     // This shows that the crafted part is the only reason why the documents above are rejected.
     let key = &replica_keys()[0];
     let good = plan_with(&plan(), key.public().id(), key.sign(&pae(PLAN_TYPE, &plan().to_bytes())));
-    assert!(library(&Documents { plan: good, head: None, ..Documents::good() }));
+    assert!(library_accepts(&VerifierInput { plan: good, head: None, ..VerifierInput::valid() }));
     let under_a_mixed_key = &small_nonces_under_a_mixed_key()[0];
     let others: Plan = Plan { cluster: Digest::of(&body_of(&under_a_mixed_key.root)), ..plan() };
-    let plan = crate::harness::fixture::seal(PLAN_TYPE, others.to_bytes(), &replica_keys()[1..]);
+    let plan = crate::harness::fixture::sign_envelope(PLAN_TYPE, others.to_bytes(), &replica_keys()[1..]);
     let root = under_a_mixed_key.root.clone().into_bytes();
-    assert!(library(&Documents { root, plan, head: None }), "a key with a torsion part is admissible");
+    assert!(
+        library_accepts(&VerifierInput { root, plan, head: None }),
+        "a key with a torsion part is admissible"
+    );
 }
 
 fn body_of(envelope: &str) -> Vec<u8> {
@@ -278,7 +281,7 @@ for one in vectors["signatures"]:
 #[test]
 fn the_script_refuses_every_encoding_that_the_formats_list() {
     let vectors = include_str!("../../../docs/vectors/ed25519-refused.json");
-    let told = run_python(PRIMITIVES, vectors);
-    assert_eq!(told.lines().count(), 24, "{told}");
-    assert!(told.lines().all(|line| line == "refused"), "{told}");
+    let reported = run_python(PRIMITIVES, vectors);
+    assert_eq!(reported.lines().count(), 24, "{reported}");
+    assert!(reported.lines().all(|line| line == "refused"), "{reported}");
 }

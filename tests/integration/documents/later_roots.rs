@@ -1,16 +1,16 @@
 //! Tests roots of later epochs, with every field that quorate writes.
 
-use super::verifiers::{Documents, assert_all};
-use crate::harness::fixture::{cluster_of, owner_keys, plan, replica_keys, root, seal, sealed_plan};
+use super::verifiers::{VerifierInput, assert_all};
+use crate::harness::fixture::{cluster_of, owner_keys, plan, replica_keys, root, sign_envelope, signed_plan};
 use quorate_documents::{
     plan::Plan,
-    root::{EpochParameters, ROOT_TYPE, Recovery, Root},
+    root::{EpochParameters, ROOT_TYPE, RecoveryPoint, Root},
 };
 use quorate_types::{Digest, Epoch, Height, Millis, Protocol};
 
 /// Returns a root of epoch 5. It lists every field, so that adding one breaks the build until this test shows
 /// that `examples/verify.py` reads it.
-fn later(protocol: Protocol, is_full: bool) -> Root {
+fn later_root(protocol: Protocol, is_full: bool) -> Root {
     let Root { mut replicas, owners, operators, owner_threshold, genesis, not_after, .. } = root();
     replicas
         .iter_mut()
@@ -34,7 +34,7 @@ fn later(protocol: Protocol, is_full: bool) -> Root {
             series_limit: is_full.then_some(500),
             checkpoint_interval: is_full.then_some(256),
         },
-        recovery: is_full.then_some(Recovery {
+        recovery: is_full.then_some(RecoveryPoint {
             height: Height::new(9),
             state: Digest::ZERO,
             chunks: 1,
@@ -44,10 +44,10 @@ fn later(protocol: Protocol, is_full: bool) -> Root {
     }
 }
 
-fn documents(root: &Root, owners: usize, epoch: u64) -> Documents {
+fn documents(root: &Root, owners: usize, epoch: u64) -> VerifierInput {
     let signers: Vec<_> = owner_keys().into_iter().take(owners).chain(replica_keys()).collect();
-    let plan = sealed_plan(&Plan { epoch: Epoch::new(epoch), ..plan() });
-    Documents { root: seal(ROOT_TYPE, root.to_bytes(), &signers), plan, head: None }
+    let plan = signed_plan(&Plan { epoch: Epoch::new(epoch), ..plan() });
+    VerifierInput { root: sign_envelope(ROOT_TYPE, root.to_bytes(), &signers), plan, head: None }
 }
 
 #[test]
@@ -55,16 +55,18 @@ fn every_verifier_reads_every_kind_of_later_root() {
     let kinds = Protocol::ALL.into_iter().flat_map(|protocol| [(protocol, false), (protocol, true)]);
     assert_all(
         true,
-        &Vec::from_iter(kinds.map(|kind| (format!("{kind:?}"), documents(&later(kind.0, kind.1), 3, 5)))),
+        &Vec::from_iter(
+            kinds.map(|kind| (format!("{kind:?}"), documents(&later_root(kind.0, kind.1), 3, 5))),
+        ),
     );
-    let root = later(Protocol::Pbft, false);
+    let root = later_root(Protocol::Pbft, false);
     let refused =
         [("too few owners", documents(&root, 2, 5)), ("a plan of another epoch", documents(&root, 3, 4))];
     assert_all(false, &refused.map(|(what, documents)| (what.to_owned(), documents)));
     let body = String::from_utf8(root.to_bytes()).expect("JSON is UTF-8");
     let respelled = |from: &str, to: &str| {
-        let sealed = seal(ROOT_TYPE, body.replacen(from, to, 1).into_bytes(), &owner_keys()[..3]);
-        (to.to_owned(), Documents { root: sealed, ..documents(&root, 3, 5) })
+        let sealed = sign_envelope(ROOT_TYPE, body.replacen(from, to, 1).into_bytes(), &owner_keys()[..3]);
+        (to.to_owned(), VerifierInput { root: sealed, ..documents(&root, 3, 5) })
     };
     let defaults = [r#""hotstuff-2""#, r#""pbft","standby":"off""#, r#""pbft","parameters":{}"#];
     assert_all(false, &defaults.map(|to| respelled(r#""pbft""#, to)));

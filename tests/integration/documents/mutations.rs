@@ -1,10 +1,10 @@
 //! Mutates every byte of every envelope, one at a time. Each result must either be rejected or decode to the
 //! same body and signers.
 
-use super::verifiers::{Documents, Files, library};
+use super::verifiers::{DocumentFiles, VerifierInput, library_accepts};
 use crate::harness::fixture::{
-    agent_key, cluster_of, committee, head_of, operator_key, plan, receipt, request, root, sealed_head,
-    sealed_plan, sealed_receipt, sealed_root, verified_root,
+    agent_key, cluster_of, committee, head_of, operator_key, plan, receipt, request, root, signed_head,
+    signed_plan, signed_receipt, signed_root, verified_root,
 };
 use quorate_documents::{
     certified::Certified,
@@ -19,15 +19,15 @@ use quorate_types::{Digest, Envelope, KeyId};
 
 /// The body digest and signers of an accepted envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Meaning {
+struct EnvelopeContent {
     body: Digest,
     signers: Vec<KeyId>,
 }
 
 /// A function that mutates bytes at a given offset.
-type Change = fn(&[u8], usize) -> Vec<u8>;
+type ByteMutation = fn(&[u8], usize) -> Vec<u8>;
 
-const CHANGES: [(&str, Change); 10] = [
+const MUTATIONS: [(&str, ByteMutation); 10] = [
     ("lowest bit", |bytes, at| flipped(bytes, at, 1)),
     ("case bit", |bytes, at| flipped(bytes, at, 0x20)),
     ("highest bit", |bytes, at| flipped(bytes, at, 0x80)),
@@ -47,10 +47,10 @@ fn flipped(bytes: &[u8], at: usize, bits: u8) -> Vec<u8> {
 }
 
 /// Applies every mutation at every offset, and returns the number of mutated envelopes that were accepted.
-fn survives(envelope: &[u8], read: impl Fn(&[u8]) -> Option<Meaning>) -> usize {
+fn count_accepted_mutations(envelope: &[u8], read: impl Fn(&[u8]) -> Option<EnvelopeContent>) -> usize {
     let meaning = read(envelope).expect("the envelope itself is accepted");
     let mut accepted = 0;
-    for (what, change) in CHANGES {
+    for (what, change) in MUTATIONS {
         for at in 0..envelope.len() {
             if let Some(other) = read(&change(envelope, at)) {
                 assert_eq!(other, meaning, "byte {at}, {what}");
@@ -61,8 +61,8 @@ fn survives(envelope: &[u8], read: impl Fn(&[u8]) -> Option<Meaning>) -> usize {
     accepted
 }
 
-fn meaning(envelope: &Envelope, signers: &[KeyId]) -> Meaning {
-    Meaning { body: Digest::of(envelope.unverified_body()), signers: signers.to_vec() }
+fn envelope_content(envelope: &Envelope, signers: &[KeyId]) -> EnvelopeContent {
+    EnvelopeContent { body: Digest::of(envelope.unverified_body()), signers: signers.to_vec() }
 }
 
 /// Returns the number of JSON tokens in an envelope. A space can be inserted before each token, and nowhere
@@ -75,48 +75,48 @@ const fn tokens(signatures: usize) -> usize {
 }
 
 #[test]
-fn every_byte_of_a_root() {
+fn no_byte_mutation_alters_an_accepted_root() {
     let read = |bytes: &[u8]| {
         let verified = VerifiedRoot::first(bytes).ok()?;
         // Every signature in an accepted envelope has been verified.
         let signers: Vec<_> = verified.envelope().signatures().iter().map(|(id, _)| *id).collect();
-        Some(meaning(verified.envelope(), &signers))
+        Some(envelope_content(verified.envelope(), &signers))
     };
-    assert_eq!(survives(&sealed_root(&root()), read), tokens(3));
+    assert_eq!(count_accepted_mutations(&signed_root(&root()), read), tokens(3));
 }
 
 #[test]
-fn every_byte_of_a_head() {
+fn no_byte_mutation_alters_an_accepted_head() {
     let committee = committee();
     let read = |bytes: &[u8]| {
         let verified = Certified::<Head>::verify(bytes, &committee).ok()?;
-        Some(meaning(verified.envelope(), verified.signers()))
+        Some(envelope_content(verified.envelope(), verified.signers()))
     };
-    assert_eq!(survives(&sealed_head(&head_of(7, Mode::Act, &plan())), read), tokens(3));
+    assert_eq!(count_accepted_mutations(&signed_head(&head_of(7, Mode::Act, &plan())), read), tokens(3));
 }
 
 #[test]
-fn every_byte_of_a_plan() {
+fn no_byte_mutation_alters_an_accepted_plan() {
     let committee = committee();
     let read = |bytes: &[u8]| {
         let verified = Certified::<Plan>::verify(bytes, &committee).ok()?;
-        Some(meaning(verified.envelope(), verified.signers()))
+        Some(envelope_content(verified.envelope(), verified.signers()))
     };
-    assert_eq!(survives(&sealed_plan(&plan()), read), tokens(3));
+    assert_eq!(count_accepted_mutations(&signed_plan(&plan()), read), tokens(3));
 }
 
 #[test]
-fn every_byte_of_a_receipt() {
+fn no_byte_mutation_alters_an_accepted_receipt() {
     let (agent, cluster) = (agent_key().public(), cluster_of(&root()));
     let read = |bytes: &[u8]| {
         let verified = VerifiedReceipt::verify(bytes, &agent, cluster).ok()?;
-        Some(meaning(verified.envelope(), &[agent.id()]))
+        Some(envelope_content(verified.envelope(), &[agent.id()]))
     };
-    assert_eq!(survives(&sealed_receipt(&receipt()), read), tokens(1));
+    assert_eq!(count_accepted_mutations(&signed_receipt(&receipt()), read), tokens(1));
 }
 
 #[test]
-fn every_byte_of_an_operators_request() {
+fn no_byte_mutation_alters_an_accepted_operator_request() {
     let root = verified_root();
     let read = |bytes: &[u8]| {
         let cluster = root.committee().cluster();
@@ -124,15 +124,15 @@ fn every_byte_of_an_operators_request() {
             VerifiedOperatorRequest::verify(bytes, root.operators(), cluster, root.committee().epoch())
                 .ok()?;
         assert_eq!(verified.digest(), Digest::of(verified.envelope().unverified_body()));
-        Some(meaning(verified.envelope(), &[verified.operator().key.id()]))
+        Some(envelope_content(verified.envelope(), &[verified.operator().key.id()]))
     };
-    assert_eq!(survives(&request().sign(&operator_key()).to_json(), read), tokens(1));
+    assert_eq!(count_accepted_mutations(&request().sign(&operator_key()).to_json(), read), tokens(1));
 }
 
 #[test]
-fn the_script_gives_the_librarys_verdict_on_changed_bytes() {
-    let good = Documents::good();
-    let places: [fn(&mut Documents) -> &mut Vec<u8>; 3] = [
+fn the_python_verifier_agrees_with_the_library_on_mutated_bytes() {
+    let good = VerifierInput::valid();
+    let places: [fn(&mut VerifierInput) -> &mut Vec<u8>; 3] = [
         |documents| &mut documents.root,
         |documents| &mut documents.plan,
         |documents| documents.head.as_mut().expect("it has one"),
@@ -142,18 +142,18 @@ fn the_script_gives_the_librarys_verdict_on_changed_bytes() {
         let whole = place(&mut good.clone()).clone();
         // Mutate every third offset. Three and ten are coprime, so all ten mutations are used.
         for at in (0..whole.len()).step_by(3) {
-            let (what, change) = CHANGES[at % CHANGES.len()];
+            let (what, change) = MUTATIONS[at % MUTATIONS.len()];
             let mut documents = good.clone();
             *place(&mut documents) = change(&whole, at);
             cases.push((format!("byte {at} {what}"), documents));
         }
     }
-    let documents: Vec<Documents> = cases.iter().map(|(_, documents)| documents.clone()).collect();
-    let python = Files::new().python(&documents);
+    let documents: Vec<VerifierInput> = cases.iter().map(|(_, documents)| documents.clone()).collect();
+    let python = DocumentFiles::new().python_accepts(&documents);
     assert_eq!(python.len(), cases.len());
     let mut accepted = 0;
     for ((what, documents), python) in cases.iter().zip(python) {
-        assert_eq!(library(documents), python, "{what}: library and script");
+        assert_eq!(library_accepts(documents), python, "{what}: library and script");
         if python {
             accepted += 1;
             let verified = verify_documents(&documents.root, &documents.plan, documents.head.as_deref());

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use std::{fs, path::Path};
 
 use crate::harness::fixture::{
-    agent_key, operator_key, owner_keys, request, root, seal, sealed_root, target, verified_root,
+    agent_key, operator_key, owner_keys, request, root, sign_envelope, signed_root, target, verified_root,
 };
 use quorate_knowledge::operator_request::{
-    All, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, Selection, StopMode,
+    AllTargets, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, StopMode, TargetSelection,
     VerifiedOperatorRequest, policy_list::PolicyList,
 };
 use quorate_types::{Digest, SecretKey};
@@ -19,14 +19,14 @@ const FILE: &str = "docs/vectors/operator-requests.json";
 
 /// The contents of the committed vector file. Envelopes are stored as strings to preserve their exact bytes.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Vectors {
+struct RequestVectorFile {
     about: String,
     root: String,
-    cases: Vec<Vector>,
+    cases: Vec<RequestVector>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Vector {
+struct RequestVector {
     what: String,
     well_formed: bool,
     envelope: String,
@@ -36,19 +36,19 @@ fn text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
-fn of(request: OperatorAction) -> OperatorRequest {
+fn request_with_action(request: OperatorAction) -> OperatorRequest {
     OperatorRequest { request, ..crate::harness::fixture::request() }
 }
 
-fn resume(targets: Selection) -> OperatorRequest {
+fn resume(targets: TargetSelection) -> OperatorRequest {
     let seen = [(operator_key().public().id(), 1), (Digest::of(b"another operator's key"), u64::MAX)];
-    of(OperatorAction::Resume { targets, seen: seen.into() })
+    request_with_action(OperatorAction::Resume { targets, seen: seen.into() })
 }
 
 /// Returns a request to change the policies to `list`, a base64-encoded policy list.
 fn change(list: &str) -> OperatorRequest {
     let policies = PolicyList::try_from(list.to_owned()).expect("it is a list");
-    of(OperatorAction::ChangePolicies {
+    request_with_action(OperatorAction::ChangePolicies {
         in_force: Digest::of(b"the policies in force"),
         policies,
         targets: None,
@@ -60,32 +60,41 @@ fn change(list: &str) -> OperatorRequest {
 fn well_formed() -> Vec<(&'static str, OperatorRequest)> {
     let agent = Digest::from_bytes(agent_key().public().to_bytes());
     let (keyid, target) = (agent_key().public().id(), target());
-    let all = || Selection::All(All::All);
+    let all = || TargetSelection::All(AllTargets::All);
     let bind = |replaces| OperatorAction::BindAgent { target: target.clone(), ed25519: agent, replaces };
     vec![
         ("a stop", request()),
-        ("a stop of all that revokes", of(OperatorAction::Stop { targets: all(), mode: StopMode::Revoked })),
-        ("a resume", resume(Selection::These([target.clone()].into()))),
+        (
+            "a stop of all that revokes",
+            request_with_action(OperatorAction::Stop { targets: all(), mode: StopMode::Revoked }),
+        ),
+        ("a resume", resume(TargetSelection::These([target.clone()].into()))),
         ("a resume of all", resume(all())),
-        ("a binding", of(bind(None))),
-        ("a binding in the place of another", of(bind(Some(keyid)))),
-        ("an unbinding", of(OperatorAction::UnbindAgent { target: target.clone(), keyid })),
+        ("a binding", request_with_action(bind(None))),
+        ("a binding in the place of another", request_with_action(bind(Some(keyid)))),
+        ("an unbinding", request_with_action(OperatorAction::UnbindAgent { target: target.clone(), keyid })),
         ("a change that keeps the third policy and the first", change("AgAAAAACAAAAAA==")),
-        ("a withdrawal of what was signed for", of(OperatorAction::WithdrawPolicies {})),
+        ("a withdrawal of what was signed for", request_with_action(OperatorAction::WithdrawPolicies {})),
         (
             "an approval",
-            of(OperatorAction::Approve { target: target.clone(), plan: Digest::of(b"a plan's body") }),
+            request_with_action(OperatorAction::Approve {
+                target: target.clone(),
+                plan: Digest::of(b"a plan's body"),
+            }),
         ),
         (
             "a rejection",
-            of(OperatorAction::Reject { target: target.clone(), plan: Digest::of(b"a plan's body") }),
+            request_with_action(OperatorAction::Reject {
+                target: target.clone(),
+                plan: Digest::of(b"a plan's body"),
+            }),
         ),
     ]
 }
 
 /// Returns bodies that are not valid requests, even when the operator signs them.
 fn malformed() -> Vec<(&'static str, String)> {
-    let body = text(resume(Selection::All(All::All)).to_bytes());
+    let body = text(resume(TargetSelection::All(AllTargets::All)).to_bytes());
     let (before, seen) = body.split_once(",\"seen\":{").expect("it has seen stops");
     let (one, other) = seen.split_once(',').expect("two of them");
     let other = other.trim_end_matches('}');
@@ -109,47 +118,47 @@ fn malformed() -> Vec<(&'static str, String)> {
     ]
 }
 
-fn made() -> Vectors {
+fn generate_vectors() -> RequestVectorFile {
     let key = operator_key();
-    let sealed = |body: Vec<u8>, keys: &[SecretKey]| text(seal(OPERATOR_REQUEST_TYPE, body, keys));
-    let good = well_formed().into_iter().map(|(what, request)| Vector {
+    let sealed = |body: Vec<u8>, keys: &[SecretKey]| text(sign_envelope(OPERATOR_REQUEST_TYPE, body, keys));
+    let good = well_formed().into_iter().map(|(what, request)| RequestVector {
         what: what.to_owned(),
         well_formed: true,
         envelope: sealed(request.to_bytes(), std::slice::from_ref(&key)),
     });
-    let bad = malformed().into_iter().map(|(what, body)| Vector {
+    let bad = malformed().into_iter().map(|(what, body)| RequestVector {
         what: what.to_owned(),
         well_formed: false,
         envelope: sealed(body.into_bytes(), std::slice::from_ref(&key)),
     });
-    let by_an_owner = Vector {
+    let by_an_owner = RequestVector {
         what: "a stop that an owner signed".to_owned(),
         well_formed: false,
         envelope: sealed(request().to_bytes(), &owner_keys()[..1]),
     };
-    Vectors {
+    RequestVectorFile {
         about: "Operators' requests under this root: those of every kind that are well formed (the fold judges them by \
                 the rules FOLD-O2 to FOLD-O18 and FOLD-G1 to FOLD-G6), and others; made by tests/integration/documents/requests.rs"
             .to_owned(),
-        root: text(sealed_root(&root())),
+        root: text(signed_root(&root())),
         cases: good.chain(bad).chain([by_an_owner]).collect(),
     }
 }
 
 #[test]
-fn operators_requests_are_the_committed_ones_and_only_the_well_formed_verify() {
-    let made = made();
+fn operator_requests_match_the_committed_vectors_and_only_well_formed_ones_verify() {
+    let made = generate_vectors();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
     if std::env::var_os("QUORATE_WRITE_VECTORS").is_some() {
         let text = serde_json::to_string_pretty(&made).expect("texts are valid JSON");
         fs::write(&path, text + "\n").expect("the directory is writable");
     }
-    let committed: Vectors =
+    let committed: RequestVectorFile =
         serde_json::from_slice(&fs::read(&path).expect("it is committed")).expect("it is JSON");
     assert_eq!(committed, made);
     let root = verified_root();
     let (cluster, epoch) = (root.committee().cluster(), root.committee().epoch());
-    for Vector { what, well_formed, envelope } in &committed.cases {
+    for RequestVector { what, well_formed, envelope } in &committed.cases {
         let verdict = VerifiedOperatorRequest::verify(envelope.as_bytes(), root.operators(), cluster, epoch);
         assert_eq!(verdict.is_ok(), *well_formed, "{what}: {verdict:?}");
     }

@@ -3,10 +3,10 @@
 
 use base64::Engine as _;
 
-use super::verifiers::{Documents, Files, assert_all, library};
+use super::verifiers::{DocumentFiles, VerifierInput, assert_all, library_accepts};
 use crate::harness::fixture::{
     agent_key, cluster_of, head_of, operator_key, owner_keys, plan, receipt, replica_keys, request, root,
-    seal, sealed_head, sealed_plan, sealed_receipt, sealed_root, verified_root,
+    sign_envelope, signed_head, signed_plan, signed_receipt, signed_root, verified_root,
 };
 use quorate_documents::{
     head::{HEAD_TYPE, Mode},
@@ -19,59 +19,59 @@ use quorate_types::{
     Digest, Envelope, Epoch, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, SecretKey, Signature, pae,
 };
 
-type Cases = Vec<(String, Documents)>;
+type Cases = Vec<(String, VerifierInput)>;
 
-fn named<const N: usize>(cases: [(&str, Documents); N]) -> Cases {
+fn named<const N: usize>(cases: [(&str, VerifierInput); N]) -> Cases {
     cases.map(|(what, documents)| (what.to_owned(), documents)).into()
 }
 
 /// Returns the valid documents with the plan's envelope replaced.
-fn with_plan(envelope: Vec<u8>) -> Documents {
-    Documents { plan: envelope, ..Documents::good() }
+fn with_plan(envelope: Vec<u8>) -> VerifierInput {
+    VerifierInput { plan: envelope, ..VerifierInput::valid() }
 }
 
 /// Returns a modified root with a matching plan and head, so that only the modification can cause a
 /// rejection.
-fn with_root(change: impl FnOnce(&mut Root)) -> Documents {
+fn with_root(change: impl FnOnce(&mut Root)) -> VerifierInput {
     let mut root = root();
     change(&mut root);
     let plan = Plan { cluster: cluster_of(&root), ..plan() };
-    let head = sealed_head(&head_of(7, Mode::Act, &plan));
-    Documents { root: sealed_root(&root), plan: sealed_plan(&plan), head: Some(head) }
+    let head = signed_head(&head_of(7, Mode::Act, &plan));
+    VerifierInput { root: signed_root(&root), plan: signed_plan(&plan), head: Some(head) }
 }
 
-fn operator(root: &mut Root, name: &str, seed: u8) {
+fn add_operator(root: &mut Root, name: &str, seed: u8) {
     let key = SecretKey::from_seed(&[seed; 32]).public();
     let ed25519 = Digest::from_bytes(key.to_bytes());
     root.operators.push(RootOperator { name: name.to_owned(), ed25519, owner: "owner-0".to_owned() });
 }
 
 /// Returns the valid documents with `from` replaced by `to` in the plan's envelope.
-fn with_text(from: &str, to: &str) -> Documents {
-    let text = String::from_utf8(Documents::good().plan).expect("JSON is UTF-8");
+fn with_text(from: &str, to: &str) -> VerifierInput {
+    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
     assert!(text.contains(from), "{from} does not occur in {text}");
     with_plan(text.replacen(from, to, 1).into_bytes())
 }
 
 /// Returns documents with a quorum-signed plan that has this body, and a head that references it.
-fn with_body(body: Vec<u8>) -> Documents {
+fn with_body(body: Vec<u8>) -> VerifierInput {
     let mut head = head_of(7, Mode::Act, &plan());
     head.targets[0].plan = Digest::of(&body);
-    Documents {
-        plan: seal(PLAN_TYPE, body, &replica_keys()[..3]),
-        head: Some(sealed_head(&head)),
-        ..Documents::good()
+    VerifierInput {
+        plan: sign_envelope(PLAN_TYPE, body, &replica_keys()[..3]),
+        head: Some(signed_head(&head)),
+        ..VerifierInput::valid()
     }
 }
 
-fn body_text(from: &str, to: &str) -> Documents {
+fn body_text(from: &str, to: &str) -> VerifierInput {
     let text = String::from_utf8(plan().to_bytes()).expect("JSON is UTF-8");
     assert!(text.contains(from), "{from} does not occur in {text}");
     with_body(text.replacen(from, to, 1).into_bytes())
 }
 
 /// Returns documents whose plan body is padded with spaces to `bytes` bytes.
-fn padded(bytes: usize) -> Documents {
+fn padded(bytes: usize) -> VerifierInput {
     let mut body = plan().to_bytes();
     body.resize(bytes, b' ');
     with_body(body)
@@ -79,7 +79,7 @@ fn padded(bytes: usize) -> Documents {
 
 /// Returns the string value of the first occurrence of `field` in the valid plan's envelope.
 fn value_of(field: &str) -> String {
-    let text = String::from_utf8(Documents::good().plan).expect("JSON is UTF-8");
+    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
     let start = text.find(&format!("\"{field}\":\"")).expect("it has the field") + field.len() + 4;
     let end = text[start..].find('"').expect("the string ends") + start;
     text[start..end].to_owned()
@@ -87,16 +87,16 @@ fn value_of(field: &str) -> String {
 
 #[test]
 fn everything_that_is_well_formed_passes() {
-    let text = String::from_utf8(Documents::good().plan).expect("JSON is UTF-8");
+    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
     let (payload, kind) = (value_of("payload"), value_of("payloadType"));
     let fields = format!("\"payload\":\"{payload}\",\"payloadType\":\"{kind}\"");
     let swapped = format!("\"payloadType\":\"{kind}\",\"payload\":\"{payload}\"");
     assert_all(
         true,
         &named([
-            ("as made", Documents::good()),
-            ("without a head", Documents { head: None, ..Documents::good() }),
-            ("all replicas signed", with_plan(seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()))),
+            ("as made", VerifierInput::valid()),
+            ("without a head", VerifierInput { head: None, ..VerifierInput::valid() }),
+            ("all replicas signed", with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()))),
             ("fields in another order", with_text(&fields, &swapped)),
             ("spaces between", with_plan(text.replace(',', " ,\n\t").into_bytes())),
             ("letters as escapes in an envelope", with_text("payloadType", "payload\\u0054ype")),
@@ -110,7 +110,7 @@ fn everything_that_is_well_formed_passes() {
 
 /// Returns the valid plan's first signature, and its whole envelope with the signatures in reverse order.
 fn signatures_as_text() -> (String, String) {
-    let text = String::from_utf8(Documents::good().plan).expect("JSON is UTF-8");
+    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
     let list = text.find("[{").expect("there are signatures") + 1;
     let first = &text[list..text[list..].find("},").expect("there are several") + list + 1];
     let reversed = {
@@ -126,7 +126,7 @@ fn signatures_as_text() -> (String, String) {
 fn too_few_wrong_or_repeated_signers_are_refused() {
     let keys = replica_keys();
     let message = pae(PLAN_TYPE, &plan().to_bytes());
-    let by = |signers: &[SecretKey]| with_plan(seal(PLAN_TYPE, plan().to_bytes(), signers));
+    let by = |signers: &[SecretKey]| with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), signers));
     let signatures = |pairs: Vec<(Digest, Signature)>| {
         with_plan(Envelope::new(PLAN_TYPE, plan().to_bytes(), pairs).to_json())
     };
@@ -194,7 +194,7 @@ fn too_few_wrong_or_repeated_signers_are_refused() {
 #[test]
 fn another_cluster_epoch_type_or_plan_is_refused() {
     let of = |plan: Plan| with_body(plan.to_bytes());
-    let good = Documents::good();
+    let good = VerifierInput::valid();
     let head = good.head.clone().expect("it has one");
     let other_plan = Plan { desired: quorate_documents::plan::DesiredState::Slots { slots: 5 }, ..plan() };
     let kind = value_of("payloadType");
@@ -206,27 +206,33 @@ fn another_cluster_epoch_type_or_plan_is_refused() {
             ("epoch zero", of(Plan { epoch: Epoch::new(0), ..plan() })),
             ("another version", of(Plan { v: 2, ..plan() })),
             ("a head as a plan", with_plan(head.clone())),
-            ("a plan as a head", Documents { head: Some(good.plan.clone()), ..good.clone() }),
-            ("a plan as a root", Documents { root: good.plan.clone(), ..good.clone() }),
-            ("a receipt as a plan", with_plan(sealed_receipt(&receipt()))),
+            ("a plan as a head", VerifierInput { head: Some(good.plan.clone()), ..good.clone() }),
+            ("a plan as a root", VerifierInput { root: good.plan.clone(), ..good.clone() }),
+            ("a receipt as a plan", with_plan(signed_receipt(&receipt()))),
             (
                 "a receipt that replicas signed",
-                with_plan(seal(RECEIPT_TYPE, receipt().to_bytes(), &replica_keys())),
+                with_plan(sign_envelope(RECEIPT_TYPE, receipt().to_bytes(), &replica_keys())),
             ),
-            ("a receipt's body as a plan", with_plan(seal(PLAN_TYPE, receipt().to_bytes(), &replica_keys()))),
+            (
+                "a receipt's body as a plan",
+                with_plan(sign_envelope(PLAN_TYPE, receipt().to_bytes(), &replica_keys())),
+            ),
             ("the type in capitals", with_text(&kind, &kind.to_uppercase())),
             ("the type with a parameter", with_text(&kind, &format!("{kind};v=1"))),
             (
                 "the head of another plan",
-                Documents { head: Some(sealed_head(&head_of(7, Mode::Act, &other_plan))), ..good.clone() },
+                VerifierInput {
+                    head: Some(signed_head(&head_of(7, Mode::Act, &other_plan))),
+                    ..good.clone()
+                },
             ),
             (
                 "a root of another cluster",
-                Documents {
+                VerifierInput {
                     root: {
                         let mut other = root();
                         other.genesis = Digest::of(b"other");
-                        seal(ROOT_TYPE, other.to_bytes(), &owner_keys())
+                        sign_envelope(ROOT_TYPE, other.to_bytes(), &owner_keys())
                     },
                     ..good
                 },
@@ -236,7 +242,7 @@ fn another_cluster_epoch_type_or_plan_is_refused() {
 }
 
 #[test]
-fn second_spellings_of_an_envelope_are_refused() {
+fn non_canonical_envelope_encodings_are_rejected() {
     let (payload, sig, keyid) = (value_of("payload"), value_of("sig"), value_of("keyid"));
     let engine = base64::engine::general_purpose::STANDARD;
     let signature = engine.decode(&sig).expect("it is base64");
@@ -287,9 +293,9 @@ fn second_spellings_of_an_envelope_are_refused() {
                 "an array for the envelope",
                 with_plan(format!("[\"{payload}\",\"{PLAN_TYPE}\",[]]").into_bytes()),
             ),
-            ("two values", with_plan([Documents::good().plan, Documents::good().plan].concat())),
+            ("two values", with_plan([VerifierInput::valid().plan, VerifierInput::valid().plan].concat())),
             ("nothing", with_plan(Vec::new())),
-            ("bytes that are not UTF-8", with_plan([Documents::good().plan, vec![0xff]].concat())),
+            ("bytes that are not UTF-8", with_plan([VerifierInput::valid().plan, vec![0xff]].concat())),
         ]),
     );
 }
@@ -297,12 +303,15 @@ fn second_spellings_of_an_envelope_are_refused() {
 #[test]
 fn a_byte_order_mark_belongs_to_a_file_and_not_to_its_envelope() {
     let (mut files, saved) =
-        (Files::new(), with_plan([b"\xef\xbb\xbf".to_vec(), Documents::good().plan].concat()));
-    assert_eq!((library(&saved), files.command(&saved), files.python(&[saved])), (false, true, vec![true]));
+        (DocumentFiles::new(), with_plan([b"\xef\xbb\xbf".to_vec(), VerifierInput::valid().plan].concat()));
+    assert_eq!(
+        (library_accepts(&saved), files.cli_accepts(&saved), files.python_accepts(&[saved])),
+        (false, true, vec![true])
+    );
 }
 
 #[test]
-fn lax_bodies_and_roots_are_refused_though_signed() {
+fn malformed_bodies_and_roots_are_rejected_even_if_signed() {
     assert_all(
         false,
         &named([
@@ -320,17 +329,17 @@ fn lax_bodies_and_roots_are_refused_though_signed() {
             ("no JSON", with_body(b"plan".to_vec())),
             ("no owner's threshold", with_root(|root| root.owner_threshold = 0)),
             ("a threshold above the owners", with_root(|root| root.owner_threshold = 5)),
-            ("two operators of one name", with_root(|root| operator(root, "ana", 81))),
-            ("an operator's key twice", with_root(|root| operator(root, "bea", 31))),
-            ("an operator with a replica's key", with_root(|root| operator(root, "bea", 1))),
-            ("an operator with an owner's key", with_root(|root| operator(root, "bea", 11))),
-            ("an operator without a name", with_root(|root| operator(root, "", 81))),
-            ("an operator with a name of two lines", with_root(|root| operator(root, "b\n", 81))),
+            ("two operators of one name", with_root(|root| add_operator(root, "ana", 81))),
+            ("an operator's key twice", with_root(|root| add_operator(root, "bea", 31))),
+            ("an operator with a replica's key", with_root(|root| add_operator(root, "bea", 1))),
+            ("an operator with an owner's key", with_root(|root| add_operator(root, "bea", 11))),
+            ("an operator without a name", with_root(|root| add_operator(root, "", 81))),
+            ("an operator with a name of two lines", with_root(|root| add_operator(root, "b\n", 81))),
             ("an operator of nobody", with_root(|root| root.operators[0].owner = "owner-9".to_owned())),
             ("an operator's key of small order", with_root(|root| root.operators[0].ed25519 = Digest::ZERO)),
             (
                 "65 operators",
-                with_root(|root| (100..164).for_each(|seed| operator(root, &format!("o{seed}"), seed))),
+                with_root(|root| (100..164).for_each(|seed| add_operator(root, &format!("o{seed}"), seed))),
             ),
             (
                 "one replica's key twice",
@@ -356,7 +365,7 @@ fn lax_bodies_and_roots_are_refused_though_signed() {
             (
                 "an envelope of one byte too many",
                 with_plan({
-                    let mut envelope = Documents::good().plan;
+                    let mut envelope = VerifierInput::valid().plan;
                     envelope.resize(MAX_ENVELOPE_BYTES + 1, b' ');
                     envelope
                 }),
@@ -369,21 +378,21 @@ fn lax_bodies_and_roots_are_refused_though_signed() {
 fn receipts_of_other_agents_clusters_types_and_sizes_are_refused() {
     let (key, cluster) = (agent_key(), cluster_of(&root()));
     let verify = |envelope: &[u8]| VerifiedReceipt::verify(envelope, &key.public(), cluster).is_ok();
-    assert!(verify(&sealed_receipt(&receipt())));
+    assert!(verify(&signed_receipt(&receipt())));
     let body = receipt().to_bytes();
     let mut large = body.clone();
     large.resize(MAX_DOCUMENT_BYTES + 1, b' ');
     let stranger = SecretKey::from_seed(&[22; 32]);
-    let of = |receipt: Receipt| sealed_receipt(&receipt);
+    let of = |receipt: Receipt| signed_receipt(&receipt);
     let cases = [
-        ("a stranger's", seal(RECEIPT_TYPE, body.clone(), std::slice::from_ref(&stranger))),
-        ("the agent's and a stranger's", seal(RECEIPT_TYPE, body.clone(), &[key.clone(), stranger])),
-        ("nobody's", seal(RECEIPT_TYPE, body.clone(), &[])),
-        ("a quorum's", seal(RECEIPT_TYPE, body.clone(), &replica_keys())),
-        ("of another type", seal(PLAN_TYPE, body, std::slice::from_ref(&key))),
+        ("a stranger's", sign_envelope(RECEIPT_TYPE, body.clone(), std::slice::from_ref(&stranger))),
+        ("the agent's and a stranger's", sign_envelope(RECEIPT_TYPE, body.clone(), &[key.clone(), stranger])),
+        ("nobody's", sign_envelope(RECEIPT_TYPE, body.clone(), &[])),
+        ("a quorum's", sign_envelope(RECEIPT_TYPE, body.clone(), &replica_keys())),
+        ("of another type", sign_envelope(PLAN_TYPE, body, std::slice::from_ref(&key))),
         ("of another cluster", of(Receipt { cluster: Digest::of(b"other"), ..receipt() })),
         ("of another version", of(Receipt { v: 2, ..receipt() })),
-        ("a byte too large", seal(RECEIPT_TYPE, large, std::slice::from_ref(&key))),
+        ("a byte too large", sign_envelope(RECEIPT_TYPE, large, std::slice::from_ref(&key))),
     ];
     for (what, envelope) in cases {
         assert!(!verify(&envelope), "{what}");
@@ -391,7 +400,7 @@ fn receipts_of_other_agents_clusters_types_and_sizes_are_refused() {
 }
 
 #[test]
-fn requests_of_others_and_for_other_clusters_epochs_types_and_sizes_are_refused() {
+fn requests_with_a_wrong_signer_cluster_epoch_type_or_size_are_rejected() {
     let (key, root) = (operator_key(), verified_root());
     let verify = |envelope: &[u8]| {
         let (cluster, epoch) = (root.committee().cluster(), root.committee().epoch());
@@ -399,7 +408,8 @@ fn requests_of_others_and_for_other_clusters_epochs_types_and_sizes_are_refused(
     };
     assert!(verify(&request().sign(&key).to_json()));
     let body = request().to_bytes();
-    let seal = |body: &[u8], signers: &[SecretKey]| seal(OPERATOR_REQUEST_TYPE, body.to_vec(), signers);
+    let seal =
+        |body: &[u8], signers: &[SecretKey]| sign_envelope(OPERATOR_REQUEST_TYPE, body.to_vec(), signers);
     let mut large = body.clone();
     large.resize(MAX_DOCUMENT_BYTES + 1, b' ');
     let text = String::from_utf8(body.clone()).expect("JSON is UTF-8");
@@ -417,7 +427,7 @@ fn requests_of_others_and_for_other_clusters_epochs_types_and_sizes_are_refused(
         ("nobody's", seal(&body, &[])),
         (
             "of another type",
-            crate::harness::fixture::seal(RECEIPT_TYPE, body.clone(), std::slice::from_ref(&key)),
+            crate::harness::fixture::sign_envelope(RECEIPT_TYPE, body.clone(), std::slice::from_ref(&key)),
         ),
         ("for another cluster", of(OperatorRequest { cluster: Digest::of(b"other"), ..request() })),
         ("for another epoch", of(OperatorRequest { epoch: Epoch::new(2), ..request() })),

@@ -7,51 +7,51 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::harness::fixture::{head_of, plan, root, sealed_head, sealed_plan, sealed_root};
+use crate::harness::fixture::{head_of, plan, root, signed_head, signed_plan, signed_root};
 use quorate_documents::head::Mode;
 use quorate_execute::offline::verify_documents;
 
 /// A root, a plan and an optional head that are verified together, each as a JSON envelope.
 #[derive(Clone, Debug)]
-pub(crate) struct Documents {
+pub(crate) struct VerifierInput {
     pub(crate) root: Vec<u8>,
     pub(crate) plan: Vec<u8>,
     pub(crate) head: Option<Vec<u8>>,
 }
 
-impl Documents {
+impl VerifierInput {
     /// Returns a valid root, plan and head.
-    pub(crate) fn good() -> Self {
+    pub(crate) fn valid() -> Self {
         Self {
-            root: sealed_root(&root()),
-            plan: sealed_plan(&plan()),
-            head: Some(sealed_head(&head_of(7, Mode::Act, &plan()))),
+            root: signed_root(&root()),
+            plan: signed_plan(&plan()),
+            head: Some(signed_head(&head_of(7, Mode::Act, &plan()))),
         }
     }
 }
 
 /// Returns whether the library accepts the documents.
-pub(crate) fn library(documents: &Documents) -> bool {
+pub(crate) fn library_accepts(documents: &VerifierInput) -> bool {
     verify_documents(&documents.root, &documents.plan, documents.head.as_deref()).is_ok()
 }
 
 /// Temporary files for many documents. Content that several cases share is written only once.
 #[derive(Debug)]
-pub(crate) struct Files {
-    folder: tempfile::TempDir,
+pub(crate) struct DocumentFiles {
+    directory: tempfile::TempDir,
     written: Vec<(Vec<u8>, PathBuf)>,
     next: usize,
 }
 
 /// The number of written files that are cached for reuse by cases with identical content.
-const SHARED: usize = 4;
+const CACHED_FILES: usize = 4;
 
-impl Files {
+impl DocumentFiles {
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut files = Self { folder, written: Vec::new(), next: 0 };
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut files = Self { directory, written: Vec::new(), next: 0 };
         // Write the documents that most cases share first, so that they are never evicted.
-        files.paths(&Documents::good());
+        files.paths(&VerifierInput::valid());
         files
     }
 
@@ -59,17 +59,17 @@ impl Files {
         if let Some((_, path)) = self.written.iter().find(|(known, _)| known == bytes) {
             return path.clone();
         }
-        let path = self.folder.path().join(format!("{}.json", self.next));
+        let path = self.directory.path().join(format!("{}.json", self.next));
         self.next += 1;
         fs::write(&path, bytes).expect("the directory is writable");
-        if self.written.len() == SHARED {
+        if self.written.len() == CACHED_FILES {
             self.written.pop();
         }
         self.written.push((bytes.to_vec(), path.clone()));
         path
     }
 
-    fn paths(&mut self, documents: &Documents) -> Vec<PathBuf> {
+    fn paths(&mut self, documents: &VerifierInput) -> Vec<PathBuf> {
         let mut paths = vec![self.path(&documents.root), self.path(&documents.plan)];
         let head = documents.head.as_ref().map(|head| self.path(head));
         paths.extend(head);
@@ -77,7 +77,7 @@ impl Files {
     }
 
     /// Returns whether `quorate verify` accepts the documents.
-    pub(crate) fn command(&mut self, documents: &Documents) -> bool {
+    pub(crate) fn cli_accepts(&mut self, documents: &VerifierInput) -> bool {
         let paths = self.paths(documents);
         let flags = ["--root", "--plan", "--head"];
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -95,26 +95,26 @@ impl Files {
 
     /// Returns whether `examples/verify.py` accepts each set of documents. A single Python process runs the
     /// script for all sets.
-    pub(crate) fn python(&mut self, all: &[Documents]) -> Vec<bool> {
+    pub(crate) fn python_accepts(&mut self, all: &[VerifierInput]) -> Vec<bool> {
         let mut lines = String::new();
         for documents in all {
             let paths: Vec<_> = self.paths(documents).iter().map(|path| path.display().to_string()).collect();
             lines.push_str(&serde_json::to_string(&paths).expect("paths here are UTF-8"));
             lines.push('\n');
         }
-        let told = run_python(AGAIN_AND_AGAIN, &lines);
+        let reported = run_python(BATCH_RUNNER, &lines);
         let verdict = |code: &str| match code {
             "0" => true,
             "4" => false,
             other => panic!("the script exited with {other}"),
         };
-        told.lines().map(verdict).collect()
+        reported.lines().map(verdict).collect()
     }
 }
 
 /// Python code that runs the script in `argv[1]` once per line of standard input. Each line holds the
 /// script's arguments as JSON.
-const AGAIN_AND_AGAIN: &str = r#"
+const BATCH_RUNNER: &str = r#"
 import contextlib, io, json, sys
 script = compile(open(sys.argv[1]).read(), sys.argv[1], "exec")
 for line in sys.stdin:
@@ -152,13 +152,13 @@ pub(crate) fn run_python(code: &str, input: &str) -> String {
 }
 
 /// Asserts that all three verifiers return the `expected` verdict for every case.
-pub(crate) fn assert_all(expected: bool, cases: &[(String, Documents)]) {
-    let mut files = Files::new();
-    let documents: Vec<Documents> = cases.iter().map(|(_, documents)| documents.clone()).collect();
-    let python = files.python(&documents);
+pub(crate) fn assert_all(expected: bool, cases: &[(String, VerifierInput)]) {
+    let mut files = DocumentFiles::new();
+    let documents: Vec<VerifierInput> = cases.iter().map(|(_, documents)| documents.clone()).collect();
+    let python = files.python_accepts(&documents);
     assert_eq!(python.len(), cases.len());
     for ((what, documents), python) in cases.iter().zip(python) {
-        let verdicts = (library(documents), files.command(documents), python);
+        let verdicts = (library_accepts(documents), files.cli_accepts(documents), python);
         assert_eq!(verdicts, (expected, expected, expected), "{what}: library, command, script");
     }
 }

@@ -3,15 +3,15 @@
 
 use std::{fs, path::Path};
 
-use super::{at, quorate};
+use super::{quorate, run_in};
 
 const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/airflow.toml");
 
 /// Creates a cluster whose replicas have DNS names.
-fn founded(http: &str) -> tempfile::TempDir {
+fn create_cluster(http: &str) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a temporary directory");
     let replicas = (0..4).map(|place| format!(" --replica r{place}.example.invalid:7100={http}:8100"));
-    at(home.path(), &[], &format!("init --dir c --policy {POLICY}{}", String::from_iter(replicas)));
+    run_in(home.path(), &[], &format!("init --dir c --policy {POLICY}{}", String::from_iter(replicas)));
     home
 }
 
@@ -29,8 +29,8 @@ fn edit(file: &Path, change: impl FnOnce(String) -> String) {
 }
 
 #[test]
-fn a_replicas_directory_works_alone_also_with_files_saved_on_windows() {
-    let home = founded("localhost");
+fn a_replica_directory_is_self_contained_and_accepts_files_saved_on_windows() {
+    let home = create_cluster("localhost");
     let moved = home.path().join("moved");
     fs::rename(home.path().join("c/replicas/r1"), &moved).expect("the directory is writable");
     fs::remove_dir_all(home.path().join("c")).expect("the directory is writable");
@@ -41,14 +41,14 @@ fn a_replicas_directory_works_alone_also_with_files_saved_on_windows() {
     let utf16 = format!("\u{feff}{config}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     fs::write(moved.join("replica.toml"), utf16).expect("the test has write access");
     for command in ["config check replica.toml", "root check root.json"] {
-        at(&moved, &[], command);
+        run_in(&moved, &[], command);
     }
-    assert!(at(&moved, &[], "cluster propose next.toml --after root.json").contains("fingerprint"));
+    assert!(run_in(&moved, &[], "cluster propose next.toml --after root.json").contains("fingerprint"));
 }
 
 #[test]
 fn a_root_that_cannot_work_is_not_signed() {
-    let home = founded("0.0.0.0");
+    let home = create_cluster("0.0.0.0");
     let (home, propose) = (home.path(), "cluster propose next.toml --after c/root.json");
     let twice = format!("init --dir d --policy {POLICY} --replica a:1=localhost:2 --replica A:1=localhost:3");
     assert!(fails(home, 2, &twice).contains("same address"));
@@ -57,7 +57,7 @@ fn a_root_that_cannot_work_is_not_signed() {
     fs::copy(home.join("c/root.json"), home.join("alone.json")).expect("the directory is writable");
     assert!(fails(home, 78, "cluster propose other.toml --after alone.json").contains("write HOST:PORT"));
 
-    at(home, &[], propose);
+    run_in(home, &[], propose);
     let (file, sound) =
         (home.join("next.toml"), fs::read_to_string(home.join("next.toml")).expect("it is there"));
     edit(&file, |draft| draft.replace("r3.example", "r0.example"));
@@ -70,15 +70,15 @@ fn a_root_that_cannot_work_is_not_signed() {
     assert!(fails(home, 78, propose).contains("same address"));
     edit(&file, |_| sound.replace("r3.example", "r9.example"));
     assert!(
-        at(home, &[], propose)
+        run_in(home, &[], propose)
             .contains("address of r3: r3.example.invalid:7100, then r9.example.invalid:7100")
     );
 
     edit(&file, |_| sound.replace("expires = ", "expires = \"2020-12-31\" # "));
-    let said = at(home, &[], propose);
-    assert!(said.contains("warning: the replicas would refuse this root"), "{said}");
+    let output = run_in(home, &[], propose);
+    assert!(output.contains("warning: the replicas would refuse this root"), "{output}");
     let fingerprint =
-        said.rsplit(": ").next().expect("the fingerprint is printed last").trim().replace(' ', "");
+        output.rsplit(": ").next().expect("the fingerprint is printed last").trim().replace(' ', "");
     let flags = format!("--after c/root.json --owner-key c/owners/owner-0.key --fingerprint {fingerprint}");
     fails(home, 4, &format!("cluster sign next.toml --root root-2.json {flags}"));
     assert!(!home.join("root-2.json").exists());
@@ -86,12 +86,12 @@ fn a_root_that_cannot_work_is_not_signed() {
 
 #[test]
 fn the_threshold_follows_the_number_of_owners_unless_the_draft_fixes_it() {
-    let home = founded("0.0.0.0");
+    let home = create_cluster("0.0.0.0");
     let (home, propose) = (home.path(), "cluster propose next.toml --after c/root.json");
-    at(home, &[], propose);
-    at(home, &[], "key new fifth.key");
-    at(home, &[], "cluster draft next.toml --party fifth --owner fifth.key");
-    assert!(at(home, &[], propose).contains("owners who must sign: 3, then 4"));
+    run_in(home, &[], propose);
+    run_in(home, &[], "key new fifth.key");
+    run_in(home, &[], "cluster draft next.toml --party fifth --owner fifth.key");
+    assert!(run_in(home, &[], propose).contains("owners who must sign: 3, then 4"));
     edit(&home.join("next.toml"), |draft| format!("owners_needed = 3\n{draft}"));
-    assert!(at(home, &[], propose).contains("warning: 3 of 5 owners would sign roots"));
+    assert!(run_in(home, &[], propose).contains("warning: 3 of 5 owners would sign roots"));
 }

@@ -3,10 +3,13 @@
 
 use std::{fs, path::Path, process::Command};
 
-use super::{BACKLOG, Cluster, TARGET, Value, asking, http, move_to, poll, quorate, running};
-use crate::harness::{fixture::seal, journal};
+use super::{
+    BACKLOG, ManualCluster, TARGET, Value, http, move_to, poll, quorate, run_with_replicas,
+    start_loaded_cluster,
+};
+use crate::harness::{fixture::sign_envelope, journal};
 use quorate_documents::{
-    observation::{Missed, ReportHeader},
+    observation::{MissedSamples, ReportHeader},
     root::{ROOT_TYPE, VerifiedRoot},
 };
 use quorate_knowledge::evidence::VerifiedEvidence;
@@ -21,12 +24,17 @@ const CHAINS: [&str; 3] = [
 ];
 
 /// Saves the newest plan, a conduct case and a piece of evidence from the current epoch.
-fn save_documents(cluster: &Cluster, epoch: u64, before: Option<&Value>) -> Value {
-    let home = cluster.folder.path();
+fn save_documents(cluster: &ManualCluster, epoch: u64, before: Option<&Value>) -> Value {
+    let home = cluster.directory.path();
     let plan =
         cluster.eventually("a new plan", || cluster.newest_plan(0).filter(|plan| Some(plan) != before));
     fs::write(home.join(format!("plan-{epoch}.json")), plan.to_string()).expect("the directory is writable");
-    asking(&cluster.http, home, &[], &format!("replica show r2 --out case-{epoch}.json --root root.json"));
+    run_with_replicas(
+        &cluster.http,
+        home,
+        &[],
+        &format!("replica show r2 --out case-{epoch}.json --root root.json"),
+    );
     let member = Membership::read(&journal::config(&cluster.layout.replica_config(0)))
         .expect("the replica is running");
     let report = |missed| {
@@ -35,7 +43,8 @@ fn save_documents(cluster: &Cluster, epoch: u64, before: Option<&Value>) -> Valu
         let bytes = header.statement(&member.root.committee().domain(0));
         SignedStatement { signature: member.key.sign(&bytes), bytes }
     };
-    let evidence = Evidence::contradiction(member.me, report(Missed::Nothing), report(Missed::Anything));
+    let evidence =
+        Evidence::contradiction(member.me, report(MissedSamples::Nothing), report(MissedSamples::Anything));
     let evidence =
         VerifiedEvidence::verify(evidence, member.root.committee()).expect("it contradicts itself");
     fs::write(home.join(format!("evidence-{epoch}.json")), evidence.to_json())
@@ -58,18 +67,18 @@ fn verdicts(home: &Path, epoch: u64, roots: &str) -> Vec<Option<i32>> {
 }
 
 /// Writes a root of epoch 2 that only its own new owner has signed.
-fn forge_second_root(cluster: &Cluster) {
-    let file = |name: &str| cluster.folder.path().join(name);
+fn forge_second_root(cluster: &ManualCluster) {
+    let file = |name: &str| cluster.directory.path().join(name);
     let genuine =
         VerifiedRoot::pinned(&fs::read(file("root-2.json")).expect("it is there")).expect("it is signed");
     let (mut root, key) = (genuine.root().clone(), SecretKey::from_seed(&[9; 32]));
     (root.owners[0].ed25519, root.owner_threshold) = (Digest::from_bytes(key.public().to_bytes()), 1);
-    fs::write(file("forged.json"), seal(ROOT_TYPE, root.to_bytes(), &[key]))
+    fs::write(file("forged.json"), sign_envelope(ROOT_TYPE, root.to_bytes(), &[key]))
         .expect("the directory is writable");
 }
 
-fn an_agent_follows_from_the_first_root(cluster: &Cluster) {
-    let home = cluster.folder.path();
+fn assert_agent_follows_from_first_root(cluster: &ManualCluster) {
+    let home = cluster.directory.path();
     let replicas =
         String::from_iter(cluster.http.iter().map(|address| format!(" --replica http://{address}")));
     let flags = format!(
@@ -94,13 +103,13 @@ fn an_agent_follows_from_the_first_root(cluster: &Cluster) {
 
 #[test]
 fn every_reader_follows_the_chain_of_roots_into_the_third_epoch() {
-    let (cluster, engine) = running();
-    let home = cluster.folder.path();
+    let (cluster, engine) = start_loaded_cluster();
+    let home = cluster.directory.path();
     let mut plan = save_documents(&cluster, 1, None);
     for (epoch, protocol) in [(2, "pbft"), (3, "chained-hotstuff")] {
         move_to(&cluster, epoch, protocol);
         let carried_over = cluster.newest_plan(0).unwrap_or(plan);
-        engine.wait_for_slots(BACKLOG * epoch.cast_signed());
+        engine.set_backlog(BACKLOG * epoch.cast_signed());
         plan = save_documents(&cluster, epoch, Some(&carried_over));
     }
     for epoch in 1..=3 {
@@ -117,13 +126,13 @@ fn every_reader_follows_the_chain_of_roots_into_the_third_epoch() {
     for (epoch, roots) in [(1, "root.json --next-root forged.json"), (3, forged)] {
         assert_eq!(verdicts(home, epoch, roots), [Some(4); 4], "{epoch}, {roots}");
     }
-    an_agent_follows_from_the_first_root(&cluster);
-    every_command_works(&cluster);
+    assert_agent_follows_from_first_root(&cluster);
+    assert_every_command_works(&cluster);
 }
 
-fn every_command_works(cluster: &Cluster) {
-    let home = cluster.folder.path();
-    let run = |command: &str| asking(&cluster.http, home, &[], command);
+fn assert_every_command_works(cluster: &ManualCluster) {
+    let home = cluster.directory.path();
+    let run = |command: &str| run_with_replicas(&cluster.http, home, &[], command);
     let key = format!("--operator-key {}", cluster.layout.operator_key(0).display());
     fs::write(home.join("policy.toml"), run("policy show")).expect("the directory is writable");
     for root in ["root.json", "root-2.json", "root-3.json"] {

@@ -1,7 +1,7 @@
 //! A cluster of four replicas run by `quorate dev`, with a dedicated directory and ports.
 //!
 //! At most three clusters run at once, because more would only compete for CPU. Invariant: after a
-//! [`Cluster`] is dropped, all its processes have exited.
+//! [`DevTestCluster`] is dropped, all its processes have exited.
 
 use std::{
     fs::{self, File, Permissions},
@@ -25,7 +25,7 @@ use super::{
     telemetry,
 };
 use quorate_api::status::StatusSnapshot;
-use quorate_config::founding::Layout;
+use quorate_config::bootstrap::Layout;
 use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
 use quorate_types::Digest;
 
@@ -43,8 +43,8 @@ pub(crate) const AGENT: &str = "agent-airflow_extract_pool";
 const SPEED: &str = "20";
 
 /// The number of additional clusters that may start.
-static FREE_TURNS: Mutex<usize> = Mutex::new(3);
-static TURN_RELEASED: Condvar = Condvar::new();
+static FREE_PERMITS: Mutex<usize> = Mutex::new(3);
+static PERMIT_RELEASED: Condvar = Condvar::new();
 
 /// The range in which to search for free ports. It is below the system's ephemeral port range.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
@@ -75,28 +75,28 @@ pub(crate) fn quorate() -> Command {
 
 /// Creates a temporary directory that a private Postgres can access. The server runs as another user when
 /// tests run as root.
-pub(crate) fn folder() -> TempDir {
-    let folder = tempfile::Builder::new().prefix("quorate-faults-").tempdir_in("/var/tmp");
-    let folder = folder.expect("a directory can be created in /var/tmp");
-    fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("the test has write access");
-    folder
+pub(crate) fn temp_directory() -> TempDir {
+    let directory = tempfile::Builder::new().prefix("quorate-faults-").tempdir_in("/var/tmp");
+    let directory = directory.expect("a directory can be created in /var/tmp");
+    fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).expect("the test has write access");
+    directory
 }
 
 /// A permit to run one cluster. Dropping it lets the next cluster start.
 #[derive(Debug)]
-pub(crate) struct Turn(());
+pub(crate) struct ClusterPermit(());
 
 /// Waits until another cluster may start.
-pub(crate) fn turn() -> Turn {
-    let free = FREE_TURNS.lock().unwrap_or_else(PoisonError::into_inner);
-    *TURN_RELEASED.wait_while(free, |free| *free == 0).unwrap_or_else(PoisonError::into_inner) -= 1;
-    Turn(())
+pub(crate) fn acquire_cluster_permit() -> ClusterPermit {
+    let free = FREE_PERMITS.lock().unwrap_or_else(PoisonError::into_inner);
+    *PERMIT_RELEASED.wait_while(free, |free| *free == 0).unwrap_or_else(PoisonError::into_inner) -= 1;
+    ClusterPermit(())
 }
 
-impl Drop for Turn {
+impl Drop for ClusterPermit {
     fn drop(&mut self) {
-        *FREE_TURNS.lock().unwrap_or_else(PoisonError::into_inner) += 1;
-        TURN_RELEASED.notify_one();
+        *FREE_PERMITS.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        PERMIT_RELEASED.notify_one();
     }
 }
 
@@ -105,8 +105,8 @@ pub(crate) fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Pick the starting point once per test binary. If each test read the clock, two tests could get the same
     // ports.
-    static BEGIN: OnceLock<u16> = OnceLock::new();
-    let begin = *BEGIN.get_or_init(|| {
+    static START_OFFSET: OnceLock<u16> = OnceLock::new();
+    let begin = *START_OFFSET.get_or_init(|| {
         let spread = (u64::from(std::process::id()) * 64 + wall_clock().as_millis()) % 16_000;
         u16::try_from(spread).expect("it is below 16,000")
     });
@@ -131,27 +131,27 @@ pub(crate) fn port_flags(replicas: usize) -> [String; 4] {
 
 /// A cluster running under `quorate dev`.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    folder: Option<TempDir>,
+pub(crate) struct DevTestCluster {
+    directory: Option<TempDir>,
     replicas: usize,
     dev: Child,
     ready: Value,
     /// The processes that replace killed replicas, each with its replica index.
-    successors: Vec<(usize, Child)>,
-    _turn: Turn,
+    replacements: Vec<(usize, Child)>,
+    _permit: ClusterPermit,
 }
 
-impl Cluster {
+impl DevTestCluster {
     /// Creates a cluster and waits until all its processes are running.
     pub(crate) fn start(options: &Options) -> Self {
-        let (turn, folder) = (turn(), folder());
+        let (turn, directory) = (acquire_cluster_permit(), temp_directory());
         let replicas = options.replicas.unwrap_or(REPLICAS);
         let speed = options.speed.unwrap_or(SPEED);
         let mut arguments: Vec<String> = ["--speed", speed, "--replicas"].map(str::to_owned).to_vec();
         arguments.push(replicas.to_string());
         arguments.extend(port_flags(replicas));
         if !options.policy.is_empty() {
-            arguments.extend(["--policy".to_owned(), policy(folder.path(), &options.policy)]);
+            arguments.extend(["--policy".to_owned(), policy(directory.path(), &options.policy)]);
         }
         if let Some(url) = &options.otlp_traces {
             arguments.extend(["--otlp-traces".to_owned(), url.clone()]);
@@ -160,25 +160,30 @@ impl Cluster {
             arguments.push("--no-agents".to_owned());
         }
         arguments.extend(options.more.iter().cloned());
-        Self::start_in(turn, folder, replicas, &arguments)
+        Self::start_in(turn, directory, replicas, &arguments)
     }
 
     /// Starts the cluster in a directory, creating it if needed, and waits until all its processes are
     /// running.
-    pub(crate) fn start_in(turn: Turn, folder: TempDir, replicas: usize, arguments: &[String]) -> Self {
-        let (dev, ready) = start_dev(folder.path(), arguments);
-        Self { folder: Some(folder), replicas, dev, ready, successors: Vec::new(), _turn: turn }
+    pub(crate) fn start_in(
+        turn: ClusterPermit,
+        directory: TempDir,
+        replicas: usize,
+        arguments: &[String],
+    ) -> Self {
+        let (dev, ready) = start_dev(directory.path(), arguments);
+        Self { directory: Some(directory), replicas, dev, ready, replacements: Vec::new(), _permit: turn }
     }
 
     /// Shuts the cluster down gracefully.
-    pub(crate) fn end(&mut self) {
-        processes::signal(self.dev(), Signal::INT);
-        assert_eq!(self.ended().code(), Some(0), "{}", self.text("dev.err"));
+    pub(crate) fn shut_down(&mut self) {
+        processes::signal(self.dev_pid(), Signal::INT);
+        assert_eq!(self.wait_for_exit().code(), Some(0), "{}", self.text("dev.err"));
     }
 
     /// Reads a file in the cluster's directory.
     pub(crate) fn text(&self, name: &str) -> String {
-        fs::read_to_string(self.folder().join(name)).unwrap_or_default()
+        fs::read_to_string(self.directory().join(name)).unwrap_or_default()
     }
 
     /// Restarts the cluster's `quorate dev` after it has exited.
@@ -188,34 +193,34 @@ impl Cluster {
 
     /// Restarts the cluster's `quorate dev` with additional flags.
     pub(crate) fn resume_with(&mut self, arguments: &[String]) {
-        let (dev, ready) = start_dev(self.folder(), arguments);
+        let (dev, ready) = start_dev(self.directory(), arguments);
         (self.dev, self.ready) = (dev, ready);
     }
 
     /// Returns the cluster's data directory.
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.as_ref().expect("it is there until the cluster is dropped").path()
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.as_ref().expect("it is there until the cluster is dropped").path()
     }
 
     /// Returns the path of a replica's configuration file.
     pub(crate) fn replica_file(&self, place: usize) -> PathBuf {
-        Layout::of(self.folder().to_owned()).replica_config(place)
+        Layout::of(self.directory().to_owned()).replica_config(place)
     }
 
     /// Returns the PID of `quorate dev`.
-    pub(crate) fn dev(&self) -> u32 {
+    pub(crate) fn dev_pid(&self) -> u32 {
         self.dev.id()
     }
 
     /// Returns the PIDs of `quorate dev` and of every process listed in its ready file.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        let told = self.ready["processes"].as_object().expect("the ready file lists processes by name");
-        let told = told.values().filter_map(|pid| u32::try_from(pid.as_u64()?).ok());
-        told.chain([self.dev.id()]).collect()
+        let reported = self.ready["processes"].as_object().expect("the ready file lists processes by name");
+        let reported = reported.values().filter_map(|pid| u32::try_from(pid.as_u64()?).ok());
+        reported.chain([self.dev.id()]).collect()
     }
 
     /// Waits for `quorate dev` to exit.
-    pub(crate) fn ended(&mut self) -> ExitStatus {
+    pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         let status = poll(|| self.dev.try_wait().expect("the child process can be awaited"));
         self.require(status, "`quorate dev` to end")
     }
@@ -227,11 +232,11 @@ impl Cluster {
 
     fn require<T>(&self, found: Option<T>, what: &str) -> T {
         found.unwrap_or_else(|| {
-            let events = fs::read_to_string(self.folder().join("events.jsonl")).unwrap_or_default();
+            let events = fs::read_to_string(self.directory().join("events.jsonl")).unwrap_or_default();
             let newest: Vec<&str> = events.lines().rev().take(12).collect();
             panic!(
                 "timed out waiting for {what}; see {}; newest events:\n{}",
-                self.folder().display(),
+                self.directory().display(),
                 newest.join("\n")
             )
         })
@@ -243,7 +248,7 @@ impl Cluster {
         for pid in &pids {
             processes::signal(*pid, Signal::KILL);
         }
-        self.successors.retain_mut(|(place, child)| {
+        self.replacements.retain_mut(|(place, child)| {
             let killed = places.contains(place);
             if killed {
                 child.wait().expect("the child process can be awaited");
@@ -251,13 +256,13 @@ impl Cluster {
             !killed
         });
         self.eventually("killed replicas to end", || {
-            pids.iter().all(|pid| !processes::runs(*pid)).then_some(())
+            pids.iter().all(|pid| !processes::is_running(*pid)).then_some(())
         });
     }
 
     /// Returns the PID of a replica.
     pub(crate) fn replica_process(&self, place: usize) -> u32 {
-        let successor = self.successors.iter().find(|(other, _)| *other == place);
+        let successor = self.replacements.iter().find(|(other, _)| *other == place);
         successor.map_or_else(
             || {
                 let pid = self.ready["processes"][format!("r{place}")].as_u64();
@@ -269,50 +274,52 @@ impl Cluster {
 
     /// Starts a killed replica again with `quorate run`, as an operator would.
     pub(crate) fn restart(&mut self, place: usize) {
-        self.start_again(place);
+        self.restart_without_waiting(place);
         self.eventually("a restarted replica to answer", || self.status(place));
     }
 
     /// Restarts a killed replica without waiting for it to respond.
-    pub(crate) fn start_again(&mut self, place: usize) {
+    pub(crate) fn restart_without_waiting(&mut self, place: usize) {
         let mut command = quorate();
         command.args(["-o", "jsonl", "run", "--config"]).arg(self.replica_file(place));
-        self.put_in_place(place, command);
+        self.replace_replica(place, command);
     }
 
     /// Starts `command` as the replacement for a killed replica.
-    pub(crate) fn put_in_place(&mut self, place: usize, mut command: Command) {
+    pub(crate) fn replace_replica(&mut self, place: usize, mut command: Command) {
         let log = |kind: &str| {
-            let path = self.folder().join(format!("successor-r{place}.{kind}"));
+            let path = self.directory().join(format!("successor-r{place}.{kind}"));
             File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
         command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
         let child = command.spawn().expect("the program starts");
-        self.successors.push((place, child));
+        self.replacements.push((place, child));
     }
 
     /// Waits for a replica's replacement process to exit by itself.
-    pub(crate) fn successor_ended(&mut self, place: usize) -> ExitStatus {
+    pub(crate) fn wait_for_replacement_exit(&mut self, place: usize) -> ExitStatus {
         let at = self
-            .successors
+            .replacements
             .iter()
             .position(|(other, _)| *other == place)
             .expect("the replica has a replacement process");
-        let (_, mut child) = self.successors.remove(at);
+        let (_, mut child) = self.replacements.remove(at);
         let status = poll(|| child.try_wait().expect("the child process can be awaited"));
         self.require(status, "a replacement process to exit")
     }
 
     /// Stops all replicas gracefully, so that their journals can be read.
-    pub(crate) fn end_replicas(&mut self) {
+    pub(crate) fn stop_replicas(&mut self) {
         let pids: Vec<u32> = (0..self.replicas).map(|place| self.replica_process(place)).collect();
         for pid in &pids {
             processes::signal(*pid, Signal::TERM);
         }
-        for (_, mut child) in self.successors.drain(..) {
+        for (_, mut child) in self.replacements.drain(..) {
             child.wait().expect("the child process can be awaited");
         }
-        self.eventually("replicas to end", || pids.iter().all(|pid| !processes::runs(*pid)).then_some(()));
+        self.eventually("replicas to end", || {
+            pids.iter().all(|pid| !processes::is_running(*pid)).then_some(())
+        });
     }
 
     /// Returns the address of a replica's API and ingest endpoint, which is its second port.
@@ -324,8 +331,13 @@ impl Cluster {
     /// Returns a command that queries all replicas and prints JSON. If an operator index is given, the
     /// command signs with that operator's key.
     pub(crate) fn command(&self, operator: Option<usize>, words: &[&str]) -> Command {
-        let (layout, mut command) = (Layout::of(self.folder().to_owned()), quorate());
-        command.current_dir(self.folder()).args(["-o", "jsonl"]).args(words).arg("--root").arg(layout.root());
+        let (layout, mut command) = (Layout::of(self.directory().to_owned()), quorate());
+        command
+            .current_dir(self.directory())
+            .args(["-o", "jsonl"])
+            .args(words)
+            .arg("--root")
+            .arg(layout.root());
         if let Some(operator) = operator {
             command.arg("--operator-key").arg(layout.operator_key(operator));
         }
@@ -336,8 +348,8 @@ impl Cluster {
     }
 
     /// Starts a mock engine that posts telemetry to all replicas.
-    pub(crate) fn engine(&self) -> telemetry::Engine {
-        telemetry::Engine::start((0..self.replicas).map(|place| self.http(place)).collect())
+    pub(crate) fn engine(&self) -> telemetry::MockTelemetryEngine {
+        telemetry::MockTelemetryEngine::start((0..self.replicas).map(|place| self.http(place)).collect())
     }
 
     /// Returns a replica's status, or `None` if it does not respond.
@@ -346,7 +358,7 @@ impl Cluster {
     }
 
     /// Returns whether a replica's ingest endpoint accepts a sample with the current time.
-    pub(crate) fn takes_telemetry(&self, place: usize) -> bool {
+    pub(crate) fn accepts_telemetry(&self, place: usize) -> bool {
         let sample = serde_json::json!({"name": "probe", "at_ms": wall_clock(), "value": 1, "kind": "gauge"});
         let body = serde_json::json!({"source": "probe", "samples": [sample]}).to_string();
         http::post_json(self.http(place), "/v1/samples", body.as_bytes()).is_some()
@@ -369,24 +381,24 @@ impl Cluster {
 
     /// Returns all events of type `event` that a process sent to `quorate dev`, oldest first.
     pub(crate) fn events(&self, process: &str, event: &str) -> Vec<Value> {
-        let text = fs::read_to_string(self.folder().join("events.jsonl")).unwrap_or_default();
+        let text = fs::read_to_string(self.directory().join("events.jsonl")).unwrap_or_default();
         // The last line may be half written.
         let all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         all.filter(|line| line["process"] == process && line["event"] == event).collect()
     }
 
     /// Waits for a process's first event of type `event` that matches the predicate.
-    pub(crate) fn told(&self, process: &str, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) fn wait_for_event(&self, process: &str, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
         self.eventually(&format!("{event} of {process}"), || {
-            self.events(process, event).into_iter().find(|told| is_it(told))
+            self.events(process, event).into_iter().find(|reported| is_it(reported))
         })
     }
 }
 
-impl Drop for Cluster {
+impl Drop for DevTestCluster {
     fn drop(&mut self) {
         drop(self.dev.stdin.take());
-        for (_, child) in &mut self.successors {
+        for (_, child) in &mut self.replacements {
             // Ignore errors: the process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
@@ -399,32 +411,32 @@ impl Drop for Cluster {
             processes::signal(pid, Signal::KILL);
         }
         if std::thread::panicking()
-            && let Some(folder) = self.folder.take()
+            && let Some(directory) = self.directory.take()
         {
             // Keep the logs, journals and events for debugging the failure.
-            let _kept = folder.keep();
+            let _kept = directory.keep();
         }
     }
 }
 
 /// Writes the example policy with the given replacements and returns its path.
-fn policy(folder: &Path, changes: &[(&str, &str)]) -> String {
+fn policy(directory: &Path, changes: &[(&str, &str)]) -> String {
     let example = include_str!("../../../examples/policies/airflow.toml");
     let text = changes.iter().fold(example.to_owned(), |text, (from, to)| {
         assert!(text.contains(from), "the example policy must contain {from:?}");
         text.replace(from, to)
     });
-    let path = folder.join("policy.toml");
+    let path = directory.join("policy.toml");
     fs::write(&path, text).expect("the directory is writable");
     path.display().to_string()
 }
 
 /// Starts `quorate dev` and waits for its ready file.
-fn start_dev(folder: &Path, arguments: &[String]) -> (Child, Value) {
-    let ready_file = folder.join(READY);
+fn start_dev(directory: &Path, arguments: &[String]) -> (Child, Value) {
+    let ready_file = directory.join(READY);
     // Remove any ready file left by an earlier start, which would be mistaken for the new one.
     let _ = fs::remove_file(&ready_file);
-    let mut dev = spawn_dev(folder, arguments);
+    let mut dev = spawn_dev(directory, arguments);
     let ready = poll(|| match dev.try_wait().expect("the child process can be awaited") {
         Some(status) => Some(Err(status)),
         None => fs::read(&ready_file).ok().map(Ok),
@@ -436,7 +448,7 @@ fn start_dev(folder: &Path, arguments: &[String]) -> (Child, Value) {
             let _ = dev.wait();
             panic!(
                 "the cluster failed to start: {}",
-                fs::read_to_string(folder.join("dev.err")).unwrap_or_default()
+                fs::read_to_string(directory.join("dev.err")).unwrap_or_default()
             )
         }
     }
@@ -446,13 +458,13 @@ fn start_dev(folder: &Path, arguments: &[String]) -> (Child, Value) {
 pub(crate) const READY: &str = "ready.json";
 
 /// Starts `quorate dev` without waiting for anything.
-pub(crate) fn spawn_dev(folder: &Path, arguments: &[String]) -> Child {
-    let log = |name: &str| File::create(folder.join(name)).expect("the directory is writable");
+pub(crate) fn spawn_dev(directory: &Path, arguments: &[String]) -> Child {
+    let log = |name: &str| File::create(directory.join(name)).expect("the directory is writable");
     quorate()
         .args(["dev", "--data-dir"])
-        .arg(folder)
+        .arg(directory)
         .arg("--ready-file")
-        .arg(folder.join(READY))
+        .arg(directory.join(READY))
         .args(arguments)
         .env(END_WITH_PARENT, "1")
         .stdin(Stdio::piped())

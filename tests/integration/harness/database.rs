@@ -18,27 +18,27 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 /// The mount option for a tmpfs that fits an empty database plus a few MB.
-const SMALL_ROOM: &str = "size=40m";
+const SMALL_TMPFS_SIZE: &str = "size=40m";
 
 /// A Postgres server in a dedicated directory. Its URLs stay the same across restarts.
-pub(crate) struct Database {
+pub(crate) struct TestPostgresServer {
     runtime: Runtime,
     running: Option<PrivatePostgres>,
     urls: String,
-    room: Option<PathBuf>,
-    folder: TempDir,
+    tmpfs: Option<PathBuf>,
+    directory: TempDir,
 }
 
-impl Database {
+impl TestPostgresServer {
     /// Starts a new server in the given temporary directory.
-    pub(crate) fn start(folder: TempDir) -> Self {
+    pub(crate) fn start(directory: TempDir) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let mut database = Self {
             runtime: runtime.expect("a runtime can be made"),
             running: None,
             urls: String::new(),
-            room: None,
-            folder,
+            tmpfs: None,
+            directory,
         };
         database.start_again();
         database
@@ -51,7 +51,7 @@ impl Database {
 
     /// Starts the server after it was stopped or killed.
     pub(crate) fn start_again(&mut self) {
-        let started = self.runtime.block_on(PrivatePostgres::start(&self.folder.path().join("server")));
+        let started = self.runtime.block_on(PrivatePostgres::start(&self.directory.path().join("server")));
         let server = started.expect("the server starts");
         self.urls = server.url("NAME");
         self.running = Some(server);
@@ -76,12 +76,12 @@ impl Database {
     }
 
     /// Resumes the paused server processes.
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn unpause(&self) {
         self.signal(Signal::CONT);
     }
 
     fn signal(&self, signal: Signal) {
-        let text = fs::read_to_string(self.cluster().join("postmaster.pid")).expect("the server runs");
+        let text = fs::read_to_string(self.data_directory().join("postmaster.pid")).expect("the server runs");
         let postmaster: i32 =
             text.lines().next().and_then(|line| line.parse().ok()).expect("postmaster.pid starts with a PID");
         // Signal the postmaster first, so that it cannot fork new processes in the meantime.
@@ -92,12 +92,12 @@ impl Database {
     }
 
     /// Stops the server, copies its data to or from the backup, and restarts it.
-    pub(crate) fn copy(&mut self, way: Way) {
+    pub(crate) fn copy(&mut self, way: CopyDirection) {
         self.stop();
-        let (data, backup) = (self.cluster(), self.folder.path().join("backup"));
+        let (data, backup) = (self.data_directory(), self.directory.path().join("backup"));
         let (from, to) = match way {
-            Way::Save => (data, backup),
-            Way::Restore => (backup, data),
+            CopyDirection::Save => (data, backup),
+            CopyDirection::Restore => (backup, data),
         };
         if to.exists() {
             fs::remove_dir_all(&to).expect("the directory is writable");
@@ -107,8 +107,8 @@ impl Database {
         self.start_again();
     }
 
-    fn cluster(&self) -> PathBuf {
-        self.folder.path().join("server/cluster")
+    fn data_directory(&self) -> PathBuf {
+        self.directory.path().join("server/cluster")
     }
 
     /// Creates an empty database. Any existing database with that name is dropped first, even if it is in
@@ -121,18 +121,18 @@ impl Database {
 
     /// Creates a database on a small, dedicated tmpfs. Returns `None` if this process is not allowed to mount
     /// one.
-    pub(crate) fn create_in_small_room(&mut self, name: &str) -> Option<String> {
-        let room = self.folder.path().join("room");
-        fs::create_dir(&room).expect("the directory is writable");
-        let options = ["-t", "tmpfs", "-o", SMALL_ROOM, "tmpfs"];
-        let mounted = Command::new("mount").args(options).arg(&room).output();
+    pub(crate) fn create_on_small_disk(&mut self, name: &str) -> Option<String> {
+        let capacity = self.directory.path().join("room");
+        fs::create_dir(&capacity).expect("the directory is writable");
+        let options = ["-t", "tmpfs", "-o", SMALL_TMPFS_SIZE, "tmpfs"];
+        let mounted = Command::new("mount").args(options).arg(&capacity).output();
         if !mounted.is_ok_and(|output| output.status.success()) {
             return None;
         }
-        self.room = Some(room.clone());
-        let space = room.join("space");
+        self.tmpfs = Some(capacity.clone());
+        let space = capacity.join("space");
         fs::create_dir(&space).expect("the tmpfs is writable");
-        let chown = Command::new("chown").arg("--reference").args([&self.cluster(), &space]).status();
+        let chown = Command::new("chown").arg("--reference").args([&self.data_directory(), &space]).status();
         assert!(chown.is_ok_and(|status| status.success()));
         let location = space.display();
         self.execute("postgres", &format!("CREATE TABLESPACE small LOCATION '{location}'"));
@@ -142,19 +142,19 @@ impl Database {
     }
 
     /// Fills the small tmpfs completely.
-    pub(crate) fn fill_room(&self) {
+    pub(crate) fn fill_disk(&self) {
         let mut file = fs::File::create(self.ballast()).expect("the ballast file can be created");
         let piece = [0x55; 4096];
         while file.write_all(&piece).is_ok() {}
     }
 
     /// Frees the space that was used to fill the tmpfs.
-    pub(crate) fn empty_room(&self) {
+    pub(crate) fn free_disk(&self) {
         fs::remove_file(self.ballast()).expect("the tmpfs was filled");
     }
 
     fn ballast(&self) -> PathBuf {
-        self.room.as_ref().expect("it was mounted").join("ballast")
+        self.tmpfs.as_ref().expect("it was mounted").join("ballast")
     }
 
     /// Executes SQL statements in the database `name`.
@@ -195,20 +195,20 @@ impl Database {
 
 /// The direction of a copy between the data directory and the backup.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Way {
+pub(crate) enum CopyDirection {
     Save,
     Restore,
 }
 
-impl Drop for Database {
+impl Drop for TestPostgresServer {
     fn drop(&mut self) {
         if let Some(server) = self.running.take() {
             // Resume the processes first, because paused processes cannot exit.
             self.signal(Signal::CONT);
             let _ = self.runtime.block_on(server.stop());
         }
-        if let Some(room) = &self.room {
-            let _ = Command::new("umount").arg(room).status();
+        if let Some(capacity) = &self.tmpfs {
+            let _ = Command::new("umount").arg(capacity).status();
         }
     }
 }

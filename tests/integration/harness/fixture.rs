@@ -6,14 +6,14 @@
 use quorate_documents::{
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
     plan::{
-        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
-        VerifyOp,
+        DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
+        Preconditions, VerifyElse, VerifyOp,
     },
     policy::Risk,
-    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
     root::{EpochParameters, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, VerifiedRoot},
 };
-use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection};
 use quorate_types::{
     Committee, CycleNumber, Digest, Envelope, Epoch, HeadNumber, Protocol, SecretKey, Shard, TargetId,
     UnixMillis, pae,
@@ -46,7 +46,7 @@ pub(crate) fn target() -> TargetId {
 }
 
 /// Returns a JSON envelope for `body`, signed with the given keys.
-pub(crate) fn seal(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
+pub(crate) fn sign_envelope(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
     let bytes = pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(document_type, body, signatures).to_json()
@@ -88,12 +88,12 @@ pub(crate) fn root() -> Root {
     }
 }
 
-pub(crate) fn sealed_root(root: &Root) -> Vec<u8> {
-    seal(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3])
+pub(crate) fn signed_root(root: &Root) -> Vec<u8> {
+    sign_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3])
 }
 
 pub(crate) fn verified_root() -> VerifiedRoot {
-    VerifiedRoot::first(&sealed_root(&root())).expect("the root is valid")
+    VerifiedRoot::first(&signed_root(&root())).expect("the root is valid")
 }
 
 pub(crate) fn committee() -> Committee {
@@ -120,10 +120,10 @@ pub(crate) fn plan() -> Plan {
         desired: slots(6),
         preconditions: Preconditions { state: slots(3) },
         limits: Limits::Slots { min: 1, max: 12, max_step: 4 },
-        verify: Verify {
+        verify: PlanVerification {
             series: "pool.queued_slots".to_owned(),
             op: VerifyOp::AtMost,
-            value: Measure { value: 5, scale: 0, unit: String::new() },
+            value: DecimalValue { value: 5, scale: 0, unit: String::new() },
             by: UnixMillis::new(1_300_000),
             otherwise: VerifyElse::Finding,
         },
@@ -132,12 +132,12 @@ pub(crate) fn plan() -> Plan {
         evidence: Digest::of(b"evidence"),
         policy: Digest::of(b"policy"),
         risk: Risk::Low,
-        reason: Reason::Threshold,
+        reason: PlanReason::Threshold,
     }
 }
 
-pub(crate) fn sealed_plan(plan: &Plan) -> Vec<u8> {
-    seal(PLAN_TYPE, plan.to_bytes(), &replica_keys()[..3])
+pub(crate) fn signed_plan(plan: &Plan) -> Vec<u8> {
+    sign_envelope(PLAN_TYPE, plan.to_bytes(), &replica_keys()[..3])
 }
 
 /// Returns a head of shard 0 that lists `plan` as the newest plan.
@@ -162,8 +162,8 @@ pub(crate) fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
     }
 }
 
-pub(crate) fn sealed_head(head: &Head) -> Vec<u8> {
-    seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[1..])
+pub(crate) fn signed_head(head: &Head) -> Vec<u8> {
+    sign_envelope(HEAD_TYPE, head.to_bytes(), &replica_keys()[1..])
 }
 
 /// Returns the agent's receipt for [`plan`].
@@ -174,7 +174,7 @@ pub(crate) fn receipt() -> Receipt {
         target: target(),
         seq: plan().seq,
         plan: Digest::of(&plan().to_bytes()),
-        outcome: Outcome::Applied {},
+        outcome: ReceiptOutcome::Applied {},
         before: slots(3),
         after: slots(6),
         at: UnixMillis::new(1_002_000),
@@ -184,8 +184,8 @@ pub(crate) fn receipt() -> Receipt {
     }
 }
 
-pub(crate) fn sealed_receipt(receipt: &Receipt) -> Vec<u8> {
-    seal(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()])
+pub(crate) fn signed_receipt(receipt: &Receipt) -> Vec<u8> {
+    sign_envelope(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()])
 }
 
 /// Returns the operator's first request, which puts the fixture's target on hold.
@@ -196,6 +196,9 @@ pub(crate) fn request() -> OperatorRequest {
         epoch: Epoch::new(1),
         counter: 1,
         expires_at: UnixMillis::new(4_000_000_000_000),
-        request: OperatorAction::Stop { targets: Selection::These([target()].into()), mode: StopMode::Hold },
+        request: OperatorAction::Stop {
+            targets: TargetSelection::These([target()].into()),
+            mode: StopMode::Hold,
+        },
     }
 }

@@ -11,19 +11,19 @@ use std::{
 
 /// The timeout for connecting and for each read and write. It is generous so that a loaded machine does not
 /// cause failures.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The timeout for best-effort requests, whose caller has other replicas to serve.
-const HASTE: Duration = Duration::from_secs(2);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a GET request and returns the body if the status is 2xx.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Option<Vec<u8>> {
-    success(ask(address, path)?)
+    success(get_with_status(address, path)?)
 }
 
 /// Sends a GET request and returns the status and body.
-pub(crate) fn ask(address: SocketAddr, path: &str) -> Option<(u16, Vec<u8>)> {
-    exchange(address, &format!("GET {path} HTTP/1.1\r\n"), &[], PATIENCE)
+pub(crate) fn get_with_status(address: SocketAddr, path: &str) -> Option<(u16, Vec<u8>)> {
+    exchange(address, &format!("GET {path} HTTP/1.1\r\n"), &[], TIMEOUT)
 }
 
 fn success((status, body): (u16, Vec<u8>)) -> Option<Vec<u8>> {
@@ -37,13 +37,13 @@ pub(crate) fn post_json(address: SocketAddr, path: &str, body: &[u8]) -> Option<
 
 /// Posts JSON and returns the response status and body.
 pub(crate) fn post(address: SocketAddr, path: &str, body: &[u8]) -> Option<(u16, Vec<u8>)> {
-    exchange(address, &post_head(path, body), body, PATIENCE)
+    exchange(address, &post_head(path, body), body, TIMEOUT)
 }
 
 /// Posts JSON with a short timeout, so that a frozen process does not block the caller.
-pub(crate) fn post_in_haste(address: SocketAddr, path: &str, body: &[u8]) {
+pub(crate) fn post_best_effort(address: SocketAddr, path: &str, body: &[u8]) {
     // Failed requests are not retried.
-    let _ = exchange(address, &post_head(path, body), body, HASTE);
+    let _ = exchange(address, &post_head(path, body), body, SHORT_TIMEOUT);
 }
 
 fn post_head(path: &str, body: &[u8]) -> String {

@@ -11,18 +11,18 @@ use std::{
 
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_consensus::{
-    BASE, Block, BlockId, NOTE, PbftRecord, Proposal, RECORD, Record,
-    certify::Subject,
+    Block, BlockId, CHECKPOINT_RECORD, ConsensusRecord, NOTE, PbftRecord, Proposal, RECORD,
+    certify::EndorsementSubject,
     journal::{Identity, Journal, JournalConfig, SEGMENT_BYTES},
 };
-use quorate_cycle::Seal;
+use quorate_cycle::SigningRecord;
 use quorate_disk::{FileDisk, SALT_BYTES, Salt};
 use quorate_replica::Membership;
 use quorate_types::{ConductCounts, Digest, Height, View, WindowIndex};
 
 /// The number of signed messages of each kind in a journal.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Signed {
+pub(crate) struct SignatureCounts {
     pub(crate) votes: usize,
     pub(crate) timeouts: usize,
     pub(crate) proposals: usize,
@@ -32,13 +32,13 @@ pub(crate) struct Signed {
 
 /// Everything that a replica signed and committed, checked in the order of signing.
 #[derive(Debug, Default)]
-pub(crate) struct Rules {
+pub(crate) struct JournalAudit {
     pub(crate) votes: BTreeMap<View, BlockId>,
     /// The digest of the proposed block and its certificates, by view.
     pub(crate) proposals: BTreeMap<View, Digest>,
     /// For each view that timed out, the view of the highest certificate signed with the timeout.
     pub(crate) timeouts: BTreeMap<View, View>,
-    pub(crate) endorsed: BTreeMap<Subject, Digest>,
+    pub(crate) endorsed: BTreeMap<EndorsementSubject, Digest>,
     /// The head of each report command, by window.
     pub(crate) reports: BTreeMap<WindowIndex, Vec<u8>>,
     /// The digest of each signed checkpoint, by height.
@@ -53,11 +53,11 @@ pub(crate) struct Rules {
     blocks: BTreeMap<BlockId, Arc<Block>>,
     last_report: Option<WindowIndex>,
     last_conduct: Option<(WindowIndex, ConductCounts)>,
-    signed: Signed,
+    signed: SignatureCounts,
 }
 
 /// Returns the journal directory of a replica's newest epoch.
-pub(crate) fn folder(replica_file: &Path) -> PathBuf {
+pub(crate) fn directory(replica_file: &Path) -> PathBuf {
     let member = member(replica_file);
     member.epochs.journal(member.root.committee().epoch())
 }
@@ -77,7 +77,7 @@ pub(crate) fn config(replica_file: &Path) -> ReplicaConfig {
 ///
 /// # Panics
 /// Panics if two entries contradict each other.
-pub(crate) fn check(replica_file: &Path) -> Signed {
+pub(crate) fn check(replica_file: &Path) -> SignatureCounts {
     read(replica_file).signed
 }
 
@@ -85,18 +85,18 @@ pub(crate) fn check(replica_file: &Path) -> Signed {
 ///
 /// # Panics
 /// Panics if two entries contradict each other.
-pub(crate) fn read(replica_file: &Path) -> Rules {
+pub(crate) fn read(replica_file: &Path) -> JournalAudit {
     let member = member(replica_file);
     let identity = Identity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
     let salt = Salt::new([7; SALT_BYTES]);
     let journal_config = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-    let disk = FileDisk::open(&folder(replica_file)).expect("the replica has exited");
-    let mut rules = Rules::default();
+    let disk = FileDisk::open(&directory(replica_file)).expect("the replica has exited");
+    let mut rules = JournalAudit::default();
     let opened = Journal::open(disk, journal_config, |entry| match entry.kind {
         RECORD => rules.record(borsh::from_slice(entry.payload).expect("a record decodes")),
         NOTE => rules.note(borsh::from_slice(entry.payload).expect("a note decodes")),
         // A checkpoint record only repeats the content of other entries.
-        BASE => {}
+        CHECKPOINT_RECORD => {}
         other => panic!("an entry of the unknown kind {other}"),
     });
     opened.expect("the journal is sound");
@@ -105,28 +105,28 @@ pub(crate) fn read(replica_file: &Path) -> Rules {
 
 /// Returns a digest of the content that a proposal's signature covers: the block and its accompanying
 /// certificates.
-pub(crate) fn proposed(proposal: &Proposal) -> Digest {
+pub(crate) fn proposal_digest(proposal: &Proposal) -> Digest {
     let Proposal { block, entry, .. } = proposal;
     Digest::of_value(&(block.id(), Digest::of_value(&(block.justify(), entry))))
 }
 
-impl Rules {
-    fn record(&mut self, record: Record) {
+impl JournalAudit {
+    fn record(&mut self, record: ConsensusRecord) {
         match record {
-            Record::Block(block) => {
+            ConsensusRecord::Block(block) => {
                 self.blocks.insert(block.id(), block);
             }
-            Record::Proposal { block, proposal } => {
+            ConsensusRecord::Proposal { block, proposal } => {
                 self.signed.proposals += 1;
                 // The block of the very first proposal may be stored in a checkpoint record.
                 if let Some(block) = self.blocks.get(&block) {
                     let view = block.view();
-                    let said = proposed(&proposal.with_block(Arc::clone(block)));
-                    let earlier = self.proposals.insert(view, said);
+                    let output = proposal_digest(&proposal.with_block(Arc::clone(block)));
+                    let earlier = self.proposals.insert(view, output);
                     assert_eq!(earlier, None, "two proposals in view {view}");
                 }
             }
-            Record::Vote { vote, .. } => {
+            ConsensusRecord::Vote { vote, .. } => {
                 self.signed.votes += 1;
                 let newest = self.votes.last_key_value().map(|(view, _)| *view);
                 assert!(newest < Some(vote.view), "a vote in view {} after one in {newest:?}", vote.view);
@@ -138,31 +138,31 @@ impl Rules {
                 );
                 self.votes.insert(vote.view, vote.block);
             }
-            Record::Timeout(timeout) => {
+            ConsensusRecord::Timeout(timeout) => {
                 self.signed.timeouts += 1;
                 self.timeouts.insert(timeout.view, timeout.high_qc.view);
                 let earlier = self.last_timeout.replace(timeout.view);
                 assert!(earlier < Some(timeout.view), "a timeout of {} after {earlier:?}", timeout.view);
             }
-            Record::CheckpointVote(vote) => {
+            ConsensusRecord::CheckpointVote(vote) => {
                 let height = vote.checkpoint.height;
                 self.checkpoints.insert(height, Digest::of_value(&vote.checkpoint));
                 let earlier = self.last_checkpoint.replace(height);
                 assert!(earlier < Some(height), "a checkpoint at {height} after one at {earlier:?}");
             }
-            Record::Committed { height, block, .. } => {
+            ConsensusRecord::Committed { height, block, .. } => {
                 let earlier = self.committed.insert(height, block);
                 assert!(earlier.is_none_or(|earlier| earlier == block), "two blocks at height {height}");
             }
-            Record::Pbft(record) => self.pbft(record),
-            Record::Forgotten(_) => {}
+            ConsensusRecord::Pbft(record) => self.pbft(record),
+            ConsensusRecord::Forgotten(_) => {}
         }
     }
 
     /// Checks a PBFT record. PBFT has separate votes for each height of a view, and a replica must cast them
     /// in order.
     fn pbft(&mut self, record: PbftRecord) {
-        let (kind, slot, said) = match record {
+        let (kind, slot, output) = match record {
             PbftRecord::Prepare(vote) => ("prepare", (vote.view, vote.height), vote.block),
             PbftRecord::Commit { vote, .. } => ("commit", (vote.view, vote.height), vote.block),
             PbftRecord::ViewChange(change) => (
@@ -176,26 +176,26 @@ impl Rules {
             }
             PbftRecord::Prepared(_) | PbftRecord::Suspected(_) => return,
         };
-        self.pbft.insert((kind, slot.0, slot.1), said);
+        self.pbft.insert((kind, slot.0, slot.1), output);
         self.signed.votes += 1;
         let earlier = self.slots.insert(kind, slot);
         assert!(earlier < Some(slot), "a {kind} in {slot:?} after one in {earlier:?}");
     }
 
-    fn note(&mut self, seal: Seal) {
+    fn note(&mut self, seal: SigningRecord) {
         match seal {
-            Seal::Report { window, head, .. } => {
+            SigningRecord::Report { window, head, .. } => {
                 self.signed.reports += 1;
                 self.reports.insert(window, head);
                 let earlier = self.last_report.replace(window);
                 assert!(earlier < Some(window), "a report on {window} after one on {earlier:?}");
             }
-            Seal::Endorsed { subject, digest } => {
+            SigningRecord::Endorsed { subject, digest } => {
                 self.signed.endorsements += 1;
                 let earlier = self.endorsed.insert(subject.clone(), digest);
                 assert!(earlier.is_none_or(|earlier| earlier == digest), "two digests for {subject:?}");
             }
-            Seal::Conduct { window, totals } => {
+            SigningRecord::Conduct { window, totals } => {
                 if let Some((earlier, before)) = self.last_conduct.replace((window, totals.clone())) {
                     assert!(
                         earlier < window && totals.since(&before).is_some(),
@@ -204,7 +204,7 @@ impl Rules {
                 }
             }
             // This record retracts nothing. The items that it covers are never signed again.
-            Seal::Forgotten(_) => {}
+            SigningRecord::Forgotten(_) => {}
         }
     }
 }

@@ -8,9 +8,9 @@ pub(crate) mod adversaries;
 pub(crate) mod cluster;
 pub(crate) mod database;
 pub(crate) mod fixture;
-pub(crate) mod founded;
 pub(crate) mod http;
 pub(crate) mod journal;
+pub(crate) mod manual_cluster;
 pub(crate) mod postgres;
 pub(crate) mod processes;
 pub(crate) mod telemetry;
@@ -23,7 +23,7 @@ use quorate_types::Millis;
 
 /// The timeout for a condition to become true. It is generous so that a loaded machine does not cause
 /// failures.
-const PATIENCE: Millis = Millis::from_secs(300);
+const TIMEOUT: Millis = Millis::from_secs(300);
 
 /// The interval between two checks of a condition.
 const POLL: Duration = Duration::from_millis(50);
@@ -35,7 +35,7 @@ pub(crate) fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
         if let Some(found) = look() {
             return Some(found);
         }
-        if watch.elapsed() > PATIENCE {
+        if watch.elapsed() > TIMEOUT {
             return None;
         }
         std::thread::sleep(POLL);

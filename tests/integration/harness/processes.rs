@@ -17,7 +17,7 @@ pub(crate) fn signal(pid: u32, signal: Signal) {
 
 /// Returns whether a process is running. A zombie counts as stopped, unless one of its threads is still
 /// exiting, because its files and locks are held until then.
-pub(crate) fn runs(pid: u32) -> bool {
+pub(crate) fn is_running(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the process name, which is in parentheses and may contain any character.
@@ -26,13 +26,13 @@ pub(crate) fn runs(pid: u32) -> bool {
 }
 
 /// Returns the command lines of all running processes that mention the directory.
-pub(crate) fn naming(folder: &Path) -> Vec<String> {
-    let folder = folder.to_string_lossy();
+pub(crate) fn command_lines_mentioning(directory: &Path) -> Vec<String> {
+    let directory = directory.to_string_lossy();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
-    pids.filter(|pid| runs(*pid))
+    pids.filter(|pid| is_running(*pid))
         .filter_map(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok())
         .map(|line| String::from_utf8_lossy(&line).replace('\0', " "))
-        .filter(|line| line.contains(&*folder))
+        .filter(|line| line.contains(&*directory))
         .collect()
 }

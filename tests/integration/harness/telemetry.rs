@@ -19,43 +19,43 @@ use super::http;
 use quorate_runtime::clock::wall_clock;
 
 /// The interval between posts. A half-second window contains several.
-const BEAT: Duration = Duration::from_millis(100);
+const POST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A mock engine that posts the number of tasks waiting for a slot in the pool.
 #[derive(Debug)]
-pub(crate) struct Engine {
+pub(crate) struct MockTelemetryEngine {
     waiting: Arc<AtomicI64>,
-    ended: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Engine {
+impl MockTelemetryEngine {
     /// Starts posting to the given ingest endpoints, with a backlog of zero.
-    pub(crate) fn start(doors: Vec<SocketAddr>) -> Self {
-        let (waiting, ended) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (level, end) = (Arc::clone(&waiting), Arc::clone(&ended));
+    pub(crate) fn start(endpoints: Vec<SocketAddr>) -> Self {
+        let (waiting, stopped) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (level, end) = (Arc::clone(&waiting), Arc::clone(&stopped));
         let thread = std::thread::spawn(move || {
             while !end.load(Ordering::Relaxed) {
                 let body = gauge(level.load(Ordering::Relaxed));
-                for door in &doors {
+                for endpoint in &endpoints {
                     // A replica that is down misses the sample, as the tests intend.
-                    http::post_in_haste(*door, "/v1/metrics", &body);
+                    http::post_best_effort(*endpoint, "/v1/metrics", &body);
                 }
-                std::thread::sleep(BEAT);
+                std::thread::sleep(POST_INTERVAL);
             }
         });
-        Self { waiting, ended, thread: Some(thread) }
+        Self { waiting, stopped, thread: Some(thread) }
     }
 
     /// Sets the number of waiting tasks, starting with the next post.
-    pub(crate) fn wait_for_slots(&self, tasks: i64) {
+    pub(crate) fn set_backlog(&self, tasks: i64) {
         self.waiting.store(tasks, Ordering::Relaxed);
     }
 }
 
-impl Drop for Engine {
+impl Drop for MockTelemetryEngine {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // Ignore the result: the thread does not panic, and the test may already be panicking.
             let _ = thread.join();

@@ -17,7 +17,7 @@ use prost::Message as _;
 
 /// A span received by the collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedSpan {
     pub(crate) instance: String,
     pub(crate) trace: Vec<u8>,
     pub(crate) span: Vec<u8>,
@@ -27,31 +27,32 @@ pub(crate) struct Received {
 }
 
 #[derive(Debug, Default)]
-struct Taken {
-    spans: Vec<Received>,
+struct CollectedSpans {
+    spans: Vec<ReceivedSpan>,
     malformed: usize,
 }
 
 /// A running collector.
 #[derive(Debug)]
-pub(crate) struct Collector {
-    taken: Arc<Mutex<Taken>>,
+pub(crate) struct MockTraceCollector {
+    collected: Arc<Mutex<CollectedSpans>>,
     address: SocketAddr,
     _runtime: tokio::runtime::Runtime,
 }
 
-impl Collector {
+impl MockTraceCollector {
     /// Listens on a free port.
     pub(crate) fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime can be made");
-        let taken = Arc::new(Mutex::new(Taken::default()));
-        let router = Router::new().route("/v1/traces", post(take)).with_state(Arc::clone(&taken));
+        let collected = Arc::new(Mutex::new(CollectedSpans::default()));
+        let router =
+            Router::new().route("/v1/traces", post(receive_spans)).with_state(Arc::clone(&collected));
         let listener = runtime.block_on(tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let listener = listener.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         runtime.spawn(axum::serve(listener, router).into_future());
-        Self { taken, address, _runtime: runtime }
+        Self { collected, address, _runtime: runtime }
     }
 
     /// Returns the URL to which processes post traces.
@@ -62,32 +63,32 @@ impl Collector {
     /// Returns the span names in a trace, grouped by service instance.
     pub(crate) fn instances(&self, trace: &[u8]) -> BTreeMap<String, BTreeSet<String>> {
         let mut instances: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for span in lock(&self.taken).spans.iter().filter(|span| span.trace == trace) {
+        for span in lock(&self.collected).spans.iter().filter(|span| span.trace == trace) {
             instances.entry(span.instance.clone()).or_default().insert(span.name.clone());
         }
         instances
     }
 
     /// Returns all spans whose parent was not received in the same trace.
-    pub(crate) fn orphans(&self) -> Vec<Received> {
-        let taken = lock(&self.taken);
+    pub(crate) fn orphans(&self) -> Vec<ReceivedSpan> {
+        let taken = lock(&self.collected);
         let known: BTreeSet<_> = taken.spans.iter().map(|span| (&span.trace, &span.span)).collect();
         let has_no_parent =
-            |span: &&Received| !span.parent.is_empty() && !known.contains(&(&span.trace, &span.parent));
+            |span: &&ReceivedSpan| !span.parent.is_empty() && !known.contains(&(&span.trace, &span.parent));
         taken.spans.iter().filter(has_no_parent).cloned().collect()
     }
 
     /// Returns the number of bodies that failed to decode.
     pub(crate) fn malformed(&self) -> usize {
-        lock(&self.taken).malformed
+        lock(&self.collected).malformed
     }
 }
 
-fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
+fn lock(taken: &Mutex<CollectedSpans>) -> MutexGuard<'_, CollectedSpans> {
     taken.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn take(State(taken): State<Arc<Mutex<Taken>>>, body: Bytes) -> StatusCode {
+async fn receive_spans(State(taken): State<Arc<Mutex<CollectedSpans>>>, body: Bytes) -> StatusCode {
     let mut taken = lock(&taken);
     let Ok(request) = ExportTraceServiceRequest::decode(body) else {
         taken.malformed += 1;
@@ -96,7 +97,7 @@ async fn take(State(taken): State<Arc<Mutex<Taken>>>, body: Bytes) -> StatusCode
     for of_resource in request.resource_spans {
         let instance = instance_of(of_resource.resource.as_ref());
         for span in of_resource.scope_spans.into_iter().flat_map(|of_scope| of_scope.spans) {
-            taken.spans.push(Received {
+            taken.spans.push(ReceivedSpan {
                 instance: instance.clone(),
                 trace: span.trace_id,
                 span: span.span_id,

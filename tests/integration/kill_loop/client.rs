@@ -16,30 +16,30 @@ use std::{
 use serde_json::Value;
 
 use crate::harness::{cluster::TARGET, http};
-use quorate_config::{founding::Layout, key_file::read_secret_key};
+use quorate_config::{bootstrap::Layout, key_file::read_secret_key};
 use quorate_documents::root::VerifiedRoot;
-use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 
 /// A request that a replica acknowledged as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedRequest {
     pub(crate) digest: Digest,
     pub(crate) height: u64,
 }
 
 /// A handle to the thread that sends the operator requests.
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(crate) struct OperatorLoop {
     ended: Arc<AtomicBool>,
-    thread: JoinHandle<Vec<Acknowledged>>,
+    thread: JoinHandle<Vec<AcknowledgedRequest>>,
 }
 
-impl Client {
-    /// Starts sending requests to `replicas`, which belong to the cluster in the directory `folder`.
-    pub(crate) fn start(folder: &Path, replicas: Vec<SocketAddr>) -> Self {
-        let layout = Layout::of(folder.to_owned());
+impl OperatorLoop {
+    /// Starts sending requests to `replicas`, which belong to the cluster in the directory `directory`.
+    pub(crate) fn start(directory: &Path, replicas: Vec<SocketAddr>) -> Self {
+        let layout = Layout::of(directory.to_owned());
         let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
         let root = crate::harness::journal::member(&layout.replica_config(0)).root;
         let ended = Arc::new(AtomicBool::new(false));
@@ -57,7 +57,7 @@ impl Client {
                     resume(&key, stopped)
                 };
                 let request = request(&root, counter, what);
-                acknowledged.extend(ask(&request, &key, replicas[place]));
+                acknowledged.extend(submit_and_wait(&request, &key, replicas[place]));
             }
             acknowledged
         });
@@ -65,14 +65,14 @@ impl Client {
     }
 
     /// Stops the thread and returns all acknowledged requests.
-    pub(crate) fn end(self) -> Vec<Acknowledged> {
+    pub(crate) fn end(self) -> Vec<AcknowledgedRequest> {
         self.ended.store(true, Ordering::Relaxed);
         self.thread.join().expect("the client thread does not panic")
     }
 }
 
-fn targets() -> Selection {
-    Selection::These([TargetId::new(TARGET).expect("a valid name")].into())
+fn targets() -> TargetSelection {
+    TargetSelection::These([TargetId::new(TARGET).expect("a valid name")].into())
 }
 
 fn stop() -> OperatorAction {
@@ -97,7 +97,11 @@ fn request(root: &VerifiedRoot, counter: u64, request: OperatorAction) -> Operat
 
 /// Submits the request to one replica and waits for the outcome. Returns `None` if it is not acknowledged,
 /// for example because the replica is killed.
-fn ask(request: &OperatorRequest, key: &SecretKey, replica: SocketAddr) -> Option<Acknowledged> {
+fn submit_and_wait(
+    request: &OperatorRequest,
+    key: &SecretKey,
+    replica: SocketAddr,
+) -> Option<AcknowledgedRequest> {
     let Some((202, _)) = http::post(replica, "/v1/operator-requests", &request.sign(key).to_json()) else {
         // The replica is down or its queue is full. The caller tries the next one.
         std::thread::sleep(std::time::Duration::from_millis(20));
@@ -107,5 +111,5 @@ fn ask(request: &OperatorRequest, key: &SecretKey, replica: SocketAddr) -> Optio
     let answer = http::get(replica, &format!("/v1/operator-requests/{digest}?wait=1"))?;
     let answer: Value = serde_json::from_slice(&answer).ok()?;
     (answer["status"] == "committed").then_some(())?;
-    Some(Acknowledged { digest, height: answer["height"].as_u64()? })
+    Some(AcknowledgedRequest { digest, height: answer["height"].as_u64()? })
 }

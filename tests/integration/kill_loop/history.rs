@@ -8,7 +8,7 @@ use std::{collections::VecDeque, path::Path, sync::Arc};
 
 use crate::harness::journal::config;
 use quorate_consensus::{
-    Command, Config, Core, Input, Message, Output, RECORD, Recovery, ViewTimes,
+    Command, Config, Core, CoreRecovery, Input, Message, Output, RECORD, ViewTimes,
     journal::{Identity, Journal, JournalConfig, SEGMENT_BYTES},
 };
 use quorate_disk::{FileDisk, SALT_BYTES, Salt};
@@ -37,13 +37,13 @@ pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
             cores[0]
                 .handle(now, Input::Submit(command.expect("the value is within the limit")))
                 .expect("there is enough capacity");
-            carry_out(0, &mut cores[0], &mut underway, journals.get_mut(0));
+            process_outputs(0, &mut cores[0], &mut underway, journals.get_mut(0));
         }
         let Some((from, to, message)) = underway.pop_front() else { continue };
         let from = ReplicaIndex::new(u16::try_from(from).expect("the value is within the limit"));
         // Late messages are rejected, which is normal, so the result is ignored.
         let _ = cores[to].handle(now, Input::Message { from, message });
-        carry_out(to, &mut cores[to], &mut underway, journals.get_mut(to));
+        process_outputs(to, &mut cores[to], &mut underway, journals.get_mut(to));
     }
     for journal in &mut journals {
         journal.sync().expect("the disk works");
@@ -68,10 +68,10 @@ fn core(member: &Membership) -> Core {
         // The application's states are not here.
         checkpoint_interval: 0,
     };
-    Recovery::new(consensus).finish()
+    CoreRecovery::new(consensus).finish()
 }
 
-fn carry_out(
+fn process_outputs(
     me: usize,
     core: &mut Core,
     underway: &mut VecDeque<(usize, usize, Message)>,

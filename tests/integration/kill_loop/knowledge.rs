@@ -22,12 +22,12 @@ const COLUMNS: [(&str, &str); 8] = [
 
 /// The contents of one database: its applied height, and each table's rows in order.
 #[derive(Debug, Default)]
-pub(crate) struct Knowledge {
+pub(crate) struct DatabaseContents {
     pub(crate) height: u64,
     tables: BTreeMap<&'static str, Vec<(u64, String)>>,
 }
 
-impl Knowledge {
+impl DatabaseContents {
     /// Reads the database of a replica that has exited.
     pub(crate) fn read(replica_file: &Path) -> Self {
         let flags = ReplicaFlags { config: Some(replica_file.to_owned()), ..ReplicaFlags::default() };
@@ -58,7 +58,7 @@ impl Knowledge {
     }
 
     /// Asserts that two databases have the same rows up to height `to`. Returns the number of rows compared.
-    pub(crate) fn agree(&self, other: &Self, to: u64) -> usize {
+    pub(crate) fn assert_same_rows(&self, other: &Self, to: u64) -> usize {
         let mut rows = 0;
         for (table, _) in COLUMNS {
             let (ours, theirs) = (self.rows(table, 0, to), other.rows(table, 0, to));

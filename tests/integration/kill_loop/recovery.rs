@@ -15,22 +15,25 @@ use std::{
 
 use tokio::runtime::Runtime;
 
-use super::{BACKLOG, Client, Cluster, Options, REPLICAS, height, history, http, processes, quick};
+use super::{
+    BACKLOG, DevTestCluster, OperatorLoop, Options, REPLICAS, height, history, http, processes,
+    short_cooldowns,
+};
 use crate::harness;
 use quorate_api::status::StatusSnapshot;
 use quorate_config::{
-    POLICY_EXAMPLE, PolicyFile, Speed,
-    founding::{Founding, ReplicaPlace, found},
+    POLICY_EXAMPLE, PolicyFile, ReplaySpeed,
+    bootstrap::{BootstrapConfig, ReplicaLocation, create_cluster},
 };
 use quorate_dev::postgres::PrivatePostgres;
 use quorate_runtime::clock::{Stopwatch, wall_clock};
 use quorate_types::Millis;
 
 /// The number of times that each kind of recovery is measured.
-const MEASURED: usize = 10;
+const REPETITIONS: usize = 10;
 
 /// The number of measurements for recoveries that are slow to set up.
-const MEASURED_LONGER: usize = 5;
+const SLOW_REPETITIONS: usize = 5;
 
 /// The number of blocks in the journal that a restarting replica reads.
 const HISTORY_BLOCKS: u64 = 10_000;
@@ -39,13 +42,13 @@ const HISTORY_BLOCKS: u64 = 10_000;
 const BLOCKS_WITHOUT_DATABASE: u64 = 50;
 
 /// How long half of the replicas are frozen. View timeouts have reached their maximum by then.
-const STANDS_STILL: Duration = Duration::from_secs(10);
+const FREEZE_DURATION: Duration = Duration::from_secs(10);
 
 /// The interval between two status polls.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A function that measures one kind of recovery several times.
-type Measure = fn(&mut Measured) -> Vec<Millis>;
+type RecoveryBenchmark = fn(&mut ClusterUnderLoad) -> Vec<Millis>;
 
 /// The index of the last replica. The others are a quorum without it.
 const LAST: usize = REPLICAS - 1;
@@ -55,13 +58,22 @@ const LAST: usize = REPLICAS - 1;
 fn recovery_takes_this_long() {
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("load average: {load}\n| what | median | least | most | times |\n|---|---|---|---|---|");
-    let mut measured = Measured::start();
-    let kinds: [(&str, Measure); 5] = [
-        ("Postgres is back, until a database holds what was committed meanwhile", Measured::postgres_away),
-        ("leader killed, until another replica has the next block", Measured::leaders_killed),
-        ("a replica needed for the quorum restarted, until the next block", Measured::needed),
-        ("all four started again at once, until the next block", Measured::all_killed),
-        ("two of four resumed after being frozen for 10 s, until the next block", Measured::stood_still),
+    let mut measured = ClusterUnderLoad::start();
+    let kinds: [(&str, RecoveryBenchmark); 5] = [
+        (
+            "Postgres is back, until a database holds what was committed meanwhile",
+            ClusterUnderLoad::postgres_down,
+        ),
+        ("leader killed, until another replica has the next block", ClusterUnderLoad::leaders_killed),
+        (
+            "a replica needed for the quorum restarted, until the next block",
+            ClusterUnderLoad::restart_needed_for_quorum,
+        ),
+        ("all four started again at once, until the next block", ClusterUnderLoad::all_killed),
+        (
+            "two of four resumed after being frozen for 10 s, until the next block",
+            ClusterUnderLoad::half_frozen,
+        ),
     ];
     for (what, measure) in kinds {
         println!("{}", row(what, measure(&mut measured)));
@@ -82,27 +94,28 @@ fn row(what: &str, mut times: Vec<Millis>) -> String {
 }
 
 /// A cluster under load, with a Postgres server that can be stopped.
-struct Measured {
-    cluster: Cluster,
-    client: Option<Client>,
-    _engine: harness::telemetry::Engine,
+struct ClusterUnderLoad {
+    cluster: DevTestCluster,
+    client: Option<OperatorLoop>,
+    _engine: harness::telemetry::MockTelemetryEngine,
     server: Option<PrivatePostgres>,
-    server_folder: tempfile::TempDir,
+    server_dir: tempfile::TempDir,
     runtime: Runtime,
 }
 
-impl Measured {
+impl ClusterUnderLoad {
     fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let (runtime, server_folder) = (runtime.expect("the runtime starts"), harness::cluster::folder());
-        let server = runtime.block_on(PrivatePostgres::start(&server_folder.path().join("server")));
+        let (runtime, server_dir) =
+            (runtime.expect("the runtime starts"), harness::cluster::temp_directory());
+        let server = runtime.block_on(PrivatePostgres::start(&server_dir.path().join("server")));
         let server = server.expect("Postgres is installed");
         let url = server.url("quorate_{replica}");
         let more = ["--no-agents", "--database-url", &url].map(str::to_owned).to_vec();
-        let cluster = Cluster::start(&Options { more, ..quick() });
+        let cluster = DevTestCluster::start(&Options { more, ..short_cooldowns() });
         let engine = cluster.engine();
-        engine.wait_for_slots(BACKLOG);
-        Self { cluster, client: None, _engine: engine, server: Some(server), server_folder, runtime }
+        engine.set_backlog(BACKLOG);
+        Self { cluster, client: None, _engine: engine, server: Some(server), server_dir, runtime }
     }
 
     /// Waits until a replica's status satisfies `is_so`, and returns the elapsed time.
@@ -110,7 +123,7 @@ impl Measured {
         let watch = Stopwatch::start();
         while !self.cluster.status(place).is_some_and(|status| is_so(&status)) {
             assert!(watch.elapsed() < Millis::from_secs(120), "r{place} does not recover");
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         watch.elapsed()
     }
@@ -126,7 +139,7 @@ impl Measured {
     fn leaders_killed(&mut self) -> Vec<Millis> {
         // From here on there is always something to commit, often faster than the databases can store it.
         let addresses = (0..REPLICAS).map(|place| self.cluster.http(place)).collect();
-        self.client = Some(Client::start(self.cluster.folder(), addresses));
+        self.client = Some(OperatorLoop::start(self.cluster.directory(), addresses));
         let one = |_| {
             let view = self.cluster.status(0).expect("the process is running").view.number();
             // Leaders rotate. The victim leads this view, although the next view may have started since the
@@ -140,16 +153,16 @@ impl Measured {
             self.until_above(victim, before);
             taken
         };
-        (0..MEASURED).map(one).collect()
+        (0..REPETITIONS).map(one).collect()
     }
 
     /// Measures the restart of a replica while another one is down, so that nothing commits until the
     /// restarted replica votes.
-    fn needed(&mut self) -> Vec<Millis> {
+    fn restart_needed_for_quorum(&mut self) -> Vec<Millis> {
         self.cluster.kill(&[LAST]);
         let one = |_| {
             self.cluster.kill(&[0]);
-            self.cluster.start_again(0);
+            self.cluster.restart_without_waiting(0);
             // By now the votes that it sent before the kill have arrived, and it has not started voting
             // again.
             let before = self.height(1);
@@ -157,7 +170,7 @@ impl Measured {
             self.until_above(0, before);
             taken
         };
-        let taken = (0..MEASURED).map(one).collect();
+        let taken = (0..REPETITIONS).map(one).collect();
         self.cluster.restart(LAST);
         let newest = self.height(0);
         self.until_above(LAST, newest);
@@ -168,93 +181,94 @@ impl Measured {
         let one = |_| {
             let before = self.height(0);
             self.cluster.kill(&[0, 1, 2, 3]);
-            (0..REPLICAS).for_each(|place| self.cluster.start_again(place));
+            (0..REPLICAS).for_each(|place| self.cluster.restart_without_waiting(place));
             let taken = self.until_above(0, before);
             for place in 1..REPLICAS {
                 self.until_above(place, before);
             }
             taken
         };
-        (0..MEASURED).map(one).collect()
+        (0..REPETITIONS).map(one).collect()
     }
 
     /// Measures recovery after two of four replicas were frozen, which resembles a partition into two halves.
-    fn stood_still(&mut self) -> Vec<Millis> {
+    fn half_frozen(&mut self) -> Vec<Millis> {
         let one = |_| {
             let still = [1, 2].map(|place| self.cluster.replica_process(place));
             still.iter().for_each(|process| processes::signal(*process, processes::Signal::STOP));
-            std::thread::sleep(STANDS_STILL);
+            std::thread::sleep(FREEZE_DURATION);
             let before = self.height(0);
             still.iter().for_each(|process| processes::signal(*process, processes::Signal::CONT));
             self.until_above(0, before)
         };
-        (0..MEASURED_LONGER).map(one).collect()
+        (0..SLOW_REPETITIONS).map(one).collect()
     }
 
-    fn postgres_away(&mut self) -> Vec<Millis> {
+    fn postgres_down(&mut self) -> Vec<Millis> {
         let one = |_| {
             let server = self.server.take().expect("the process is running");
             self.runtime.block_on(server.stop()).expect("Postgres stops on request");
             let before = self.height(0);
             self.until_above(0, before + BLOCKS_WITHOUT_DATABASE);
-            let data_dir = self.server_folder.path().join("server");
+            let data_dir = self.server_dir.path().join("server");
             let again = PrivatePostgres::start(&data_dir);
             self.server = Some(self.runtime.block_on(again).expect("Postgres restarts"));
             let newest = self.height(0);
             self.until(0, |status| status.store.applied_height.number() >= newest)
         };
-        (0..MEASURED_LONGER).map(one).collect()
+        (0..SLOW_REPETITIONS).map(one).collect()
     }
 }
 
-impl Drop for Measured {
+impl Drop for ClusterUnderLoad {
     fn drop(&mut self) {
-        drop(self.client.take().map(Client::end));
+        drop(self.client.take().map(OperatorLoop::end));
     }
 }
 
 /// A cluster without a database, in which some replicas have a long journal.
-struct Founded {
-    _turn: harness::cluster::Turn,
-    _folder: tempfile::TempDir,
+struct ClusterWithHistory {
+    _turn: harness::cluster::ClusterPermit,
+    _directory: tempfile::TempDir,
     files: Vec<PathBuf>,
     http: Vec<SocketAddr>,
 }
 
-impl Founded {
+impl ClusterWithHistory {
     fn new(journals: usize) -> Self {
-        let (turn, folder) = (harness::cluster::turn(), harness::cluster::folder());
+        let (turn, directory) =
+            (harness::cluster::acquire_cluster_permit(), harness::cluster::temp_directory());
         let port = harness::cluster::free_ports(2 * 4);
         let address = |offset: u16| SocketAddr::from(([127, 0, 0, 1], port + offset));
-        let replica = |place: u16| ReplicaPlace {
+        let replica = |place: u16| ReplicaLocation {
             peer: address(2 * place),
             http: address(2 * place + 1),
             database_url_file: None,
         };
         let policies = PolicyFile::parse("example", POLICY_EXAMPLE).expect("the example is correct");
-        let founding = Founding {
-            folder: folder.path().to_owned(),
+        let bootstrap = BootstrapConfig {
+            folder: directory.path().to_owned(),
             policies,
-            speed: Speed::REAL_TIME,
+            speed: ReplaySpeed::REAL_TIME,
             replicas: (0..4).map(replica).collect(),
             now: wall_clock(),
         };
-        let (layout, ..) = found(&founding).expect("the directory is empty");
+        let (layout, ..) = create_cluster(&bootstrap).expect("the directory is empty");
         let files: Vec<PathBuf> = (0..REPLICAS).map(|place| layout.replica_config(place)).collect();
         let paths: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
         history::write(&paths, journals, HISTORY_BLOCKS);
         let http = (0..4).map(|place| address(2 * place + 1)).collect();
-        Self { _turn: turn, _folder: folder, files, http }
+        Self { _turn: turn, _directory: directory, files, http }
     }
 
-    fn start(&self, place: usize) -> Running {
+    fn start(&self, place: usize) -> KillOnDrop {
         let mut replica = harness::cluster::quorate();
         replica.args(["run", "--config"]).arg(&self.files[place]).stderr(Stdio::null());
-        Running(replica.spawn().expect("the program starts"))
+        KillOnDrop(replica.spawn().expect("the program starts"))
     }
 
     /// Waits until a replica has the whole history.
-    fn until_whole(&self, place: usize) {
+    fn wait_for_full_history(&self, place: usize) {
         let whole = harness::poll(|| {
             let status: StatusSnapshot =
                 serde_json::from_slice(&http::get(self.http[place], "/v1/status")?).ok()?;
@@ -265,9 +279,9 @@ impl Founded {
 }
 
 /// A replica process that is killed on drop, even if the measurement panics.
-struct Running(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -276,16 +290,16 @@ impl Drop for Running {
 
 /// Measures how long a replica takes from its start until it has read a long journal.
 fn restarts_with_a_history() -> Vec<Millis> {
-    let founded = Founded::new(1);
+    let created = ClusterWithHistory::new(1);
     let measure = |_| {
         let watch = Stopwatch::start();
-        let replica = founded.start(0);
-        founded.until_whole(0);
+        let replica = created.start(0);
+        created.wait_for_full_history(0);
         let taken = watch.elapsed();
         drop(replica);
         taken
     };
-    (0..MEASURED_LONGER).map(measure).collect()
+    (0..SLOW_REPETITIONS).map(measure).collect()
 }
 
 /// Measures how long a replica with an empty journal takes to fetch the same history from its peers.
@@ -293,15 +307,15 @@ fn joins_a_history() -> Vec<Millis> {
     let measure = |_| {
         // Each run needs a new cluster. Peers that had seen the replica before would prove that this is not
         // its first start.
-        let founded = Founded::new(LAST);
-        let peers: Vec<Running> = (0..LAST).map(|place| founded.start(place)).collect();
-        (0..LAST).for_each(|place| founded.until_whole(place));
+        let created = ClusterWithHistory::new(LAST);
+        let peers: Vec<KillOnDrop> = (0..LAST).map(|place| created.start(place)).collect();
+        (0..LAST).for_each(|place| created.wait_for_full_history(place));
         let watch = Stopwatch::start();
-        let replica = founded.start(LAST);
-        founded.until_whole(LAST);
+        let replica = created.start(LAST);
+        created.wait_for_full_history(LAST);
         let taken = watch.elapsed();
         drop((replica, peers));
         taken
     };
-    (0..MEASURED_LONGER).map(measure).collect()
+    (0..SLOW_REPETITIONS).map(measure).collect()
 }

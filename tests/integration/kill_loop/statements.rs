@@ -18,14 +18,14 @@ use borsh::{BorshDeserialize as _, BorshSerialize};
 
 use crate::harness::{
     cluster::REPLICAS,
-    journal::{Rules, proposed},
+    journal::{JournalAudit, proposal_digest},
 };
 use quorate_consensus::{
-    Block, BlockId, BlockResponse, Certificates, CheckpointCertificate, Gone, Message, Proposal,
+    Block, BlockId, BlockResponse, Certificates, CheckpointCertificate, GoneResponse, Message, Proposal,
     QuorumCertificate, StableCheckpoint, Timeout, TimeoutCertificate, Vote,
-    certify::{Endorsement, Subject},
+    certify::{Endorsement, EndorsementSubject},
 };
-use quorate_consensus_io::task::Frame;
+use quorate_consensus_io::task::PeerPayload;
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{Committee, Digest, Height, Protocol, ReplicaIndex, Signature, View, WindowIndex};
 
@@ -47,20 +47,20 @@ const NO_PROTOCOL: u8 = 0;
 
 /// A position, such as a view or a window, for which a replica may sign only one statement.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Slot {
+enum SigningPosition {
     Vote(View),
     Proposal(View),
     Timeout(View),
-    Endorsement(Subject),
+    Endorsement(EndorsementSubject),
     Report(WindowIndex),
     Checkpoint(Height),
     /// A PBFT statement, identified by its kind, view and height.
     Pbft(&'static str, View, Height),
 }
 
-impl Slot {
+impl SigningPosition {
     /// Returns whether both slots belong to the same sequence, so that the smaller one was signed first.
-    fn is_in_the_order_of(&self, other: &Self) -> bool {
+    fn is_in_same_sequence(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Endorsement(one), Self::Endorsement(two)) => one.kind == two.kind,
             (Self::Pbft(one, ..), Self::Pbft(two, ..)) => one == two,
@@ -80,7 +80,7 @@ impl Slot {
 
 /// The fields of a block seen on the wire that determine whether it commits its parent.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct BlockLinks {
     view: View,
     parent: BlockId,
     justified: View,
@@ -92,10 +92,10 @@ struct Seen {
 #[derive(Debug)]
 pub(crate) struct Statements {
     committee: Committee,
-    said: BTreeMap<(ReplicaIndex, Slot), (Digest, String)>,
+    by_slot: BTreeMap<(ReplicaIndex, SigningPosition), (Digest, String)>,
     /// The number of messages of each kind that were seen on the wire.
-    pub(crate) heard: BTreeMap<&'static str, usize>,
-    blocks: BTreeMap<BlockId, Seen>,
+    pub(crate) received: BTreeMap<&'static str, usize>,
+    blocks: BTreeMap<BlockId, BlockLinks>,
     /// The certified block of each view, with its height.
     certified: BTreeMap<View, (BlockId, Height)>,
     /// The digests of the certificates that were already checked.
@@ -110,8 +110,8 @@ impl Statements {
     pub(crate) const fn new(committee: Committee) -> Self {
         Self {
             committee,
-            said: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            by_slot: BTreeMap::new(),
+            received: BTreeMap::new(),
             blocks: BTreeMap::new(),
             certified: BTreeMap::new(),
             certificates: BTreeSet::new(),
@@ -122,7 +122,7 @@ impl Statements {
 
     /// Returns the number of distinct statements.
     pub(crate) fn count(&self) -> usize {
-        self.said.len()
+        self.by_slot.len()
     }
 
     /// Returns the number of heights that were seen to be committed.
@@ -139,13 +139,13 @@ impl Statements {
         }
     }
 
-    fn say(&mut self, who: ReplicaIndex, slot: Slot, what: Digest) {
+    fn record_statement(&mut self, who: ReplicaIndex, slot: SigningPosition, what: Digest) {
         let source = &self.source;
         let key = (who, slot);
-        if let Some((earlier, seen)) = self.said.get(&key) {
+        if let Some((earlier, seen)) = self.by_slot.get(&key) {
             assert_eq!(*earlier, what, "{key:?}: {seen} and {source} say different things");
         } else {
-            self.said.insert(key, (what, source.clone()));
+            self.by_slot.insert(key, (what, source.clone()));
         }
     }
 
@@ -157,7 +157,7 @@ impl Statements {
 
     /// Asserts that `who` signed this statement. The signed bytes are the product name and version, kind,
     /// cluster, epoch, protocol, length and body.
-    fn signed(
+    fn assert_signed(
         &self,
         who: ReplicaIndex,
         (kind, protocol): (u8, u8),
@@ -176,26 +176,26 @@ impl Statements {
 
     /// Checks the frames that a listener recorded in `file`.
     pub(crate) fn wire(&mut self, file: &Path) {
-        self.heard_on_the_wire(&fs::read(file).expect("the listener wrote it"));
+        self.check_recorded_frames(&fs::read(file).expect("the listener wrote it"));
     }
 
     /// Checks a byte stream of consecutive pairs of sender and frame.
-    pub(crate) fn heard_on_the_wire(&mut self, bytes: &[u8]) {
+    pub(crate) fn check_recorded_frames(&mut self, bytes: &[u8]) {
         self.source = "the wire".to_owned();
         let mut rest = bytes;
         while !rest.is_empty() {
             let (from, frame): (ReplicaIndex, Vec<u8>) =
                 <_>::deserialize(&mut rest).expect("the listener exited cleanly");
-            let frame: Frame = borsh::from_slice(&frame).expect("replicas send nothing malformed");
+            let frame: PeerPayload = borsh::from_slice(&frame).expect("replicas send nothing malformed");
             self.frame(from, frame);
         }
-        self.committed_by_the_wire();
+        self.derive_commits();
     }
 
     /// Records the commits that follow from the certificates on the wire. HotStuff-2 commits a block once it
     /// and a child are certified in consecutive views. Chained HotStuff needs a grandchild too.
-    fn committed_by_the_wire(&mut self) {
-        let follows_its_parent = |block: &&Seen| {
+    fn derive_commits(&mut self) {
+        let follows_its_parent = |block: &&BlockLinks| {
             let is_next = block.justified.number() + 1 == block.view.number();
             is_next && block.parent == block.justified_block && block.justified > View::ZERO
         };
@@ -212,45 +212,45 @@ impl Statements {
         committed.into_iter().for_each(|(height, block)| self.commit(height, block));
     }
 
-    fn frame(&mut self, from: ReplicaIndex, frame: Frame) {
+    fn frame(&mut self, from: ReplicaIndex, frame: PeerPayload) {
         let kind = match frame {
-            Frame::Batch(_) => panic!("the listener records complete proposals, never batches"),
-            Frame::Endorsement(endorsement) => {
+            PeerPayload::Batch(_) => panic!("the listener records complete proposals, never batches"),
+            PeerPayload::Endorsement(endorsement) => {
                 self.endorsement(from, endorsement);
                 "endorsement"
             }
-            Frame::Consensus(Message::Proposal(proposal)) => {
+            PeerPayload::Consensus(Message::Proposal(proposal)) => {
                 self.proposal(proposal);
                 "proposal"
             }
-            Frame::Consensus(Message::Vote(vote)) => {
+            PeerPayload::Consensus(Message::Vote(vote)) => {
                 let Vote { view, height, block, voter, signature } = vote;
-                self.signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
-                self.say(voter, Slot::Vote(view), block);
+                self.assert_signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
+                self.record_statement(voter, SigningPosition::Vote(view), block);
                 "vote"
             }
-            Frame::Consensus(Message::Timeout(timeout)) => {
+            PeerPayload::Consensus(Message::Timeout(timeout)) => {
                 let Timeout { view, high_qc, entry, sender, signature } = timeout;
                 self.timeout(sender, view, high_qc.view, &signature);
                 self.votes(high_qc);
                 self.timeouts(entry);
                 "timeout"
             }
-            Frame::Consensus(Message::Certificates(Certificates { high_qc, high_tc })) => {
+            PeerPayload::Consensus(Message::Certificates(Certificates { high_qc, high_tc })) => {
                 self.votes(high_qc);
                 self.timeouts(high_tc);
                 "certificates"
             }
-            Frame::Consensus(Message::Commands(commands)) => {
+            PeerPayload::Consensus(Message::Commands(commands)) => {
                 commands.iter().for_each(|command| self.command(command.head()));
                 "commands"
             }
-            Frame::Consensus(Message::CheckpointVote(vote)) => {
+            PeerPayload::Consensus(Message::CheckpointVote(vote)) => {
                 self.checkpoint(vote.voter, &vote.checkpoint, vote.checkpoint.height, &vote.signature);
                 "checkpoint vote"
             }
-            Frame::Consensus(
-                Message::Checkpoint(stable) | Message::Gone(Gone { checkpoint: stable, asked: _ }),
+            PeerPayload::Consensus(
+                Message::Checkpoint(stable) | Message::Gone(GoneResponse { checkpoint: stable, asked: _ }),
             ) => {
                 let StableCheckpoint { certificate, qc } = stable;
                 let CheckpointCertificate { checkpoint, signatures } = certificate;
@@ -261,42 +261,42 @@ impl Statements {
                 self.votes(qc);
                 "checkpoint"
             }
-            Frame::Consensus(Message::Pbft(message)) => self.pbft(from, message),
-            Frame::Consensus(Message::BlockRequest(_)) => "block request",
-            Frame::Consensus(Message::ChunkRequest(_)) => "chunk request",
-            Frame::Consensus(Message::Chunks(_)) => "chunks",
-            Frame::Consensus(Message::Committed(_)) => "committed commands",
-            Frame::Consensus(Message::BlockResponse(BlockResponse { blocks, tip })) => {
+            PeerPayload::Consensus(Message::Pbft(message)) => self.pbft(from, message),
+            PeerPayload::Consensus(Message::BlockRequest(_)) => "block request",
+            PeerPayload::Consensus(Message::ChunkRequest(_)) => "chunk request",
+            PeerPayload::Consensus(Message::Chunks(_)) => "chunks",
+            PeerPayload::Consensus(Message::Committed(_)) => "committed commands",
+            PeerPayload::Consensus(Message::BlockResponse(BlockResponse { blocks, tip })) => {
                 blocks.iter().for_each(|block| self.block(block));
                 self.votes(tip);
                 "block response"
             }
         };
-        *self.heard.entry(kind).or_default() += 1;
+        *self.received.entry(kind).or_default() += 1;
     }
 
     fn endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) {
         // Only the pledge is verified. The other signature covers a document that is not available here.
         let Endorsement { subject, digest, signer, signature: _, pledge } = endorsement;
         assert_eq!(signer, from, "an endorsement's signer is not its sender");
-        self.signed(signer, (kind::ENDORSEMENT, NO_PROTOCOL), &(&subject, digest), &pledge);
-        self.say(signer, Slot::Endorsement(subject), digest);
+        self.assert_signed(signer, (kind::ENDORSEMENT, NO_PROTOCOL), &(&subject, digest), &pledge);
+        self.record_statement(signer, SigningPosition::Endorsement(subject), digest);
     }
 
     fn proposal(&mut self, proposal: Proposal) {
-        let said = proposed(&proposal);
+        let output = proposal_digest(&proposal);
         let Proposal { block, entry, signature } = proposal;
         let certificates = Digest::of_value(&(block.justify(), &entry));
         let body = (block.view(), block.id(), certificates);
-        self.signed(block.proposer(), (kind::PROPOSAL, self.protocol()), &body, &signature);
-        self.say(block.proposer(), Slot::Proposal(block.view()), said);
+        self.assert_signed(block.proposer(), (kind::PROPOSAL, self.protocol()), &body, &signature);
+        self.record_statement(block.proposer(), SigningPosition::Proposal(block.view()), output);
         self.block(&block);
         self.timeouts(entry);
     }
 
     fn timeout(&mut self, who: ReplicaIndex, view: View, high_qc: View, signature: &Signature) {
-        self.signed(who, (kind::TIMEOUT, self.protocol()), &(view, high_qc), signature);
-        self.say(who, Slot::Timeout(view), of_view(high_qc));
+        self.assert_signed(who, (kind::TIMEOUT, self.protocol()), &(view, high_qc), signature);
+        self.record_statement(who, SigningPosition::Timeout(view), of_view(high_qc));
     }
 
     fn checkpoint(
@@ -306,13 +306,13 @@ impl Statements {
         height: Height,
         signature: &Signature,
     ) {
-        self.signed(who, (kind::CHECKPOINT, self.protocol()), checkpoint, signature);
-        self.say(who, Slot::Checkpoint(height), Digest::of_value(checkpoint));
+        self.assert_signed(who, (kind::CHECKPOINT, self.protocol()), checkpoint, signature);
+        self.record_statement(who, SigningPosition::Checkpoint(height), Digest::of_value(checkpoint));
     }
 
     fn block(&mut self, block: &Block) {
         let justify = block.justify();
-        let seen = Seen {
+        let seen = BlockLinks {
             view: block.view(),
             parent: block.parent(),
             justified: justify.view,
@@ -342,8 +342,8 @@ impl Statements {
         let signers: BTreeSet<ReplicaIndex> = signatures.iter().map(|(signer, _)| *signer).collect();
         assert!(signers.len() >= QUORUM, "a certificate of {} in view {view}", signers.len());
         for (voter, signature) in signatures {
-            self.signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
-            self.say(voter, Slot::Vote(view), block);
+            self.assert_signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
+            self.record_statement(voter, SigningPosition::Vote(view), block);
         }
         let earlier = self.certified.insert(view, (block, height));
         assert!(
@@ -375,36 +375,53 @@ impl Statements {
     fn command(&mut self, head: &[u8]) {
         let Some(report) = ControlCommand::report_in(head) else { return };
         let header = &report.header;
-        self.signed(header.replica, (kind::REPORT, NO_PROTOCOL), header, &report.signature);
-        *self.heard.entry("report").or_default() += 1;
+        self.assert_signed(header.replica, (kind::REPORT, NO_PROTOCOL), header, &report.signature);
+        *self.received.entry("report").or_default() += 1;
         // The signature covers the command's whole head, including the timestamp.
-        self.say(header.replica, Slot::Report(header.window), Digest::of(head));
+        self.record_statement(header.replica, SigningPosition::Report(header.window), Digest::of(head));
     }
 
     /// Checks the statements in a replica's journal. Every statement of that replica on the wire must be in
     /// the journal too, unless it is older than all journal entries of its kind.
-    pub(crate) fn journal(&mut self, who: ReplicaIndex, journal: &Rules) {
+    pub(crate) fn journal(&mut self, who: ReplicaIndex, journal: &JournalAudit) {
         self.source = format!("the journal of {who}");
-        let mut own: BTreeMap<Slot, Digest> = BTreeMap::new();
-        own.extend(journal.votes.iter().map(|(view, block)| (Slot::Vote(*view), *block)));
-        own.extend(journal.proposals.iter().map(|(view, said)| (Slot::Proposal(*view), *said)));
-        own.extend(journal.timeouts.iter().map(|(view, high)| (Slot::Timeout(*view), of_view(*high))));
-        own.extend(journal.reports.iter().map(|(window, head)| (Slot::Report(*window), Digest::of(head))));
+        let mut own: BTreeMap<SigningPosition, Digest> = BTreeMap::new();
+        own.extend(journal.votes.iter().map(|(view, block)| (SigningPosition::Vote(*view), *block)));
         own.extend(
-            journal.endorsed.iter().map(|(subject, digest)| (Slot::Endorsement(subject.clone()), *digest)),
+            journal.proposals.iter().map(|(view, output)| (SigningPosition::Proposal(*view), *output)),
         );
-        own.extend(journal.checkpoints.iter().map(|(height, said)| (Slot::Checkpoint(*height), *said)));
         own.extend(
-            journal.pbft.iter().map(|((kind, view, height), said)| (Slot::Pbft(kind, *view, *height), *said)),
+            journal.timeouts.iter().map(|(view, high)| (SigningPosition::Timeout(*view), of_view(*high))),
         );
-        let mut oldest: Vec<&Slot> = Vec::new();
+        own.extend(
+            journal.reports.iter().map(|(window, head)| (SigningPosition::Report(*window), Digest::of(head))),
+        );
+        own.extend(
+            journal
+                .endorsed
+                .iter()
+                .map(|(subject, digest)| (SigningPosition::Endorsement(subject.clone()), *digest)),
+        );
+        own.extend(
+            journal
+                .checkpoints
+                .iter()
+                .map(|(height, output)| (SigningPosition::Checkpoint(*height), *output)),
+        );
+        own.extend(
+            journal
+                .pbft
+                .iter()
+                .map(|((kind, view, height), output)| (SigningPosition::Pbft(kind, *view, *height), *output)),
+        );
+        let mut oldest: Vec<&SigningPosition> = Vec::new();
         for slot in own.keys() {
-            if !oldest.iter().any(|other| other.is_in_the_order_of(slot)) {
+            if !oldest.iter().any(|other| other.is_in_same_sequence(slot)) {
                 oldest.push(slot);
             }
         }
-        for (_, slot) in self.said.keys().filter(|(signer, _)| *signer == who) {
-            let oldest = oldest.iter().find(|other| other.is_in_the_order_of(slot));
+        for (_, slot) in self.by_slot.keys().filter(|(signer, _)| *signer == who) {
+            let oldest = oldest.iter().find(|other| other.is_in_same_sequence(slot));
             let is_forgotten = oldest.is_none_or(|oldest| slot < *oldest);
             assert!(
                 is_forgotten || own.contains_key(slot),
@@ -412,7 +429,7 @@ impl Statements {
             );
         }
         for (slot, digest) in own {
-            self.say(who, slot, digest);
+            self.record_statement(who, slot, digest);
         }
         for (height, block) in &journal.committed {
             self.commit(*height, *block);

@@ -13,26 +13,26 @@ use opentelemetry_proto::tonic::{
 use prost::Message as _;
 use serde_json::Value;
 
-use super::timeline::{Moment, START};
-use quorate_ingest::form::Protocol;
+use super::timeline::{START, ScenarioWindow};
+use quorate_ingest::form::IngestProtocol;
 use quorate_types::{Millis, UnixMillis};
 
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
 
-pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
+pub(super) type LabelPairs<'a> = &'a [(&'a str, &'a str)];
 
-pub(super) struct Body {
-    pub(super) protocol: Protocol,
+pub(super) struct EngineRequest {
+    pub(super) protocol: IngestProtocol,
     pub(super) content_type: &'static str,
     pub(super) bytes: Vec<u8>,
 }
 
-impl Body {
-    pub(super) fn json(protocol: Protocol, value: &Value) -> Self {
+impl EngineRequest {
+    pub(super) fn json(protocol: IngestProtocol, value: &Value) -> Self {
         Self { protocol, content_type: "application/json", bytes: value.to_string().into_bytes() }
     }
 
-    pub(super) fn otlp(resource: Labels<'_>, scope: &str, metrics: Vec<Metric>) -> Self {
+    pub(super) fn otlp(resource: LabelPairs<'_>, scope: &str, metrics: Vec<Metric>) -> Self {
         let scope = Some(InstrumentationScope { name: scope.to_owned(), ..Default::default() });
         let resource_metrics = vec![ResourceMetrics {
             resource: Some(Resource { attributes: attributes(resource), ..Default::default() }),
@@ -40,25 +40,25 @@ impl Body {
             ..Default::default()
         }];
         let bytes = ExportMetricsServiceRequest { resource_metrics }.encode_to_vec();
-        Self { protocol: Protocol::Otlp, content_type: "application/x-protobuf", bytes }
+        Self { protocol: IngestProtocol::Otlp, content_type: "application/x-protobuf", bytes }
     }
 }
 
 /// The timestamps of one OTLP export.
 #[derive(Clone, Copy)]
-pub(super) struct Export {
+pub(super) struct ExportTimes {
     /// When the cumulative values were zero.
     pub(super) start: UnixMillis,
     pub(super) time: UnixMillis,
 }
 
-impl Export {
+impl ExportTimes {
     /// Returns the export of a process that started an hour before the replica.
-    pub(super) fn new(at: Moment) -> Self {
+    pub(super) fn new(at: ScenarioWindow) -> Self {
         Self { start: START.minus(Millis::from_secs(3_600)), time: at.time() }
     }
 
-    pub(super) fn gauge(self, name: &str, labels: Labels<'_>, value: u32) -> Metric {
+    pub(super) fn gauge(self, name: &str, labels: LabelPairs<'_>, value: u32) -> Metric {
         let point = self.point(labels, Number::AsInt(i64::from(value)));
         metric(name, "", Data::Gauge(Gauge { data_points: vec![point] }))
     }
@@ -67,7 +67,7 @@ impl Export {
         metric(name, "1", Data::Gauge(Gauge { data_points: vec![self.point(&[], Number::AsDouble(value))] }))
     }
 
-    pub(super) fn counter(self, name: &str, labels: Labels<'_>, total: u32) -> Metric {
+    pub(super) fn counter(self, name: &str, labels: LabelPairs<'_>, total: u32) -> Metric {
         let point = NumberDataPoint {
             start_time_unix_nano: nanos(self.start),
             ..self.point(labels, Number::AsInt(i64::from(total)))
@@ -81,7 +81,7 @@ impl Export {
         self,
         name: &str,
         unit: &str,
-        labels: Labels<'_>,
+        labels: LabelPairs<'_>,
         bounds: &[f64],
         observed: &[(f64, u32)],
     ) -> Metric {
@@ -107,7 +107,7 @@ impl Export {
     }
 
     /// Builds an exponential histogram, as Airflow uses for timers, of `count` durations of 4.2 s.
-    pub(super) fn timer(self, name: &str, labels: Labels<'_>, count: u32) -> Metric {
+    pub(super) fn timer(self, name: &str, labels: LabelPairs<'_>, count: u32) -> Metric {
         const DURATION_MS: f64 = 4_200.0;
         let point = ExponentialHistogramDataPoint {
             attributes: attributes(labels),
@@ -127,7 +127,7 @@ impl Export {
         metric(name, "ms", Data::ExponentialHistogram(histogram))
     }
 
-    fn point(self, labels: Labels<'_>, value: Number) -> NumberDataPoint {
+    fn point(self, labels: LabelPairs<'_>, value: Number) -> NumberDataPoint {
         NumberDataPoint {
             attributes: attributes(labels),
             time_unix_nano: nanos(self.time),
@@ -145,7 +145,7 @@ fn metric(name: &str, unit: &str, data: Data) -> Metric {
     Metric { name: name.to_owned(), unit: unit.to_owned(), data: Some(data), ..Default::default() }
 }
 
-fn attributes(labels: Labels<'_>) -> Vec<KeyValue> {
+fn attributes(labels: LabelPairs<'_>) -> Vec<KeyValue> {
     let attribute = |&(key, value): &(&str, &str)| KeyValue {
         key: key.to_owned(),
         value: Some(AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) }),

@@ -8,23 +8,23 @@ use opentelemetry_proto::tonic::metrics::v1::Metric;
 use serde_json::{Value, json};
 
 use super::{
-    bodies::{Body, Export, Labels, with_unit},
-    timeline::{Moment, Phase},
+    bodies::{EngineRequest, ExportTimes, LabelPairs, with_unit},
+    timeline::{ScenarioPhase, ScenarioWindow},
 };
-use quorate_ingest::form::Protocol;
+use quorate_ingest::form::IngestProtocol;
 use quorate_types::Millis;
 
 /// The value of each counter when the replica starts.
-const EARLIER: u32 = 1_000;
+const INITIAL_COUNT: u32 = 1_000;
 
 /// Drops all requests during the incident, as when the sender is dead.
-pub(super) fn dead(at: Moment, bodies: Vec<Body>) -> Vec<Body> {
+pub(super) fn dead(at: ScenarioWindow, bodies: Vec<EngineRequest>) -> Vec<EngineRequest> {
     at.pick(bodies, Vec::new())
 }
 
 /// What goes wrong in Airflow during the incident.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Airflow {
+pub(super) enum AirflowFault {
     Nothing,
     /// Tasks wait in the pool with this name in the metrics.
     Backlog(&'static str),
@@ -34,21 +34,21 @@ pub(super) enum Airflow {
     KilledTask,
 }
 
-pub(super) fn airflow(at: Moment, fault: Airflow) -> Vec<Body> {
-    let export = Export::new(at);
-    let beats = at.total(2, if fault == Airflow::Hang { 0 } else { 2 });
+pub(super) fn airflow(at: ScenarioWindow, fault: AirflowFault) -> Vec<EngineRequest> {
+    let export = ExportTimes::new(at);
+    let beats = at.total(2, if fault == AirflowFault::Hang { 0 } else { 2 });
     let run = |dag: &'static str| [("dag_id", dag), ("run_type", "scheduled")];
     let mut metrics = vec![
-        export.counter("airflow.scheduler_heartbeat", &[], EARLIER + beats),
-        export.timer("airflow.dagrun.duration.success", &run("steady_etl"), EARLIER + beats / 6),
+        export.counter("airflow.scheduler_heartbeat", &[], INITIAL_COUNT + beats),
+        export.timer("airflow.dagrun.duration.success", &run("steady_etl"), INITIAL_COUNT + beats / 6),
     ];
     for pool in ["extract_pool", "nightly_etl"] {
-        let waiting = if fault == Airflow::Backlog(pool) { at.pick(2, 37) } else { 2 };
+        let waiting = if fault == AirflowFault::Backlog(pool) { at.pick(2, 37) } else { 2 };
         metrics.push(export.gauge("airflow.pool.scheduled_slots", &[("pool_name", pool)], waiting));
     }
-    if fault == Airflow::KilledTask && at.phase() != Phase::Healthy {
+    if fault == AirflowFault::KilledTask && at.phase() != ScenarioPhase::Healthy {
         // The Python SDK creates a series with its first observation.
-        let export = Export { start: at.incident_start_time(), ..export };
+        let export = ExportTimes { start: at.incident_start_time(), ..export };
         let failed = at.total(0, 1).div_ceil(3);
         metrics.push(export.timer("airflow.dagrun.duration.failed", &run("nightly_load"), failed));
     }
@@ -58,12 +58,12 @@ pub(super) fn airflow(at: Moment, fault: Airflow) -> Vec<Body> {
         ("telemetry.sdk.language", "python"),
         ("telemetry.sdk.name", "opentelemetry"),
     ];
-    vec![Body::otlp(&resource, "airflow._shared.observability.metrics.otel_logger", metrics)]
+    vec![EngineRequest::otlp(&resource, "airflow._shared.observability.metrics.otel_logger", metrics)]
 }
 
 /// What goes wrong in Argo Workflows during the incident.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Argo {
+pub(super) enum ArgoFault {
     Nothing,
     PendingPods,
     Failures,
@@ -71,13 +71,16 @@ pub(super) enum Argo {
 }
 
 /// Returns the exports of a leader and a standby controller. They have the same resource, and the standby exports last.
-pub(super) fn argo(at: Moment, fault: Argo) -> Vec<Body> {
-    let body =
-        |metrics| Body::otlp(&[("service.name", "workflows-controller")], "workflows-controller", metrics);
-    let is_leader = |export: Export, value: u32| with_unit("{leader}", export.gauge("is_leader", &[], value));
-    let export = Export::new(at);
-    let standby = body(vec![is_leader(Export { time: export.time.plus(Millis::new(500)), ..export }, 0)]);
-    if fault == Argo::NoLeader && at.phase() == Phase::Incident {
+pub(super) fn argo(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineRequest> {
+    let body = |metrics| {
+        EngineRequest::otlp(&[("service.name", "workflows-controller")], "workflows-controller", metrics)
+    };
+    let is_leader =
+        |export: ExportTimes, value: u32| with_unit("{leader}", export.gauge("is_leader", &[], value));
+    let export = ExportTimes::new(at);
+    let standby =
+        body(vec![is_leader(ExportTimes { time: export.time.plus(Millis::new(500)), ..export }, 0)]);
+    if fault == ArgoFault::NoLeader && at.phase() == ScenarioPhase::Incident {
         return vec![standby];
     }
     let pods =
@@ -91,10 +94,10 @@ pub(super) fn argo(at: Moment, fault: Argo) -> Vec<Body> {
     let mut metrics = vec![
         is_leader(export, 1),
         pods("Running", 20),
-        pods("Pending", if fault == Argo::PendingPods { at.pick(3, 80) } else { 3 }),
-        workflows("Succeeded", EARLIER + at.total(8, 8)),
+        pods("Pending", if fault == ArgoFault::PendingPods { at.pick(3, 80) } else { 3 }),
+        workflows("Succeeded", INITIAL_COUNT + at.total(8, 8)),
     ];
-    if fault == Argo::Failures && at.phase() != Phase::Healthy {
+    if fault == ArgoFault::Failures && at.phase() != ScenarioPhase::Healthy {
         // The series appears with the first failure, but has the start time of the process.
         metrics.push(workflows("Failed", at.total(0, 6)));
     }
@@ -103,7 +106,7 @@ pub(super) fn argo(at: Moment, fault: Argo) -> Vec<Body> {
 
 /// What goes wrong in a Temporal task queue during the incident.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Temporal {
+pub(super) enum TemporalFault {
     Nothing,
     /// Activities wait 2.4 s, which is in the bucket below the policy's threshold.
     ShortWaits,
@@ -115,18 +118,18 @@ pub(super) enum Temporal {
 }
 
 /// Returns the exports of two workers. They have the same resource, so only their start times differ.
-pub(super) fn temporal(at: Moment, fault: Temporal) -> Vec<Body> {
+pub(super) fn temporal(at: ScenarioWindow, fault: TemporalFault) -> Vec<EngineRequest> {
     const BOUNDS_MS: [f64; 7] = [100.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 100_000.0, 1_000_000.0];
     const SLOTS: u32 = 100;
     let (wait_ms, used) = match fault {
-        Temporal::Nothing | Temporal::Failures => (2.0, 10),
-        Temporal::ShortWaits => (2_400.0, at.pick(10, SLOTS)),
-        Temporal::LongWaits | Temporal::LongWaitsThenEmpty => (8_200.0, at.pick(10, SLOTS)),
+        TemporalFault::Nothing | TemporalFault::Failures => (2.0, 10),
+        TemporalFault::ShortWaits => (2_400.0, at.pick(10, SLOTS)),
+        TemporalFault::LongWaits | TemporalFault::LongWaitsThenEmpty => (8_200.0, at.pick(10, SLOTS)),
     };
-    let is_empty = fault == Temporal::LongWaitsThenEmpty && at.phase() == Phase::Recovery;
+    let is_empty = fault == TemporalFault::LongWaitsThenEmpty && at.phase() == ScenarioPhase::Recovery;
     let (prompt, used) = if is_empty { (20 * at.incident_start, 0) } else { (at.total(20, 0), used) };
-    let waits = [(2.0, EARLIER + prompt), (wait_ms, at.total(0, 20))];
-    let failed = EARLIER + at.total(1, if fault == Temporal::Failures { 15 } else { 1 });
+    let waits = [(2.0, INITIAL_COUNT + prompt), (wait_ms, at.total(0, 20))];
+    let failed = INITIAL_COUNT + at.total(1, if fault == TemporalFault::Failures { 15 } else { 1 });
 
     let queue = [("service_name", "temporal-core-sdk"), ("namespace", "default"), ("task_queue", "ingest")];
     let with = |label: (&'static str, &'static str)| [queue[0], queue[1], queue[2], label];
@@ -137,8 +140,8 @@ pub(super) fn temporal(at: Moment, fault: Temporal) -> Vec<Body> {
         ("telemetry.sdk.name", "opentelemetry"),
     ];
     let worker = |offset: Millis| {
-        let Export { start, time } = Export::new(at);
-        let export = Export { start: start.plus(offset), time: time.plus(offset) };
+        let ExportTimes { start, time } = ExportTimes::new(at);
+        let export = ExportTimes { start: start.plus(offset), time: time.plus(offset) };
         let metrics = vec![
             export.histogram("temporal_activity_schedule_to_start_latency", "ms", &queue, &BOUNDS_MS, &waits),
             export.counter("temporal_activity_execution_failed", &with(("activity_type", "fetch")), failed),
@@ -146,22 +149,22 @@ pub(super) fn temporal(at: Moment, fault: Temporal) -> Vec<Body> {
             export.gauge("temporal_worker_task_slots_available", &slots, SLOTS - used),
             export.gauge("temporal_worker_task_slots_used", &slots, used),
         ];
-        Body::otlp(&resource, "temporal-core-sdk", metrics)
+        EngineRequest::otlp(&resource, "temporal-core-sdk", metrics)
     };
     vec![worker(Millis::ZERO), worker(Millis::new(500))]
 }
 
 /// Builds the request of `poll.py` from each sample's name, kind, value and attributes.
-fn polled(at: Moment, source: &str, samples: &[(&str, &str, u32, Value)]) -> Vec<Body> {
+fn polled(at: ScenarioWindow, source: &str, samples: &[(&str, &str, u32, Value)]) -> Vec<EngineRequest> {
     let sample = |(name, kind, value, attributes): &(&str, &str, u32, Value)| {
         let at_ms = at.time().as_millis();
         json!({"name": name, "kind": kind, "value": value, "attributes": attributes, "at_ms": at_ms})
     };
     let samples: Vec<Value> = samples.iter().map(sample).collect();
-    vec![Body::json(Protocol::Samples, &json!({"source": source, "samples": samples}))]
+    vec![EngineRequest::json(IngestProtocol::Samples, &json!({"source": source, "samples": samples}))]
 }
 
-pub(super) fn prefect(at: Moment, late: u32, failed: u32, workers: u32) -> Vec<Body> {
+pub(super) fn prefect(at: ScenarioWindow, late: u32, failed: u32, workers: u32) -> Vec<EngineRequest> {
     let samples = [
         ("prefect.flow_runs", "gauge", late, json!({"work_pool": "etl", "state": "Late"})),
         ("prefect.flow_runs", "gauge", 30, json!({"work_pool": "etl", "state": "Pending"})),
@@ -171,7 +174,12 @@ pub(super) fn prefect(at: Moment, late: u32, failed: u32, workers: u32) -> Vec<B
     polled(at, "prefect", &samples)
 }
 
-pub(super) fn dagster(at: Moment, queued: u32, failed: u32, heartbeat_age: u32) -> Vec<Body> {
+pub(super) fn dagster(
+    at: ScenarioWindow,
+    queued: u32,
+    failed: u32,
+    heartbeat_age: u32,
+) -> Vec<EngineRequest> {
     let samples = [
         ("dagster.runs", "gauge", queued, json!({"status": "queued"})),
         ("dagster.runs", "gauge", 4, json!({"status": "started"})),
@@ -188,7 +196,7 @@ pub(super) fn dagster(at: Moment, queued: u32, failed: u32, heartbeat_age: u32) 
 }
 
 /// Builds an OpenLineage event for one run of an Airflow task. Each run belongs to a separate DAG run.
-fn task_event(at: Moment, kind: &str, run: u32, job: &str, task: &Value) -> Value {
+fn task_event(at: ScenarioWindow, kind: &str, run: u32, job: &str, task: &Value) -> Value {
     let parent = json!({"run": {"runId": format!("01a2940a-0000-7000-8000-{run:012}")}});
     let facets = json!({"parent": parent, "airflow": {"task": task, "taskInstance": {"try_number": 1}}});
     json!({
@@ -199,13 +207,13 @@ fn task_event(at: Moment, kind: &str, run: u32, job: &str, task: &Value) -> Valu
     })
 }
 
-fn event_time(at: Moment) -> String {
+fn event_time(at: ScenarioWindow) -> String {
     let millis = i64::try_from(at.time().as_millis()).expect("the time fits");
     Timestamp::from_millisecond(millis).expect("the time is valid").to_string()
 }
 
 /// Returns the events of a task that reads a table and then updates it. One run is alone, and two overlap in the incident.
-pub(super) fn race(at: Moment, table: &str, pool: &str) -> Vec<Body> {
+pub(super) fn race(at: ScenarioWindow, table: &str, pool: &str) -> Vec<EngineRequest> {
     let task = json!({"task_id": "recount", "pool": pool, "upstream_task_ids": "[]"});
     let dataset = json!([{"namespace": "postgres://db:5432", "name": format!("warehouse.public.{table}")}]);
     let query = format!(
@@ -223,13 +231,13 @@ pub(super) fn race(at: Moment, table: &str, pool: &str) -> Vec<Body> {
         event["job"]["facets"] = json!({"sql": {"query": query}});
         event["inputs"] = dataset.clone();
         event["outputs"] = dataset.clone();
-        bodies.push(Body::json(Protocol::Lineage, &event));
+        bodies.push(EngineRequest::json(IngestProtocol::Lineage, &event));
     }
     bodies
 }
 
 /// Returns the events of a sensor that fills its pool while it waits for a task in the same pool, and those of `airflow_pools.py`.
-pub(super) fn pool_deadlock(at: Moment) -> Vec<Body> {
+pub(super) fn pool_deadlock(at: ScenarioWindow) -> Vec<EngineRequest> {
     let sensor = json!([{"job": "needs_prices.wait", "slots": 2, "downstream": []}]);
     let awaited = json!([{"job": "prices.fetch", "slots": 1, "downstream": ["prices.publish"]}]);
     let (running, waiting) = at.pick((json!([]), json!([])), (sensor, awaited));
@@ -247,26 +255,30 @@ pub(super) fn pool_deadlock(at: Moment) -> Vec<Body> {
             events.push(task_event(at, kind, 1, "needs_prices.wait", &task));
         }
     }
-    events.iter().map(|event| Body::json(Protocol::Lineage, event)).collect()
+    events.iter().map(|event| EngineRequest::json(IngestProtocol::Lineage, event)).collect()
 }
 
 /// Builds the export of an application with an OpenTelemetry SDK, for the files whose series belong to no particular engine.
-fn application(metrics: Vec<Metric>) -> Vec<Body> {
-    vec![Body::otlp(&[("service.name", "app"), ("telemetry.sdk.name", "opentelemetry")], "app", metrics)]
+fn application(metrics: Vec<Metric>) -> Vec<EngineRequest> {
+    vec![EngineRequest::otlp(
+        &[("service.name", "app"), ("telemetry.sdk.name", "opentelemetry")],
+        "app",
+        metrics,
+    )]
 }
 
 /// Builds a counter from its increase per window outside the incident and during it.
-fn counter(at: Moment, name: &str, labels: Labels<'_>, normal: u32, incident: u32) -> Metric {
-    Export::new(at).counter(name, labels, EARLIER + at.total(normal, incident))
+fn counter(at: ScenarioWindow, name: &str, labels: LabelPairs<'_>, normal: u32, incident: u32) -> Metric {
+    ExportTimes::new(at).counter(name, labels, INITIAL_COUNT + at.total(normal, incident))
 }
 
 /// Returns the series of `actions.toml`, which all show their symptom in the incident.
-pub(super) fn everything_fails(at: Moment) -> Vec<Body> {
+pub(super) fn everything_fails(at: ScenarioWindow) -> Vec<EngineRequest> {
     // The bounds that OpenTelemetry's semantic conventions recommend for request durations.
     const BOUNDS: [f64; 14] =
         [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
-    let export = Export::new(at);
-    let durations = [(0.8, EARLIER + at.total(20, 0)), (6.0, at.total(0, 20))];
+    let export = ExportTimes::new(at);
+    let durations = [(0.8, INITIAL_COUNT + at.total(20, 0)), (6.0, at.total(0, 20))];
     application(vec![
         export.gauge("queue.waiting", &[], at.pick(5, 80)),
         export.gauge("database.connections", &[], at.pick(100, 190)),
@@ -281,7 +293,7 @@ pub(super) fn everything_fails(at: Moment) -> Vec<Body> {
     ])
 }
 
-pub(super) fn rate_limited_source(at: Moment) -> Vec<Body> {
+pub(super) fn rate_limited_source(at: ScenarioWindow) -> Vec<EngineRequest> {
     application(vec![
         counter(at, "partner.answers", &[("status", "200")], 10, 5),
         counter(at, "partner.answers", &[("status", "429")], 0, 5),
@@ -289,18 +301,18 @@ pub(super) fn rate_limited_source(at: Moment) -> Vec<Body> {
 }
 
 /// Returns a queue of 4.5 s jobs. They need 5 slots, and three times as many jobs arrive in the incident.
-pub(super) fn job_queue(at: Moment) -> Vec<Body> {
+pub(super) fn job_queue(at: ScenarioWindow) -> Vec<EngineRequest> {
     application(vec![
         counter(at, "queue.arrivals", &[], 10, 30),
         counter(at, "queue.completions", &[], 10, 30),
         counter(at, "queue.work_seconds", &[], 45, 135),
-        Export::new(at).gauge("queue.depth", &[], at.pick(0, 10)),
+        ExportTimes::new(at).gauge("queue.depth", &[], at.pick(0, 10)),
     ])
 }
 
 /// Returns a service with 0.2 s requests. Four times as many arrive in the incident.
-pub(super) fn service(at: Moment) -> Vec<Body> {
-    let export = Export::new(at);
+pub(super) fn service(at: ScenarioWindow) -> Vec<EngineRequest> {
+    let export = ExportTimes::new(at);
     application(vec![
         counter(at, "api.requests", &[], 100, 400),
         counter(at, "api.answers", &[], 100, 400),

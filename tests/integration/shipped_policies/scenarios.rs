@@ -1,15 +1,15 @@
 //! The incidents, and what each shipped policy must do in them.
 
 use super::{
-    bodies::Body,
+    bodies::EngineRequest,
     engines::{
-        Airflow, Argo, Temporal, airflow, argo, dagster, dead, everything_fails, job_queue, pool_deadlock,
-        prefect, race, rate_limited_source, service, temporal,
+        AirflowFault, ArgoFault, TemporalFault, airflow, argo, dagster, dead, everything_fails, job_queue,
+        pool_deadlock, prefect, race, rate_limited_source, service, temporal,
     },
-    timeline::Moment,
+    timeline::ScenarioWindow,
 };
 
-pub(super) struct Scenario {
+pub(super) struct PolicyScenario {
     /// The name of a file in `examples/policies/`.
     pub(super) file: &'static str,
     pub(super) incident: &'static str,
@@ -17,20 +17,20 @@ pub(super) struct Scenario {
     pub(super) targets: &'static str,
     /// The lengths of the healthy phase, the incident and the recovery.
     pub(super) minutes: [u32; 3],
-    pub(super) engine: fn(Moment) -> Vec<Body>,
+    pub(super) engine: fn(ScenarioWindow) -> Vec<EngineRequest>,
     /// The policies or instances that must react. The other policies in the file must not.
-    pub(super) expected: &'static [(&'static str, Expect)],
+    pub(super) expected: &'static [(&'static str, ExpectedReaction)],
 }
 
-impl Scenario {
-    pub(super) fn expectation(&self, policy: &str) -> Option<Expect> {
+impl PolicyScenario {
+    pub(super) fn expectation(&self, policy: &str) -> Option<ExpectedReaction> {
         self.expected.iter().find(|(name, _)| *name == policy).map(|(_, expected)| *expected)
     }
 }
 
 /// What a policy must do. No policy may make a plan in the healthy phase.
 #[derive(Clone, Copy)]
-pub(super) enum Expect {
+pub(super) enum ExpectedReaction {
     /// No finding when healthy, a finding in the incident, and none at the end.
     Finding,
     /// Like `Finding`, and the policy also makes a plan in the incident.
@@ -75,309 +75,315 @@ each = [
 ]
 "#;
 
-pub(super) const SCENARIOS: &[Scenario] = &[
-    Scenario {
+pub(super) const SCENARIOS: &[PolicyScenario] = &[
+    PolicyScenario {
         file: "actions.toml",
         incident: "everything fails at once",
         targets: "",
         minutes: [1, 4, 12],
         engine: everything_fails,
         expected: &[
-            ("backlog", Expect::Plan(Goal::State("6 slots"))),
-            ("database-is-busy", Expect::Plan(Goal::State("6"))),
-            ("partner-turns-us-away", Expect::Plan(Goal::State("10"))),
-            ("flaky-fails", Expect::Plan(Goal::State("paused"))),
-            ("flaky-source-is-back", Expect::Restore(Goal::State("running"))),
-            ("tasks-failed", Expect::Plan(Goal::Retry)),
-            ("primary-is-slow", Expect::Plan(Goal::State("secondary"))),
-            ("candidate-fails", Expect::Plan(Goal::State("stable"))),
-            ("loads-lock-each-other", Expect::Plan(Goal::State("serial"))),
-            ("scheduler-silent", Expect::Plan(Goal::Notice)),
+            ("backlog", ExpectedReaction::Plan(Goal::State("6 slots"))),
+            ("database-is-busy", ExpectedReaction::Plan(Goal::State("6"))),
+            ("partner-turns-us-away", ExpectedReaction::Plan(Goal::State("10"))),
+            ("flaky-fails", ExpectedReaction::Plan(Goal::State("paused"))),
+            ("flaky-source-is-back", ExpectedReaction::Restore(Goal::State("running"))),
+            ("tasks-failed", ExpectedReaction::Plan(Goal::Retry)),
+            ("primary-is-slow", ExpectedReaction::Plan(Goal::State("secondary"))),
+            ("candidate-fails", ExpectedReaction::Plan(Goal::State("stable"))),
+            ("loads-lock-each-other", ExpectedReaction::Plan(Goal::State("serial"))),
+            ("scheduler-silent", ExpectedReaction::Plan(Goal::Notice)),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "airflow.toml",
         incident: "a backlog",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, Airflow::Backlog("extract_pool")),
-        expected: &[("extract-backlog", Expect::Plan(Goal::State("6 slots")))],
+        engine: |at| airflow(at, AirflowFault::Backlog("extract_pool")),
+        expected: &[("extract-backlog", ExpectedReaction::Plan(Goal::State("6 slots")))],
     },
-    Scenario {
+    PolicyScenario {
         file: "airflow.toml",
         incident: "the scheduler hangs",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, Airflow::Hang),
-        expected: &[("scheduler-silent", Expect::Finding)],
+        engine: |at| airflow(at, AirflowFault::Hang),
+        expected: &[("scheduler-silent", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "airflow.toml",
         incident: "the scheduler is dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, airflow(at, Airflow::Nothing)),
-        expected: &[("scheduler-silent", Expect::Finding)],
+        engine: |at| dead(at, airflow(at, AirflowFault::Nothing)),
+        expected: &[("scheduler-silent", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "silent-engine.toml",
         incident: "the scheduler hangs",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, Airflow::Hang),
-        expected: &[("scheduler-silent", Expect::Plan(Goal::Notice))],
+        engine: |at| airflow(at, AirflowFault::Hang),
+        expected: &[("scheduler-silent", ExpectedReaction::Plan(Goal::Notice))],
     },
-    Scenario {
+    PolicyScenario {
         file: "silent-engine.toml",
         incident: "the scheduler is dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, airflow(at, Airflow::Nothing)),
-        expected: &[("scheduler-silent", Expect::Plan(Goal::Notice))],
+        engine: |at| dead(at, airflow(at, AirflowFault::Nothing)),
+        expected: &[("scheduler-silent", ExpectedReaction::Plan(Goal::Notice))],
     },
-    Scenario {
+    PolicyScenario {
         file: "failing-dag.toml",
         incident: "a task is killed",
         targets: "",
         minutes: [1, 2, 32],
-        engine: |at| airflow(at, Airflow::KilledTask),
+        engine: |at| airflow(at, AirflowFault::KilledTask),
         expected: &[
-            ("nightly-load-keeps-failing", Expect::Plan(Goal::State("paused"))),
-            ("nightly-load-was-paused", Expect::Plan(Goal::Notice)),
+            ("nightly-load-keeps-failing", ExpectedReaction::Plan(Goal::State("paused"))),
+            ("nightly-load-was-paused", ExpectedReaction::Plan(Goal::Notice)),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "fleet.toml",
         incident: "a task is killed",
         targets: DAGS,
         minutes: [1, 2, 32],
-        engine: |at| airflow(at, Airflow::KilledTask),
-        expected: &[("keeps-failing@airflow/dag/nightly_load", Expect::Plan(Goal::State("paused")))],
+        engine: |at| airflow(at, AirflowFault::KilledTask),
+        expected: &[(
+            "keeps-failing@airflow/dag/nightly_load",
+            ExpectedReaction::Plan(Goal::State("paused")),
+        )],
     },
-    Scenario {
+    PolicyScenario {
         file: "fleet-pools.toml",
         incident: "a backlog in a pool without a label",
         targets: POOLS,
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, Airflow::Backlog("extract_pool")),
-        expected: &[("pool-backlog@airflow/pool/extract_pool", Expect::Plan(Goal::State("4 slots")))],
+        engine: |at| airflow(at, AirflowFault::Backlog("extract_pool")),
+        expected: &[(
+            "pool-backlog@airflow/pool/extract_pool",
+            ExpectedReaction::Plan(Goal::State("4 slots")),
+        )],
     },
-    Scenario {
+    PolicyScenario {
         file: "fleet-pools.toml",
         incident: "a backlog in a pool with a space in its name",
         targets: POOLS,
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, Airflow::Backlog("nightly_etl")),
-        expected: &[("pool-backlog@airflow/pool/nightly", Expect::Plan(Goal::State("3 slots")))],
+        engine: |at| airflow(at, AirflowFault::Backlog("nightly_etl")),
+        expected: &[("pool-backlog@airflow/pool/nightly", ExpectedReaction::Plan(Goal::State("3 slots")))],
     },
-    Scenario {
+    PolicyScenario {
         file: "argo.toml",
         incident: "pods are pending",
         targets: "",
         minutes: [6, 4, 8],
-        engine: |at| argo(at, Argo::PendingPods),
+        engine: |at| argo(at, ArgoFault::PendingPods),
         expected: &[
-            ("pods-wait", Expect::Plan(Goal::State("paused"))),
-            ("pods-fit", Expect::Restore(Goal::State("running"))),
+            ("pods-wait", ExpectedReaction::Plan(Goal::State("paused"))),
+            ("pods-fit", ExpectedReaction::Restore(Goal::State("running"))),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "argo.toml",
         incident: "workflows fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| argo(at, Argo::Failures),
-        expected: &[("workflows-fail", Expect::Finding)],
+        engine: |at| argo(at, ArgoFault::Failures),
+        expected: &[("workflows-fail", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "argo.toml",
         incident: "no controller leads",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| argo(at, Argo::NoLeader),
-        expected: &[("no-leader", Expect::Finding)],
+        engine: |at| argo(at, ArgoFault::NoLeader),
+        expected: &[("no-leader", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "argo.toml",
         incident: "all controllers are dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, argo(at, Argo::Nothing)),
-        expected: &[("controller-silent", Expect::Finding)],
+        engine: |at| dead(at, argo(at, ArgoFault::Nothing)),
+        expected: &[("controller-silent", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "temporal.toml",
         incident: "activities wait, then the load is light",
         targets: "",
         minutes: [1, 2, 12],
-        engine: |at| temporal(at, Temporal::LongWaits),
+        engine: |at| temporal(at, TemporalFault::LongWaits),
         expected: &[
-            ("ingest-waits", Expect::Plan(Goal::State("4 slots"))),
-            ("ingest-idle", Expect::Restore(Goal::State("3 slots"))),
+            ("ingest-waits", ExpectedReaction::Plan(Goal::State("4 slots"))),
+            ("ingest-idle", ExpectedReaction::Restore(Goal::State("3 slots"))),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "temporal.toml",
         incident: "activities wait, then the queue is empty",
         targets: "",
         minutes: [1, 2, 12],
-        engine: |at| temporal(at, Temporal::LongWaitsThenEmpty),
+        engine: |at| temporal(at, TemporalFault::LongWaitsThenEmpty),
         expected: &[
-            ("ingest-waits", Expect::Plan(Goal::State("4 slots"))),
-            ("ingest-idle", Expect::Restore(Goal::State("3 slots"))),
+            ("ingest-waits", ExpectedReaction::Plan(Goal::State("4 slots"))),
+            ("ingest-idle", ExpectedReaction::Restore(Goal::State("3 slots"))),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "temporal.toml",
         incident: "waits stay below the threshold",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| temporal(at, Temporal::ShortWaits),
+        engine: |at| temporal(at, TemporalFault::ShortWaits),
         expected: &[],
     },
-    Scenario {
+    PolicyScenario {
         file: "temporal.toml",
         incident: "activities fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| temporal(at, Temporal::Failures),
-        expected: &[("ingest-fails", Expect::Finding)],
+        engine: |at| temporal(at, TemporalFault::Failures),
+        expected: &[("ingest-fails", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "temporal.toml",
         incident: "all workers are dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, temporal(at, Temporal::Nothing)),
-        expected: &[("ingest-without-workers", Expect::Finding)],
+        engine: |at| dead(at, temporal(at, TemporalFault::Nothing)),
+        expected: &[("ingest-without-workers", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "prefect.toml",
         incident: "runs are late",
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| prefect(at, at.pick(1, 25), 0, 2),
-        expected: &[("etl-late", Expect::Plan(Goal::State("8 slots")))],
+        expected: &[("etl-late", ExpectedReaction::Plan(Goal::State("8 slots")))],
     },
-    Scenario {
+    PolicyScenario {
         file: "prefect.toml",
         incident: "runs fail",
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| prefect(at, 1, at.pick(0, 4), 2),
-        expected: &[("etl-fails", Expect::Finding)],
+        expected: &[("etl-fails", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "prefect.toml",
         incident: "no worker is online",
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| prefect(at, 1, 0, at.pick(2, 0)),
-        expected: &[("etl-without-workers", Expect::Finding)],
+        expected: &[("etl-without-workers", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "prefect.toml",
         incident: "the server is down",
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| dead(at, prefect(at, 1, 0, 2)),
-        expected: &[("prefect-silent", Expect::Finding)],
+        expected: &[("prefect-silent", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "dagster.toml",
         incident: "runs are queued",
         targets: "",
         minutes: [1, 2, 11],
         engine: |at| dagster(at, at.pick(0, 25), 0, 15),
         expected: &[
-            ("runs-wait", Expect::Plan(Goal::State("8 slots"))),
-            ("nothing-waits", Expect::Restore(Goal::State("4 slots"))),
+            ("runs-wait", ExpectedReaction::Plan(Goal::State("8 slots"))),
+            ("nothing-waits", ExpectedReaction::Restore(Goal::State("4 slots"))),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "dagster.toml",
         incident: "runs fail",
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| dagster(at, 0, at.pick(0, 4), 15),
-        expected: &[("runs-fail", Expect::Finding)],
+        expected: &[("runs-fail", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "dagster.toml",
         incident: "a daemon is dead",
         targets: "",
         minutes: [1, 3, 1],
         engine: |at| dagster(at, 0, 0, at.pick(15, 15 + at.total(0, 10))),
-        expected: &[("daemon-dead", Expect::Finding)],
+        expected: &[("daemon-dead", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "dagster.toml",
         incident: "the web server is down",
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| dead(at, dagster(at, 0, 0, 15)),
-        expected: &[("dagster-silent", Expect::Finding)],
+        expected: &[("dagster-silent", ExpectedReaction::Finding)],
     },
-    Scenario {
+    PolicyScenario {
         file: "races.toml",
         incident: "two writers in one pool overlap",
         targets: "",
         minutes: [2, 2, 61],
         engine: |at| race(at, "stock", "stock_writers"),
         expected: &[
-            ("stock-race", Expect::Plan(Goal::State("1 slot"))),
-            ("stock-quiet", Expect::Restore(Goal::State("8 slots"))),
+            ("stock-race", ExpectedReaction::Plan(Goal::State("1 slot"))),
+            ("stock-quiet", ExpectedReaction::Restore(Goal::State("8 slots"))),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "races.toml",
         incident: "two writers without a pool overlap",
         targets: "",
         minutes: [2, 2, 1],
         engine: |at| race(at, "orders", "default_pool"),
-        expected: &[("race-without-shared-pool", Expect::Plan(Goal::Notice))],
+        expected: &[("race-without-shared-pool", ExpectedReaction::Plan(Goal::Notice))],
     },
-    Scenario {
+    PolicyScenario {
         file: "races.toml",
         incident: "a sensor deadlocks its pool",
         targets: "",
         minutes: [1, 11, 2],
         engine: pool_deadlock,
         expected: &[
-            ("waiting-circle", Expect::Plan(Goal::State("3 slots"))),
-            ("waiting-circle-lasts", Expect::Plan(Goal::Notice)),
+            ("waiting-circle", ExpectedReaction::Plan(Goal::State("3 slots"))),
+            ("waiting-circle-lasts", ExpectedReaction::Plan(Goal::Notice)),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "fragile-source.toml",
         incident: "the source answers 429",
         targets: "",
         minutes: [1, 1, 21],
         engine: rate_limited_source,
         expected: &[
-            ("turned-away", Expect::Plan(Goal::State("45"))),
-            ("source-is-calm", Expect::Restore(Goal::State("49"))),
+            ("turned-away", ExpectedReaction::Plan(Goal::State("45"))),
+            ("source-is-calm", ExpectedReaction::Restore(Goal::State("49"))),
         ],
     },
-    Scenario {
+    PolicyScenario {
         file: "scaling.toml",
         incident: "the load triples",
         targets: "",
         minutes: [3, 4, 4],
         engine: job_queue,
-        expected: &[("workers-by-load", Expect::ScaleUpAndDown)],
+        expected: &[("workers-by-load", ExpectedReaction::ScaleUpAndDown)],
     },
-    Scenario {
+    PolicyScenario {
         file: "service.toml",
         incident: "the load quadruples",
         targets: "",
         minutes: [2, 3, 16],
         engine: service,
         expected: &[
-            ("workers-by-load", Expect::ScaleUp),
-            ("requests-wait", Expect::Plan(Goal::State("short"))),
-            ("calm", Expect::Restore(Goal::State("full"))),
-            ("workers-idle", Expect::Restore(Goal::Fewer)),
+            ("workers-by-load", ExpectedReaction::ScaleUp),
+            ("requests-wait", ExpectedReaction::Plan(Goal::State("short"))),
+            ("calm", ExpectedReaction::Restore(Goal::State("full"))),
+            ("workers-idle", ExpectedReaction::Restore(Goal::Fewer)),
         ],
     },
 ];

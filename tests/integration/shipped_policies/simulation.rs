@@ -3,57 +3,58 @@
 use std::sync::Arc;
 
 use super::{
-    bodies::Body,
-    scenarios::Scenario,
-    timeline::{Moment, START, WINDOW},
+    bodies::EngineRequest,
+    scenarios::PolicyScenario,
+    timeline::{START, ScenarioWindow, WINDOW},
 };
-use quorate_config::{Completion, PolicyFile};
+use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
-use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_documents::{
     finding::Symptom,
     genesis::Genesis,
     observation::{AttributeValue, Attributes, SeriesKey},
     plan::{DesiredState, Plan},
     policy::Policy,
-    reading::Reading,
-    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    reading::IndicatorReading,
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
     root::Operators,
     rules::Rules,
 };
 use quorate_ingest::body::MAX_BODY_BYTES;
 use quorate_knowledge::log::{
-    change::Change,
+    change::FoldChange,
     command::{ControlCommand, EncodedCommand},
 };
-use quorate_lineage::{Gauge, Inbox, LAG, Tracker};
+use quorate_lineage::{EventInbox, Gauge, LAG, Tracker};
 use quorate_monitor::{
-    Batch, LINEAGE_SOURCE, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos,
+    Batch, LINEAGE_SOURCE, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos,
 };
-use quorate_plan::Decision;
+use quorate_plan::PolicyDecision;
 use quorate_types::{
     Committee, Digest, Envelope, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
     View, WindowIndex, pae,
 };
 
 /// What one policy read, found and did in one window.
-pub(super) struct Observation {
-    pub(super) at: Moment,
-    pub(super) readings: Vec<Reading>,
+pub(super) struct PolicyObservation {
+    pub(super) at: ScenarioWindow,
+    pub(super) readings: Vec<IndicatorReading>,
     pub(super) symptom: Option<Symptom>,
-    pub(super) decision: Option<Decision>,
+    pub(super) decision: Option<PolicyDecision>,
     /// The target's state before and after the plan that was logged.
     pub(super) plan: Option<(DesiredState, DesiredState)>,
 }
 
 /// Runs a scenario under a policy file, and returns each policy or instance with its observations.
-pub(super) fn simulate(text: &str, scenario: &Scenario) -> Vec<(Policy, Vec<Observation>)> {
+pub(super) fn simulate(text: &str, scenario: &PolicyScenario) -> Vec<(Policy, Vec<PolicyObservation>)> {
     let file = PolicyFile::parse(scenario.file, text).expect("the file is valid");
     let agent = SecretKey::from_seed(&[2; 32]);
     let agents = file.targets().map(|target| (target.clone(), agent.public())).collect();
-    let completion = Completion { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
-    let mut replica = Replica::new(file.genesis(&completion).expect("every target is complete"), agent);
-    for at in Moment::all(scenario.minutes) {
+    let completion = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
+    let mut replica =
+        ScenarioReplica::new(file.genesis(&completion).expect("every target is complete"), agent);
+    for at in ScenarioWindow::all(scenario.minutes) {
         for body in (scenario.engine)(at) {
             replica.receive(&body, at.time().plus(Millis::from_secs(1)));
         }
@@ -62,10 +63,10 @@ pub(super) fn simulate(text: &str, scenario: &Scenario) -> Vec<(Policy, Vec<Obse
     replica.genesis.policies.iter().cloned().zip(replica.histories).collect()
 }
 
-struct Replica {
+struct ScenarioReplica {
     genesis: Genesis,
     monitor: Monitor,
-    inbox: Inbox,
+    inbox: EventInbox,
     tracker: Tracker,
     cycle: Cycle,
     tip: QuorumCertificate,
@@ -73,10 +74,10 @@ struct Replica {
     agent: SecretKey,
     receipts: u64,
     /// One list for each policy, in the order of the genesis.
-    histories: Vec<Vec<Observation>>,
+    histories: Vec<Vec<PolicyObservation>>,
 }
 
-impl Replica {
+impl ScenarioReplica {
     fn new(genesis: Genesis, agent: SecretKey) -> Self {
         assert_eq!(genesis.parameters.window, WINDOW, "the scenarios assume the default window");
         let key = SecretKey::from_seed(&[1; 32]);
@@ -99,7 +100,7 @@ impl Replica {
             histories: genesis.policies.iter().map(|_| Vec::new()).collect(),
             genesis,
             monitor,
-            inbox: Inbox::default(),
+            inbox: EventInbox::default(),
             tracker: Tracker::default(),
             cycle,
             tip,
@@ -109,7 +110,7 @@ impl Replica {
         }
     }
 
-    fn receive(&mut self, body: &Body, now: UnixMillis) {
+    fn receive(&mut self, body: &EngineRequest, now: UnixMillis) {
         let form = body.protocol.form(Some(body.content_type)).expect("the content type is supported");
         let mut batch = form.decode(&body.bytes, None, MAX_BODY_BYTES).expect("the body is valid");
         for event in std::mem::take(&mut batch.events) {
@@ -135,17 +136,23 @@ impl Replica {
                 resource: Attributes::default(),
             };
             let measure =
-                Measure::Level(Quantity::from_i64(i64::try_from(value).expect("the count is small")));
+                SampleValue::Level(Quantity::from_i64(i64::try_from(value).expect("the count is small")));
             let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(window.start(WINDOW)));
-            batch.push(&series, Sample { kind: MetricKind::Gauge, start, time, measure });
+            batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });
         }
         self.monitor.ingest(&batch, window.close(WINDOW));
     }
 
     /// Reports the window and runs the control cycle until nothing is left to commit.
-    fn close_window(&mut self, at: Moment) {
+    fn close_window(&mut self, at: ScenarioWindow) {
         for history in &mut self.histories {
-            history.push(Observation { at, readings: Vec::new(), symptom: None, decision: None, plan: None });
+            history.push(PolicyObservation {
+                at,
+                readings: Vec::new(),
+                symptom: None,
+                decision: None,
+                plan: None,
+            });
         }
         let window = WindowIndex::containing(at.time(), WINDOW);
         self.measure_lineage(window);
@@ -181,41 +188,41 @@ impl Replica {
         }
     }
 
-    fn handle(&mut self, output: Output, now: UnixMillis) {
+    fn handle(&mut self, output: CycleOutput, now: UnixMillis) {
         match output {
-            Output::Submit(command) => self.submitted.push(command),
-            Output::Folded(folded) => {
+            CycleOutput::Submit(command) => self.submitted.push(command),
+            CycleOutput::Folded(folded) => {
                 for change in &folded.changes {
                     self.record(change, now);
                 }
             }
-            Output::Decided(decided) => {
+            CycleOutput::Decided(decided) => {
                 for (place, line) in decided.report.policies.into_iter().enumerate() {
                     self.observation(place).decision = Some(line.decision);
                 }
             }
-            Output::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
-            Output::Seal(_)
-            | Output::Endorse(_)
-            | Output::PlanCertified(_)
-            | Output::AdviceCertified { .. }
-            | Output::HeadCertified(_) => {}
+            CycleOutput::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
+            CycleOutput::Seal(_)
+            | CycleOutput::Endorse(_)
+            | CycleOutput::PlanCertified(_)
+            | CycleOutput::AdviceCertified { .. }
+            | CycleOutput::HeadCertified(_) => {}
         }
     }
 
-    fn record(&mut self, change: &Change, now: UnixMillis) {
-        assert!(!matches!(change, Change::ReceiptRefused { .. }), "{change:?}");
-        if let Change::WindowClosed(closed) = change {
+    fn record(&mut self, change: &FoldChange, now: UnixMillis) {
+        assert!(!matches!(change, FoldChange::ReceiptRefused { .. }), "{change:?}");
+        if let FoldChange::WindowClosed(closed) = change {
             for place in 0..self.histories.len() {
                 let readings = self.genesis.readings_of(place, &closed.readings);
                 self.observation(place).readings = readings;
             }
-        } else if let Change::Found { finding, .. } = change {
+        } else if let FoldChange::Found { finding, .. } = change {
             let name =
                 finding.policy.as_ref().unwrap_or_else(|| panic!("the loop itself failed: {finding:?}"));
-            let place = self.genesis.policy_place(name).expect("a finding names a policy");
+            let place = self.genesis.policy_index(name).expect("a finding names a policy");
             self.observation(place).symptom = Some(finding.symptom);
-        } else if let Change::PlanLogged(certified) = change {
+        } else if let FoldChange::PlanLogged(certified) = change {
             let plan = certified.document();
             let place =
                 self.genesis.policies.iter().position(|policy| Digest::of_value(policy) == plan.policy);
@@ -225,7 +232,7 @@ impl Replica {
         }
     }
 
-    fn observation(&mut self, place: usize) -> &mut Observation {
+    fn observation(&mut self, place: usize) -> &mut PolicyObservation {
         self.histories[place].last_mut().expect("a window has started")
     }
 
@@ -238,7 +245,7 @@ impl Replica {
             target: plan.target.clone(),
             seq: plan.seq,
             plan: Digest::of(&plan.to_bytes()),
-            outcome: Outcome::Applied {},
+            outcome: ReceiptOutcome::Applied {},
             before: plan.preconditions.state,
             after: plan.desired,
             at: now,

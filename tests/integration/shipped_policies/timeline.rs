@@ -11,7 +11,7 @@ const WINDOWS_PER_MINUTE: u32 = 6;
 const EXPORT_OFFSET: Millis = Millis::from_secs(8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ScenarioPhase {
     Healthy,
     Incident,
     Recovery,
@@ -19,7 +19,7 @@ pub(super) enum Phase {
 
 /// One window of a scenario. An engine's export depends on nothing else.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
+pub(super) struct ScenarioWindow {
     pub(super) window: u32,
     /// The first window of the incident.
     pub(super) incident_start: u32,
@@ -27,7 +27,7 @@ pub(super) struct Moment {
     pub(super) incident_end: u32,
 }
 
-impl Moment {
+impl ScenarioWindow {
     /// Returns all windows of a scenario whose three phases last these numbers of minutes.
     pub(super) fn all(minutes: [u32; 3]) -> impl Iterator<Item = Self> {
         let [healthy, incident, recovery] = minutes.map(|length| length * WINDOWS_PER_MINUTE);
@@ -35,13 +35,13 @@ impl Moment {
         (0..incident_end + recovery).map(move |window| Self { window, incident_start: healthy, incident_end })
     }
 
-    pub(super) fn phase(self) -> Phase {
+    pub(super) fn phase(self) -> ScenarioPhase {
         if self.window < self.incident_start {
-            Phase::Healthy
+            ScenarioPhase::Healthy
         } else if self.window < self.incident_end {
-            Phase::Incident
+            ScenarioPhase::Incident
         } else {
-            Phase::Recovery
+            ScenarioPhase::Recovery
         }
     }
 
@@ -56,7 +56,7 @@ impl Moment {
 
     /// Returns the second value during the incident, and the first otherwise.
     pub(super) fn pick<T>(self, normal: T, incident: T) -> T {
-        if self.phase() == Phase::Incident { incident } else { normal }
+        if self.phase() == ScenarioPhase::Incident { incident } else { normal }
     }
 
     /// Returns a running total, including this window, given the increase per window outside the incident and during it.

@@ -26,10 +26,10 @@ fn chain(length: u64) -> Vec<Certified<Plan>> {
     plans
 }
 
-async fn store(plans: &[Certified<Plan>]) -> (Writer, String) {
+async fn store(plans: &[Certified<Plan>]) -> (StoreWriter, String) {
     let (mut writer, _, url) = fresh_store().await;
-    let changes = plans.iter().map(|plan| Change::PlanLogged(plan.clone().into())).collect();
-    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
+    let changes = plans.iter().map(|plan| FoldChange::PlanLogged(plan.clone().into())).collect();
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     (writer, url)
 }
 
@@ -115,7 +115,7 @@ async fn a_restart_loads_bundles_within_a_byte_limit_and_the_rest_is_served_from
     let bundles = [vec![1; 10], vec![2; 8 << 20], vec![3; 10]];
     for (height, bundle) in (1..).zip(&bundles) {
         let block = AppliedBlock { bundles: vec![bundle.as_slice().into()], ..block(height, Vec::new()) };
-        writer.apply(&block, SIGNED).await.expect("the block has the next height");
+        writer.apply(&block, SIGNED_VIEW).await.expect("the block has the next height");
     }
     assert!(writer.newest_documents(64).await.expect("the server answers").bundles == bundles[2..]);
     let replica = serve(&[], &url).await;

@@ -2,14 +2,14 @@
 
 use super::*;
 use quorate_documents::rules::Rules;
-use quorate_store::Budget;
+use quorate_store::StorageBudget;
 
-pub(super) const PACKING: Budget = Budget { may_pack: true, most_bytes: None };
+pub(super) const PACKING: StorageBudget = StorageBudget { may_pack: true, most_bytes: None };
 const DAY: Millis = Millis::from_secs(86_400);
 
 /// Returns the standard test window with enough extra series and readings to be packed. The set of series
 /// varies with the cycle.
-pub(super) fn large_window(start: UnixMillis, cycle: u64) -> ClosedWindow {
+pub(super) fn large_window(start: UnixMillis, cycle: u64) -> MergedWindow {
     let mut window = closed_window(start, cycle);
     window.readings = window.readings.iter().cycle().take(1_100).copied().collect();
     for number in (0..1_500_u64).filter(|number| !(number + cycle).is_multiple_of(7)) {
@@ -32,9 +32,9 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
     let windows = [large_window(MIDNIGHT.minus(WINDOW), 1), large_window(MIDNIGHT, 2)];
     for rules in [Rules::One, Rules::Two] {
         let (mut writer, store, url) = fresh_store().await;
-        writer.set_budget(Budget::new(rules, None));
+        writer.set_budget(StorageBudget::new(rules, None));
         writer
-            .apply(&block(1, windows.clone().map(Change::WindowClosed).into()), SIGNED)
+            .apply(&block(1, windows.clone().map(FoldChange::WindowClosed).into()), SIGNED_VIEW)
             .await
             .expect("the block has the next height");
         for window in &windows {
@@ -53,8 +53,8 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
     }
 }
 
-async fn sweep(writer: &mut Writer, most_bytes: Option<i64>) {
-    writer.set_budget(Budget { most_bytes, ..PACKING });
+async fn sweep(writer: &mut StoreWriter, most_bytes: Option<i64>) {
+    writer.set_budget(StorageBudget { most_bytes, ..PACKING });
     let keep = NonZeroU32::new(14).expect("not zero");
     while writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock").has_more {}
 }
@@ -63,11 +63,13 @@ async fn sweep(writer: &mut Writer, most_bytes: Option<i64>) {
 async fn over_its_budget_a_database_loses_its_oldest_days_but_neither_today_nor_a_plan() {
     let (mut writer, store, url) = fresh_store().await;
     writer.set_budget(PACKING);
-    let mut changes = vec![Change::TimeMoved(MIDNIGHT), Change::PlanLogged(Box::new(certified_plan(7)))];
-    changes.extend(
-        (1..=4).map(|cycle| Change::WindowClosed(large_window(MIDNIGHT.minus(DAY.times(4 - cycle)), cycle))),
-    );
-    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
+    let mut changes =
+        vec![FoldChange::TimeMoved(MIDNIGHT), FoldChange::PlanLogged(Box::new(certified_plan(7)))];
+    changes
+        .extend((1..=4).map(|cycle| {
+            FoldChange::WindowClosed(large_window(MIDNIGHT.minus(DAY.times(4 - cycle)), cycle))
+        }));
+    writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     sweep(&mut writer, None).await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     let size = "SELECT sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables";
@@ -84,7 +86,7 @@ async fn over_its_budget_a_database_loses_its_oldest_days_but_neither_today_nor_
 }
 
 #[tokio::test]
-async fn heads_are_kept_as_long_as_windows_or_as_far_as_their_budget_goes() {
+async fn heads_are_kept_as_long_as_windows_unless_they_exceed_their_budget() {
     let (mut writer, _, url) = fresh_store().await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     let hourly = "INSERT INTO heads (epoch, shard, number, digest, agreed_time, body, height)

@@ -5,11 +5,11 @@ use quorate_documents::{
     certified::Certified,
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
     plan::{
-        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
-        VerifyOp,
+        DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
+        Preconditions, VerifyElse, VerifyOp,
     },
     policy::Risk,
-    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
 };
 use quorate_types::{
     Committee, CycleNumber, Digest, Envelope, HeadNumber, Millis, SecretKey, Shard, TargetId, pae,
@@ -19,7 +19,7 @@ fn replica_keys() -> Vec<SecretKey> {
     (1..=4).map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
 }
 
-fn seal(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Envelope {
+fn sign_envelope(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Envelope {
     let bytes = pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(document_type, body, signatures)
@@ -48,10 +48,10 @@ pub(super) fn plan(seq: u64) -> Plan {
         desired: DesiredState::Slots { slots: 8 },
         preconditions: Preconditions { state: DesiredState::Slots { slots: 4 } },
         limits: Limits::Slots { min: 1, max: 16, max_step: 4 },
-        verify: Verify {
+        verify: PlanVerification {
             series: "queued".to_owned(),
             op: VerifyOp::AtMost,
-            value: Measure { value: 20, scale: 0, unit: String::new() },
+            value: DecimalValue { value: 20, scale: 0, unit: String::new() },
             by: MIDNIGHT,
             otherwise: VerifyElse::Finding,
         },
@@ -60,12 +60,12 @@ pub(super) fn plan(seq: u64) -> Plan {
         evidence: Digest::of(b"evidence"),
         policy: Digest::of(b"policy"),
         risk: Risk::Low,
-        reason: Reason::Threshold,
+        reason: PlanReason::Threshold,
     }
 }
 
 pub(super) fn certified_plan(seq: u64) -> Certified<Plan> {
-    let envelope = seal(PLAN_TYPE, plan(seq).to_bytes(), &replica_keys()[1..]);
+    let envelope = sign_envelope(PLAN_TYPE, plan(seq).to_bytes(), &replica_keys()[1..]);
     Certified::verify_envelope(envelope, &committee()).expect("three of four signed")
 }
 
@@ -91,11 +91,11 @@ pub(super) fn head(number: u64, mode: Mode) -> Head {
 }
 
 pub(super) fn certified_head(number: u64, mode: Mode) -> Certified<Head> {
-    let envelope = seal(HEAD_TYPE, head(number, mode).to_bytes(), &replica_keys()[..3]);
+    let envelope = sign_envelope(HEAD_TYPE, head(number, mode).to_bytes(), &replica_keys()[..3]);
     Certified::verify_envelope(envelope, &committee()).expect("three of four signed")
 }
 
-pub(super) fn receipt(plan: Digest, outcome: Outcome, counter: u64) -> (Receipt, Vec<u8>) {
+pub(super) fn receipt(plan: Digest, outcome: ReceiptOutcome, counter: u64) -> (Receipt, Vec<u8>) {
     let receipt = Receipt {
         v: 1,
         cluster: identity().cluster,
@@ -110,6 +110,7 @@ pub(super) fn receipt(plan: Digest, outcome: Outcome, counter: u64) -> (Receipt,
         refused_documents: 0,
         lost_receipts: 0,
     };
-    let envelope = seal(RECEIPT_TYPE, receipt.to_bytes(), &[SecretKey::from_seed(&[9; 32])]).to_json();
+    let envelope =
+        sign_envelope(RECEIPT_TYPE, receipt.to_bytes(), &[SecretKey::from_seed(&[9; 32])]).to_json();
     (receipt, envelope)
 }

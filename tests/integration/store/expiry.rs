@@ -1,13 +1,13 @@
 //! Rows outside the audit trail expire with the windows.
 
 use super::*;
-use quorate_knowledge::conduct::Fact;
+use quorate_knowledge::conduct::ConductFact;
 
 const DAY: Millis = Millis::from_secs(86_400);
 
 /// Stores one block for each of the last five days. Each block has a window, a series unique to that day, and
 /// a row for each of the other tables.
-async fn store_five_days() -> (Writer, String) {
+async fn store_five_days() -> (StoreWriter, String) {
     let (mut writer, _, url) = fresh_store().await;
     for height in 1..=5 {
         let start = MIDNIGHT.minus(DAY.times(5 - height));
@@ -16,7 +16,7 @@ async fn store_five_days() -> (Writer, String) {
         window.series =
             ["always".to_owned(), format!("day {height}")].map(|name| (series(&name), values.clone())).into();
         let (first, cycle) = (WindowIndex::new(height), CycleNumber::new(2 * height - 1));
-        let advice = StandingAdvice {
+        let advice = PendingAdvice {
             seq: cycle,
             digest: Digest::ZERO,
             by: start,
@@ -27,25 +27,25 @@ async fn store_five_days() -> (Writer, String) {
         };
         let plan = certified_plan(height);
         let changes = vec![
-            Change::TimeMoved(start),
-            Change::Gap { first, last: first, cycle },
-            Change::WindowClosed(window),
-            Change::Conduct(Fact::Standing { replica: ReplicaIndex::new(0), standing: 50 }.into()),
-            Change::AdviceScored {
+            FoldChange::TimeMoved(start),
+            FoldChange::Gap { first, last: first, cycle },
+            FoldChange::WindowClosed(window),
+            FoldChange::Conduct(ConductFact::Standing { replica: ReplicaIndex::new(0), standing: 50 }.into()),
+            FoldChange::AdviceScored {
                 policy: "backlog".to_owned(),
                 target: target(),
                 advice: advice.into(),
-                regret: Regret::Unknown,
+                regret: AdviceOutcome::Unknown,
             },
-            Change::PlanLogged(plan.clone().into()),
-            logged(receipt(plan.digest(), Outcome::Applied {}, height)),
+            FoldChange::PlanLogged(plan.clone().into()),
+            logged(receipt(plan.digest(), ReceiptOutcome::Applied {}, height)),
         ];
-        writer.apply(&block(height, changes), SIGNED).await.expect("the block has the next height");
+        writer.apply(&block(height, changes), SIGNED_VIEW).await.expect("the block has the next height");
     }
     (writer, url)
 }
 
-async fn keep_days(writer: &mut Writer, days: u32) {
+async fn keep_days(writer: &mut StoreWriter, days: u32) {
     let days = NonZeroU32::new(days).expect("it is not zero");
     while writer.sweep(days, MIDNIGHT).await.expect("nothing blocks it").has_more {}
 }

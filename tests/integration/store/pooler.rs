@@ -19,7 +19,7 @@ use tempfile::TempDir;
 struct Pooler {
     process: Child,
     port: u16,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Drop for Pooler {
@@ -36,12 +36,12 @@ impl Pooler {
         let host = url.split("host=").nth(1).and_then(|rest| rest.split('&').next()).expect("it has a host");
         let socket = host.replace("%2F", "/").replace("%2D", "-").replace("%2E", ".");
         let owner = fs::metadata(&socket).expect("the server has a socket");
-        let folder = tempfile::tempdir().expect("a temporary directory can be created");
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
             .expect("the test owns this file or process");
         let port =
             TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port").port();
-        let file = folder.path().join("pgbouncer.ini");
+        let file = directory.path().join("pgbouncer.ini");
         let text = format!(
             "[databases]\n* = host={socket} port=5432 user=quorate\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
              auth_type = any\nunix_socket_dir =\n{settings}\n"
@@ -52,14 +52,14 @@ impl Pooler {
         let mut command = Command::new(program);
         command.arg(&file).current_dir("/").stderr(Stdio::null());
         // Like Postgres, PgBouncer refuses to run as root.
-        if owner.uid() != fs::metadata(folder.path()).expect("it is there").uid() {
+        if owner.uid() != fs::metadata(directory.path()).expect("it is there").uid() {
             command.uid(owner.uid()).gid(owner.gid());
         }
         let process = command.spawn().expect("scripts/setup installs it");
         while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        Self { process, port, _folder: folder }
+        Self { process, port, _directory: directory }
     }
 
     /// Returns the pooler's URL for the database in `url`, in the form that a hosting provider would display.
@@ -73,15 +73,15 @@ impl Pooler {
 }
 
 #[tokio::test]
-async fn a_pooler_that_hands_out_sessions_is_as_good_as_the_server() {
+async fn session_pooling_works_like_a_direct_connection() {
     let url = fresh_database().await;
-    for room in ["", "default_pool_size = 1"] {
-        let pooler = Pooler::start(&url, &format!("pool_mode = session\n{room}")).await;
+    for capacity in ["", "default_pool_size = 1"] {
+        let pooler = Pooler::start(&url, &format!("pool_mode = session\n{capacity}")).await;
         let mut writer =
             open(&pooler.url(&url), identity()).await.unwrap_or_else(|error| panic!("{error:?}"));
         let next = writer.applied().height.number() + 1;
         assert_eq!(
-            writer.apply(&block(next, vec![]), SIGNED).await.expect("the block has the next height"),
+            writer.apply(&block(next, vec![]), SIGNED_VIEW).await.expect("the block has the next height"),
             ApplyOutcome::Applied
         );
         let refused = open(&url, identity()).await.expect_err("the lock holds behind the pooler, too");
@@ -95,19 +95,19 @@ async fn a_pooler_that_hands_out_sessions_is_as_good_as_the_server() {
 }
 
 #[tokio::test]
-async fn a_pooler_that_hands_out_transactions_is_refused_with_the_reason() {
+async fn transaction_pooling_is_refused_with_the_reason() {
     let url = fresh_database().await;
-    for room in ["", "default_pool_size = 1"] {
-        let pooler = Pooler::start(&url, &format!("pool_mode = transaction\n{room}")).await;
+    for capacity in ["", "default_pool_size = 1"] {
+        let pooler = Pooler::start(&url, &format!("pool_mode = transaction\n{capacity}")).await;
         let refused = open(&pooler.url(&url), identity()).await.expect_err("transaction pooling is refused");
         assert!(matches!(refused, ConnectError::TransactionPooler), "{refused:?}");
         assert!(refused.to_string().contains("pool_mode = session"), "{refused}");
-        assert_eq!(refused.trouble(), StoreTrouble::Refused);
+        assert_eq!(refused.failure_kind(), StoreFailureKind::Refused);
     }
 }
 
 #[tokio::test]
-async fn what_a_pooler_refuses_is_told_as_its_own() {
+async fn a_refused_connection_is_attributed_to_the_pooler() {
     let url = fresh_database().await;
     let pooler = Pooler::start(&url, "pool_mode = session\nmax_client_conn = 1").await;
     // The connection of the readiness probe may still be open, so retry.
@@ -118,7 +118,10 @@ async fn what_a_pooler_refuses_is_told_as_its_own() {
         }
     };
     let refused = open(&pooler.url(&url), identity()).await.expect_err("the pooler allows only one client");
-    let told = with_causes(&refused);
-    assert!(told.starts_with("a connection pooler before the database refuses the connection: "), "{told}");
+    let reported = with_causes(&refused);
+    assert!(
+        reported.starts_with("a connection pooler before the database refuses the connection: "),
+        "{reported}"
+    );
     drop(writer);
 }

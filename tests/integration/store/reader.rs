@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use quorate_documents::{
     finding::{Finding, Interval},
-    observation::{Missed, SeriesKey},
+    observation::{MissedSamples, SeriesKey},
     plan::DesiredState,
-    reading::Reading,
+    reading::IndicatorReading,
 };
-use quorate_knowledge::log::change::ClosedWindow;
+use quorate_knowledge::log::change::MergedWindow;
 use quorate_types::{Digest, Quantity, UnixMillis};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgRow};
 
 /// A reader for a replica's database that opens a new connection for each query.
-pub(super) struct Reader(pub(super) String);
+pub(super) struct TableReader(pub(super) String);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StoredPlan {
@@ -26,7 +26,7 @@ pub(super) struct StoredPlan {
 }
 
 /// The low, median and high values in billionths, by series key and statistic.
-pub(super) type Values = BTreeMap<(Vec<u8>, String), [i128; 3]>;
+pub(super) type StoredValues = BTreeMap<(Vec<u8>, String), [i128; 3]>;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StoredReading {
@@ -60,7 +60,7 @@ pub(super) struct StoredFinding {
     claim: Option<serde_json::Value>,
 }
 
-impl Reader {
+impl TableReader {
     async fn rows(&self, query: String) -> Vec<PgRow> {
         let mut connection = PgConnection::connect(&self.0).await.expect("the server answers");
         sqlx::query(AssertSqlSafe(query)).fetch_all(&mut connection).await.expect("the tables are there")
@@ -136,7 +136,7 @@ impl Reader {
         );
         let reading = |row: &PgRow| StoredReading {
             kind: row.get("kind"),
-            value: ends(row, ["low", "median", "high"]),
+            value: interval_from_columns(row, ["low", "median", "high"]),
             since: row.get("since"),
             learned_interval_ms: row.get("learned_interval_ms"),
         };
@@ -144,14 +144,15 @@ impl Reader {
     }
 
     /// Returns every statistic of every series in the window that starts at `start`.
-    pub(super) async fn values(&self, start: UnixMillis) -> Values {
+    pub(super) async fn values(&self, start: UnixMillis) -> StoredValues {
         let query = format!(
             "SELECT key, statistic, low::text, median::text, high::text
              FROM all_values JOIN series ON id = series WHERE start_at = from_unix_ms({})",
             start.as_millis()
         );
         let value = |row: &PgRow| {
-            let ends = ends(row, ["low", "median", "high"]).expect("the columns are not null");
+            let ends =
+                interval_from_columns(row, ["low", "median", "high"]).expect("the columns are not null");
             ((row.get("key"), row.get("statistic")), ends)
         };
         self.rows(query).await.iter().map(value).collect()
@@ -169,7 +170,7 @@ impl Reader {
             symptom: row.get("symptom"),
             window: row.get("window_index"),
             since: row.get("since"),
-            observed: ends(row, ["observed_low", "observed_median", "observed_high"]),
+            observed: interval_from_columns(row, ["observed_low", "observed_median", "observed_high"]),
             against: row.get::<Option<&str>, _>("against").map(nanos),
             claim: row.get::<Option<&str>, _>("claim").map(|json| serde_json::from_str(json).expect("JSON")),
         };
@@ -189,12 +190,12 @@ fn nanos(decimal: &str) -> i128 {
     decimal.replacen('.', "", 1).parse().expect("a number of billionths")
 }
 
-fn ends(row: &PgRow, columns: [&str; 3]) -> Option<[i128; 3]> {
+fn interval_from_columns(row: &PgRow, columns: [&str; 3]) -> Option<[i128; 3]> {
     let [low, median, high] = columns.map(|column| row.get::<Option<&str>, _>(column).map(nanos));
     Some([low?, median?, high?])
 }
 
-fn ends_of(interval: &Interval) -> [i128; 3] {
+fn interval_nanos(interval: &Interval) -> [i128; 3] {
     [interval.low, interval.median, interval.high].map(Quantity::as_nanos)
 }
 
@@ -206,31 +207,33 @@ fn number(number: u64) -> i64 {
     i64::try_from(number).expect("a small number")
 }
 
-impl From<&Reading> for StoredReading {
-    fn from(reading: &Reading) -> Self {
+impl From<&IndicatorReading> for StoredReading {
+    fn from(reading: &IndicatorReading) -> Self {
         let (kind, value, since, learned) = match reading {
-            Reading::Fresh(value) => ("fresh", Some(value), None, None),
-            Reading::Held { value, since } => ("held", Some(value), Some(*since), None),
-            Reading::NoSamples { since, learned_interval_ms } => {
+            IndicatorReading::Fresh(value) => ("fresh", Some(value), None, None),
+            IndicatorReading::Held { value, since } => ("held", Some(value), Some(*since), None),
+            IndicatorReading::NoSamples { since, learned_interval_ms } => {
                 ("no_samples", None, *since, Some(*learned_interval_ms))
             }
-            Reading::Unknown => ("unknown", None, None, None),
+            IndicatorReading::Unknown => ("unknown", None, None, None),
         };
         Self {
             kind: kind.to_owned(),
-            value: value.map(ends_of),
+            value: value.map(interval_nanos),
             since: since.map(milliseconds),
             learned_interval_ms: learned.map(number),
         }
     }
 }
 
-impl From<&ClosedWindow> for StoredWindow {
-    fn from(closed: &ClosedWindow) -> Self {
+impl From<&MergedWindow> for StoredWindow {
+    fn from(closed: &MergedWindow) -> Self {
         let reporters = |wanted| {
-            let of_kind =
-                closed.reporters.iter().filter(move |(_, missed)| (*missed == Missed::Anything) == wanted);
-            of_kind.map(|(replica, _)| i32::from(replica.place())).collect()
+            let of_kind = closed
+                .reporters
+                .iter()
+                .filter(move |(_, missed)| (*missed == MissedSamples::Anything) == wanted);
+            of_kind.map(|(replica, _)| i32::from(replica.as_u16())).collect()
         };
         Self {
             cycle: number(closed.cycle.number()),
@@ -246,10 +249,12 @@ impl From<&ClosedWindow> for StoredWindow {
 }
 
 /// Returns a JSON object that maps each replica to the names of the sources whose samples it missed.
-fn missed_sources(closed: &ClosedWindow) -> Option<String> {
+fn missed_sources(closed: &MergedWindow) -> Option<String> {
     let missed = closed.reporters.iter().filter_map(|(replica, missed)| match missed {
-        Missed::Of(sources) => Some(format!("\"{replica}\": [\"{}\"]", sources.names().join("\", \""))),
-        Missed::Nothing | Missed::Anything => None,
+        MissedSamples::Of(sources) => {
+            Some(format!("\"{replica}\": [\"{}\"]", sources.names().join("\", \"")))
+        }
+        MissedSamples::Nothing | MissedSamples::Anything => None,
     });
     let missed: Vec<String> = missed.collect();
     (!missed.is_empty()).then(|| format!("{{{}}}", missed.join(", ")))
@@ -263,7 +268,7 @@ impl StoredFinding {
             symptom: finding.symptom.as_str().to_owned(),
             window: number(finding.window.index()),
             since: milliseconds(finding.since),
-            observed: finding.observed.as_ref().map(ends_of),
+            observed: finding.observed.as_ref().map(interval_nanos),
             against: finding.against.map(Quantity::as_nanos),
             claim: finding.claim.as_ref().map(|claim| serde_json::to_value(claim).expect("valid JSON")),
         }
@@ -271,11 +276,11 @@ impl StoredFinding {
 }
 
 /// Returns the values that the store should hold for the window's series.
-pub(super) fn values_of(closed: &ClosedWindow) -> Values {
+pub(super) fn values_of(closed: &MergedWindow) -> StoredValues {
     let of_series = |(key, statistics): (&SeriesKey, &BTreeMap<_, Interval>)| {
         let key = borsh::to_vec(key).expect("writing to memory does not fail");
         let value = |(statistic, interval): (&quorate_documents::policy::Statistic, &Interval)| {
-            ((key.clone(), statistic.as_str().to_owned()), ends_of(interval))
+            ((key.clone(), statistic.as_str().to_owned()), interval_nanos(interval))
         };
         statistics.iter().map(value).collect::<Vec<_>>()
     };

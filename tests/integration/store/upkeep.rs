@@ -16,21 +16,21 @@ async fn a_database_serves_one_replica_of_one_cluster_and_never_an_earlier_epoch
     ];
     for other in others {
         let refused = open(&url, other).await.expect_err("the database belongs to another replica");
-        assert_eq!(refused.trouble(), StoreTrouble::RefusedIdentity);
+        assert_eq!(refused.failure_kind(), StoreFailureKind::RefusedIdentity);
         let ConnectError::WrongReplica { cluster, epoch, replica } = refused else { panic!("{refused:?}") };
         assert_eq!(StoreIdentity { cluster, epoch, replica, ..identity() }, identity());
     }
     assert_eq!(
-        writer.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height"),
+        writer.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
 }
 
 #[tokio::test]
-async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_views_are_others() {
+async fn a_replica_keeps_its_database_in_the_next_epoch_with_a_new_index_and_new_views() {
     let (mut writer, _, url) = fresh_store().await;
     let last = block(1, vec![]);
-    writer.apply(&last, SIGNED).await.expect("the block has the next height");
+    writer.apply(&last, SIGNED_VIEW).await.expect("the block has the next height");
     writer.close().await;
 
     let genesis = Digest::of(b"the block that the epoch begins with");
@@ -44,7 +44,7 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_
     let found = writer.applied();
     assert_eq!(
         (found.height, found.signed_epoch, found.signed_view),
-        (last.header.height, identity().epoch, SIGNED)
+        (last.header.height, identity().epoch, SIGNED_VIEW)
     );
     let mut first = block(2, vec![]);
     first.header.parent = genesis;
@@ -62,8 +62,8 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_
 #[tokio::test]
 async fn a_signed_height_never_falls_and_counts_only_until_an_earlier_program_stores_a_block() {
     let (mut writer, _, url) = fresh_store().await;
-    writer.note_signed(SIGNED, Height::new(120));
-    writer.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height");
+    writer.note_signed(SIGNED_VIEW, Height::new(120));
+    writer.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
     writer.close().await;
     let mut restarted = open(&url, identity()).await.expect("the database belongs to this replica");
     restarted.apply(&block(2, vec![]), View::ZERO).await.expect("the block has the next height");
@@ -74,45 +74,48 @@ async fn a_signed_height_never_falls_and_counts_only_until_an_earlier_program_st
         writer.close().await;
         (applied.signed_view, applied.signed_height.number())
     };
-    assert_eq!(signed().await, (SIGNED, 120));
+    assert_eq!(signed().await, (SIGNED_VIEW, 120));
 
     let mut earlier = PgConnection::connect(&url).await.expect("the process is running");
     let moves = sqlx::raw_sql("UPDATE applied_height SET height = height + 1");
     moves.execute(&mut earlier).await.expect("the row is there");
-    assert_eq!(signed().await, (SIGNED, 0));
+    assert_eq!(signed().await, (SIGNED_VIEW, 0));
 }
 
 #[tokio::test]
-async fn what_keeps_a_replica_from_its_database_says_whether_to_wait_and_never_repeats_a_password() {
+async fn connection_errors_are_classified_as_transient_or_permanent_and_never_show_a_password() {
     let (_, _, url) = fresh_store().await;
     let (server, _) = url.split_once("&user=").expect("the URL names the user");
     let cases = [
-        (url.replace("%2Fsocket", "%2Felsewhere"), StoreTrouble::Unreachable),
-        ("postgres://bob:hunter2@127.0.0.1:1/none".to_owned(), StoreTrouble::Unreachable),
-        (url.replace("test_", "missing_"), StoreTrouble::Refused),
-        (format!("{server}&user=stranger&password=hunter2&sslmode=disable"), StoreTrouble::Refused),
-        ("postgres://bob:hunter2@:port/".to_owned(), StoreTrouble::Refused),
-        ("postgres://bob:hunter2@host:hunter2/".to_owned(), StoreTrouble::Refused),
-        ("postgres://bob@host/db?sslmode=disable&pasword=hunter2".to_owned(), StoreTrouble::Refused),
-        ("postgres://bob:hun?ter2@host/db".to_owned(), StoreTrouble::Refused),
+        (url.replace("%2Fsocket", "%2Felsewhere"), StoreFailureKind::Unreachable),
+        ("postgres://bob:hunter2@127.0.0.1:1/none".to_owned(), StoreFailureKind::Unreachable),
+        (url.replace("test_", "missing_"), StoreFailureKind::Refused),
+        (format!("{server}&user=stranger&password=hunter2&sslmode=disable"), StoreFailureKind::Refused),
+        ("postgres://bob:hunter2@:port/".to_owned(), StoreFailureKind::Refused),
+        ("postgres://bob:hunter2@host:hunter2/".to_owned(), StoreFailureKind::Refused),
+        ("postgres://bob@host/db?sslmode=disable&pasword=hunter2".to_owned(), StoreFailureKind::Refused),
+        ("postgres://bob:hun?ter2@host/db".to_owned(), StoreFailureKind::Refused),
     ];
-    for (url, trouble) in cases {
+    for (url, failure) in cases {
         let refused = open(&url, identity()).await.expect_err("the connection fails");
-        assert_eq!(refused.trouble(), trouble, "{url}: {refused:?}");
-        let told = format!("{} {refused:?}", with_causes(&refused));
-        assert!(!told.contains("hunter2") && !told.contains("ter2@"), "{told}");
+        assert_eq!(refused.failure_kind(), failure, "{url}: {refused:?}");
+        let reported = format!("{} {refused:?}", with_causes(&refused));
+        assert!(!reported.contains("hunter2") && !reported.contains("ter2@"), "{reported}");
     }
 }
 
 #[tokio::test]
 async fn a_second_writer_is_refused_by_name_until_the_first_is_gone() {
     let (mut first, _, url) = fresh_store().await;
-    first.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height");
+    first.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
     let refused = open(&url, identity()).await.expect_err("the first one writes");
-    assert_eq!(refused.trouble(), StoreTrouble::InUse);
-    let told = refused.to_string();
-    assert!(told.contains("in use by quorate r1 (process 77) (session "), "{told}");
-    assert_eq!(first.apply(&block(2, vec![]), SIGNED).await.expect("it still writes"), ApplyOutcome::Applied);
+    assert_eq!(refused.failure_kind(), StoreFailureKind::InUse);
+    let reported = refused.to_string();
+    assert!(reported.contains("in use by quorate r1 (process 77) (session "), "{reported}");
+    assert_eq!(
+        first.apply(&block(2, vec![]), SIGNED_VIEW).await.expect("it still writes"),
+        ApplyOutcome::Applied
+    );
     // Drop the writer without closing it, as if its process were killed.
     drop(first);
     let mut second = loop {
@@ -122,22 +125,23 @@ async fn a_second_writer_is_refused_by_name_until_the_first_is_gone() {
             Err(other) => panic!("{other:?}"),
         }
     };
-    assert_eq!((second.applied().height, second.applied().signed_view), (Height::new(2), SIGNED));
+    assert_eq!((second.applied().height, second.applied().signed_view), (Height::new(2), SIGNED_VIEW));
     assert_eq!(
-        second.apply(&block(3, vec![]), SIGNED).await.expect("the block has the next height"),
+        second.apply(&block(3, vec![]), SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
 }
 
 #[tokio::test]
-async fn a_writer_that_lost_its_lock_is_shut_out_by_the_next_one() {
+async fn a_writer_that_lost_its_lock_is_fenced_by_the_next_one() {
     let (mut first, _, url) = fresh_store().await;
     // Simulate a second writer, which a pooler would let in if it reassigned sessions between transactions.
     sqlx::raw_sql("UPDATE replica_meta SET generation = generation + 1")
         .execute(&mut PgConnection::connect(&url).await.expect("the server answers"))
         .await
         .expect("the row is updated");
-    let refused = first.apply(&block(1, vec![]), SIGNED).await.expect_err("a newer process has the database");
+    let refused =
+        first.apply(&block(1, vec![]), SIGNED_VIEW).await.expect_err("a newer process has the database");
     assert!(matches!(refused, ApplyError::Superseded), "{refused:?}");
 }
 
@@ -147,7 +151,7 @@ async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
                  VALUES (9000, 'later', true, '\\x00', 0)";
     let other = "UPDATE _sqlx_migrations SET checksum = '\\x00' WHERE version = 7";
     let rows = [(newer, "are of version 9000"), (other, "its migration 7 is not this program's")];
-    for (change, told) in rows {
+    for (change, reported) in rows {
         let (writer, _, url) = fresh_store().await;
         writer.close().await;
         let mut connection = PgConnection::connect(&url).await.expect("the server answers");
@@ -156,8 +160,8 @@ async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
             .await
             .expect("the row is written");
         let refused = open(&url, identity()).await.expect_err("the migrations are from another version");
-        assert_eq!(refused.trouble(), StoreTrouble::RefusedTables);
-        assert!(refused.to_string().contains(told), "{refused}");
+        assert_eq!(refused.failure_kind(), StoreFailureKind::RefusedTables);
+        assert!(refused.to_string().contains(reported), "{refused}");
         let generation: i64 = sqlx::query_scalar("SELECT generation FROM replica_meta")
             .fetch_one(&mut connection)
             .await
@@ -168,7 +172,7 @@ async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
 
 /// Releases with rules 1 refuse a database whose migration table lists an unknown migration.
 #[tokio::test]
-async fn what_was_added_is_recorded_where_the_programs_of_rules_1_do_not_look() {
+async fn additive_migrations_are_recorded_in_a_table_that_rules_1_releases_ignore() {
     let (writer, _, url) = fresh_store().await;
     writer.close().await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
@@ -183,7 +187,7 @@ async fn what_was_added_is_recorded_where_the_programs_of_rules_1_do_not_look() 
 }
 
 #[tokio::test]
-async fn a_program_returns_to_a_database_that_a_newer_one_added_to() {
+async fn an_older_version_opens_a_database_with_newer_additive_migrations() {
     let (writer, _, url) = fresh_store().await;
     writer.close().await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
@@ -198,7 +202,7 @@ async fn a_program_returns_to_a_database_that_a_newer_one_added_to() {
 }
 
 #[tokio::test]
-async fn a_table_that_somebody_locks_is_told_as_locked_and_nothing_of_the_block_is_stored() {
+async fn a_locked_table_is_reported_as_locked_and_nothing_of_the_block_is_stored() {
     let (mut writer, _, url) = fresh_store().await;
     let mut other = PgConnection::connect(&url).await.expect("the server answers");
     let mut blocking = other.begin().await.expect("the server answers");
@@ -206,26 +210,26 @@ async fn a_table_that_somebody_locks_is_told_as_locked_and_nothing_of_the_block_
         .execute(&mut *blocking)
         .await
         .expect("nothing else is using it");
-    let first = block(1, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
-    let refused = writer.apply(&first, SIGNED).await.expect_err("the table is locked");
-    assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
+    let first = block(1, vec![FoldChange::WindowClosed(closed_window(MIDNIGHT, 1))]);
+    let refused = writer.apply(&first, SIGNED_VIEW).await.expect_err("the table is locked");
+    assert_eq!(refused.failure_kind(), StoreFailureKind::Locked, "{refused:?}");
     blocking.rollback().await.expect("the server answers");
     assert_eq!(count(&url, "block_headers").await, 0);
     assert_eq!(
-        writer.apply(&first, SIGNED).await.expect("the block has the next height"),
+        writer.apply(&first, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
 }
 
 #[tokio::test]
-async fn days_are_made_ahead_and_dropped_when_they_are_too_old_while_others_are_read() {
+async fn daily_partitions_are_created_ahead_and_dropped_when_old_without_blocking_reads() {
     let (mut writer, store, url) = fresh_store().await;
     let day = Millis::from_secs(86_400);
-    let window = |days| Change::WindowClosed(closed_window(MIDNIGHT.minus(day.times(days)), 5 - days));
-    let old = vec![Change::TimeMoved(MIDNIGHT), Change::Malformed, window(4)];
-    writer.apply(&block(1, old), SIGNED).await.expect("the block has the next height");
+    let window = |days| FoldChange::WindowClosed(closed_window(MIDNIGHT.minus(day.times(days)), 5 - days));
+    let old = vec![FoldChange::TimeMoved(MIDNIGHT), FoldChange::Malformed, window(4)];
+    writer.apply(&block(1, old), SIGNED_VIEW).await.expect("the block has the next height");
     writer
-        .apply(&block(2, (0..4).rev().map(window).collect()), SIGNED)
+        .apply(&block(2, (0..4).rev().map(window).collect()), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     let mut reader = PgConnection::connect(&url).await.expect("the server answers");
@@ -250,18 +254,18 @@ async fn days_are_made_ahead_and_dropped_when_they_are_too_old_while_others_are_
     let all = store.windows().await;
     assert_eq!(all.iter().map(|window| window.cycle).collect::<Vec<_>>(), [3, 4, 5]);
     writer
-        .apply(&block(3, vec![Change::WindowClosed(closed_window(MIDNIGHT.plus(day), 6))]), SIGNED)
+        .apply(&block(3, vec![FoldChange::WindowClosed(closed_window(MIDNIGHT.plus(day), 6))]), SIGNED_VIEW)
         .await
         .expect("the day's partition was created in advance");
 }
 
 #[tokio::test]
-async fn a_day_that_somebody_reads_for_long_is_dropped_by_a_later_sweep() {
+async fn a_partition_held_by_a_long_read_is_dropped_by_a_later_sweep() {
     let (mut writer, _, url) = fresh_store().await;
     let old = MIDNIGHT.minus(Millis::from_secs(86_400 * 9));
-    let window = Change::WindowClosed(closed_window(old, 1));
+    let window = FoldChange::WindowClosed(closed_window(old, 1));
     writer
-        .apply(&block(1, vec![Change::TimeMoved(MIDNIGHT), window]), SIGNED)
+        .apply(&block(1, vec![FoldChange::TimeMoved(MIDNIGHT), window]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     let mut other = PgConnection::connect(&url).await.expect("the server answers");
@@ -272,10 +276,10 @@ async fn a_day_that_somebody_reads_for_long_is_dropped_by_a_later_sweep() {
         .expect("the request gets a response");
     let keep = NonZeroU32::new(3).expect("three");
     let refused = writer.sweep(keep, MIDNIGHT).await.expect_err("the day is being read");
-    assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
-    let next = block(2, vec![Change::WindowClosed(closed_window(MIDNIGHT, 2))]);
+    assert_eq!(refused.failure_kind(), StoreFailureKind::Locked, "{refused:?}");
+    let next = block(2, vec![FoldChange::WindowClosed(closed_window(MIDNIGHT, 2))]);
     assert_eq!(
-        writer.apply(&next, SIGNED).await.expect("the block has the next height"),
+        writer.apply(&next, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
     reading.rollback().await.expect("the server answers");
@@ -285,11 +289,11 @@ async fn a_day_that_somebody_reads_for_long_is_dropped_by_a_later_sweep() {
 }
 
 #[tokio::test]
-async fn a_days_table_that_was_detached_and_not_dropped_goes_and_its_day_takes_rows_again() {
+async fn a_leftover_detached_partition_is_dropped_and_its_day_accepts_rows_again() {
     let (mut writer, _, url) = fresh_store().await;
     let keep = NonZeroU32::new(30).expect("thirty");
     writer
-        .apply(&block(1, vec![Change::TimeMoved(MIDNIGHT)]), SIGNED)
+        .apply(&block(1, vec![FoldChange::TimeMoved(MIDNIGHT)]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock");
@@ -299,8 +303,8 @@ async fn a_days_table_that_was_detached_and_not_dropped_goes_and_its_day_takes_r
         .execute(&mut other)
         .await
         .expect("no other session holds a lock");
-    let next = block(2, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
-    writer.apply(&next, SIGNED).await.expect_err("the day has no attached partition");
+    let next = block(2, vec![FoldChange::WindowClosed(closed_window(MIDNIGHT, 1))]);
+    writer.apply(&next, SIGNED_VIEW).await.expect_err("the day has no attached partition");
 
     writer.close().await;
     let mut writer = open(&url, identity()).await.expect("the other connection is gone");
@@ -311,11 +315,11 @@ async fn a_days_table_that_was_detached_and_not_dropped_goes_and_its_day_takes_r
         .await
         .expect("the request gets a response");
     let refused = writer.drop_leftovers().await.expect_err("the table is being read");
-    assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
+    assert_eq!(refused.failure_kind(), StoreFailureKind::Locked, "{refused:?}");
     reading.rollback().await.expect("the server answers");
     assert_eq!(writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock").dropped, 1);
     assert_eq!(
-        writer.apply(&next, SIGNED).await.expect("the block has the next height"),
+        writer.apply(&next, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
     assert!(partitions(&url).await.contains(&"readings_20261120".to_owned()));
@@ -361,16 +365,16 @@ async fn rows_of_the_earlier_tables_are_still_there_after_the_upgrade() {
         (applied.height, applied.digest, applied.signed_view),
         (Height::new(2), digest_at(2), View::ZERO)
     );
-    let store = Reader(url.clone());
+    let store = TableReader(url.clone());
     let findings = store.findings().await;
     assert_eq!(findings.iter().map(|found| found.cycle).collect::<Vec<_>>(), [2, 2, 1]);
     assert_eq!(store.plan_state().await, "applied");
     let mut window = closed_window(MIDNIGHT.plus(WINDOW), 3);
     // Store a statistic that the old schema did not have, in a partition that was created under that schema.
     window.series.insert(series("later"), BTreeMap::from([(Statistic::P50, interval(1, 2, 3))]));
-    let next = block(3, vec![Change::WindowClosed(window)]);
+    let next = block(3, vec![FoldChange::WindowClosed(window)]);
     assert_eq!(
-        writer.apply(&next, SIGNED).await.expect("the block has the next height"),
+        writer.apply(&next, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
     // A second start finds nothing to upgrade.
@@ -382,7 +386,7 @@ async fn rows_of_the_earlier_tables_are_still_there_after_the_upgrade() {
 const RELEASED: &[u8] = include_bytes!("../../data/released/41e5dad/tables.sql.gz");
 
 #[tokio::test]
-async fn a_database_of_the_first_release_opens_whole() {
+async fn a_database_of_the_first_release_opens_with_all_its_rows() {
     let (url, mut rows) = (fresh_database().await, String::new());
     GzDecoder::new(RELEASED).read_to_string(&mut rows).expect("it is text");
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
@@ -415,7 +419,7 @@ async fn the_dashboards_queries_are_answered_by_these_tables() {
     let (mut writer, _, url) = fresh_store().await;
     writer.set_budget(budget::PACKING);
     writer
-        .apply(&block(1, vec![Change::WindowClosed(budget::large_window(MIDNIGHT, 1))]), SIGNED)
+        .apply(&block(1, vec![FoldChange::WindowClosed(budget::large_window(MIDNIGHT, 1))]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
@@ -451,10 +455,11 @@ async fn the_dashboards_queries_are_answered_by_these_tables() {
 #[tokio::test]
 async fn a_database_that_is_being_restored_is_left_alone() {
     let empty = fresh_database().await;
-    let again = async |url: &str| Writer::reconnect(url, identity(), WINDOW, "quorate r1 (process 77)").await;
+    let again =
+        async |url: &str| StoreWriter::reconnect(url, identity(), WINDOW, "quorate r1 (process 77)").await;
     let refused = again(&empty).await.expect_err("it held blocks a moment ago");
     assert!(matches!(refused, ConnectError::Emptied), "{refused:?}");
-    assert_eq!(refused.trouble(), StoreTrouble::NotWriting);
+    assert_eq!(refused.failure_kind(), StoreFailureKind::NotWriting);
     let mut connection = PgConnection::connect(&empty).await.expect("the server answers");
     let tables = "SELECT count(*) FROM information_schema.tables WHERE table_schema = 'public'";
     let made: i64 = sqlx::query_scalar(tables).fetch_one(&mut connection).await.expect("it is a number");

@@ -5,26 +5,26 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_consensus::Block;
-use quorate_cycle::Ending;
+use quorate_cycle::EpochEndProof;
 use quorate_documents::root::{ROOT_TYPE, Root};
 use quorate_types::{Digest, Envelope, Epoch, Hasher, SecretKey, from_strict_json};
 
 /// The application state: a running digest of the committed commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Application {
+pub struct DigestApplication {
     digest: Digest,
     commands: u64,
     /// The epoch that the next command belongs to.
     epoch: Epoch,
 }
 
-impl Default for Application {
+impl Default for DigestApplication {
     fn default() -> Self {
         Self { digest: Digest::ZERO, commands: 0, epoch: Epoch::new(1) }
     }
 }
 
-impl Application {
+impl DigestApplication {
     /// Applies a block's commands. If one ends the epoch, discards the commands after it and returns its
     /// body.
     pub fn apply(&mut self, block: &Block) -> Option<Vec<u8>> {
@@ -35,7 +35,7 @@ impl Application {
             hasher.update(command.body());
             self.digest = hasher.finish();
             self.commands += 1;
-            if ends(command.body(), self.epoch) {
+            if ends_epoch(command.body(), self.epoch) {
                 self.epoch = self.epoch.next();
                 return Some(command.body().to_vec());
             }
@@ -64,14 +64,14 @@ impl Application {
 
 /// Returns whether a command body holds the root of the next epoch, in the format that starts an epoch's
 /// final state.
-fn ends(body: &[u8], epoch: Epoch) -> bool {
+fn ends_epoch(body: &[u8], epoch: Epoch) -> bool {
     next_root(body).is_some_and(|root| root.epoch == epoch.next())
 }
 
 /// Extracts the next root from the command that ended an epoch. Returns `None` unless the owner signed it.
 #[must_use]
 pub fn next_root(body: &[u8]) -> Option<Root> {
-    let next = Envelope::from_json(&Ending::next_in(body)?).ok()?;
+    let next = Envelope::from_json(&EpochEndProof::next_in(body)?).ok()?;
     next.verify(ROOT_TYPE, &[owner().public()], 1).ok()?;
     from_strict_json(next.unverified_body()).ok()
 }

@@ -16,15 +16,15 @@ use quorate_types::{Digest, UnixMillis};
 pub(crate) struct Ballots {
     in_force: Vec<Policy>,
     /// The policy list that each operator voted for, and when the vote expires.
-    wanted: BTreeMap<u8, (Vec<Policy>, UnixMillis)>,
+    votes: BTreeMap<u8, (Vec<Policy>, UnixMillis)>,
     /// The signers of the latest policy change, until the fold reports that change.
-    untold: Option<BTreeSet<u8>>,
+    unreported_signers: Option<BTreeSet<u8>>,
 }
 
 impl Ballots {
     /// Creates the model with the given policies in force.
     pub(crate) const fn new(in_force: Vec<Policy>) -> Self {
-        Self { in_force, wanted: BTreeMap::new(), untold: None }
+        Self { in_force, votes: BTreeMap::new(), unreported_signers: None }
     }
 
     /// Returns the digest of the policies in force.
@@ -38,13 +38,13 @@ impl Ballots {
     }
 
     /// Returns whether an operator's request may take effect.
-    pub(crate) fn may(&self, by: u8, request: &OperatorAction) -> bool {
+    pub(crate) fn allows(&self, by: u8, request: &OperatorAction) -> bool {
         match request {
             OperatorAction::ChangePolicies { in_force, policies, .. } => {
                 let wanted = policies.policies(&self.in_force);
                 *in_force == self.in_force() && wanted.is_some_and(|wanted| wanted != self.in_force)
             }
-            OperatorAction::WithdrawPolicies {} => self.wanted.contains_key(&by),
+            OperatorAction::WithdrawPolicies {} => self.votes.contains_key(&by),
             OperatorAction::Stop { .. }
             | OperatorAction::Resume { .. }
             | OperatorAction::BindAgent { .. }
@@ -57,7 +57,7 @@ impl Ballots {
     }
 
     /// Applies an operator's request to the model.
-    pub(crate) fn take(
+    pub(crate) fn apply_request(
         &mut self,
         by: u8,
         request: &OperatorAction,
@@ -68,17 +68,17 @@ impl Ballots {
             OperatorAction::ChangePolicies { policies, .. } => {
                 let wanted =
                     policies.policies(&self.in_force).expect("the request was checked before it was applied");
-                self.wanted.insert(by, (wanted.clone(), until));
-                self.wanted.retain(|_, (_, until)| now.is_none_or(|now| now <= *until));
-                let alike = self.wanted.iter().filter(|(_, (other, _))| *other == wanted);
+                self.votes.insert(by, (wanted.clone(), until));
+                self.votes.retain(|_, (_, until)| now.is_none_or(|now| now <= *until));
+                let alike = self.votes.iter().filter(|(_, (other, _))| *other == wanted);
                 let signers: BTreeSet<u8> = alike.map(|(by, _)| *by).collect();
                 let owners: BTreeSet<String> = signers.iter().map(|by| acts_for(*by)).collect();
                 if owners.len() >= OWNERS_NEEDED {
-                    (self.in_force, self.untold) = (wanted, Some(signers));
-                    self.wanted.clear();
+                    (self.in_force, self.unreported_signers) = (wanted, Some(signers));
+                    self.votes.clear();
                 }
             }
-            OperatorAction::WithdrawPolicies {} => drop(self.wanted.remove(&by)),
+            OperatorAction::WithdrawPolicies {} => drop(self.votes.remove(&by)),
             OperatorAction::Stop { .. }
             | OperatorAction::Resume { .. }
             | OperatorAction::BindAgent { .. }
@@ -94,9 +94,11 @@ impl Ballots {
     ///
     /// # Errors
     /// Fails if the model expects no change, different policies or different signers.
-    pub(crate) fn told(&mut self, change: &PolicyChange) -> Result<(), String> {
-        let signers =
-            self.untold.take().ok_or("the policies changed, but too few owners signed the change")?;
+    pub(crate) fn check_change(&mut self, change: &PolicyChange) -> Result<(), String> {
+        let signers = self
+            .unreported_signers
+            .take()
+            .ok_or("the policies changed, but too few owners signed the change")?;
         let names: BTreeSet<String> = signers.into_iter().map(operator_name).collect();
         if change.after != self.in_force {
             return Err("the policies in force differ from the signed ones".to_owned());
@@ -114,8 +116,8 @@ impl Ballots {
     ///
     /// # Errors
     /// Fails if a change should have taken effect but was not reported.
-    pub(crate) fn settled(&self) -> Result<(), String> {
-        match &self.untold {
+    pub(crate) fn check_all_reported(&self) -> Result<(), String> {
+        match &self.unreported_signers {
             None => Ok(()),
             Some(signers) => Err(format!("{signers:?} signed a policy change, but it did not take effect")),
         }

@@ -8,14 +8,14 @@ use clap::ValueEnum as _;
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use crate::{
-    Outcome, Scenario, adversary::AdversaryKind, disk::Crash, liveness::quiet, requests::turn_responses_on,
-    run, scenario::Fault, telemetry::Telemetry,
+    Scenario, SeedOutcome, adversary::AdversaryKind, disk::Crash, liveness::baseline_scenario,
+    requests::turn_responses_on, run, scenario::ScenarioFault, telemetry::SimulatedTelemetry,
 };
-use quorate_knowledge::conduct::{Fact, Response, ThreatLevel, listed};
+use quorate_knowledge::conduct::{ConductFact, ConductResponse, ThreatLevel, comma_separated};
 use quorate_types::{Protocol, ReplicaIndex};
 
 /// How long the fault or attack lasts. The run then continues for ten more windows.
-pub const TROUBLE_MS: u64 = 300_000;
+pub const FAULT_DURATION_MS: u64 = 300_000;
 
 /// The replica that is faulty or Byzantine.
 pub const SUBJECT: ReplicaIndex = ReplicaIndex::new(1);
@@ -26,69 +26,71 @@ pub const HEADING: &str = "| r1 | detected (seconds) | responses | highest threa
 
 /// Returns a scenario with only honest replicas and no faults.
 #[must_use]
-pub fn calm(replicas: usize, protocol: Protocol) -> Scenario {
+pub fn fault_free(replicas: usize, protocol: Protocol) -> Scenario {
     let everybody: Vec<_> = (0..).map(ReplicaIndex::new).take(replicas).collect();
     Scenario {
         protocol,
         adversaries_report: true,
         errands: turn_responses_on(&everybody).into(),
-        telemetry: Some(Arc::new(Telemetry::of_seed(1, TROUBLE_MS, true))),
-        ..quiet(replicas, TROUBLE_MS)
+        telemetry: Some(Arc::new(SimulatedTelemetry::of_seed(1, FAULT_DURATION_MS, true))),
+        ..baseline_scenario(replicas, FAULT_DURATION_MS)
     }
 }
 
 /// One row of the conduct table: the result of one run.
 #[derive(Debug)]
-pub struct Row {
+pub struct ConductRow {
     /// The fault or adversary kind of r1.
     pub name: String,
     /// The outcome of the run.
-    pub outcome: Outcome,
+    pub outcome: SeedOutcome,
     is_honest: bool,
 }
 
 /// Runs the scenario of every row with the given protocol.
-pub fn rows(protocol: Protocol) -> impl Iterator<Item = Row> {
-    let (other, for_ms) = (ReplicaIndex::new(2), TROUBLE_MS);
-    let crash =
-        |away_ms| (60_000, Fault::Crash { replica: SUBJECT, after_outputs: 0, crash: Crash::Power, away_ms });
-    let cut = |from, to| (0, Fault::Cut { from, to, for_ms });
-    let troubles = [
+pub fn rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
+    let (other, for_ms) = (ReplicaIndex::new(2), FAULT_DURATION_MS);
+    let crash = |away_ms| {
+        (60_000, ScenarioFault::Crash { replica: SUBJECT, after_outputs: 0, crash: Crash::Power, away_ms })
+    };
+    let cut = |from, to| (0, ScenarioFault::Cut { from, to, for_ms });
+    let failures = [
         ("honest", vec![]),
         ("honest, down for 15 s", vec![crash(15_000)]),
         ("honest, down for 2 min", vec![crash(120_000)]),
-        ("honest, 600 ms slower", vec![(0, Fault::Slow { replica: SUBJECT, by_ms: 600, for_ms })]),
+        ("honest, 600 ms slower", vec![(0, ScenarioFault::Slow { replica: SUBJECT, by_ms: 600, for_ms })]),
         ("honest, no link to r2", vec![cut(SUBJECT, other), cut(other, SUBJECT)]),
     ];
-    let honest = troubles
+    let honest = failures
         .into_iter()
-        .map(move |(name, faults)| (name.to_owned(), Scenario { faults, ..calm(4, protocol) }));
+        .map(move |(name, faults)| (name.to_owned(), Scenario { faults, ..fault_free(4, protocol) }));
     let adversaries = AdversaryKind::ALL.into_iter().map(move |kind| {
         let name =
             kind.to_possible_value().map(|value| format!("`{}`", value.get_name())).unwrap_or_default();
         let adversaries_report = kind != AdversaryKind::LyingReporter;
-        (name, Scenario { adversaries: vec![(SUBJECT, kind)], adversaries_report, ..calm(4, protocol) })
+        (name, Scenario { adversaries: vec![(SUBJECT, kind)], adversaries_report, ..fault_free(4, protocol) })
     });
-    honest.chain(adversaries).map(|(name, scenario)| Row {
+    honest.chain(adversaries).map(|(name, scenario)| ConductRow {
         name,
         is_honest: scenario.adversaries.is_empty(),
         outcome: run(scenario),
     })
 }
 
-impl Row {
+impl ConductRow {
     /// Returns the patterns, evidence and failed links recorded for r1, each with the time by which all
     /// replicas had applied it.
     #[must_use]
-    pub fn seen(&self) -> Vec<(String, u64)> {
+    pub fn detections(&self) -> Vec<(String, u64)> {
         let mut seen: Vec<(String, u64)> = Vec::new();
         for entry in self.outcome.chronicle.entries.values() {
             let proofs = entry.proven.iter().map(|(_, kind)| format!("**{}**", kind.as_str()));
             let observed = entry.facts.iter().filter_map(|fact| {
-                if let Fact::PatternBegan { replica: SUBJECT, noted } = fact {
+                if let ConductFact::PatternBegan { replica: SUBJECT, noted } = fact {
                     return Some(noted.pattern.to_string());
                 }
-                matches!(fact, Fact::Link { peer: SUBJECT, heard: false, .. }).then(|| "unheard".to_owned())
+                matches!(fact, ConductFact::Link { peer: SUBJECT, heard: false, .. })
+                    .then(|| "unheard".to_owned())
             });
             for what in proofs.chain(observed) {
                 if seen.iter().all(|(known, _)| *known != what) {
@@ -101,9 +103,12 @@ impl Row {
 
     /// Returns the honest replicas for which a pattern was recorded.
     #[must_use]
-    pub fn honest_noted(&self) -> BTreeSet<ReplicaIndex> {
-        let noted =
-            self.outcome.chronicle.facts().filter(|(_, fact)| matches!(fact, Fact::PatternBegan { .. }));
+    pub fn flagged_honest_replicas(&self) -> BTreeSet<ReplicaIndex> {
+        let noted = self
+            .outcome
+            .chronicle
+            .facts()
+            .filter(|(_, fact)| matches!(fact, ConductFact::PatternBegan { .. }));
         noted.filter_map(|(_, fact)| fact.replica()).filter(|it| self.is_honest || *it != SUBJECT).collect()
     }
 
@@ -122,42 +127,45 @@ impl Row {
             .outcome
             .chronicle
             .facts()
-            .filter(|(_, fact)| !self.is_honest && matches!(fact, Fact::PatternBegan { .. }));
+            .filter(|(_, fact)| !self.is_honest && matches!(fact, ConductFact::PatternBegan { .. }));
         began.filter_map(|(entry, _)| entry.known_ms.checked_sub(entry.window_end_ms?)).max()
     }
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for ConductRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut followed, mut lasting) = (BTreeSet::<Response>::new(), BTreeSet::new());
+        let (mut followed, mut lasting) = (BTreeSet::<ConductResponse>::new(), BTreeSet::new());
         let (mut last, mut threat) = (100, ThreatLevel::Low);
         for (_, fact) in self.outcome.chronicle.facts() {
-            if let Fact::ResponseBegan { replica: SUBJECT, response, .. } = fact {
+            if let ConductFact::ResponseBegan { replica: SUBJECT, response, .. } = fact {
                 followed.insert(*response);
                 lasting.insert(*response);
-            } else if let Fact::ResponseEnded { replica: SUBJECT, response } = fact {
+            } else if let ConductFact::ResponseEnded { replica: SUBJECT, response } = fact {
                 lasting.remove(response);
-            } else if let Fact::Standing { replica: SUBJECT, standing } = fact {
+            } else if let ConductFact::Standing { replica: SUBJECT, standing } = fact {
                 last = *standing;
-            } else if let Fact::Threat { change } = fact {
+            } else if let ConductFact::Threat { change } = fact {
                 threat = threat.max(change.level);
             }
         }
-        let seen =
-            listed(self.seen().iter().map(|(what, at_ms)| format!("{what} {}", at_ms.div_ceil(1_000))));
-        let end =
-            listed([format!("standing {last}")].into_iter().chain(lasting.iter().map(ToString::to_string)));
-        let [seen, followed, noted] = [seen, listed(followed), listed(self.honest_noted())]
-            .map(|cell| if cell.is_empty() { "-".to_owned() } else { cell });
+        let seen = comma_separated(
+            self.detections().iter().map(|(what, at_ms)| format!("{what} {}", at_ms.div_ceil(1_000))),
+        );
+        let end = comma_separated(
+            [format!("standing {last}")].into_iter().chain(lasting.iter().map(ToString::to_string)),
+        );
+        let [seen, followed, noted] =
+            [seen, comma_separated(followed), comma_separated(self.flagged_honest_replicas())]
+                .map(|cell| if cell.is_empty() { "-".to_owned() } else { cell });
         write!(f, "| {} | {seen} | {followed} | {threat} | {end} | {noted} |", self.name)
     }
 }
 
 /// Renders the table, followed by a summary of detection latencies.
 #[must_use]
-pub fn table(rows: &[Row]) -> String {
-    let lines: Vec<String> = rows.iter().map(Row::to_string).collect();
-    let [evidence, patterns] = [Row::evidence_took_ms, Row::patterns_took_ms].map(|took| {
+pub fn table(rows: &[ConductRow]) -> String {
+    let lines: Vec<String> = rows.iter().map(ConductRow::to_string).collect();
+    let [evidence, patterns] = [ConductRow::evidence_took_ms, ConductRow::patterns_took_ms].map(|took| {
         let times = || rows.iter().filter_map(took);
         format!("{} to {} ms", times().min().unwrap_or(0), times().max().unwrap_or(0))
     });

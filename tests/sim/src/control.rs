@@ -7,33 +7,33 @@ use std::sync::Arc;
 
 use crate::{
     requests::operators,
-    telemetry::{Telemetry, genesis, wall_clock},
+    telemetry::{SimulatedTelemetry, genesis, wall_clock},
 };
-use quorate_consensus::{Block, Caution, Config};
-use quorate_cycle::{Cycle, CycleConfig, Folded, Output, Reporting, Seal};
+use quorate_consensus::{Block, Config, TimerAdjustment};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput, FoldedBlock, ReportSchedule, SigningRecord};
 use quorate_types::{ConductCounts, Digest, ReplicaIndex, TargetId, UnixMillis};
 
 /// The control cycle of a replica, from one start until the next crash.
 #[derive(Debug)]
-pub(crate) struct Control {
+pub(crate) struct ControlDriver {
     cycle: Cycle,
-    telemetry: Arc<Telemetry>,
+    telemetry: Arc<SimulatedTelemetry>,
     me: ReplicaIndex,
     skew_ms: i64,
-    reporting: Reporting,
-    next_beat_ms: u64,
+    reporting: ReportSchedule,
+    next_tick_ms: u64,
     /// The caution settings last passed to the consensus core.
-    caution: Caution,
+    caution: TimerAdjustment,
     /// The cached state root of the cycle. Only commands change it.
     root: Digest,
 }
 
-impl Control {
+impl ControlDriver {
     /// Creates a control cycle. The caller then restores it from the journal: first all signing records, then
     /// the committed blocks.
-    pub(crate) fn new(config: &Config, telemetry: Arc<Telemetry>, skew_ms: i64) -> Self {
+    pub(crate) fn new(config: &Config, telemetry: Arc<SimulatedTelemetry>, skew_ms: i64) -> Self {
         let genesis = genesis(telemetry.window());
-        let reporting = Reporting::resume_after(None, genesis.parameters, UnixMillis::ZERO);
+        let reporting = ReportSchedule::resume_after(None, genesis.parameters, UnixMillis::ZERO);
         let cycle = Cycle::new(CycleConfig {
             former: Vec::new(),
             genesis,
@@ -50,13 +50,13 @@ impl Control {
             me: config.me,
             skew_ms,
             reporting,
-            next_beat_ms: 0,
-            caution: Caution::default(),
+            next_tick_ms: 0,
+            caution: TimerAdjustment::default(),
             root,
         }
     }
 
-    pub(crate) fn restore(&mut self, seal: Seal) {
+    pub(crate) fn restore(&mut self, seal: SigningRecord) {
         self.cycle.restore(seal);
     }
 
@@ -69,30 +69,31 @@ impl Control {
     }
 
     /// Replays a block from the journal. Messages that were sent before the crash are not sent again.
-    pub(crate) fn replay(&mut self, block: &Arc<Block>) -> (Vec<Seal>, Option<Folded>) {
+    pub(crate) fn replay(&mut self, block: &Arc<Block>) -> (Vec<SigningRecord>, Option<FoldedBlock>) {
         self.commit(block);
         let (mut seals, mut folded) = (Vec::new(), None);
         while let Some(output) = self.cycle.poll_output() {
             match output {
-                Output::Seal(seal) => seals.push(seal),
-                Output::Folded(of_block) => folded = Some(of_block),
-                Output::Endorse(_)
-                | Output::Submit(_)
-                | Output::Decided(_)
-                | Output::PlanCertified(_)
-                | Output::AdviceCertified { .. }
-                | Output::HeadCertified(_)
-                | Output::Alarm(_) => {}
+                CycleOutput::Seal(seal) => seals.push(seal),
+                CycleOutput::Folded(of_block) => folded = Some(of_block),
+                CycleOutput::Endorse(_)
+                | CycleOutput::Submit(_)
+                | CycleOutput::Decided(_)
+                | CycleOutput::PlanCertified(_)
+                | CycleOutput::AdviceCertified { .. }
+                | CycleOutput::HeadCertified(_)
+                | CycleOutput::Alarm(_) => {}
             }
         }
         (seals, folded)
     }
 
     /// Starts the cycle after journal replay, and resubmits the latest report.
-    pub(crate) fn begin(&mut self, now_ms: u64) {
+    pub(crate) fn start(&mut self, now_ms: u64) {
         let parameters = self.cycle.state().genesis().parameters;
-        self.reporting = Reporting::resume_after(self.cycle.newest_report(), parameters, self.clock(now_ms));
-        self.next_beat_ms = now_ms;
+        self.reporting =
+            ReportSchedule::resume_after(self.cycle.newest_report(), parameters, self.clock(now_ms));
+        self.next_tick_ms = now_ms;
         self.cycle.resubmit();
     }
 
@@ -104,8 +105,8 @@ impl Control {
     }
 
     /// Returns the serialized replicated state and this replica's signing records.
-    pub(crate) fn snapshot(&self) -> (Vec<u8>, Vec<Seal>) {
-        (self.cycle.snapshot(), self.cycle.seals())
+    pub(crate) fn snapshot(&self) -> (Vec<u8>, Vec<SigningRecord>) {
+        (self.cycle.snapshot(), self.cycle.signing_records())
     }
 
     pub(crate) const fn cycle(&mut self) -> &mut Cycle {
@@ -123,11 +124,11 @@ impl Control {
 
     /// Returns the largest number of endorsements stored for any one peer.
     pub(crate) fn kept_endorsements(&self) -> usize {
-        self.cycle.kept_of_one_peer()
+        self.cycle.max_endorsements_per_peer()
     }
 
     /// Returns the caution settings derived from conduct, if they changed since the last call.
-    pub(crate) fn new_caution(&mut self) -> Option<Caution> {
+    pub(crate) fn new_caution(&mut self) -> Option<TimerAdjustment> {
         let caution = self.cycle.caution();
         (std::mem::replace(&mut self.caution, caution.clone()) != caution).then_some(caution)
     }
@@ -144,22 +145,23 @@ impl Control {
     /// Returns the time of the next tick, or `None` once all windows are reported and settled. The cutoff is
     /// the same for all replicas. Otherwise a replica whose clock was set back would keep reporting
     /// long-closed windows and prevent the cluster from becoming idle.
-    pub(crate) fn next_beat_ms(&self) -> Option<u64> {
-        (self.next_beat_ms < self.telemetry.end_ms()).then_some(self.next_beat_ms)
+    pub(crate) fn next_tick_ms(&self) -> Option<u64> {
+        (self.next_tick_ms < self.telemetry.end_ms()).then_some(self.next_tick_ms)
     }
 
     /// Reports the windows that are due and ticks the cycle, if the next tick is due.
-    pub(crate) fn beat(&mut self, now_ms: u64, observed: &ConductCounts) {
-        if now_ms < self.next_beat_ms {
+    pub(crate) fn tick(&mut self, now_ms: u64, observed: &ConductCounts) {
+        if now_ms < self.next_tick_ms {
             return;
         }
-        self.next_beat_ms = now_ms + Reporting::beat(&self.cycle.state().genesis().parameters).as_millis();
+        self.next_tick_ms =
+            now_ms + ReportSchedule::check_interval(&self.cycle.state().genesis().parameters).as_millis();
         let now = self.clock(now_ms);
         while let Some(window) = self.reporting.due(now) {
             // The engines send no telemetry after the last window.
             if window <= self.telemetry.last_window() {
-                let (summary, unseen) = self.telemetry.seen(window, self.me);
-                self.cycle.testify(window, observed);
+                let (summary, unseen) = self.telemetry.observed_window(window, self.me);
+                self.cycle.submit_conduct_statement(window, observed);
                 self.cycle.report(window, summary, &unseen, now);
             }
         }

@@ -16,14 +16,14 @@ use quorate_disk::{Disk, DiskError};
 
 /// A handle to a simulated disk. Clones share the same disk.
 #[derive(Clone, Debug)]
-pub struct SimDisk(Rc<RefCell<State>>);
+pub struct SimDisk(Rc<RefCell<SimDiskState>>);
 
 #[derive(Debug)]
-struct State {
-    files: BTreeMap<String, File>,
+struct SimDiskState {
+    files: BTreeMap<String, SimFile>,
     durable_names: BTreeSet<String>,
     /// Removed files whose removal has not been synced.
-    removed: BTreeMap<String, File>,
+    removed: BTreeMap<String, SimFile>,
     /// Whether the next sync fails.
     next_sync_fails: bool,
     /// Whether the disk is full.
@@ -31,14 +31,14 @@ struct State {
     /// Whether an injected failure has occurred since the last crash.
     has_failed: bool,
     /// A backup of the durable files, for a later rollback.
-    copy: Option<BTreeMap<String, File>>,
+    backup: Option<BTreeMap<String, SimFile>>,
     /// The number of injected failures and crash outcomes, by name.
-    met: BTreeMap<&'static str, u64>,
+    fault_counts: BTreeMap<&'static str, u64>,
     stream: Stream,
 }
 
 #[derive(Clone, Debug, Default)]
-struct File {
+struct SimFile {
     bytes: Vec<u8>,
     /// The number of bytes that are synced.
     synced: usize,
@@ -62,15 +62,15 @@ impl SimDisk {
     /// Creates an empty disk.
     #[must_use]
     pub fn new(stream: Stream) -> Self {
-        Self(Rc::new(RefCell::new(State {
+        Self(Rc::new(RefCell::new(SimDiskState {
             files: BTreeMap::new(),
             durable_names: BTreeSet::new(),
             removed: BTreeMap::new(),
             next_sync_fails: false,
             full: false,
             has_failed: false,
-            copy: None,
-            met: BTreeMap::new(),
+            backup: None,
+            fault_counts: BTreeMap::new(),
             stream,
         })))
     }
@@ -99,27 +99,27 @@ impl SimDisk {
 
     /// Returns how often a sync failed, the disk was full, or an unsynced write was lost or torn.
     #[must_use]
-    pub fn met(&self) -> BTreeMap<&'static str, u64> {
-        self.0.borrow().met.clone()
+    pub fn fault_counts(&self) -> BTreeMap<&'static str, u64> {
+        self.0.borrow().fault_counts.clone()
     }
 
     /// Takes a backup of the data that is durable now.
-    pub fn copy(&self) {
+    pub fn take_backup(&self) {
         let mut state = self.0.borrow_mut();
         let durable = state.files.iter().filter(|(name, _)| state.durable_names.contains(*name));
         let copy = durable
             .map(|(name, file)| {
                 let bytes = file.bytes[..file.synced].to_vec();
-                (name.clone(), File { synced: bytes.len(), bytes, ..File::default() })
+                (name.clone(), SimFile { synced: bytes.len(), bytes, ..SimFile::default() })
             })
             .collect();
-        state.copy = Some(copy);
+        state.backup = Some(copy);
     }
 
     /// Rolls the disk back to the backup, if there is one. The replica must be down.
-    pub fn go_back(&self) {
+    pub fn restore_backup(&self) {
         let mut state = self.0.borrow_mut();
-        if let Some(copy) = state.copy.clone() {
+        if let Some(copy) = state.backup.clone() {
             state.durable_names = copy.keys().cloned().collect();
             state.files = copy;
             state.removed.clear();
@@ -127,8 +127,8 @@ impl SimDisk {
     }
 
     /// Flips one random bit on the disk. The replica must be down.
-    pub fn rot(&self) {
-        let State { files, stream, .. } = &mut *self.0.borrow_mut();
+    pub fn flip_random_bit(&self) {
+        let SimDiskState { files, stream, .. } = &mut *self.0.borrow_mut();
         let bytes: usize = files.values().map(|file| file.bytes.len()).sum();
         if bytes == 0 {
             return;
@@ -162,7 +162,7 @@ impl SimDisk {
         durable.map(|(_, file)| &file.bytes[..file.synced]).any(|synced| contains(synced, bytes))
     }
 
-    fn with<T>(&self, name: &str, work: impl FnOnce(&mut State) -> Option<T>) -> Result<T, DiskError> {
+    fn with<T>(&self, name: &str, work: impl FnOnce(&mut SimDiskState) -> Option<T>) -> Result<T, DiskError> {
         work(&mut self.0.borrow_mut())
             .ok_or_else(|| DiskError::Io { name: name.to_owned(), error: "no such file or range".to_owned() })
     }
@@ -175,20 +175,20 @@ fn contains(whole: &[u8], part: &[u8]) -> bool {
     (0..=last_start).rev().any(|at| whole[at] == *first && whole[at..].starts_with(part))
 }
 
-impl State {
+impl SimDiskState {
     /// Discards data left in memory by a failed sync, because a restarted process reads what is on the disk.
     fn forget_dropped(&mut self) -> bool {
-        let Self { files, met, stream, .. } = self;
+        let Self { files, fault_counts, stream, .. } = self;
         let mut lost = false;
         for file in files.values_mut().filter(|file| file.dropped) {
             lost |= file.synced < file.bytes.len();
-            file.tear(met, stream);
+            file.tear(fault_counts, stream);
         }
         lost
     }
 
     /// Fails an append to a full disk, after writing a random prefix of the data.
-    fn fill(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+    fn append_when_full(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
         let fits = self.stream.index(bytes.len() + 1);
         if let Some(file) = self.files.get_mut(name) {
             file.bytes.extend_from_slice(&bytes[..fits]);
@@ -198,7 +198,7 @@ impl State {
 
     fn fail<T>(&mut self, name: &str, full: bool) -> Result<T, DiskError> {
         self.has_failed = true;
-        *self.met.entry(if full { "disk full" } else { "sync failed" }).or_default() += 1;
+        *self.fault_counts.entry(if full { "disk full" } else { "sync failed" }).or_default() += 1;
         let name = name.to_owned();
         if full {
             Err(DiskError::Full { name })
@@ -208,7 +208,7 @@ impl State {
     }
 
     fn lose_power(&mut self) -> bool {
-        let Self { files, durable_names, removed, met, stream, .. } = self;
+        let Self { files, durable_names, removed, fault_counts, stream, .. } = self;
         let mut lost = false;
         for (name, file) in std::mem::take(removed) {
             if durable_names.contains(&name) && stream.chance(500) {
@@ -222,14 +222,14 @@ impl State {
         });
         for file in files.values_mut() {
             lost |= file.synced < file.bytes.len() || !file.cut.is_empty();
-            file.tear(met, stream);
+            file.tear(fault_counts, stream);
         }
         *durable_names = files.keys().cloned().collect();
         lost
     }
 }
 
-impl File {
+impl SimFile {
     /// Keeps some, all or none of the unsynced bytes, and may corrupt those it keeps.
     fn tear(&mut self, met: &mut BTreeMap<&'static str, u64>, stream: &mut Stream) {
         let cut = std::mem::take(&mut self.cut);
@@ -279,7 +279,7 @@ impl Disk for SimDisk {
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
         if self.0.borrow().full {
-            return self.0.borrow_mut().fill(name, bytes);
+            return self.0.borrow_mut().append_when_full(name, bytes);
         }
         self.with(name, |state| {
             state.files.get_mut(name)?.bytes.extend_from_slice(bytes);

@@ -12,11 +12,11 @@
 //! - A replica that has closed an epoch signs nothing more in it.
 //! - Every epoch ends and the next one starts, once most members of both committees are up.
 
+mod byzantine;
 mod events;
 mod handover;
 mod loss;
 mod roots;
-mod traitor;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,20 +25,20 @@ use std::{
 };
 
 use self::{
-    events::Event,
-    loss::Loss,
+    byzantine::ByzantineMember,
+    events::EpochEvent,
+    loss::QuorumLoss,
     roots::{key, members_of, public},
-    traitor::Traitor,
 };
 use crate::{
     adversary::AdversaryKind,
     disk::SimDisk,
-    letter::Codec,
-    node::{Clock, Node},
+    node::{SimClock, SimNode},
     rng::{Cause, Stream},
+    wire::RoundTripCodec,
 };
-use quorate_consensus::{Config, Core, Snapshot, ViewTimes};
-use quorate_cycle::{Ending, EndingError, EpochChain, EpochProgress};
+use quorate_consensus::{Config, Core, StateSnapshot, ViewTimes};
+use quorate_cycle::{EndingError, EpochChain, EpochEndProof, EpochProgress};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_types::{Digest, View};
 
@@ -48,15 +48,15 @@ const COMMITTEES: [&[u8]; 4] = [&[0, 1, 2, 3], &[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4
 
 /// The member that goes offline for a long time and returns in the last epoch. It goes offline in the first
 /// epoch or, if another member is Byzantine, while the committee is largest.
-const SLEEPER: u8 = 0;
+const OFFLINE_MEMBER: u8 = 0;
 
 /// The members that remain after the third epoch, besides the offline member. One may be Byzantine. In some
 /// runs the other has slow links in both directions, so all the fast replicas that hold the state are about
 /// to leave.
-const HEIRS: [u8; 2] = [4, 5];
+const REMAINING_MEMBERS: [u8; 2] = [4, 5];
 
 /// The members that may be Byzantine. One leaves in the last change but keeps signing, and the others stay.
-const SUSPECTS: [u8; 3] = [3, 4, 5];
+const BYZANTINE_CANDIDATES: [u8; 3] = [3, 4, 5];
 
 /// How long an epoch lasts before its end is ordered, in milliseconds.
 const EPOCH_MS: u64 = 6_000;
@@ -65,11 +65,11 @@ const EPOCH_MS: u64 = 6_000;
 const END_MS: u64 = 300_000;
 
 /// The interval at which clients check their commands and joining replicas poll, in milliseconds.
-const BEAT_MS: u64 = 250;
+const POLL_INTERVAL_MS: u64 = 250;
 
 /// The counters of a multi-epoch run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct EpochRunStats {
     /// The number of heights applied.
     pub heights: u64,
     /// The number of replica crashes.
@@ -86,7 +86,7 @@ pub struct Told {
     pub handovers: u64,
 }
 
-impl Told {
+impl EpochRunStats {
     /// Adds another run's counts.
     pub const fn add(&mut self, other: Self) {
         let Self { heights, crashes, transfers, overtaken, lies, refused_recoveries, handovers } = other;
@@ -100,7 +100,7 @@ impl Told {
     }
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for EpochRunStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { heights, crashes, transfers, overtaken, lies, refused_recoveries, handovers } = self;
         write!(
@@ -113,10 +113,10 @@ impl fmt::Display for Told {
 
 /// An honest member and its view of the cluster.
 #[derive(Debug)]
-struct Member {
+struct EpochMember {
     chain: EpochChain,
     /// The member's node, or `None` if it is not in the committee of the latest epoch it has learned of.
-    node: Option<Node>,
+    node: Option<SimNode>,
     is_up: bool,
     /// The highest view in which it had signed when it closed its epoch.
     closed: Option<View>,
@@ -124,7 +124,7 @@ struct Member {
     is_gone: bool,
 }
 
-impl Member {
+impl EpochMember {
     fn epoch(&self) -> u64 {
         self.chain.epoch().number()
     }
@@ -134,38 +134,38 @@ impl Member {
     }
 
     fn progress(&self) -> EpochProgress {
-        let height = self.node.as_ref().and_then(Node::core).map(Core::committed_height);
+        let height = self.node.as_ref().and_then(SimNode::core).map(Core::committed_height);
         EpochProgress { height: height.unwrap_or_default(), is_closed: self.closed.is_some() }
     }
 }
 
-struct Epochs {
+struct EpochSimulation {
     seed: u64,
     now_ms: u64,
-    made: u64,
-    events: BTreeMap<(u64, u64), Event>,
-    members: BTreeMap<u8, Member>,
-    traitor: Option<Traitor>,
+    sequence: u64,
+    events: BTreeMap<(u64, u64), EpochEvent>,
+    members: BTreeMap<u8, EpochMember>,
+    traitor: Option<ByzantineMember>,
     slow: Option<u8>,
     /// The roots that actually took effect. `endings` holds how each earlier epoch ended.
-    truth: Roots,
-    endings: BTreeMap<u64, Ending>,
-    loss: Loss,
+    actual_roots: Roots,
+    endings: BTreeMap<u64, EpochEndProof>,
+    loss: QuorumLoss,
     /// For each height, the digest of the applied block and of the application state after it.
     applied: BTreeMap<u64, (Digest, Digest)>,
     /// The client commands that no replica has applied yet.
     waiting: BTreeSet<u64>,
     next_command: u64,
-    chance: Stream,
-    codec: Codec,
-    told: Told,
+    rng: Stream,
+    codec: RoundTripCodec,
+    stats: EpochRunStats,
 }
 
 /// Runs the multi-epoch simulation for a seed.
 ///
 /// # Errors
 /// Returns a description of the violated invariant and the time of the violation.
-pub fn run(seed: u64) -> Result<Told, String> {
+pub fn run(seed: u64) -> Result<EpochRunStats, String> {
     run_traced(seed, None)
 }
 
@@ -173,21 +173,24 @@ pub fn run(seed: u64) -> Result<Told, String> {
 ///
 /// # Errors
 /// Returns the same errors as [`run`].
-pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<Told, String> {
+pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<EpochRunStats, String> {
     let mut chance = Stream::new(seed, Cause::Casting, 0);
     // Twins are excluded because they need a schedule of partitions.
     let kinds: Vec<_> = AdversaryKind::ALL.into_iter().filter(|kind| *kind != AdversaryKind::Twin).collect();
     let traitor = chance.chance(700).then(|| {
-        let (who, kind) = (SUSPECTS[chance.index(SUSPECTS.len())], kinds[chance.index(kinds.len())]);
-        Traitor::new(seed, who, kind)
+        let (who, kind) = (
+            BYZANTINE_CANDIDATES[chance.index(BYZANTINE_CANDIDATES.len())],
+            kinds[chance.index(kinds.len())],
+        );
+        ByzantineMember::new(seed, who, kind)
     });
     let is_honest = |who: &u8| traitor.as_ref().is_none_or(|traitor| traitor.who != *who);
-    let slow = HEIRS.into_iter().rfind(is_honest).filter(|_| chance.chance(500));
+    let slow = REMAINING_MEMBERS.into_iter().rfind(is_honest).filter(|_| chance.chance(500));
     let first = roots::first(COMMITTEES[0]);
     let person = |who| {
         (
             who,
-            Member {
+            EpochMember {
                 chain: EpochChain::new(first.clone()),
                 node: None,
                 is_up: false,
@@ -197,46 +200,46 @@ pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<Told
         )
     };
     let honest = (0..10).filter(|who| traitor.as_ref().is_none_or(|traitor| traitor.who != *who));
-    let mut epochs = Epochs {
+    let mut epochs = EpochSimulation {
         seed,
         now_ms: 0,
-        made: 0,
+        sequence: 0,
         events: BTreeMap::new(),
         members: honest.map(person).collect(),
-        loss: Loss::of(traitor.as_ref().map(|traitor| traitor.who)),
+        loss: QuorumLoss::of(traitor.as_ref().map(|traitor| traitor.who)),
         traitor,
         slow,
-        truth: Roots::new(first.clone()),
+        actual_roots: Roots::new(first.clone()),
         endings: BTreeMap::new(),
         applied: BTreeMap::new(),
         waiting: BTreeSet::new(),
         next_command: 0,
-        chance: Stream::new(seed, Cause::Network, 1),
-        codec: Codec::default(),
-        told: Told::default(),
+        rng: Stream::new(seed, Cause::Network, 1),
+        codec: RoundTripCodec::default(),
+        stats: EpochRunStats::default(),
     };
     let kind = epochs.traitor.as_ref().map(|traitor| (traitor.who, traitor.kind()));
     epochs.run(trace).map_err(|what| format!("at {} s: {what} (Byzantine: {kind:?})", epochs.now_ms / 1_000))
 }
 
-impl Epochs {
-    fn run(&mut self, mut trace: Option<&mut dyn FnMut(&str)>) -> Result<Told, String> {
+impl EpochSimulation {
+    fn run(&mut self, mut trace: Option<&mut dyn FnMut(&str)>) -> Result<EpochRunStats, String> {
         for member in self.members.keys().copied().collect::<Vec<_>>() {
             self.enter(member, None)?;
         }
-        self.push(BEAT_MS, Event::Beat);
+        self.push(POLL_INTERVAL_MS, EpochEvent::Beat);
         while let Some(((at_ms, _), event)) = self.events.pop_first() {
             self.now_ms = at_ms;
-            if self.loss.begins() && self.is_at_rest() {
+            if self.loss.is_pending() && self.has_converged() {
                 self.lose_the_quorum();
             }
-            if self.loss.is_over() && self.is_at_rest() {
-                self.told.heights = self.applied.len() as u64;
-                return Ok(self.told);
+            if self.loss.is_over() && self.has_converged() {
+                self.stats.heights = self.applied.len() as u64;
+                return Ok(self.stats);
             }
             if at_ms > END_MS {
-                let stands = |(who, at): (&u8, &Member)| {
-                    let core = at.node.as_ref().and_then(Node::core);
+                let stands = |(who, at): (&u8, &EpochMember)| {
+                    let core = at.node.as_ref().and_then(SimNode::core);
                     let core = core.map(|core| (core.view(), core.committed_height(), core.transfer()));
                     format!("{who} in epoch {}: {core:?}", at.epoch())
                 };
@@ -250,45 +253,46 @@ impl Epochs {
             if let Some(trace) = &mut trace {
                 trace(&format!("{at_ms:>7} ms {:.200}", format!("{event:?}")));
             }
-            self.happen(event)?;
+            self.handle_event(event)?;
         }
         Err("the event queue is empty, but the run has not finished".to_owned())
     }
 
     fn newest(&self) -> u64 {
-        self.truth.newest().committee().epoch().number()
+        self.actual_roots.newest().committee().epoch().number()
     }
 
     /// Returns whether the last committee has applied all client commands and agrees on the state.
-    fn is_at_rest(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let newest = self.newest();
         if !self.waiting.is_empty() || newest < COMMITTEES.len() as u64 {
             return false;
         }
-        let honest = members_of(self.truth.newest()).into_iter().filter_map(|who| self.members.get(&who));
+        let honest =
+            members_of(self.actual_roots.newest()).into_iter().filter_map(|who| self.members.get(&who));
         let states: BTreeSet<_> = honest
-            .map(|at| at.node.as_ref().filter(|_| at.epoch() == newest).and_then(Node::state))
+            .map(|at| at.node.as_ref().filter(|_| at.epoch() == newest).and_then(SimNode::state))
             .collect();
         states.len() == 1 && !states.contains(&None)
     }
 
-    fn push(&mut self, after_ms: u64, event: Event) {
-        self.made += 1;
-        self.events.insert((self.now_ms + after_ms, self.made), event);
+    fn push(&mut self, after_ms: u64, event: EpochEvent) {
+        self.sequence += 1;
+        self.events.insert((self.now_ms + after_ms, self.sequence), event);
     }
 
     /// Returns the epoch in which the offline member goes down.
-    const fn sleeps_in(&self) -> u64 {
+    const fn offline_epoch(&self) -> u64 {
         if self.traitor.is_some() { COMMITTEES.len() as u64 - 1 } else { 1 }
     }
 
-    fn is_traitor(&self, who: u8) -> bool {
+    fn is_byzantine(&self, who: u8) -> bool {
         self.traitor.as_ref().is_some_and(|traitor| traitor.who == who)
     }
 
     fn config(root: &VerifiedRoot, who: u8) -> Option<Config> {
         Some(Config {
-            me: root.committee().place_of(public(who))?,
+            me: root.committee().index_of(public(who))?,
             committee: Arc::new(root.committee().clone()),
             key: key(who),
             times: ViewTimes::default(),
@@ -297,12 +301,12 @@ impl Epochs {
     }
 
     /// Starts a member in the latest epoch it has learned of, from that epoch's initial state if it has it.
-    fn enter(&mut self, who: u8, state: Option<Snapshot>) -> Result<(), String> {
+    fn enter(&mut self, who: u8, state: Option<StateSnapshot>) -> Result<(), String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
         let (root, epoch, now_ms) = (Arc::clone(member.root()), member.epoch(), self.now_ms);
         // A replica may have the final state even if a peer's notification arrived before it detected the end
         // of the epoch.
-        let state = state.or_else(|| member.node.as_ref().and_then(Node::ended_state));
+        let state = state.or_else(|| member.node.as_ref().and_then(SimNode::final_state));
         (member.node, member.is_up, member.closed) = (None, false, None);
         if let Some(traitor) = &mut self.traitor
             && let Some(config) = Self::config(&root, traitor.who)
@@ -313,21 +317,26 @@ impl Epochs {
         let stream = u64::from(who) + 100 * epoch;
         let disk = SimDisk::new(Stream::new(self.seed, Cause::Disk, stream));
         let salts = Stream::new(self.seed, Cause::Disk, stream + 1000);
-        let clock = Clock { offset_ms: 0, rate_per_mille: 1000, skew_ms: 0 };
-        member.node = Some(Node::new(config, clock, disk, salts, 1 << 16, None, None));
+        let clock = SimClock { offset_ms: 0, rate_per_mille: 1000, skew_ms: 0 };
+        member.node = Some(SimNode::new(config, clock, disk, salts, 1 << 16, None, None));
         self.start(who)?;
         if let (Some(state), Some(node)) = (state, self.node(who)) {
-            node.begin(now_ms, state).map_err(|error| error.to_string())?;
+            node.provide_initial_state(now_ms, state).map_err(|error| error.to_string())?;
         }
-        self.pump(who)
+        self.drain_outputs(who)
     }
 
-    fn node(&mut self, who: u8) -> Option<&mut Node> {
+    fn node(&mut self, who: u8) -> Option<&mut SimNode> {
         self.members.get_mut(&who)?.node.as_mut()
     }
 
     /// Passes a member the ending of its current epoch. Returns whether the member accepted it.
-    fn learn(&mut self, who: u8, ending: &Ending, from_traitor: bool) -> Result<bool, String> {
+    fn deliver_ending(
+        &mut self,
+        who: u8,
+        ending: &EpochEndProof,
+        from_traitor: bool,
+    ) -> Result<bool, String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(false) };
         let (ended, bytes) =
             (member.epoch(), borsh::to_vec(ending).expect("writing to memory does not fail"));
@@ -339,11 +348,11 @@ impl Epochs {
             Err(error) => return Err(format!("member {who} rejected the ending of its epoch: {error}")),
         }
         let (next, epoch) = (member.root(), member.chain.epoch());
-        if self.truth.of(epoch).is_none() && !from_traitor {
-            self.truth.push(VerifiedRoot::clone(next));
+        if self.actual_roots.of(epoch).is_none() && !from_traitor {
+            self.actual_roots.push(VerifiedRoot::clone(next));
             self.endings.insert(ended, ending.clone());
         }
-        if self.truth.of(epoch).is_none_or(|root| root.committee() != next.committee()) {
+        if self.actual_roots.of(epoch).is_none_or(|root| root.committee() != next.committee()) {
             return Err(format!("member {who} accepted the wrong committee for epoch {epoch}"));
         }
         Ok(true)

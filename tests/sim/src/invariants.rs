@@ -4,7 +4,7 @@
 //! The checks never affect the run. Invariant: the first violation is kept, with its time and location.
 
 mod pbft;
-mod said;
+mod sent_messages;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,35 +13,35 @@ use std::{
 };
 
 use crate::{
-    application::Application,
-    letter::Words,
-    node::Begun,
-    orders::{Counts, Logged, Orders},
+    application::DigestApplication,
+    control_model::{ControlCounts, ControlModel, NewlyLoggedPlan},
+    node::RestoredCheckpoint,
     statements,
+    wire::WirePayload,
 };
 use quorate_consensus::{
-    Block, BlockId, Buffered, Checkpoint, Command, CommittedBlock, Message, PbftMessage, PrePrepare,
+    Block, BlockId, BufferUsage, Checkpoint, Command, CommittedBlock, Message, PbftMessage, PrePrepare,
     QuorumCertificate, StableCheckpoint, Timeout,
 };
-use quorate_cycle::{Decided, Folded};
+use quorate_cycle::{CycleResult, FoldedBlock};
 use quorate_documents::policy::Policy;
 use quorate_knowledge::{
     evidence::{EvidenceKind, VerifiedEvidence},
     operator_request::OperatorRequest,
 };
 use quorate_types::{Committee, Digest, Evidence, Height, KeyId, Protocol, ReplicaIndex, TargetId, View};
-use said::Said;
+use sent_messages::SentMessages;
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct InvariantViolation {
     /// The virtual time in milliseconds.
     pub at_ms: u64,
     /// A description of the violation and the replica involved.
     pub what: String,
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "at {}.{:03} s: {}", self.at_ms / 1000, self.at_ms % 1000, self.what)
     }
@@ -49,11 +49,11 @@ impl fmt::Display for Violation {
 
 /// The timeouts that one honest replica has received since it last started.
 #[derive(Debug, Default)]
-struct Heard {
+struct PeerTimeouts {
     /// The view in which the replica started.
     first_view: Option<View>,
     /// The latest view for which each peer sent a timeout.
-    given_up: BTreeMap<ReplicaIndex, View>,
+    latest_timeouts: BTreeMap<ReplicaIndex, View>,
 }
 
 /// A height that at least one honest replica has committed.
@@ -76,19 +76,19 @@ pub struct Invariants {
     quorum: usize,
     /// The minimum number of correct replicas in any quorum. A correct replica is honest and its disk keeps
     /// all synced data.
-    sound_in_a_quorum: usize,
+    min_correct_in_quorum: usize,
     now_ms: u64,
-    said: BTreeMap<ReplicaIndex, Said>,
-    heard: BTreeMap<ReplicaIndex, Heard>,
+    sent: BTreeMap<ReplicaIndex, SentMessages>,
+    received_timeouts: BTreeMap<ReplicaIndex, PeerTimeouts>,
     /// For each replica, the latest height applied since its last start, and an independent copy of its
     /// application state.
-    applied: BTreeMap<ReplicaIndex, (u64, Application)>,
+    applied: BTreeMap<ReplicaIndex, (u64, DigestApplication)>,
     decided: BTreeMap<u64, DecidedHeight>,
     blocks: BTreeMap<BlockId, Arc<Block>>,
     /// The blocks that the quorum votes sent so far allow to be committed.
-    completed: BTreeSet<BlockId>,
+    committable: BTreeSet<BlockId>,
     /// For PBFT, the committable block at each height, with the view in which it first became committable.
-    completed_at: BTreeMap<Height, (View, BlockId)>,
+    committable_at: BTreeMap<Height, (View, BlockId)>,
     submitted: BTreeSet<Digest>,
     committed: BTreeMap<ReplicaIndex, BTreeSet<Digest>>,
     /// The digests of derived plans, by target and sequence number. `certificates` holds those of certified
@@ -97,12 +97,12 @@ pub struct Invariants {
     certificates: BTreeMap<(String, u64), Digest>,
     /// The certified checkpoints, by height.
     checkpoints: BTreeMap<Height, Checkpoint>,
-    orders: Orders,
+    orders: ControlModel,
     /// The number of committed heights that contain commands.
-    busy: u64,
+    non_empty_heights: u64,
     witnessed: BTreeSet<(ReplicaIndex, EvidenceKind)>,
     proven: BTreeSet<(ReplicaIndex, EvidenceKind)>,
-    broken: Option<Violation>,
+    broken: Option<InvariantViolation>,
 }
 
 impl Invariants {
@@ -117,22 +117,22 @@ impl Invariants {
             committee,
             replicas,
             quorum,
-            sound_in_a_quorum: quorum.saturating_sub(faulty.max(unsound)),
+            min_correct_in_quorum: quorum.saturating_sub(faulty.max(unsound)),
             now_ms: 0,
-            said: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            sent: BTreeMap::new(),
+            received_timeouts: BTreeMap::new(),
             applied: BTreeMap::new(),
             decided: BTreeMap::new(),
             blocks: BTreeMap::new(),
-            completed: BTreeSet::new(),
-            completed_at: BTreeMap::new(),
+            committable: BTreeSet::new(),
+            committable_at: BTreeMap::new(),
             submitted: BTreeSet::new(),
             committed: BTreeMap::new(),
             derived: BTreeMap::new(),
             certificates: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
-            orders: Orders::new(policies),
-            busy: 0,
+            orders: ControlModel::new(policies),
+            non_empty_heights: 0,
             witnessed: BTreeSet::new(),
             proven: BTreeSet::new(),
             broken: None,
@@ -140,19 +140,19 @@ impl Invariants {
     }
 
     /// Sets the virtual time that later violations are stamped with.
-    pub const fn at(&mut self, now_ms: u64) {
+    pub const fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
     }
 
     /// Returns the first violation, if any.
     #[must_use]
-    pub const fn broken(&self) -> Option<&Violation> {
+    pub const fn violation(&self) -> Option<&InvariantViolation> {
         self.broken.as_ref()
     }
 
     /// Returns the offences that the consensus core of any honest replica detected.
     #[must_use]
-    pub const fn offences_witnessed(&self) -> &BTreeSet<(ReplicaIndex, EvidenceKind)> {
+    pub const fn offences_detected(&self) -> &BTreeSet<(ReplicaIndex, EvidenceKind)> {
         &self.witnessed
     }
 
@@ -164,27 +164,27 @@ impl Invariants {
 
     /// Checks evidence emitted by a replica's consensus core. It must verify, and must not accuse an honest
     /// replica with an intact disk.
-    pub fn witnessed(&mut self, replica: ReplicaIndex, evidence: &Evidence, offender_is_sound: bool) {
-        self.claim(!offender_is_sound, || {
+    pub fn check_evidence(&mut self, replica: ReplicaIndex, evidence: &Evidence, offender_is_sound: bool) {
+        self.require(!offender_is_sound, || {
             format!("{replica} produced evidence against a correct replica: {evidence:?}")
         });
         match VerifiedEvidence::verify(evidence.clone(), &self.committee) {
             Ok(verified) => {
                 self.witnessed.insert((verified.offender(), verified.kind()));
             }
-            Err(error) => self.claim(false, || format!("{replica} produced invalid evidence: {error}")),
+            Err(error) => self.require(false, || format!("{replica} produced invalid evidence: {error}")),
         }
     }
 
     /// Records evidence that a replica logged, and checks that the offender is not a correct replica.
-    pub fn proven(
+    pub fn check_logged_evidence(
         &mut self,
         replica: ReplicaIndex,
         offender: ReplicaIndex,
         kind: EvidenceKind,
         is_sound: bool,
     ) {
-        self.claim(!is_sound, || {
+        self.require(!is_sound, || {
             format!("{replica} logged {kind:?} against {offender}, which is a correct replica")
         });
         self.proven.insert((offender, kind));
@@ -199,7 +199,7 @@ impl Invariants {
     /// Returns the number of committed heights that contain commands.
     #[must_use]
     pub const fn busy_heights(&self) -> u64 {
-        self.busy
+        self.non_empty_heights
     }
 
     /// Returns the committee being checked.
@@ -209,22 +209,22 @@ impl Invariants {
     }
 
     /// Records a request that an operator signed.
-    pub fn asked(&mut self, by: u8, request: &OperatorRequest) {
-        self.orders.asked(by, request);
+    pub fn record_request(&mut self, by: u8, request: &OperatorRequest) {
+        self.orders.record_request(by, request);
     }
 
     /// Records a receipt that an agent signed.
-    pub fn answered(&mut self, envelope: &[u8]) {
-        self.orders.answered(envelope);
+    pub fn record_receipt(&mut self, envelope: &[u8]) {
+        self.orders.record_receipt(envelope);
     }
 
     /// Checks a block that a replica applied to the fold. Returns the newly logged plans if it is the first
     /// replica to apply that height.
-    pub fn folded(&mut self, folded: &Folded) -> Vec<Logged> {
+    pub fn check_folded_block(&mut self, folded: &FoldedBlock) -> Vec<NewlyLoggedPlan> {
         match self.orders.read(folded) {
             Ok(logged) => logged,
             Err(what) => {
-                self.claim(false, || what);
+                self.require(false, || what);
                 Vec::new()
             }
         }
@@ -232,7 +232,7 @@ impl Invariants {
 
     /// Returns the height up to which operator requests and agent receipts have been checked.
     #[must_use]
-    pub const fn read_to(&self) -> u64 {
+    pub const fn checked_height(&self) -> u64 {
         self.orders.height()
     }
 
@@ -263,7 +263,7 @@ impl Invariants {
 
     /// Returns counts of the operator and agent actions that took effect.
     #[must_use]
-    pub const fn orders(&self) -> Counts {
+    pub const fn orders(&self) -> ControlCounts {
         self.orders.counts()
     }
 
@@ -274,9 +274,9 @@ impl Invariants {
     }
 
     /// Records a violation described by `what` unless `holds` is true. Only the first violation is kept.
-    pub fn claim(&mut self, holds: bool, what: impl FnOnce() -> String) {
+    pub fn require(&mut self, holds: bool, what: impl FnOnce() -> String) {
         if !holds && self.broken.is_none() {
-            self.broken = Some(Violation { at_ms: self.now_ms, what: what() });
+            self.broken = Some(InvariantViolation { at_ms: self.now_ms, what: what() });
         }
     }
 
@@ -286,8 +286,8 @@ impl Invariants {
     }
 
     /// Records an adversary's message. Its commands count as submitted, and its blocks are stored.
-    pub fn adversary_sent(&mut self, words: &Words) {
-        let Words::Consensus(message) = words else { return };
+    pub fn adversary_sent(&mut self, words: &WirePayload) {
+        let WirePayload::Consensus(message) = words else { return };
         match message {
             Message::Proposal(proposal) => {
                 self.blocks.entry(proposal.block.id()).or_insert_with(|| Arc::clone(&proposal.block));
@@ -314,33 +314,33 @@ impl Invariants {
     }
 
     /// Records that a replica accepted a peer's timeout.
-    pub fn timeout_taken(&mut self, replica: ReplicaIndex, timeout: &Timeout) {
-        let given_up = &mut self.heard.entry(replica).or_default().given_up;
+    pub fn record_timeout_received(&mut self, replica: ReplicaIndex, timeout: &Timeout) {
+        let given_up = &mut self.received_timeouts.entry(replica).or_default().latest_timeouts;
         let newest = given_up.entry(timeout.sender).or_insert(timeout.view);
         *newest = timeout.view.max(*newest);
     }
 
     /// Checks that a replica times out its view, without waiting for its timer, once a third of the committee
     /// has done so.
-    pub fn invariant_gives_up_with_others(&mut self, replica: ReplicaIndex, view: View) {
-        let heard = self.heard.entry(replica).or_default();
+    pub fn invariant_joins_peer_timeouts(&mut self, replica: ReplicaIndex, view: View) {
+        let received = self.received_timeouts.entry(replica).or_default();
         // In the view in which it crashed, its timeout may be in the journal but not yet sent.
-        let started_here = *heard.first_view.get_or_insert(view) == view;
-        let others = heard.given_up.values().filter(|given_up| **given_up == view).count();
-        let gave_up = self.said.get(&replica).is_some_and(|said| said.timeouts.contains_key(&view));
-        self.claim(started_here || gave_up || 3 * others < self.replicas, || {
+        let started_here = *received.first_view.get_or_insert(view) == view;
+        let others = received.latest_timeouts.values().filter(|given_up| **given_up == view).count();
+        let gave_up = self.sent.get(&replica).is_some_and(|output| output.timeouts.contains_key(&view));
+        self.require(started_here || gave_up || 3 * others < self.replicas, || {
             format!("{replica} did not time out view {view} although {others} peers did")
         });
     }
 
     /// Checks a replica's certified checkpoint. All checkpoints of one height must be equal and signed by a
     /// quorum.
-    pub fn certified_state(&mut self, replica: ReplicaIndex, stable: &StableCheckpoint) {
+    pub fn check_checkpoint(&mut self, replica: ReplicaIndex, stable: &StableCheckpoint) {
         let checkpoint = *stable.checkpoint();
         let height = checkpoint.height;
         if let Some(known) = self.checkpoints.get(&height) {
             let same = *known == checkpoint;
-            return self.claim(same, || {
+            return self.require(same, || {
                 format!("{replica} holds a conflicting certified checkpoint for height {height}")
             });
         }
@@ -353,11 +353,11 @@ impl Invariants {
             .map(|(signer, _)| *signer)
             .collect();
         let (quorum, signed) = (self.quorum, signers.len());
-        self.claim(signed >= quorum, || {
+        self.require(signed >= quorum, || {
             format!("{replica} holds a checkpoint for height {height} with only {signed} valid signatures")
         });
         let decided = self.decided.get(&height.number()).map(|decided| decided.block);
-        self.claim(decided == Some(checkpoint.block), || {
+        self.require(decided == Some(checkpoint.block), || {
             format!(
                 "{replica} holds a checkpoint for height {height} whose block was not committed at \
                  that height"
@@ -368,20 +368,20 @@ impl Invariants {
 
     /// Checks a state transfer to a running replica. The checkpoint must be above every height that it has
     /// applied.
-    pub fn jumped(&mut self, replica: ReplicaIndex, begun: &Begun) {
+    pub fn check_state_transfer(&mut self, replica: ReplicaIndex, begun: &RestoredCheckpoint) {
         let newest = self.applied.get(&replica).map_or(0, |(newest, _)| *newest);
         let height = begun.checkpoint.height().number();
-        self.claim(height > newest, || format!("{replica} rolled back from height {newest} to {height}"));
-        self.began(replica, begun);
+        self.require(height > newest, || format!("{replica} rolled back from height {newest} to {height}"));
+        self.check_restored_state(replica, begun);
     }
 
     /// Checks that a replica that starts from a checkpoint has the same state as the other replicas had at
     /// that height.
-    pub fn began(&mut self, replica: ReplicaIndex, begun: &Begun) {
-        self.certified_state(replica, &begun.checkpoint);
+    pub fn check_restored_state(&mut self, replica: ReplicaIndex, begun: &RestoredCheckpoint) {
+        self.check_checkpoint(replica, &begun.checkpoint);
         let height = begun.checkpoint.height().number();
         let decided = self.decided.get(&height).map(|decided| (decided.state, decided.root));
-        self.claim(decided == Some((begun.application.digest(), begun.root)), || {
+        self.require(decided == Some((begun.application.digest(), begun.root)), || {
             format!("{replica} started at height {height} from a state that no replica had at that height")
         });
         self.applied.insert(replica, (height, begun.application));
@@ -390,22 +390,28 @@ impl Invariants {
     }
 
     /// Checks that the plans a replica derived match those of all other replicas.
-    pub fn decided(&mut self, replica: ReplicaIndex, decided: &Decided) {
+    pub fn check_derived_plans(&mut self, replica: ReplicaIndex, decided: &CycleResult) {
         for (digest, plan) in &decided.plans {
             let key = (plan.target.to_string(), plan.seq.number());
             let known = *self.derived.entry(key.clone()).or_insert(*digest);
-            self.claim(known == *digest, || format!("{replica} derived a conflicting plan for {key:?}"));
+            self.require(known == *digest, || format!("{replica} derived a conflicting plan for {key:?}"));
         }
     }
 
     /// Checks a replica's plan certificate. It must be the only one for this target and sequence number, and
     /// match the derived plan.
-    pub fn certified(&mut self, replica: ReplicaIndex, target: String, seq: u64, digest: Digest) {
+    pub fn check_plan_certificate(
+        &mut self,
+        replica: ReplicaIndex,
+        target: String,
+        seq: u64,
+        digest: Digest,
+    ) {
         let key = (target, seq);
         let known = *self.certificates.entry(key.clone()).or_insert(digest);
-        self.claim(known == digest, || format!("{replica} holds a second certificate for {key:?}"));
+        self.require(known == digest, || format!("{replica} holds a second certificate for {key:?}"));
         let derived = self.derived.get(&key) == Some(&digest);
-        self.claim(derived, || {
+        self.require(derived, || {
             format!("{replica} holds a certificate for {key:?}, which no replica derived")
         });
     }
@@ -413,27 +419,32 @@ impl Invariants {
     /// Records that a replica started, which resets its application state.
     pub fn started(&mut self, replica: ReplicaIndex) {
         self.applied.remove(&replica);
-        self.heard.remove(&replica);
+        self.received_timeouts.remove(&replica);
     }
 
     /// Checks a block that a replica applied, either for the first time or during replay after a restart.
-    pub fn applied(&mut self, replica: ReplicaIndex, committed: &CommittedBlock, root: Option<Digest>) {
+    pub fn check_applied_block(
+        &mut self,
+        replica: ReplicaIndex,
+        committed: &CommittedBlock,
+        root: Option<Digest>,
+    ) {
         let block = &committed.block;
         let height = block.height().number();
         let (newest, mut application) = self.applied.remove(&replica).unwrap_or_default();
-        self.claim(height == newest + 1, || format!("{replica} committed height {height} after {newest}"));
+        self.require(height == newest + 1, || format!("{replica} committed height {height} after {newest}"));
         application.apply(block);
         self.applied.insert(replica, (height, application));
         let commands: Vec<Digest> = block.payload().commands().iter().map(Command::digest).collect();
         let stranger = commands.iter().find(|command| !self.submitted.contains(*command)).copied();
-        self.claim(stranger.is_none(), || {
+        self.require(stranger.is_none(), || {
             format!("{replica} committed command {stranger:?} at height {height}, which was never submitted")
         });
         self.committed.entry(replica).or_default().extend(commands.iter().copied());
-        self.invariant_one_block_a_height(replica, committed, (application.digest(), root), commands);
+        self.invariant_one_block_per_height(replica, committed, (application.digest(), root), commands);
     }
 
-    fn invariant_one_block_a_height(
+    fn invariant_one_block_per_height(
         &mut self,
         replica: ReplicaIndex,
         committed: &CommittedBlock,
@@ -444,8 +455,8 @@ impl Invariants {
         let height = block.height().number();
         if let Some(decided) = self.decided.get(&height) {
             let (same, equal) = (decided.block == block.id(), (decided.state, decided.root) == (state, root));
-            self.claim(same, || format!("{replica} committed another block at height {height}"));
-            self.claim(equal, || {
+            self.require(same, || format!("{replica} committed another block at height {height}"));
+            self.require(equal, || {
                 format!("{replica} has a different state from its peers after height {height}")
             });
             return;
@@ -455,21 +466,21 @@ impl Invariants {
             Some(below) => self.decided.get(&below).map(|decided| decided.block),
             None => None,
         };
-        self.claim(parent == Some(block.parent()), || {
+        self.require(parent == Some(block.parent()), || {
             format!(
                 "{replica} committed a block at height {height} that is not a child of the previous block"
             )
         });
         // A single replica has no peers, so its votes are never sent.
-        let is_completed = self.replicas == 1 || self.completed.contains(&block.id());
-        self.claim(is_completed, || {
+        let is_completed = self.replicas == 1 || self.committable.contains(&block.id());
+        self.require(is_completed, || {
             format!(
                 "{replica} committed height {height} without the quorum votes in consecutive views \
                  that the commit rule requires"
             )
         });
         self.decided.insert(height, DecidedHeight { block: block.id(), state, root, commands });
-        self.busy += u64::from(!block.payload().is_empty());
+        self.non_empty_heights += u64::from(!block.payload().is_empty());
         self.invariant_a_quorum_voted(replica, committed);
     }
 
@@ -488,7 +499,7 @@ impl Invariants {
             .map(|(voter, _)| *voter)
             .collect();
         let quorum = self.quorum;
-        self.claim(names_it && voters.len() >= quorum, || {
+        self.require(names_it && voters.len() >= quorum, || {
             let (height, voters) = (block.height(), voters.len());
             format!("{replica} committed height {height} with {voters} votes, but the quorum is {quorum}")
         });
@@ -501,10 +512,10 @@ impl Invariants {
     pub fn invariant_bounded_memory(
         &mut self,
         replica: ReplicaIndex,
-        buffered: Buffered,
+        buffered: BufferUsage,
         endorsements: usize,
     ) {
-        let Buffered {
+        let BufferUsage {
             votes,
             timeouts,
             uncommitted_blocks,
@@ -525,7 +536,7 @@ impl Invariants {
             && statements <= slots.1 * 3 * replicas
             && commands_of_one <= 3 * 16_384
             && endorsements <= 1_024;
-        self.claim(holds, || {
+        self.require(holds, || {
             format!(
                 "{replica} exceeds its buffer limits: {buffered:?} and {endorsements} endorsements from \
                  one peer"

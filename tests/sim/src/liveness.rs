@@ -2,18 +2,18 @@
 //! commit after the faults end.
 //!
 //! Seeded runs choose faults at random, whereas these cases are deliberately adversarial. Invariant: the
-//! limits depend only on the protocol and committee size. See [`Bounds`].
+//! limits depend only on the protocol and committee size. See [`RecoveryBounds`].
 
 use std::fmt;
 
 use crate::{
-    adversary::{AdversaryKind, Side},
+    adversary::{AdversaryKind, TwinSide},
     disk::Crash,
-    net::Weather,
-    node::Clock,
-    report::Outcome,
+    net::LinkConditions,
+    node::SimClock,
+    report::SeedOutcome,
     run,
-    scenario::{Damage, Fault, Scenario, Submission},
+    scenario::{ClientSubmission, DiskDamage, Scenario, ScenarioFault},
 };
 use quorate_types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
 
@@ -25,14 +25,14 @@ const LIVE_VIEWS_MS: u64 = 2_000;
 
 /// The limits within which some replica must commit a block after the faults end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
+pub struct RecoveryBounds {
     /// The number of views, counted from the highest view that any replica had reached.
     pub views: u64,
     /// The virtual time in milliseconds.
     pub ms: u64,
 }
 
-impl Bounds {
+impl RecoveryBounds {
     /// Computes the limits for a protocol and committee size.
     ///
     /// In HotStuff-2, two consecutive views with live leaders commit the first view's block, and any 2f + 1
@@ -60,7 +60,7 @@ impl Bounds {
 
 /// A group of scenarios with the same kind of fault.
 #[derive(Debug)]
-pub struct Case {
+pub struct LivenessCase {
     /// A description of the fault that the scenarios share.
     pub name: &'static str,
     /// The committee size.
@@ -71,7 +71,7 @@ pub struct Case {
 
 /// The worst recovery among the scenarios of one liveness case.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct LivenessResult {
     /// A description of the fault that the scenarios share.
     pub name: &'static str,
     /// The committee size.
@@ -79,36 +79,36 @@ pub struct Recovered {
     /// The number of scenarios that ran.
     pub scenarios: usize,
     /// The most views and the longest time that any scenario needed.
-    pub worst: Bounds,
+    pub worst: RecoveryBounds,
     /// The limits that every scenario must meet.
-    pub bounds: Bounds,
+    pub bounds: RecoveryBounds,
     /// The first failure, if any.
     pub broken: Option<String>,
 }
 
-impl Case {
+impl LivenessCase {
     /// Runs all scenarios of the case with the given protocol.
     #[must_use]
-    pub fn run(self, protocol: Protocol) -> Recovered {
+    pub fn run(self, protocol: Protocol) -> LivenessResult {
         let Self { name, replicas, scenarios } = self;
-        let bounds = Bounds::of(protocol, replicas);
-        let mut recovered = Recovered {
+        let bounds = RecoveryBounds::of(protocol, replicas);
+        let mut recovered = LivenessResult {
             name,
             replicas,
             scenarios: scenarios.len(),
-            worst: Bounds { views: 0, ms: 0 },
+            worst: RecoveryBounds { views: 0, ms: 0 },
             bounds,
             broken: None,
         };
         for (number, scenario) in scenarios.into_iter().enumerate() {
-            recovered.take(number, &run(Scenario { protocol, ..scenario }));
+            recovered.record_outcome(number, &run(Scenario { protocol, ..scenario }));
         }
         recovered
     }
 }
 
-impl Recovered {
-    fn take(&mut self, number: usize, outcome: &Outcome) {
+impl LivenessResult {
+    fn record_outcome(&mut self, number: usize, outcome: &SeedOutcome) {
         let broken = match (&outcome.violation, outcome.recovered) {
             (Some(violation), _) => Some(violation.to_string()),
             (None, None) => Some("no block was committed after the faults ended".to_owned()),
@@ -125,7 +125,7 @@ impl Recovered {
     }
 }
 
-impl fmt::Display for Recovered {
+impl fmt::Display for LivenessResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, replicas, scenarios, worst, bounds, broken } = self;
         let tenths = |ms: u64| format!("{}.{}", ms / 1000, ms % 1000 / 100);
@@ -143,13 +143,13 @@ impl fmt::Display for Recovered {
 
 /// Returns all liveness cases.
 #[must_use]
-pub fn cases() -> Vec<Case> {
+pub fn cases() -> Vec<LivenessCase> {
     let mut cases = Vec::new();
     for replicas in [4, 7, 10] {
         cases.push(dead_leaders(replicas));
     }
-    cases.push(halves());
-    cases.push(changing_halves());
+    cases.push(even_partitions());
+    cases.push(changing_partitions());
     for replicas in [4, 7] {
         cases.push(hidden_locks(replicas));
         cases.push(all_lose_power(replicas));
@@ -157,10 +157,10 @@ pub fn cases() -> Vec<Case> {
         cases.push(impatient(replicas));
     }
     cases.push(bursts());
-    cases.push(Case {
+    cases.push(LivenessCase {
         name: "each replica timed out in a different view, then all lost power, one permanently",
         replicas: 4,
-        scenarios: vec![each_in_another_view()],
+        scenarios: vec![replicas_in_different_views()],
     });
     cases
 }
@@ -172,9 +172,9 @@ const fn replica(place: usize) -> ReplicaIndex {
 
 /// Returns a baseline scenario: no faults, accurate clocks, and one command per replica just before
 /// `heal_ms`.
-pub(crate) fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
-    let submission = |place| Submission { at_ms: heal_ms - 1, at: replica(place), body: Vec::new() };
-    let side = |place: usize| Some(if place.is_multiple_of(2) { Side::Left } else { Side::Right });
+pub(crate) fn baseline_scenario(replicas: usize, heal_ms: u64) -> Scenario {
+    let submission = |place| ClientSubmission { at_ms: heal_ms - 1, at: replica(place), body: Vec::new() };
+    let side = |place: usize| Some(if place.is_multiple_of(2) { TwinSide::Left } else { TwinSide::Right });
     Scenario {
         seed: 1,
         replicas,
@@ -186,11 +186,11 @@ pub(crate) fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
         sides: vec![(0, (0..replicas).map(side).collect())],
         plants: Vec::new(),
         heal_ms,
-        weather: Weather::CALM,
+        weather: LinkConditions::CALM,
         faults: Vec::new(),
         submissions: (0..replicas).map(submission).collect(),
         errands: Vec::new(),
-        clocks: vec![Clock { offset_ms: 0, rate_per_mille: 1_000, skew_ms: 0 }; replicas],
+        clocks: vec![SimClock { offset_ms: 0, rate_per_mille: 1_000, skew_ms: 0 }; replicas],
         segment_bytes: 1 << 16,
         checkpoint_interval: 16,
         joins: None,
@@ -213,48 +213,48 @@ fn subsets(replicas: usize, size: usize) -> Vec<Vec<usize>> {
 }
 
 /// Builds the case of f silent leaders, in every possible position.
-fn dead_leaders(replicas: usize) -> Case {
+fn dead_leaders(replicas: usize) -> LivenessCase {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |dead: Vec<usize>| {
-        let mut scenario = quiet(replicas, 10);
+        let mut scenario = baseline_scenario(replicas, 10);
         scenario.adversaries = dead.iter().map(|place| (replica(*place), AdversaryKind::Silent)).collect();
         scenario.submissions.retain(|submission| !dead.contains(&submission.at.as_usize()));
         scenario
     };
     let scenarios = subsets(replicas, faults).into_iter().map(scenario).collect();
-    Case { name: "f leaders are down, in every position", replicas, scenarios }
+    LivenessCase { name: "f leaders are down, in every position", replicas, scenarios }
 }
 
-fn partition(left: [usize; 2], for_ms: u64) -> Fault {
-    Fault::Partition { part: left.map(replica).to_vec(), for_ms }
+fn partition(left: [usize; 2], for_ms: u64) -> ScenarioFault {
+    ScenarioFault::Partition { part: left.map(replica).to_vec(), for_ms }
 }
 
 /// Adds commands on both sides before and during the partition.
-fn busy(mut scenario: Scenario) -> Scenario {
+fn with_client_load(mut scenario: Scenario) -> Scenario {
     for at_ms in (10..scenario.heal_ms).step_by(700) {
         let place = usize::try_from(at_ms / 700).map_or(0, |number| number % scenario.replicas);
-        scenario.submissions.push(Submission { at_ms, at: replica(place), body: Vec::new() });
+        scenario.submissions.push(ClientSubmission { at_ms, at: replica(place), body: Vec::new() });
     }
     scenario
 }
 
 /// Builds the case of every 2|2 partition, with durations from less than one view to many views.
-fn halves() -> Case {
+fn even_partitions() -> LivenessCase {
     let lengths = [300, 900, 1_100, 2_600, 5_000, 9_000, 20_000, 60_000];
     let scenario = |(left, for_ms): ([usize; 2], u64)| {
-        let mut scenario = busy(quiet(4, for_ms + 2_000));
+        let mut scenario = with_client_load(baseline_scenario(4, for_ms + 2_000));
         scenario.faults = vec![(2_000, partition(left, for_ms))];
         scenario
     };
     let halves = [[0, 1], [0, 2], [0, 3]];
     let variants = halves.into_iter().flat_map(|left| lengths.map(|for_ms| (left, for_ms)));
-    Case { name: "2\\|2 partition", replicas: 4, scenarios: variants.map(scenario).collect() }
+    LivenessCase { name: "2\\|2 partition", replicas: 4, scenarios: variants.map(scenario).collect() }
 }
 
 /// Builds the case of consecutive 2|2 partitions, each with a different split.
-fn changing_halves() -> Case {
+fn changing_partitions() -> LivenessCase {
     let scenario = |each_ms: u64| {
-        let mut scenario = busy(quiet(4, 12 * each_ms + 1_000));
+        let mut scenario = with_client_load(baseline_scenario(4, 12 * each_ms + 1_000));
         let halves = [[0, 1], [0, 2], [0, 3]].into_iter().cycle().take(12);
         scenario.faults = halves
             .zip(0..)
@@ -263,14 +263,14 @@ fn changing_halves() -> Case {
         scenario
     };
     let scenarios = [500, 1_030, 1_500, 3_000, 8_100].map(scenario).into();
-    Case { name: "2\\|2 partitions, one after the other", replicas: 4, scenarios }
+    LivenessCase { name: "2\\|2 partitions, one after the other", replicas: 4, scenarios }
 }
 
 /// Builds the case of f adversaries that keep making single replicas lock, even after the other faults end.
-fn hidden_locks(replicas: usize) -> Case {
+fn hidden_locks(replicas: usize) -> LivenessCase {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |seed| {
-        let mut scenario = busy(quiet(replicas, 30_000));
+        let mut scenario = with_client_load(baseline_scenario(replicas, 30_000));
         scenario.seed = seed;
         let first = usize::try_from(seed).map_or(0, |seed| seed % replicas);
         let places = (0..faults).map(|number| (first + 2 * number) % replicas);
@@ -279,38 +279,42 @@ fn hidden_locks(replicas: usize) -> Case {
         scenario.submissions.retain(|submission| !liars.contains(&submission.at));
         scenario
     };
-    Case { name: "repeated hidden locks", replicas, scenarios: (0..8).map(scenario).collect() }
+    LivenessCase { name: "repeated hidden locks", replicas, scenarios: (0..8).map(scenario).collect() }
 }
 
 /// Builds the case of f adversaries that time out every view before it starts, even after the other faults
 /// end.
-fn impatient(replicas: usize) -> Case {
-    let Case { scenarios, .. } = hidden_locks(replicas);
+fn impatient(replicas: usize) -> LivenessCase {
+    let LivenessCase { scenarios, .. } = hidden_locks(replicas);
     let with_impatient = |mut scenario: Scenario| {
         scenario.adversaries.iter_mut().for_each(|(_, kind)| *kind = AdversaryKind::Impatient);
         scenario
     };
     let scenarios = scenarios.into_iter().map(with_impatient).collect();
-    Case { name: "f replicas time out every view immediately", replicas, scenarios }
+    LivenessCase { name: "f replicas time out every view immediately", replicas, scenarios }
 }
 
 /// Builds the case of a burst of more commands than fit in a block, split between two replicas.
-fn bursts() -> Case {
+fn bursts() -> LivenessCase {
     let scenario = |first: usize| {
-        let mut scenario = quiet(4, 1_000);
-        let submission = |place| Submission { at_ms: 999, at: replica(place), body: Vec::new() };
+        let mut scenario = baseline_scenario(4, 1_000);
+        let submission = |place| ClientSubmission { at_ms: 999, at: replica(place), body: Vec::new() };
         scenario.submissions = (0..5_000).map(|number| submission(usize::from(number >= first))).collect();
         scenario
     };
-    Case { name: "5,000 commands at once", replicas: 4, scenarios: [1_001, 2_500].map(scenario).into() }
+    LivenessCase {
+        name: "5,000 commands at once",
+        replicas: 4,
+        scenarios: [1_001, 2_500].map(scenario).into(),
+    }
 }
 
 /// Builds the case in which all replicas lose power at once, at different points in their processing.
-fn all_lose_power(replicas: usize) -> Case {
+fn all_lose_power(replicas: usize) -> LivenessCase {
     let scenario = |outputs: u64| {
-        let mut scenario = busy(quiet(replicas, 6_000));
+        let mut scenario = with_client_load(baseline_scenario(replicas, 6_000));
         scenario.seed = outputs;
-        let crash = |place: usize| Fault::Crash {
+        let crash = |place: usize| ScenarioFault::Crash {
             replica: replica(place),
             after_outputs: outputs + place as u64 * (outputs % 3),
             crash: Crash::Power,
@@ -319,32 +323,36 @@ fn all_lose_power(replicas: usize) -> Case {
         scenario.faults = (0..replicas).map(|place| (4_000, crash(place))).collect();
         scenario
     };
-    Case { name: "all lost power at once", replicas, scenarios: (0..24).map(scenario).collect() }
+    LivenessCase { name: "all lost power at once", replicas, scenarios: (0..24).map(scenario).collect() }
 }
 
 /// Builds the case of one permanently slow replica, with delays both below and above the view timeout.
-fn one_slow(replicas: usize) -> Case {
+fn one_slow(replicas: usize) -> LivenessCase {
     let scenario = |(place, by_ms): (usize, u64)| {
-        let mut scenario = busy(quiet(replicas, 5_000));
-        let slow = |for_ms| Fault::Slow { replica: replica(place), by_ms, for_ms };
+        let mut scenario = with_client_load(baseline_scenario(replicas, 5_000));
+        let slow = |for_ms| ScenarioFault::Slow { replica: replica(place), by_ms, for_ms };
         scenario.faults = vec![(0, slow(5_000)), (5_001, slow(Millis::from_secs(3_600).as_millis()))];
         scenario
     };
     let variants = (0..replicas).flat_map(|place| [400, 900, 2_500].map(|by_ms| (place, by_ms)));
-    Case { name: "one replica is permanently slow", replicas, scenarios: variants.map(scenario).collect() }
+    LivenessCase {
+        name: "one replica is permanently slow",
+        replicas,
+        scenarios: variants.map(scenario).collect(),
+    }
 }
 
 /// Returns a scenario in which the last of seven replicas starts after the others have pruned their old
 /// blocks. The replicas at the indices in `liars` are adversaries of the given kind.
 #[must_use]
-pub fn joins_beside(kind: AdversaryKind, liars: &[usize]) -> Scenario {
-    let mut scenario = quiet(7, 60_000);
+pub fn late_join_with_adversaries(kind: AdversaryKind, liars: &[usize]) -> Scenario {
+    let mut scenario = baseline_scenario(7, 60_000);
     scenario.adversaries = liars.iter().map(|place| (replica(*place), kind)).collect();
     scenario.sides.clear();
     let honest: Vec<_> = (0..6).filter(|place| !liars.contains(place)).collect();
     let submission = |(number, at_ms): (usize, u64)| {
         let at = replica(honest[number % honest.len()]);
-        Submission { at_ms, at, body: Vec::new() }
+        ClientSubmission { at_ms, at, body: Vec::new() }
     };
     let joins_ms = scenario.heal_ms - 1_000;
     scenario.submissions =
@@ -356,17 +364,17 @@ pub fn joins_beside(kind: AdversaryKind, liars: &[usize]) -> Scenario {
 /// Returns a PBFT scenario in which the first primary censors replica 0. Its single command stays pending
 /// while other replicas keep submitting.
 #[must_use]
-pub fn leaves_one_out() -> Scenario {
-    let mut scenario = quiet(4, 10);
+pub fn censoring_primary() -> Scenario {
+    let mut scenario = baseline_scenario(4, 10);
     scenario.protocol = Protocol::Pbft;
     scenario.adversaries = vec![(replica(1), AdversaryKind::FalseGenesis)];
-    let others = (10..120_000).step_by(100).map(|at_ms| Submission {
+    let others = (10..120_000).step_by(100).map(|at_ms| ClientSubmission {
         at_ms,
         at: replica(if at_ms % 200 == 10 { 2 } else { 3 }),
         body: Vec::new(),
     });
     scenario.submissions =
-        [Submission { at_ms: 9, at: replica(0), body: Vec::new() }].into_iter().chain(others).collect();
+        [ClientSubmission { at_ms: 9, at: replica(0), body: Vec::new() }].into_iter().chain(others).collect();
     scenario
 }
 
@@ -375,9 +383,9 @@ pub fn leaves_one_out() -> Scenario {
 /// down. The three can reach a common view only if replica 0 persisted the certificate of view 2 and replica
 /// 1 that of view 1.
 #[must_use]
-pub fn each_in_another_view() -> Scenario {
-    let mut scenario = quiet(4, 7_500);
-    let submission = |place| Submission { at_ms: 10, at: replica(place), body: Vec::new() };
+pub fn replicas_in_different_views() -> Scenario {
+    let mut scenario = baseline_scenario(4, 7_500);
+    let submission = |place| ClientSubmission { at_ms: 10, at: replica(place), body: Vec::new() };
     scenario.submissions = (0..4).map(submission).collect();
     // All links are cut except during two periods. In the first, replicas 0, 1 and 3 are connected after
     // timing out view 1. It ends before they time out view 2, which replica 2 leads. In the second, only
@@ -395,14 +403,16 @@ pub fn each_in_another_view() -> Scenario {
             let begins = [0].into_iter().chain(open.iter().map(|(_, end)| *end));
             let ends = open.iter().map(|(begin, _)| *begin).chain([scenario.heal_ms]);
             let cuts = begins.zip(ends).map(|(begin, end)| {
-                (begin, Fault::Cut { from: replica(from), to: replica(to), for_ms: end - begin })
+                (begin, ScenarioFault::Cut { from: replica(from), to: replica(to), for_ms: end - begin })
             });
             scenario.faults.extend(cuts);
         }
     }
-    scenario.damaged = vec![(replica(3), Damage::Gone)];
-    scenario.faults.push((7_300, Fault::Damage { replica: replica(3), damage: Damage::Gone, away_ms: 0 }));
-    let crash = |place| Fault::Crash {
+    scenario.damaged = vec![(replica(3), DiskDamage::Gone)];
+    scenario
+        .faults
+        .push((7_300, ScenarioFault::Damage { replica: replica(3), damage: DiskDamage::Gone, away_ms: 0 }));
+    let crash = |place| ScenarioFault::Crash {
         replica: replica(place),
         after_outputs: 0,
         crash: Crash::Power,

@@ -9,7 +9,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use quorate_sim::{
-    Outcome, Report, Scenario, adversary::AdversaryKind, conduct, epochs, liveness,
+    Scenario, SeedOutcome, SimulationReport, adversary::AdversaryKind, conduct, epochs, liveness,
     report::BUSY_COMMITS_PER_HOUR, run, run_traced, stress, whole_loop,
 };
 use quorate_types::Protocol;
@@ -28,11 +28,11 @@ use std::{
 /// Run the production consensus and journal code on virtual time, with seeded faults and adversaries.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
-struct Arguments {
+struct SimArgs {
     #[command(subcommand)]
     command: Option<SimCommand>,
     #[command(flatten)]
-    run: Seeds,
+    run: SeedArgs,
     /// Number of replicas. By default the seed chooses 1, 4, 5, 6, 7 or 10
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=100))]
     replicas: Option<u16>,
@@ -51,7 +51,7 @@ fn protocol() -> impl TypedValueParser<Value = Protocol> {
 
 /// Options that select the seeds and control how they run.
 #[derive(Clone, Copy, Debug, clap::Args)]
-struct Seeds {
+struct SeedArgs {
     /// Number of seeds to run
     #[arg(long, default_value_t = 200, conflicts_with = "seed")]
     seeds: u64,
@@ -81,28 +81,28 @@ enum SimCommand {
     Conduct,
     /// Simulate the whole control loop, from engines to agents, and check its plans and status against the
     /// ground truth
-    WholeLoop(Seeds),
+    WholeLoop(SeedArgs),
     /// Run stress scenarios: large commands, overload, short pauses, unfair leaders and restarts at critical
     /// moments
     Stress {
         #[command(flatten)]
-        seeds: Seeds,
+        seeds: SeedArgs,
         /// Consensus protocol. By default the seed chooses
         #[arg(long, value_parser = protocol())]
         protocol: Option<Protocol>,
     },
     /// Simulate committees that grow, shrink and lose their quorum
-    Epochs(Seeds),
+    Epochs(SeedArgs),
 }
 
 /// The number of seeds between progress lines.
 const PROGRESS_SEEDS: u64 = 500;
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = SimArgs::parse();
     let done = match arguments.command {
-        Some(SimCommand::Liveness) => tell_liveness(),
-        Some(SimCommand::Conduct) => tell_conduct(),
+        Some(SimCommand::Liveness) => run_liveness_cases(),
+        Some(SimCommand::Conduct) => run_conduct_table(),
         Some(SimCommand::WholeLoop(seeds)) => simulate_whole_loop(seeds),
         Some(SimCommand::Stress { seeds, protocol }) => simulate_stress(seeds, protocol),
         Some(SimCommand::Epochs(seeds)) => simulate_epochs(seeds),
@@ -116,7 +116,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs and prints the liveness cases. Returns whether all stayed within their limits.
-fn tell_liveness() -> io::Result<bool> {
+fn run_liveness_cases() -> io::Result<bool> {
     let mut all = true;
     for protocol in Protocol::ALL {
         let head = "| after | n | variants | views | virtual time |\n|---|---|---|---|---|";
@@ -131,7 +131,7 @@ fn tell_liveness() -> io::Result<bool> {
 }
 
 /// Runs and prints the conduct table. Returns whether no run violated an invariant.
-fn tell_conduct() -> io::Result<bool> {
+fn run_conduct_table() -> io::Result<bool> {
     let mut all = true;
     for protocol in Protocol::ALL {
         let rows: Vec<_> = conduct::rows(protocol).collect();
@@ -145,7 +145,7 @@ fn tell_conduct() -> io::Result<bool> {
 }
 
 /// Runs the selected seeds. Returns whether they kept every invariant and had enough activity.
-fn simulate(arguments: &Arguments) -> io::Result<bool> {
+fn simulate(arguments: &SimArgs) -> io::Result<bool> {
     let report = match arguments.run.seed {
         Some(seed) => one_seed(seed, arguments)?,
         None => many_seeds(arguments)?,
@@ -165,19 +165,19 @@ fn simulate(arguments: &Arguments) -> io::Result<bool> {
     Ok(report.violations == 0 && !idle)
 }
 
-fn scenario(seed: u64, arguments: &Arguments) -> Scenario {
+fn scenario(seed: u64, arguments: &SimArgs) -> Scenario {
     let scenario =
         Scenario::with_adversaries(seed, arguments.replicas.map(usize::from), &arguments.byzantine);
     let protocol = arguments.protocol.unwrap_or(scenario.protocol);
     Scenario { protocol, ..scenario }
 }
 
-fn one_seed(seed: u64, arguments: &Arguments) -> io::Result<Report> {
+fn one_seed(seed: u64, arguments: &SimArgs) -> io::Result<SimulationReport> {
     let scenario = scenario(seed, arguments);
     let outcome =
         if arguments.run.trace { print_trace(|trace| run_traced(scenario, trace))? } else { run(scenario) };
-    tell_violation(&mut io::stdout(), &outcome, arguments)?;
-    let mut report = Report::default();
+    write_violation(&mut io::stdout(), &outcome, arguments)?;
+    let mut report = SimulationReport::default();
     report.add(&outcome);
     Ok(report)
 }
@@ -190,15 +190,15 @@ fn print_trace<T>(run: impl FnOnce(&mut dyn FnMut(&str)) -> T) -> io::Result<T> 
     failed.map_or(Ok(outcome), Err)
 }
 
-fn many_seeds(arguments: &Arguments) -> io::Result<Report> {
-    let mut report = Report::default();
-    let is_violation = |outcome: &Outcome| outcome.violation.is_some();
+fn many_seeds(arguments: &SimArgs) -> io::Result<SimulationReport> {
+    let mut report = SimulationReport::default();
+    let is_violation = |outcome: &SeedOutcome| outcome.violation.is_some();
     in_parallel(
         arguments.run,
         |seed| run(scenario(seed, arguments)),
         is_violation,
         |outcome| {
-            tell_violation(&mut io::stdout(), &outcome, arguments)?;
+            write_violation(&mut io::stdout(), &outcome, arguments)?;
             report.add(&outcome);
             if report.seeds % PROGRESS_SEEDS == 0 && report.seeds < arguments.run.seeds {
                 let (ms, seed) = report.slowest;
@@ -216,7 +216,7 @@ fn many_seeds(arguments: &Arguments) -> io::Result<Report> {
 /// Runs the seeds in parallel and passes each outcome to `collect`. Runs share no state, so parallelism does
 /// not affect an outcome.
 fn in_parallel<T: Send>(
-    seeds: Seeds,
+    seeds: SeedArgs,
     run: impl Fn(u64) -> T + Sync,
     is_violation: impl Fn(&T) -> bool + Sync,
     collect: impl FnMut(T) -> io::Result<()>,
@@ -248,7 +248,7 @@ fn in_parallel<T: Send>(
 
 /// Runs a range of seeds, or a single seed with optional tracing, and passes each outcome to `collect`.
 fn each_seed<T: Send>(
-    seeds: Seeds,
+    seeds: SeedArgs,
     run: impl Fn(u64, Option<&mut dyn FnMut(&str)>) -> T + Sync,
     is_violation: impl Fn(&T) -> bool + Sync,
     mut collect: impl FnMut(T) -> io::Result<()>,
@@ -270,8 +270,8 @@ fn protocol_flag(protocol: Option<Protocol>) -> String {
 }
 
 /// Runs the whole-loop simulation. Returns whether no seed violated an invariant.
-fn simulate_whole_loop(seeds: Seeds) -> io::Result<bool> {
-    let mut summary = whole_loop::Summary::default();
+fn simulate_whole_loop(seeds: SeedArgs) -> io::Result<bool> {
+    let mut summary = whole_loop::LoopSummary::default();
     each_seed(
         seeds,
         |seed, trace| {
@@ -288,8 +288,8 @@ fn simulate_whole_loop(seeds: Seeds) -> io::Result<bool> {
 }
 
 /// Runs the stress scenarios. Returns whether no seed violated an invariant.
-fn simulate_stress(seeds: Seeds, protocol: Option<Protocol>) -> io::Result<bool> {
-    let (mut report, command) = (Report::default(), format!("stress{}", protocol_flag(protocol)));
+fn simulate_stress(seeds: SeedArgs, protocol: Option<Protocol>) -> io::Result<bool> {
+    let (mut report, command) = (SimulationReport::default(), format!("stress{}", protocol_flag(protocol)));
     each_seed(
         seeds,
         |seed, trace| match trace {
@@ -307,8 +307,8 @@ fn simulate_stress(seeds: Seeds, protocol: Option<Protocol>) -> io::Result<bool>
 }
 
 /// Runs the multi-epoch simulation. Returns whether no seed violated an invariant.
-fn simulate_epochs(seeds: Seeds) -> io::Result<bool> {
-    let (mut all, mut runs, mut violations) = (epochs::Told::default(), 0, 0);
+fn simulate_epochs(seeds: SeedArgs) -> io::Result<bool> {
+    let (mut all, mut runs, mut violations) = (epochs::EpochRunStats::default(), 0, 0);
     each_seed(
         seeds,
         |seed, trace| (seed, epochs::run_traced(seed, trace)),
@@ -322,7 +322,7 @@ fn simulate_epochs(seeds: Seeds) -> io::Result<bool> {
     Ok(violations == 0)
 }
 
-fn tell_violation(out: &mut impl io::Write, outcome: &Outcome, arguments: &Arguments) -> io::Result<()> {
+fn write_violation(out: &mut impl io::Write, outcome: &SeedOutcome, arguments: &SimArgs) -> io::Result<()> {
     let Some(violation) = &outcome.violation else { return Ok(()) };
     let seed = outcome.seed;
     writeln!(out, "seed {seed}: {violation}")?;

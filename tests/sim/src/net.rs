@@ -51,7 +51,7 @@ pub enum Delay {
 
 /// The loss, duplication, reordering and delay settings of all links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Weather {
+pub struct LinkConditions {
     /// The probability, per mille, that a message is lost.
     pub loss_per_mille: u64,
     /// The probability, per mille, that a message is delivered twice.
@@ -62,7 +62,7 @@ pub struct Weather {
     pub delay: Delay,
 }
 
-impl Weather {
+impl LinkConditions {
     /// Healthy links, with short delays and no loss or duplication.
     pub const CALM: Self = Self {
         loss_per_mille: 0,
@@ -74,7 +74,7 @@ impl Weather {
 
 /// The message delivery counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficStats {
     /// The number of messages sent.
     pub sent: u64,
     /// The number of messages dropped on a cut link.
@@ -91,7 +91,7 @@ pub struct Traffic {
     pub late: u64,
 }
 
-impl Traffic {
+impl TrafficStats {
     /// Adds the counters of another run.
     pub const fn add(&mut self, other: Self) {
         let Self { sent, cut_off, lost, doubled, held_back, overtaking, late } = other;
@@ -109,22 +109,22 @@ type Link = (ReplicaIndex, ReplicaIndex);
 
 /// The simulated links between all pairs of replicas. Each direction is independent.
 #[derive(Debug)]
-pub struct Network {
-    weather: Weather,
+pub struct SimNetwork {
+    conditions: LinkConditions,
     cut: BTreeSet<Link>,
     /// The time until which each stalled link delivers nothing. The queued messages arrive afterwards.
-    clogged: BTreeMap<Link, u64>,
+    stalled_until: BTreeMap<Link, u64>,
     /// For each slow replica, the maximum extra delay in both directions and the time at which it ends, in
     /// milliseconds.
     slow: BTreeMap<ReplicaIndex, (u64, u64)>,
     /// The latest scheduled arrival time on each link.
-    newest: BTreeMap<Link, u64>,
-    traffic: Traffic,
+    last_arrival: BTreeMap<Link, u64>,
+    traffic: TrafficStats,
     stream: Stream,
 }
 
 /// The maximum ratio of a long-tail delay to a normal delay.
-const LATENESS: u64 = 50;
+const LONG_TAIL_FACTOR: u64 = 50;
 
 /// The maximum extra delay of a reordered message. It is several times the normal delay but shorter than a
 /// view.
@@ -133,30 +133,30 @@ const HELD_BACK_MS: u64 = 700;
 /// The delay at which a message counts as late. Equal to the shortest view timeout.
 const LATE_MS: u64 = 1_000;
 
-impl Network {
+impl SimNetwork {
     /// Creates a fully connected network with the given link conditions.
     #[must_use]
-    pub fn new(weather: Weather, stream: Stream) -> Self {
+    pub fn new(conditions: LinkConditions, stream: Stream) -> Self {
         Self {
-            weather,
+            conditions,
             cut: BTreeSet::new(),
-            clogged: BTreeMap::new(),
+            stalled_until: BTreeMap::new(),
             slow: BTreeMap::new(),
-            newest: BTreeMap::new(),
-            traffic: Traffic::default(),
+            last_arrival: BTreeMap::new(),
+            traffic: TrafficStats::default(),
             stream,
         }
     }
 
     /// Returns the delivery counters so far.
     #[must_use]
-    pub const fn traffic(&self) -> Traffic {
+    pub const fn traffic(&self) -> TrafficStats {
         self.traffic
     }
 
     /// Stalls one direction of a link until `until_ms`.
-    pub fn clog(&mut self, from: ReplicaIndex, to: ReplicaIndex, until_ms: u64) {
-        self.clogged.insert((from, to), until_ms);
+    pub fn stall(&mut self, from: ReplicaIndex, to: ReplicaIndex, until_ms: u64) {
+        self.stalled_until.insert((from, to), until_ms);
     }
 
     /// Delays a replica's messages by up to `by_ms` until `until_ms`.
@@ -170,51 +170,52 @@ impl Network {
     }
 
     /// Restores one direction of a link. Returns whether it was cut.
-    pub fn mend(&mut self, from: ReplicaIndex, to: ReplicaIndex) -> bool {
+    pub fn restore_link(&mut self, from: ReplicaIndex, to: ReplicaIndex) -> bool {
         self.cut.remove(&(from, to))
     }
 
     /// Returns whether the link from `from` to `to` is up.
     #[must_use]
-    pub fn passes(&self, from: ReplicaIndex, to: ReplicaIndex) -> bool {
+    pub fn is_link_up(&self, from: ReplicaIndex, to: ReplicaIndex) -> bool {
         !self.cut.contains(&(from, to))
     }
 
     /// Restores all links and clears all network faults.
-    pub fn calm(&mut self) {
+    pub fn heal_all(&mut self) {
         self.cut.clear();
-        self.clogged.clear();
+        self.stalled_until.clear();
         self.slow.clear();
-        self.weather = Weather::CALM;
+        self.conditions = LinkConditions::CALM;
     }
 
     /// Returns the delay of each copy of a message, in milliseconds. The result is empty if the message is
     /// lost.
     pub fn delays_ms(&mut self, now_ms: u64, from: ReplicaIndex, to: ReplicaIndex) -> Vec<u64> {
         self.traffic.sent += 1;
-        if !self.passes(from, to) {
+        if !self.is_link_up(from, to) {
             self.traffic.cut_off += 1;
             return Vec::new();
         }
-        if self.stream.chance(self.weather.loss_per_mille) {
+        if self.stream.chance(self.conditions.loss_per_mille) {
             self.traffic.lost += 1;
             return Vec::new();
         }
-        let doubled = self.stream.chance(self.weather.duplicates_per_mille);
+        let doubled = self.stream.chance(self.conditions.duplicates_per_mille);
         self.traffic.doubled += u64::from(doubled);
         let copies = if doubled { 2 } else { 1 };
-        (0..copies).map(|_| self.copy_ms(now_ms, from, to)).collect()
+        (0..copies).map(|_| self.copy_delay_ms(now_ms, from, to)).collect()
     }
 
     /// Returns the delay of one copy of a message, in milliseconds.
-    fn copy_ms(&mut self, now_ms: u64, from: ReplicaIndex, to: ReplicaIndex) -> u64 {
-        let clogged_ms = self.clogged.get(&(from, to)).map_or(0, |until_ms| until_ms.saturating_sub(now_ms));
+    fn copy_delay_ms(&mut self, now_ms: u64, from: ReplicaIndex, to: ReplicaIndex) -> u64 {
+        let clogged_ms =
+            self.stalled_until.get(&(from, to)).map_or(0, |until_ms| until_ms.saturating_sub(now_ms));
         let slow = [from, to].into_iter().filter_map(|end| self.slow.get(&end));
         let slow_ms: u64 = slow.filter(|(_, until_ms)| now_ms < *until_ms).map(|(by_ms, _)| by_ms).sum();
-        let held_back = self.stream.chance(self.weather.reordered_per_mille);
+        let held_back = self.stream.chance(self.conditions.reordered_per_mille);
         let held_back_ms = if held_back { self.stream.between(1, HELD_BACK_MS) } else { 0 };
         let delay_ms = clogged_ms + self.delay_ms() + self.stream.below(slow_ms + 1) + held_back_ms;
-        let newest = self.newest.entry((from, to)).or_default();
+        let newest = self.last_arrival.entry((from, to)).or_default();
         self.traffic.held_back += u64::from(held_back);
         self.traffic.overtaking += u64::from(now_ms + delay_ms < *newest);
         self.traffic.late += u64::from(delay_ms >= LATE_MS);
@@ -224,7 +225,7 @@ impl Network {
 
     fn delay_ms(&mut self) -> u64 {
         let stream = &mut self.stream;
-        match self.weather.delay {
+        match self.conditions.delay {
             Delay::Uniform { most_ms } => stream.between(1, most_ms.max(1)),
             Delay::Steady { ms, jitter_ms } => ms + stream.below(jitter_ms + 1),
             Delay::Halving { step_ms } => {
@@ -239,7 +240,8 @@ impl Network {
                 }
             }
             Delay::LongTail { usual_ms, late_per_mille } => {
-                let most_ms = if stream.chance(late_per_mille) { usual_ms * LATENESS } else { usual_ms };
+                let most_ms =
+                    if stream.chance(late_per_mille) { usual_ms * LONG_TAIL_FACTOR } else { usual_ms };
                 stream.between(1, most_ms.max(1))
             }
         }

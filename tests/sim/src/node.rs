@@ -1,28 +1,29 @@
 //! An honest simulated replica: the production core and journal, with a driver that enforces *durable before
 //! visible*. The driver executes one output at a time, so a crash can occur between any two.
 //!
-//! It has no access to the network or other replicas. A [`Plant`] makes the driver break one rule on purpose,
+//! It has no access to the network or other replicas. A [`InjectedBug`] makes the driver break one rule on purpose,
 //! to prove that the invariants detect it. Invariant: without such a bug, no message is sent while a journal
 //! entry that it depends on is unsynced.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
-    application::{Application, next_root},
-    control::Control,
+    application::{DigestApplication, next_root},
+    control::ControlDriver,
     disk::{Crash, SimDisk},
-    letter::Words,
     rng::Stream,
     statements,
-    telemetry::Telemetry,
+    telemetry::SimulatedTelemetry,
+    wire::WirePayload,
 };
 use quorate_consensus::{
-    ArchiveError, Base, Closing, Command, CommittedBlock, Config, Core, EpochEnd, Heirs, History, Input,
-    Kept, Message, Output, PbftMessage, PeerAnswer, Recovered, Rejected, Snapshot, StableCheckpoint, Vote,
+    ArchiveError, CheckpointRecord, ClosingStatement, Command, CommittedBlock, Config, ConsensusHistory,
+    ContinuingMembers, Core, EpochEnd, HistoryStats, Input, InputRejection, Message, Output, PbftMessage,
+    PeerAnswer, RecoveredHistory, StableCheckpoint, StateSnapshot, Vote,
     certify::Endorsement,
     journal::{Identity, JournalConfig},
 };
-use quorate_cycle::{Alarm, Decided, Ending, Folded, Output as CycleOutput, Seal};
+use quorate_cycle::{CycleAlarm, CycleOutput, CycleResult, EpochEndProof, FoldedBlock, SigningRecord};
 use quorate_disk::Salt;
 use quorate_types::{Committee, Digest, Evidence, Millis, Protocol, PublicKey, ReplicaIndex, TargetId};
 
@@ -31,7 +32,7 @@ const CHUNK_BYTES: usize = 200;
 
 /// A bug that the simulator injects into a replica's driver, to prove that the invariants detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plant {
+pub enum InjectedBug {
     /// Sends messages before the journal entries they depend on are synced.
     SendsBeforeSync,
     /// Restarts with an empty disk.
@@ -44,7 +45,7 @@ pub enum Plant {
 
 /// A replica's monotonic clock. It has an arbitrary offset and runs slightly fast or slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Clock {
+pub struct SimClock {
     /// The clock reading at the start of the run, in milliseconds.
     pub offset_ms: u64,
     /// The clock rate, in milliseconds per 1,000 ms of virtual time.
@@ -54,13 +55,13 @@ pub struct Clock {
     pub skew_ms: i64,
 }
 
-impl Clock {
-    fn shows(self, now_ms: u64) -> Millis {
+impl SimClock {
+    fn reading_at(self, now_ms: u64) -> Millis {
         Millis::new(self.offset_ms + now_ms * self.rate_per_mille / 1000)
     }
 
     /// Returns the earliest virtual time, in milliseconds, at which the clock reads at least `shown`.
-    fn when(self, shown: Millis) -> u64 {
+    fn virtual_time_of(self, shown: Millis) -> u64 {
         let since = shown.as_millis().saturating_sub(self.offset_ms);
         (since * 1000).div_ceil(self.rate_per_mille)
     }
@@ -68,7 +69,7 @@ impl Clock {
 
 /// The observable result of executing one output.
 #[derive(Clone, Debug)]
-pub enum Effect {
+pub enum NodeEffect {
     /// An internal effect only, such as an append to the journal.
     Inside,
     /// A message was sent to one peer.
@@ -76,7 +77,7 @@ pub enum Effect {
         /// The recipient of the message.
         to: ReplicaIndex,
         /// The content of the message.
-        words: Words,
+        words: WirePayload,
     },
     /// A committed block was applied to the application.
     Committed(CommittedBlock),
@@ -85,17 +86,17 @@ pub enum Effect {
     /// A checkpoint that differs from this replica's state was certified.
     Diverged(StableCheckpoint),
     /// The application state was replaced with a checkpoint's snapshot.
-    Installed(Begun),
+    Installed(RestoredCheckpoint),
     /// The control cycle applied a block to the replicated state.
-    Folded(Folded),
+    Folded(FoldedBlock),
     /// The control cycle submitted a command.
     Submitted(Command),
     /// The control cycle ran and derived its plans.
-    Decided(Decided),
+    Decided(CycleResult),
     /// A quorum endorsed the plan with this target, sequence number and digest.
     Certified(String, u64, Digest),
     /// The control cycle raised an alarm.
-    Alarm(Alarm),
+    Alarm(CycleAlarm),
     /// The core detected that a replica equivocated or signed invalid data.
     Witnessed(Box<Evidence>),
     /// The replica crashed, for the given reason, instead of executing the output.
@@ -104,84 +105,84 @@ pub enum Effect {
 
 /// The state that a replica recovered from its journal at startup.
 #[derive(Debug)]
-pub struct Started {
+pub struct StartupRecovery {
     /// The checkpoint from which the application was restored, if any.
-    pub begun: Option<Begun>,
+    pub begun: Option<RestoredCheckpoint>,
     /// The committed blocks of the journal, lowest first.
-    pub redelivered: Vec<Redelivered>,
+    pub redelivered: Vec<ReplayedBlock>,
 }
 
 /// A committed block that is replayed from the journal at startup.
 #[derive(Debug)]
-pub struct Redelivered {
+pub struct ReplayedBlock {
     /// The block and its certificate.
     pub committed: CommittedBlock,
     /// The control cycle's state root after the block.
     pub root: Option<Digest>,
     /// The changes that the block made to the replicated state.
-    pub folded: Option<Folded>,
+    pub folded: Option<FoldedBlock>,
 }
 
 /// The application state restored from a checkpoint.
 #[derive(Clone, Debug)]
-pub struct Begun {
+pub struct RestoredCheckpoint {
     /// The certified checkpoint that was restored.
     pub checkpoint: StableCheckpoint,
     /// The application state at the checkpoint.
-    pub application: Application,
+    pub application: DigestApplication,
     /// The control cycle's state root, if the scenario has a control cycle.
     pub root: Option<Digest>,
 }
 
 /// One honest simulated replica. Its disk persists while it is down.
 #[derive(Debug)]
-pub struct Node {
+pub struct SimNode {
     config: Config,
-    clock: Clock,
+    clock: SimClock,
     disk: SimDisk,
     salts: Stream,
     segment_bytes: u64,
     /// Whether PBFT sends suspicion messages, as it does under rules version 3.
     pub(crate) uses_suspicions: bool,
-    plant: Option<Plant>,
-    telemetry: Option<Arc<Telemetry>>,
-    running: Option<Running>,
+    plant: Option<InjectedBug>,
+    telemetry: Option<Arc<SimulatedTelemetry>>,
+    running: Option<RunningNode>,
     /// A scheduled crash: the number of outputs to execute first, and the kind of crash.
-    fuse: Option<(u64, Crash)>,
+    scheduled_crash: Option<(u64, Crash)>,
     incarnation: u64,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningNode {
     core: Core,
-    history: History<SimDisk>,
-    application: Application,
+    history: ConsensusHistory<SimDisk>,
+    application: DigestApplication,
     /// The body of the command that ended the epoch.
     end: Option<Vec<u8>>,
     /// Whether the application has the epoch's initial state or a later one (rule CONS-E3).
     has_state: bool,
     /// Committed blocks to replay now that the application has its initial state.
-    again: VecDeque<CommittedBlock>,
-    control: Option<Control>,
+    replay_queue: VecDeque<CommittedBlock>,
+    control: Option<ControlDriver>,
     interval: u64,
     /// Whether the journal must be synced before the next message is sent.
-    owes_sync: bool,
-    sending: VecDeque<(ReplicaIndex, Words)>,
+    needs_sync: bool,
+    sending: VecDeque<(ReplicaIndex, WirePayload)>,
 }
 
-impl Node {
+impl SimNode {
     /// Creates a replica that has never been started and has an empty disk.
     #[must_use]
     pub const fn new(
         config: Config,
-        clock: Clock,
+        clock: SimClock,
         disk: SimDisk,
         salts: Stream,
         segment_bytes: u64,
-        plant: Option<Plant>,
-        telemetry: Option<Arc<Telemetry>>,
+        plant: Option<InjectedBug>,
+        telemetry: Option<Arc<SimulatedTelemetry>>,
     ) -> Self {
-        let (running, fuse, incarnation) = (None, None, 0);
+        let (running, scheduled_crash, incarnation) = (None, None, 0);
         Self {
             uses_suspicions: true,
             config,
@@ -192,7 +193,7 @@ impl Node {
             plant,
             telemetry,
             running,
-            fuse,
+            scheduled_crash,
             incarnation,
         }
     }
@@ -202,53 +203,54 @@ impl Node {
     /// # Errors
     /// Fails if the journal or one of its records is rejected. On a healthy, undamaged disk this indicates a
     /// bug in the production code, or an injected bug.
-    pub fn start(&mut self, now_ms: u64) -> Result<Started, String> {
-        if self.plant == Some(Plant::ForgetsJournal) {
+    pub fn start(&mut self, now_ms: u64) -> Result<StartupRecovery, String> {
+        if self.plant == Some(InjectedBug::ForgetsJournal) {
             self.disk = SimDisk::new(self.salts.clone());
         }
         self.incarnation += 1;
         let (history, core, recovered) = self.open_journal()?;
         let telemetry = self.telemetry.clone();
-        let control = telemetry.map(|telemetry| Control::new(&self.config, telemetry, self.clock.skew_ms));
-        let mut running = Running {
+        let control =
+            telemetry.map(|telemetry| ControlDriver::new(&self.config, telemetry, self.clock.skew_ms));
+        let mut running = RunningNode {
             core,
             history,
-            application: Application::default(),
+            application: DigestApplication::default(),
             end: None,
             has_state: recovered.base.is_some() || self.config.committee.origin().is_none(),
-            again: VecDeque::new(),
+            replay_queue: VecDeque::new(),
             control,
             interval: self.config.checkpoint_interval,
-            owes_sync: false,
+            needs_sync: false,
             sending: VecDeque::new(),
         };
         let begun =
             recovered.base.map(|base| running.install(base.checkpoint, &base.snapshot)).transpose()?;
         for note in recovered.notes {
-            let seal: Seal = borsh::from_slice(&note).map_err(|error| error.to_string())?;
+            let seal: SigningRecord = borsh::from_slice(&note).map_err(|error| error.to_string())?;
             running.control.iter_mut().for_each(|control| control.restore(seal.clone()));
         }
-        let now = self.clock.shows(now_ms);
+        let now = self.clock.reading_at(now_ms);
         let mut redelivered = Vec::new();
         for committed in recovered.blocks {
-            if !running.takes_blocks(&self.config) {
+            if !running.accepts_blocks(&self.config) {
                 break;
             }
             let end = running.application.apply(&committed.block);
             running.end.clone_from(&end);
             let folded = running.replay(&committed)?;
-            let root = running.control.as_ref().map(Control::root);
-            running.name_state(&committed, end, now, (&self.config, self.plant))?;
-            redelivered.push(Redelivered { committed, root, folded });
+            let root = running.control.as_ref().map(ControlDriver::root);
+            running.checkpoint_if_due(&committed, end, now, (&self.config, self.plant))?;
+            redelivered.push(ReplayedBlock { committed, root, folded });
         }
         if let Some(control) = &mut running.control {
-            control.begin(now_ms);
+            control.start(now_ms);
         }
         self.running = Some(running);
-        Ok(Started { begun, redelivered })
+        Ok(StartupRecovery { begun, redelivered })
     }
 
-    fn open_journal(&mut self) -> Result<(History<SimDisk>, Core, Recovered), String> {
+    fn open_journal(&mut self) -> Result<(ConsensusHistory<SimDisk>, Core, RecoveredHistory), String> {
         let key = self.config.key.public().id();
         let mut salt = [0; 16];
         salt[..8].copy_from_slice(&self.salts.next().to_le_bytes());
@@ -257,7 +259,7 @@ impl Node {
             salt: Salt::new(salt),
             segment_bytes: self.segment_bytes,
         };
-        let opened = History::open(self.disk.clone(), config, self.config.clone());
+        let opened = ConsensusHistory::open(self.disk.clone(), config, self.config.clone());
         let (history, mut core, recovered) = opened.map_err(|error| error.to_string())?;
         if self.uses_suspicions {
             core.enable_suspicions();
@@ -269,14 +271,14 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the core rejects the input.
-    pub fn handle(&mut self, now_ms: u64, input: Input) -> Result<(), Rejected> {
-        let now = self.clock.shows(now_ms);
+    pub fn handle(&mut self, now_ms: u64, input: Input) -> Result<(), InputRejection> {
+        let now = self.clock.reading_at(now_ms);
         self.running.as_mut().map_or(Ok(()), |running| running.core.handle(now, input))
     }
 
     /// Passes a peer's endorsement to the control cycle, and returns whether it was accepted. The cycle
     /// counts a rejection against the peer, so it is not an error here.
-    pub fn take_endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> bool {
+    pub fn receive_endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> bool {
         let control = self.running.as_mut().and_then(|running| running.control.as_mut());
         control.is_none_or(|control| control.cycle().receive(from, endorsement).is_ok())
     }
@@ -285,8 +287,8 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the core rejects the input.
-    pub fn connected(&mut self, now_ms: u64, peer: ReplicaIndex) -> Result<(), Rejected> {
-        let now = self.clock.shows(now_ms);
+    pub fn connected(&mut self, now_ms: u64, peer: ReplicaIndex) -> Result<(), InputRejection> {
+        let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
         if let Some(control) = &mut running.control {
             let own = control.cycle().endorsements();
@@ -299,11 +301,11 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the core rejects the input.
-    pub fn wake(&mut self, now_ms: u64) -> Result<(), Rejected> {
-        let now = self.clock.shows(now_ms);
+    pub fn wake(&mut self, now_ms: u64) -> Result<(), InputRejection> {
+        let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
         if let Some(control) = &mut running.control {
-            control.beat(now_ms, running.core.observed());
+            control.tick(now_ms, running.core.observed());
             if let Some(caution) = control.new_caution() {
                 running.core.handle(now, Input::Caution(caution))?;
             }
@@ -319,11 +321,11 @@ impl Node {
     /// # Errors
     /// Fails if the journal fails without an injected disk fault, which indicates a bug in the production
     /// code.
-    pub fn step(&mut self, now_ms: u64) -> Result<Option<Effect>, String> {
-        let now = self.clock.shows(now_ms);
+    pub fn step(&mut self, now_ms: u64) -> Result<Option<NodeEffect>, String> {
+        let now = self.clock.reading_at(now_ms);
         let Some(running) = self.running.as_mut() else { return Ok(None) };
         let Some(next) = running.next() else { return Ok(None) };
-        match &mut self.fuse {
+        match &mut self.scheduled_crash {
             Some((0, crash)) => {
                 let crash = *crash;
                 self.crash(crash);
@@ -331,16 +333,16 @@ impl Node {
                     Crash::Process => "killed",
                     Crash::Power => "power lost",
                 };
-                return Ok(Some(Effect::Crashed(why)));
+                return Ok(Some(NodeEffect::Crashed(why)));
             }
             Some((left, _)) => *left -= 1,
             None => {}
         }
-        match running.carry_out(next, now, &self.config, self.plant) {
+        match running.execute_output(next, now, &self.config, self.plant) {
             // A replica exits when its journal fails.
             Err(_) if self.disk.has_failed() => {
                 self.crash(Crash::Process);
-                Ok(Some(Effect::Crashed("ended by its journal")))
+                Ok(Some(NodeEffect::Crashed("ended by its journal")))
             }
             carried_out => carried_out.map(Some),
         }
@@ -350,16 +352,20 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the core rejects the snapshot.
-    pub fn begin(&mut self, now_ms: u64, snapshot: Snapshot) -> Result<(), Rejected> {
+    pub fn provide_initial_state(
+        &mut self,
+        now_ms: u64,
+        snapshot: StateSnapshot,
+    ) -> Result<(), InputRejection> {
         self.handle(now_ms, Input::Begin(snapshot))
     }
 
     /// Returns the epoch's final checkpoint record, once a quorum has certified it.
     #[must_use]
-    pub fn end(&self) -> Option<Base> {
+    pub fn final_checkpoint(&self) -> Option<CheckpointRecord> {
         let running = self.running.as_ref().filter(|running| running.has_ended(&self.config))?;
         let stable = running.core.stable_checkpoint()?.height();
-        let base = running.history.base_for(stable).ok()??;
+        let base = running.history.checkpoint_record_for(stable).ok()??;
         let (application, _) = read_state(&base.snapshot).ok()?;
         (application == running.application).then_some(base)
     }
@@ -367,24 +373,24 @@ impl Node {
     /// Returns the state after the block that ended the epoch, if this replica applied that block. A
     /// production replica finds this state in its journal.
     #[must_use]
-    pub fn ended_state(&self) -> Option<Snapshot> {
+    pub fn final_state(&self) -> Option<StateSnapshot> {
         let running = self.running.as_ref()?;
         running.state(Some(running.end.clone()?), None).ok()
     }
 
     /// Returns the snapshot of the latest certified checkpoint.
     #[must_use]
-    pub fn checkpoint_state(&self) -> Option<Snapshot> {
+    pub fn checkpoint_state(&self) -> Option<StateSnapshot> {
         let running = self.running.as_ref()?;
         let stable = running.core.stable_checkpoint()?.height();
-        Some(running.history.base_for(stable).ok()??.snapshot)
+        Some(running.history.checkpoint_record_for(stable).ok()??.snapshot)
     }
 
     /// Closes the replica's epoch (rule CONS-E4), and returns its signed closing statement and its state.
     ///
     /// # Errors
     /// Fails if the replica is down, has lost its signing history, or cannot write its journal.
-    pub fn close(&mut self) -> Result<(Closing, Snapshot), String> {
+    pub fn close(&mut self) -> Result<(ClosingStatement, StateSnapshot), String> {
         let running = self.running.as_mut().ok_or("cannot close the epoch: the replica is down")?;
         let state = running.state(None, None)?;
         let closing = running
@@ -401,7 +407,7 @@ impl Node {
     }
 
     /// Advances the replica's monotonic clock by `by_ms`.
-    pub const fn leap(&mut self, by_ms: u64) {
+    pub const fn advance_clock(&mut self, by_ms: u64) {
         self.clock.offset_ms += by_ms;
     }
 
@@ -416,26 +422,26 @@ impl Node {
     /// Crashes the replica immediately.
     pub fn crash(&mut self, crash: Crash) {
         self.running = None;
-        self.fuse = None;
+        self.scheduled_crash = None;
         self.disk.crash(crash);
     }
 
     /// Schedules a crash after the given number of further outputs.
     pub const fn crash_after(&mut self, outputs: u64, crash: Crash) {
-        self.fuse = Some((outputs, crash));
+        self.scheduled_crash = Some((outputs, crash));
     }
 
     /// Cancels a scheduled crash.
-    pub const fn spare(&mut self) {
-        self.fuse = None;
+    pub const fn cancel_crash(&mut self) {
+        self.scheduled_crash = None;
     }
 
     /// Returns the virtual time of the replica's next timer, in milliseconds.
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<u64> {
         let running = self.running.as_ref()?;
-        let timer = running.core.next_timeout().map(|shown| self.clock.when(shown));
-        let beat = running.control.as_ref().and_then(Control::next_beat_ms);
+        let timer = running.core.next_timeout().map(|shown| self.clock.virtual_time_of(shown));
+        let beat = running.control.as_ref().and_then(ControlDriver::next_tick_ms);
         [timer, beat].into_iter().flatten().min()
     }
 
@@ -454,12 +460,12 @@ impl Node {
     /// Returns the control cycle's state root, if the replica is running and has a control cycle.
     #[must_use]
     pub fn root(&self) -> Option<Digest> {
-        self.running.as_ref()?.control.as_ref().map(Control::root)
+        self.running.as_ref()?.control.as_ref().map(ControlDriver::root)
     }
 
     /// Returns how much history the replica's journal retains.
     #[must_use]
-    pub fn kept(&self) -> Option<Kept> {
+    pub fn retained_history(&self) -> Option<HistoryStats> {
         self.running.as_ref().map(|running| running.history.kept())
     }
 
@@ -474,7 +480,7 @@ impl Node {
     #[must_use]
     pub fn kept_endorsements(&self) -> usize {
         let control = self.running.as_ref().and_then(|running| running.control.as_ref());
-        control.map_or(0, Control::kept_endorsements)
+        control.map_or(0, ControlDriver::kept_endorsements)
     }
 
     /// Returns the replica's simulated disk.
@@ -491,45 +497,45 @@ impl Node {
 }
 
 /// The next output to execute.
-enum Next {
-    Send(ReplicaIndex, Words),
+enum NextNodeOutput {
+    Send(ReplicaIndex, WirePayload),
     Core(Output),
     Cycle(CycleOutput),
 }
 
-impl Running {
-    fn next(&mut self) -> Option<Next> {
+impl RunningNode {
+    fn next(&mut self) -> Option<NextNodeOutput> {
         if let Some((to, words)) = self.sending.pop_front() {
-            return Some(Next::Send(to, words));
+            return Some(NextNodeOutput::Send(to, words));
         }
-        if let Some(committed) = self.again.pop_front() {
-            return Some(Next::Core(Output::Commit(committed)));
+        if let Some(committed) = self.replay_queue.pop_front() {
+            return Some(NextNodeOutput::Core(Output::Commit(committed)));
         }
         if let Some(output) = self.core.poll_output() {
-            return Some(Next::Core(output));
+            return Some(NextNodeOutput::Core(output));
         }
-        self.control.as_mut()?.cycle().poll_output().map(Next::Cycle)
+        self.control.as_mut()?.cycle().poll_output().map(NextNodeOutput::Cycle)
     }
 
     /// Replays a block from the journal and returns the changes it made.
-    fn replay(&mut self, committed: &CommittedBlock) -> Result<Option<Folded>, String> {
+    fn replay(&mut self, committed: &CommittedBlock) -> Result<Option<FoldedBlock>, String> {
         let Some(control) = &mut self.control else { return Ok(None) };
         let (seals, folded) = control.replay(&committed.block);
         for seal in seals {
-            self.seal(&seal)?;
+            self.write_signing_record(&seal)?;
         }
         Ok(folded)
     }
 
-    fn seal(&mut self, seal: &Seal) -> Result<(), String> {
+    fn write_signing_record(&mut self, seal: &SigningRecord) -> Result<(), String> {
         let seal = borsh::to_vec(seal).map_err(|error| error.to_string())?;
         self.history.note(&seal).map_err(|error| error.to_string())?;
-        self.owes_sync = true;
+        self.needs_sync = true;
         Ok(())
     }
 
     /// Returns whether the application accepts the next block.
-    fn takes_blocks(&self, config: &Config) -> bool {
+    fn accepts_blocks(&self, config: &Config) -> bool {
         self.has_state && !self.has_ended(config)
     }
 
@@ -540,28 +546,28 @@ impl Running {
 
     /// Returns the application state as a chunked snapshot. The command that ended the epoch, if any, is the
     /// first chunk.
-    fn state(&self, end: Option<Vec<u8>>, plant: Option<Plant>) -> Result<Snapshot, String> {
+    fn state(&self, end: Option<Vec<u8>>, plant: Option<InjectedBug>) -> Result<StateSnapshot, String> {
         let cycle = self.control.as_ref().map(|control| control.snapshot().0);
         let mut state = borsh::to_vec(&(&self.application, cycle)).map_err(|error| error.to_string())?;
-        if plant == Some(Plant::NamesAnotherState) {
+        if plant == Some(InjectedBug::NamesAnotherState) {
             state.push(0);
         }
-        let state = Snapshot::cut(&state, CHUNK_BYTES).map_err(|error| error.to_string())?;
+        let state = StateSnapshot::cut(&state, CHUNK_BYTES).map_err(|error| error.to_string())?;
         let chunks = end.map(Arc::from).into_iter().chain(state.chunks().iter().cloned());
-        Snapshot::of_chunks(chunks.collect()).map_err(|error| error.to_string())
+        StateSnapshot::of_chunks(chunks.collect()).map_err(|error| error.to_string())
     }
 
     /// Takes a snapshot and passes its ID to the core, if a checkpoint is due at this block or the block ends
     /// the epoch with the command `end`.
-    fn name_state(
+    fn checkpoint_if_due(
         &mut self,
         committed: &CommittedBlock,
         end: Option<Vec<u8>>,
         now: Millis,
-        (config, plant): (&Config, Option<Plant>),
+        (config, plant): (&Config, Option<InjectedBug>),
     ) -> Result<(), String> {
         let height = committed.block.height();
-        let heirs = end.as_deref().map(|end| heirs(&config.committee, end)).transpose()?;
+        let heirs = end.as_deref().map(|end| remaining_members(&config.committee, end)).transpose()?;
         if heirs.is_none() && !height.number().is_multiple_of(self.interval) {
             return Ok(());
         }
@@ -570,7 +576,7 @@ impl Running {
         let notes = seals.into_iter().flatten().map(|seal| borsh::to_vec(&seal));
         let notes = notes.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let state = snapshot.id();
-        self.history.name_state(height, snapshot, notes);
+        self.history.stage_snapshot(height, snapshot, notes);
         let installed = self.core.installed();
         let input = match heirs {
             Some(heirs) => {
@@ -582,29 +588,37 @@ impl Running {
     }
 
     /// Restores the application state from a checkpoint's snapshot.
-    fn install(&mut self, checkpoint: StableCheckpoint, snapshot: &Snapshot) -> Result<Begun, String> {
+    fn install(
+        &mut self,
+        checkpoint: StableCheckpoint,
+        snapshot: &StateSnapshot,
+    ) -> Result<RestoredCheckpoint, String> {
         let (application, cycle) = read_state(snapshot)?;
         self.application = application;
         if let (Some(control), Some(cycle)) = (&mut self.control, cycle) {
             control.install(&cycle)?;
         }
-        Ok(Begun { checkpoint, application, root: self.control.as_ref().map(Control::root) })
+        Ok(RestoredCheckpoint {
+            checkpoint,
+            application,
+            root: self.control.as_ref().map(ControlDriver::root),
+        })
     }
 
-    fn carry_out(
+    fn execute_output(
         &mut self,
-        next: Next,
+        next: NextNodeOutput,
         now: Millis,
         config: &Config,
-        plant: Option<Plant>,
-    ) -> Result<Effect, String> {
+        plant: Option<InjectedBug>,
+    ) -> Result<NodeEffect, String> {
         match next {
-            Next::Send(to, words) => {
+            NextNodeOutput::Send(to, words) => {
                 self.sync(plant)?;
-                Ok(Effect::Sent { to, words })
+                Ok(NodeEffect::Sent { to, words })
             }
-            Next::Core(output) => self.core_output(output, now, config, plant),
-            Next::Cycle(output) => self.cycle_output(output, now, config, plant),
+            NextNodeOutput::Core(output) => self.core_output(output, now, config, plant),
+            NextNodeOutput::Cycle(output) => self.cycle_output(output, now, config, plant),
         }
     }
 
@@ -613,34 +627,34 @@ impl Running {
         output: CycleOutput,
         now: Millis,
         config: &Config,
-        plant: Option<Plant>,
-    ) -> Result<Effect, String> {
+        plant: Option<InjectedBug>,
+    ) -> Result<NodeEffect, String> {
         Ok(match output {
             CycleOutput::Seal(seal) => {
-                self.seal(&seal)?;
-                Effect::Inside
+                self.write_signing_record(&seal)?;
+                NodeEffect::Inside
             }
             CycleOutput::Endorse(endorsement) => {
                 self.sync(plant)?;
                 let peers = config.committee.replicas().filter(|peer| *peer != config.me);
                 self.sending.extend(peers.map(|to| (to, endorsement.clone().into())));
-                Effect::Inside
+                NodeEffect::Inside
             }
             CycleOutput::Submit(encoded) => {
                 let command = Command::new(encoded.head, encoded.body).map_err(|error| error.to_string())?;
                 self.core.handle(now, Input::Submit(command.clone())).map_err(|error| {
                     format!("the core rejected a command from its control cycle: {error}")
                 })?;
-                Effect::Submitted(command)
+                NodeEffect::Submitted(command)
             }
-            CycleOutput::Decided(decided) => Effect::Decided(decided),
+            CycleOutput::Decided(decided) => NodeEffect::Decided(decided),
             CycleOutput::PlanCertified(plan) => {
                 let document = plan.document();
-                Effect::Certified(document.target.to_string(), document.seq.number(), plan.digest())
+                NodeEffect::Certified(document.target.to_string(), document.seq.number(), plan.digest())
             }
-            CycleOutput::Alarm(alarm) => Effect::Alarm(alarm),
-            CycleOutput::Folded(folded) => Effect::Folded(folded),
-            CycleOutput::HeadCertified(_) | CycleOutput::AdviceCertified { .. } => Effect::Inside,
+            CycleOutput::Alarm(alarm) => NodeEffect::Alarm(alarm),
+            CycleOutput::Folded(folded) => NodeEffect::Folded(folded),
+            CycleOutput::HeadCertified(_) | CycleOutput::AdviceCertified { .. } => NodeEffect::Inside,
         })
     }
 
@@ -649,35 +663,35 @@ impl Running {
         output: Output,
         now: Millis,
         config: &Config,
-        plant: Option<Plant>,
-    ) -> Result<Effect, String> {
+        plant: Option<InjectedBug>,
+    ) -> Result<NodeEffect, String> {
         match output {
             Output::Persist(record) => {
-                self.owes_sync = true;
+                self.needs_sync = true;
                 self.history.append(&record).map_err(|error| error.to_string())?;
-                Ok(Effect::Inside)
+                Ok(NodeEffect::Inside)
             }
             Output::Append(record) => {
                 self.history.append(&record).map_err(|error| error.to_string())?;
-                Ok(Effect::Inside)
+                Ok(NodeEffect::Inside)
             }
             Output::Send { to, message } => {
                 self.sync(plant)?;
-                Ok(Effect::Sent { to, words: message.into() })
+                Ok(NodeEffect::Sent { to, words: message.into() })
             }
             Output::Broadcast(message) => {
                 self.sync(plant)?;
                 let peers: Vec<_> = config.committee.replicas().filter(|peer| *peer != config.me).collect();
                 self.sending.extend(peers.iter().map(|to| (*to, message.clone().into())));
-                if plant == Some(Plant::VotesTwice)
+                if plant == Some(InjectedBug::VotesTwice)
                     && let Message::Vote(vote) | Message::Pbft(PbftMessage::Commit(vote)) = &message
                 {
                     let second = second_vote(config, vote);
                     self.sending.extend(peers.into_iter().map(|to| (to, second.clone().into())));
                 }
-                Ok(Effect::Inside)
+                Ok(NodeEffect::Inside)
             }
-            Output::Commit(_) if !self.takes_blocks(config) => Ok(Effect::Inside),
+            Output::Commit(_) if !self.accepts_blocks(config) => Ok(NodeEffect::Inside),
             Output::Commit(committed) => {
                 self.sync(plant)?;
                 let end = self.application.apply(&committed.block);
@@ -685,8 +699,8 @@ impl Running {
                 if let Some(control) = &mut self.control {
                     control.commit(&committed.block);
                 }
-                self.name_state(&committed, end, now, (config, plant))?;
-                Ok(Effect::Committed(committed))
+                self.checkpoint_if_due(&committed, end, now, (config, plant))?;
+                Ok(NodeEffect::Committed(committed))
             }
             Output::Stable { reload: true, .. } => {
                 Err("the core requested a state reload, but the state never diverged".to_owned())
@@ -694,64 +708,64 @@ impl Running {
             Output::Stable { checkpoint, restated, reload: false } => {
                 let written = self.history.stable(checkpoint.clone(), &restated);
                 written.map_err(|error| error.to_string())?;
-                Ok(Effect::Stable(checkpoint))
+                Ok(NodeEffect::Stable(checkpoint))
             }
-            Output::Diverged { certified, .. } => Ok(Effect::Diverged(certified)),
+            Output::Diverged { certified, .. } => Ok(NodeEffect::Diverged(certified)),
             Output::Install { checkpoint, snapshot, restated } => {
                 let written = self.history.install(checkpoint.clone(), &snapshot, &restated);
                 written.map_err(|error| error.to_string())?;
                 if !std::mem::replace(&mut self.has_state, true) {
                     let above = self.history.committed_above(checkpoint.height());
-                    self.again = above.map_err(|error| error.to_string())?.into();
+                    self.replay_queue = above.map_err(|error| error.to_string())?.into();
                 }
-                self.install(checkpoint, &snapshot).map(Effect::Installed)
+                self.install(checkpoint, &snapshot).map(NodeEffect::Installed)
             }
             Output::Evidence(evidence) => {
                 if let Some(control) = &mut self.control {
                     control.cycle().accuse(Evidence::clone(&evidence));
                 }
-                Ok(Effect::Witnessed(evidence))
+                Ok(NodeEffect::Witnessed(evidence))
             }
             Output::ServeFromJournal { to, request } => {
                 self.sync(plant)?;
-                answered(to, self.history.answer(&request))
+                reply_effect(to, self.history.answer(&request))
             }
             Output::ServeChunks { to, request } => {
                 self.sync(plant)?;
-                answered(to, self.history.chunks(&request))
+                reply_effect(to, self.history.chunks(&request))
             }
         }
     }
 
-    fn sync(&mut self, plant: Option<Plant>) -> Result<(), String> {
-        if self.owes_sync && plant != Some(Plant::SendsBeforeSync) {
+    fn sync(&mut self, plant: Option<InjectedBug>) -> Result<(), String> {
+        if self.needs_sync && plant != Some(InjectedBug::SendsBeforeSync) {
             self.history.sync().map_err(|error| error.to_string())?;
-            self.owes_sync = false;
+            self.needs_sync = false;
         }
         Ok(())
     }
 }
 
 /// Returns the members that remain in the next committee, according to the command that ended the epoch.
-fn heirs(committee: &Committee, end: &[u8]) -> Result<Heirs, String> {
+fn remaining_members(committee: &Committee, end: &[u8]) -> Result<ContinuingMembers, String> {
     let next = next_root(end).ok_or("the command that ended the epoch contains no valid root")?;
     let keys = next.replicas.iter().map(|replica| PublicKey::from_bytes(replica.ed25519.as_bytes()));
     let keys = keys.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     let next = Committee::new(next.cluster, next.epoch, keys).map_err(|error| error.to_string())?;
-    Ok(Heirs::of(committee, &next))
+    Ok(ContinuingMembers::of(committee, &next))
 }
 
 /// Decodes the application and control cycle state from a snapshot, skipping the chunk that records the
 /// epoch's ending.
-fn read_state(snapshot: &Snapshot) -> Result<(Application, Option<Vec<u8>>), String> {
+fn read_state(snapshot: &StateSnapshot) -> Result<(DigestApplication, Option<Vec<u8>>), String> {
     let chunks = snapshot.chunks();
-    let is_end = chunks.first().is_some_and(|chunk| Ending::next_in(chunk).is_some());
+    let is_end = chunks.first().is_some_and(|chunk| EpochEndProof::next_in(chunk).is_some());
     borsh::from_slice(&chunks[usize::from(is_end)..].concat()).map_err(|error| error.to_string())
 }
 
-fn answered(to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) -> Result<Effect, String> {
+fn reply_effect(to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) -> Result<NodeEffect, String> {
     let message = answer.map_err(|error| error.to_string())?.into_message();
-    Ok(message.map_or(Effect::Inside, |message| Effect::Sent { to, words: message.into() }))
+    Ok(message.map_or(NodeEffect::Inside, |message| NodeEffect::Sent { to, words: message.into() }))
 }
 
 fn second_vote(config: &Config, vote: &Vote) -> Message {

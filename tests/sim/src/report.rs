@@ -8,10 +8,10 @@ use std::{
 };
 
 use crate::{
-    adversary::AdversaryKind, chronicle::Chronicle, invariants::Violation, liveness::Bounds, net::Traffic,
-    orders::Counts,
+    adversary::AdversaryKind, conduct_history::ConductHistory, control_model::ControlCounts,
+    invariants::InvariantViolation, liveness::RecoveryBounds, net::TrafficStats,
 };
-use quorate_consensus::Rejected;
+use quorate_consensus::InputRejection;
 use quorate_knowledge::evidence::EvidenceKind;
 use quorate_types::ReplicaIndex;
 
@@ -22,16 +22,16 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// The reason why an honest replica rejected an adversary's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum MessageRejection {
     /// Consensus refused a message.
-    ByConsensus(Rejected),
+    ByConsensus(InputRejection),
     /// The control cycle refused an endorsement.
     Endorsement,
 }
 
 /// Counts of how honest replicas handled the messages of one kind of adversary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reached {
+pub struct AdversaryStats {
     /// The number of seeds that had this kind of adversary.
     pub seeds: u64,
     /// The number of messages that a handler accepted.
@@ -42,9 +42,9 @@ pub struct Reached {
     pub undecodable: u64,
 }
 
-impl Reached {
+impl AdversaryStats {
     /// Counts one message by its result. `None` means that it could not be decoded.
-    pub const fn count(&mut self, answer: Option<Result<(), Refused>>) {
+    pub const fn count(&mut self, answer: Option<Result<(), MessageRejection>>) {
         match answer {
             Some(Ok(())) => self.taken += 1,
             Some(Err(_)) => self.refused += 1,
@@ -62,7 +62,7 @@ impl Reached {
 
 /// The outcome of one seed.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct SeedOutcome {
     /// The seed.
     pub seed: u64,
     /// The elapsed virtual time, in milliseconds.
@@ -72,18 +72,18 @@ pub struct Outcome {
     /// The number of committed blocks that contain commands.
     pub busy_commits: u64,
     /// The time from the end of all faults to the first commit at any replica.
-    pub recovered: Option<Bounds>,
+    pub recovered: Option<RecoveryBounds>,
     /// The view in which each replica had last signed when all faults ended, by replica index. It is zero for
     /// adversaries.
     pub signed_views: Vec<u64>,
     /// Counts of the messages that were sent, lost, duplicated or delayed.
-    pub traffic: Traffic,
+    pub traffic: TrafficStats,
     /// Counts of accepted and refused operator requests, plans and receipts.
-    pub orders: Counts,
+    pub orders: ControlCounts,
     /// The number of injected faults by name, excluding adversaries.
     pub faults: BTreeMap<&'static str, u64>,
     /// Counts of accepted and refused messages, by kind of adversary.
-    pub reached: BTreeMap<AdversaryKind, Reached>,
+    pub reached: BTreeMap<AdversaryKind, AdversaryStats>,
     /// The time from the end of all faults until every replica had committed the last command, in
     /// milliseconds.
     pub settled_after_ms: Option<u64>,
@@ -94,14 +94,14 @@ pub struct Outcome {
     /// The misbehaviour for which evidence was logged, whether consensus or a control cycle detected it.
     pub proven: BTreeSet<(ReplicaIndex, EvidenceKind)>,
     /// The history of the cluster's verdicts on each replica's conduct.
-    pub chronicle: Chronicle,
+    pub chronicle: ConductHistory,
     /// The first invariant violation, if any.
-    pub violation: Option<Violation>,
+    pub violation: Option<InvariantViolation>,
 }
 
 /// The totals over many seeds. Its `Display` output is the last line of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct SimulationReport {
     /// The number of seeds.
     pub seeds: u64,
     /// The elapsed virtual time, in milliseconds.
@@ -111,13 +111,13 @@ pub struct Report {
     /// The number of committed blocks that contain commands.
     pub busy_commits: u64,
     /// Counts of the messages that were sent, lost, duplicated or delayed.
-    pub traffic: Traffic,
+    pub traffic: TrafficStats,
     /// Counts of accepted and refused operator requests, plans and receipts.
-    pub orders: Counts,
+    pub orders: ControlCounts,
     /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
     /// Counts of accepted and refused messages, by kind of adversary.
-    pub reached: BTreeMap<AdversaryKind, Reached>,
+    pub reached: BTreeMap<AdversaryKind, AdversaryStats>,
     /// The number of seeds that violated an invariant.
     pub violations: u64,
     /// The longest time from the end of all faults to the last commit, in milliseconds, and the seed of that
@@ -125,9 +125,9 @@ pub struct Report {
     pub slowest: (u64, u64),
 }
 
-impl Report {
+impl SimulationReport {
     /// Adds a seed's outcome.
-    pub fn add(&mut self, outcome: &Outcome) {
+    pub fn add(&mut self, outcome: &SeedOutcome) {
         self.seeds += 1;
         self.virtual_ms += outcome.virtual_ms;
         self.commits += outcome.commits;
@@ -145,7 +145,7 @@ impl Report {
     }
 }
 
-impl Report {
+impl SimulationReport {
     /// Returns the number of non-empty commits per hour of virtual time.
     #[must_use]
     pub const fn busy_commits_per_hour(&self) -> u64 {
@@ -168,14 +168,14 @@ impl Report {
     pub fn details(&self) -> String {
         let faults = self.faults.iter().map(|(name, count)| format!("  {name}: {count}\n"));
         let reached = self.reached.iter().map(|(kind, reached)| {
-            let Reached { seeds, taken, refused, undecodable } = reached;
+            let AdversaryStats { seeds, taken, refused, undecodable } = reached;
             format!(
                 "  {kind:?}: {seeds} seeds, {taken} messages accepted, {refused} refused, {undecodable} \
                  undecodable\n"
             )
         });
-        let Traffic { sent, cut_off, lost, doubled, held_back, overtaking, late } = self.traffic;
-        let Counts {
+        let TrafficStats { sent, cut_off, lost, doubled, held_back, overtaking, late } = self.traffic;
+        let ControlCounts {
             requests,
             refused_requests,
             policy_changes,
@@ -204,7 +204,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for SimulationReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hundredths = self.virtual_ms / 36_000;
         let (hours, rest) = (hundredths / 100, hundredths % 100);

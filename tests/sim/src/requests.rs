@@ -13,13 +13,15 @@ use crate::{
 use quorate_consensus::Command;
 use quorate_documents::{
     plan::Plan,
-    receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome, Refusal},
     root::{Operator, Operators},
 };
 use quorate_knowledge::{
     conduct::{ConductSettings, Motion},
     log::command::{ControlCommand, EncodedCommand},
-    operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode, policy_list::PolicyList},
+    operator_request::{
+        AllTargets, OperatorAction, OperatorRequest, StopMode, TargetSelection, policy_list::PolicyList,
+    },
 };
 use quorate_types::{
     Committee, Digest, Envelope, KeyId, Millis, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
@@ -36,18 +38,18 @@ const AGENT_KEYS: u8 = 4;
 
 /// A submission of an operator request, or a replay, at a scheduled time.
 #[derive(Clone, Debug)]
-pub struct Errand {
+pub struct ScheduledRequest {
     /// The time of the submission, in milliseconds.
     pub at_ms: u64,
     /// The replicas that receive the submission. All receive the same bytes.
     pub at: Vec<ReplicaIndex>,
     /// The request or replay to submit.
-    pub what: Asked,
+    pub what: RequestKind,
 }
 
 /// The content of a scheduled submission: a new operator request or a replay.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub enum RequestKind {
     /// A new request that an operator signs.
     Request {
         /// The index of the signing operator.
@@ -105,24 +107,24 @@ pub fn is_admissible(key: Digest) -> bool {
 
 /// Schedules the requests with which operators of both owners sign a motion at `at_ms`.
 #[must_use]
-pub fn carry(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [Errand; 2] {
+pub fn pass_motion(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
     [0, 1].map(|by| {
         let request = OperatorAction::Conduct { motion: motion.clone() };
-        let what = Asked::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
-        Errand { at_ms, at: everybody.to_vec(), what }
+        let what = RequestKind::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
+        ScheduledRequest { at_ms, at: everybody.to_vec(), what }
     })
 }
 
 /// Schedules a motion that enables conduct responses at the start, with quarantines short enough to end
 /// within a run.
 #[must_use]
-pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [Errand; 2] {
+pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
     let settings = ConductSettings {
         respond: true,
         quarantine_ms: Millis::from_secs(240),
         ..ConductSettings::default()
     };
-    carry(&Motion::Settings { settings }, 0, everybody)
+    pass_motion(&Motion::Settings { settings }, 0, everybody)
 }
 
 /// Returns the operators of the simulated root.
@@ -154,28 +156,35 @@ pub fn target(place: usize) -> TargetId {
 
 /// Generates the operator requests of a run, in time order.
 #[must_use]
-pub fn draw(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<Errand> {
+pub fn draw(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<ScheduledRequest> {
     let mut stream = Stream::new(seed, Cause::Requests, 0);
     let mut moments: Vec<u64> =
         (0..stream.below(3 + heal_ms / (4 * window.as_millis()))).map(|_| stream.below(heal_ms)).collect();
     moments.sort_unstable();
-    let mut errands: Vec<Errand> = moments
+    let mut errands: Vec<ScheduledRequest> = moments
         .into_iter()
         .map(|at_ms| {
-            let at = places(&mut stream, everybody);
-            let what = if stream.chance(250) { Asked::Again(stream.next()) } else { asked(&mut stream) };
-            Errand { at_ms, at, what }
+            let at = random_replicas(&mut stream, everybody);
+            let what = if stream.chance(250) {
+                RequestKind::Again(stream.next())
+            } else {
+                random_request(&mut stream)
+            };
+            ScheduledRequest { at_ms, at, what }
         })
         .collect();
-    errands.extend(changes_of_policies(seed, heal_ms, window, everybody));
+    errands.extend(policy_changes(seed, heal_ms, window, everybody));
     errands.extend(short_stops(seed, heal_ms, window, everybody));
     errands.sort_by_key(|errand| errand.at_ms);
     // Most runs end by resuming all stopped targets, so that new plans must follow.
     if stream.chance(700) {
         for by in 0..2 {
-            let request = OperatorAction::Resume { targets: Selection::All(All::All), seen: BTreeMap::new() };
-            let what = Asked::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
-            errands.push(Errand { at_ms: heal_ms - 1, at: everybody.to_vec(), what });
+            let request = OperatorAction::Resume {
+                targets: TargetSelection::All(AllTargets::All),
+                seen: BTreeMap::new(),
+            };
+            let what = RequestKind::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
+            errands.push(ScheduledRequest { at_ms: heal_ms - 1, at: everybody.to_vec(), what });
         }
     }
     errands
@@ -183,7 +192,12 @@ pub fn draw(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex])
 
 /// Generates policy change requests. Usually another operator signs the same change a little later, and
 /// sometimes one withdraws.
-fn changes_of_policies(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<Errand> {
+fn policy_changes(
+    seed: u64,
+    heal_ms: u64,
+    window: Millis,
+    everybody: &[ReplicaIndex],
+) -> Vec<ScheduledRequest> {
     let mut stream = Stream::new(seed, Cause::Requests, 2);
     let mut errands = Vec::new();
     for _ in 0..stream.below(2 + heal_ms / (8 * window.as_millis())) {
@@ -204,8 +218,8 @@ fn changes_of_policies(seed: u64, heal_ms: u64, window: Millis, everybody: &[Rep
                 }
             };
             let lasts = Millis::new(if stream.chance(200) { stream.below(3_000) } else { 3_600_000 });
-            let what = Asked::Request { by, request, lasts, overlooks: None };
-            errands.push(Errand { at_ms, at: places(&mut stream, everybody), what });
+            let what = RequestKind::Request { by, request, lasts, overlooks: None };
+            errands.push(ScheduledRequest { at_ms, at: random_replicas(&mut stream, everybody), what });
             at_ms = (at_ms + stream.below(2 * window.as_millis())).min(heal_ms - 1);
         }
     }
@@ -213,34 +227,37 @@ fn changes_of_policies(seed: u64, heal_ms: u64, window: Millis, everybody: &[Rep
 }
 
 /// Generates brief stops of all targets, timed for when a window's plans may be in flight.
-fn short_stops(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<Errand> {
+fn short_stops(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<ScheduledRequest> {
     let mut stream = Stream::new(seed, Cause::Requests, 3);
     let window_ms = window.as_millis();
     let mut errands = Vec::new();
     for _ in 0..stream.below(2 + heal_ms / (8 * window_ms)) {
         let by = u8::try_from(stream.below(OPERATORS.into())).expect("the index fits in a u8");
-        let at = places(&mut stream, everybody);
+        let at = random_replicas(&mut stream, everybody);
         let stopped_ms = stream.below(heal_ms / window_ms) * window_ms + stream.below(2_000);
         let resumed_ms = stopped_ms + stream.between(200, 1_500);
-        let (targets, seen) = (Selection::All(All::All), BTreeMap::new());
+        let (targets, seen) = (TargetSelection::All(AllTargets::All), BTreeMap::new());
         let stop = OperatorAction::Stop { targets: targets.clone(), mode: StopMode::Hold };
         for (at_ms, request) in [(stopped_ms, stop), (resumed_ms, OperatorAction::Resume { targets, seen })] {
-            let what = Asked::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
-            errands.push(Errand { at_ms: at_ms.min(heal_ms - 1), at: at.clone(), what });
+            let what = RequestKind::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
+            errands.push(ScheduledRequest { at_ms: at_ms.min(heal_ms - 1), at: at.clone(), what });
         }
     }
     errands
 }
 
 /// Picks one to three random replicas.
-fn places(stream: &mut Stream, everybody: &[ReplicaIndex]) -> Vec<ReplicaIndex> {
+fn random_replicas(stream: &mut Stream, everybody: &[ReplicaIndex]) -> Vec<ReplicaIndex> {
     (0..stream.between(1, 3)).map(|_| everybody[stream.index(everybody.len())]).collect()
 }
 
-fn asked(stream: &mut Stream) -> Asked {
+fn random_request(stream: &mut Stream) -> RequestKind {
     let place = stream.index(TARGETS.len());
-    let targets =
-        if stream.chance(300) { Selection::All(All::All) } else { Selection::These([target(place)].into()) };
+    let targets = if stream.chance(300) {
+        TargetSelection::All(AllTargets::All)
+    } else {
+        TargetSelection::These([target(place)].into())
+    };
     let key = |number| agent_key(place, number).public();
     let number = u8::try_from(stream.below(AGENT_KEYS.into())).expect("the index fits in a u8");
     let request = match stream.below(14) {
@@ -265,7 +282,7 @@ fn asked(stream: &mut Stream) -> Asked {
     let operator =
         |stream: &mut Stream| u8::try_from(stream.below(OPERATORS.into())).expect("the index fits in a u8");
     let overlooks = stream.chance(200).then(|| operator(stream));
-    Asked::Request { by: operator(stream), request, lasts, overlooks }
+    RequestKind::Request { by: operator(stream), request, lasts, overlooks }
 }
 
 /// A signed receipt that is waiting to be submitted.
@@ -283,14 +300,14 @@ pub struct SentReceipt {
 
 /// The signer of all simulated operator requests and agent receipts. It keeps them for replays.
 #[derive(Debug)]
-pub struct Desk {
+pub struct CommandSigner {
     stream: Stream,
     counters: BTreeMap<Digest, u64>,
     /// All commands signed so far, in order.
     signed: Vec<Command>,
 }
 
-impl Desk {
+impl CommandSigner {
     /// Creates a signer that has signed nothing yet.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -331,13 +348,13 @@ impl Desk {
         }
         let request = OperatorRequest { v: 1, cluster, epoch, counter, expires_at, request };
         let envelope = request.sign(&key).to_json();
-        (request, self.keep(ControlCommand::OperatorRequest { envelope }.encode()))
+        (request, self.record_command(ControlCommand::OperatorRequest { envelope }.encode()))
     }
 
     /// Returns the earlier command with this index, modulo the number of commands. Returns `None` if nothing
     /// was signed yet.
     #[must_use]
-    pub fn again(&self, number: u64) -> Option<Command> {
+    pub fn replay(&self, number: u64) -> Option<Command> {
         let most = u64::try_from(self.signed.len()).ok().filter(|most| *most > 0)?;
         self.signed.get(usize::try_from(number % most).ok()?).cloned()
     }
@@ -359,10 +376,10 @@ impl Desk {
         let number = if self.stream.chance(700) { 0 } else { self.stream.below(AGENT_KEYS.into()) };
         let key = agent_key(place, u8::try_from(number).expect("the index fits in a u8"));
         let (outcome, after) = match self.stream.below(6) {
-            0 => (Outcome::Refused { why: Refusal::TargetFailed }, plan.preconditions.state),
-            1 => (Outcome::Reverted {}, plan.preconditions.state),
-            2 => (Outcome::Noop {}, plan.desired),
-            _ => (Outcome::Applied {}, plan.desired),
+            0 => (ReceiptOutcome::Refused { why: Refusal::TargetFailed }, plan.preconditions.state),
+            1 => (ReceiptOutcome::Reverted {}, plan.preconditions.state),
+            2 => (ReceiptOutcome::Noop {}, plan.desired),
+            _ => (ReceiptOutcome::Applied {}, plan.desired),
         };
         let receipt = Receipt {
             v: 1,
@@ -381,12 +398,12 @@ impl Desk {
         let body = receipt.to_bytes();
         let signature = key.sign(&pae(RECEIPT_TYPE, &body));
         let envelope = Envelope::new(RECEIPT_TYPE, body, vec![(key.public().id(), signature)]).to_json();
-        let command = self.keep(ControlCommand::Receipt { envelope: envelope.clone() }.encode());
-        let (after_ms, at) = (self.stream.between(1, 4_000), places(&mut self.stream, everybody));
+        let command = self.record_command(ControlCommand::Receipt { envelope: envelope.clone() }.encode());
+        let (after_ms, at) = (self.stream.between(1, 4_000), random_replicas(&mut self.stream, everybody));
         Some(SentReceipt { after_ms, at, envelope, command })
     }
 
-    fn keep(&mut self, encoded: EncodedCommand) -> Command {
+    fn record_command(&mut self, encoded: EncodedCommand) -> Command {
         let command = Command::new(encoded.head, encoded.body).expect("the command is within the size limit");
         self.signed.push(command.clone());
         command

@@ -57,12 +57,12 @@ impl Stream {
     /// Creates the stream for a seed and a purpose. `place` selects a substream, for example one per replica.
     #[must_use]
     pub const fn new(seed: u64, cause: Cause, place: u64) -> Self {
-        let mut state = mixed(mixed(mixed(seed) ^ cause as u64) ^ place);
+        let mut state = mix_bits(mix_bits(mix_bits(seed) ^ cause as u64) ^ place);
         let mut words = [0; 4];
         let mut index = 0;
         while index < words.len() {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            words[index] = mixed(state);
+            words[index] = mix_bits(state);
             index += 1;
         }
         Self(words)
@@ -105,7 +105,7 @@ impl Stream {
 }
 
 /// Applies the splitmix64 finalizer, in which every input bit affects every output bit.
-pub(crate) const fn mixed(mut word: u64) -> u64 {
+pub(crate) const fn mix_bits(mut word: u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     word ^ (word >> 31)

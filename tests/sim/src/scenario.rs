@@ -9,19 +9,19 @@ mod draw;
 use std::sync::Arc;
 
 use crate::{
-    adversary::{AdversaryKind, Sides},
+    adversary::{AdversaryKind, TwinSchedule},
     disk::Crash,
-    net::Weather,
-    node::{Clock, Plant},
-    requests::Errand,
+    net::LinkConditions,
+    node::{InjectedBug, SimClock},
+    requests::ScheduledRequest,
     stress::Stress,
-    telemetry::Telemetry,
+    telemetry::SimulatedTelemetry,
 };
 use quorate_types::{Protocol, ReplicaIndex};
 
 /// A fault to inject, or a step that prepares one.
 #[derive(Clone, Debug)]
-pub enum Fault {
+pub enum ScenarioFault {
     /// One direction of a link is cut temporarily.
     Cut {
         /// The sending replica.
@@ -104,7 +104,7 @@ pub enum Fault {
         /// The replica whose disk is damaged.
         replica: ReplicaIndex,
         /// The kind of damage.
-        damage: Damage,
+        damage: DiskDamage,
         /// The replica's downtime, in milliseconds.
         away_ms: u64,
     },
@@ -117,7 +117,7 @@ pub enum Fault {
 
 /// A kind of disk damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub enum DiskDamage {
     /// One bit flips.
     Rot,
     /// The disk reverts to an earlier copy.
@@ -126,7 +126,7 @@ pub enum Damage {
     Gone,
 }
 
-impl Fault {
+impl ScenarioFault {
     /// Returns the fault's name for the simulation report.
     #[must_use]
     pub const fn name(&self) -> &'static str {
@@ -141,9 +141,9 @@ impl Fault {
             Self::SetClock { .. } => "wall clock set",
             Self::SyncFails { .. } => "failing sync",
             Self::Full { .. } => "full disk",
-            Self::Damage { damage: Damage::Rot, .. } => "bit rot",
-            Self::Damage { damage: Damage::OlderCopy, .. } => "older copy of the journal",
-            Self::Damage { damage: Damage::Gone, .. } => "gone for good",
+            Self::Damage { damage: DiskDamage::Rot, .. } => "bit rot",
+            Self::Damage { damage: DiskDamage::OlderCopy, .. } => "older copy of the journal",
+            Self::Damage { damage: DiskDamage::Gone, .. } => "gone for good",
             Self::Copy { .. } => "journal copied",
         }
     }
@@ -151,7 +151,7 @@ impl Fault {
 
 /// An attack on batches that adversaries run in addition to their usual behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchTrick {
+pub enum BatchAttack {
     /// Adversaries send their batches to only half of the replicas.
     Withholds,
     /// Adversaries send two different versions of their batches.
@@ -165,7 +165,7 @@ pub enum BatchTrick {
     NeverDelivers,
 }
 
-impl BatchTrick {
+impl BatchAttack {
     /// All batch attacks.
     pub const ALL: [Self; 5] =
         [Self::Withholds, Self::TwoForms, Self::OtherCommands, Self::TooLarge, Self::NeverDelivers];
@@ -173,7 +173,7 @@ impl BatchTrick {
 
 /// A client's command.
 #[derive(Clone, Debug)]
-pub struct Submission {
+pub struct ClientSubmission {
     /// The time of the submission, in milliseconds.
     pub at_ms: u64,
     /// The replica that receives the command.
@@ -197,26 +197,26 @@ pub struct Scenario {
     /// exposes them.
     pub adversaries_report: bool,
     /// The attack that adversaries run on batches, or `None` if proposals do not reference batches.
-    pub batches: Option<BatchTrick>,
+    pub batches: Option<BatchAttack>,
     /// The replicas whose disks will be damaged. Together with the adversaries they number at most f.
-    pub damaged: Vec<(ReplicaIndex, Damage)>,
+    pub damaged: Vec<(ReplicaIndex, DiskDamage)>,
     /// The schedule of which twin instance each replica is connected to, by replica index. Adversaries have
     /// no entry.
-    pub sides: Sides,
+    pub sides: TwinSchedule,
     /// The deliberate bugs to inject, each with its replica.
-    pub plants: Vec<(ReplicaIndex, Plant)>,
+    pub plants: Vec<(ReplicaIndex, InjectedBug)>,
     /// The time at which all faults end, in milliseconds.
     pub heal_ms: u64,
     /// The network conditions until `heal_ms`.
-    pub weather: Weather,
+    pub weather: LinkConditions,
     /// The faults to inject, each with its time in milliseconds.
-    pub faults: Vec<(u64, Fault)>,
+    pub faults: Vec<(u64, ScenarioFault)>,
     /// The clients' commands.
-    pub submissions: Vec<Submission>,
+    pub submissions: Vec<ClientSubmission>,
     /// The scheduled operator requests. Empty if the replicas run only consensus.
-    pub errands: Vec<Errand>,
+    pub errands: Vec<ScheduledRequest>,
     /// The replicas' clocks, by replica index.
-    pub clocks: Vec<Clock>,
+    pub clocks: Vec<SimClock>,
     /// The journals' segment size in bytes.
     pub segment_bytes: u64,
     /// The number of heights between checkpoints. Zero disables checkpoints.
@@ -225,7 +225,7 @@ pub struct Scenario {
     pub joins: Option<(ReplicaIndex, u64)>,
     /// The telemetry that the monitors receive. If `None`, the replicas run only consensus and the cluster
     /// has idle phases.
-    pub telemetry: Option<Arc<Telemetry>>,
+    pub telemetry: Option<Arc<SimulatedTelemetry>>,
     /// The kind of stress test, or `None` for a random scenario.
     pub stress: Option<Stress>,
 }

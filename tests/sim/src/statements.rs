@@ -6,7 +6,8 @@
 
 use borsh::BorshSerialize;
 use quorate_consensus::{
-    BlockId, Checkpoint, Prepared, QuorumCertificate, TimeoutCertificate, ViewChange, certify::Subject,
+    BlockId, Checkpoint, PreparedBlock, QuorumCertificate, TimeoutCertificate, ViewChange,
+    certify::EndorsementSubject,
 };
 use quorate_types::{Committee, Digest, Height, Protocol, View};
 
@@ -49,7 +50,7 @@ fn vote_of(committee: &Committee, kind: u8, view: View, height: Height, block: B
     body.extend_from_slice(&view.number().to_le_bytes());
     body.extend_from_slice(&height.number().to_le_bytes());
     body.extend_from_slice(block.as_bytes());
-    signed(committee, kind, protocol(committee), &body)
+    signed_bytes(committee, kind, protocol(committee), &body)
 }
 
 /// Returns the signed bytes of a proposal: the view, the block ID and the digest of its certificates.
@@ -66,15 +67,15 @@ pub fn proposal(
     body.extend_from_slice(&view.number().to_le_bytes());
     body.extend_from_slice(block.as_bytes());
     body.extend_from_slice(Digest::of(&certificates).as_bytes());
-    signed(committee, PROPOSAL, protocol(committee), &body)
+    signed_bytes(committee, PROPOSAL, protocol(committee), &body)
 }
 
 /// Returns the signed bytes of an endorsement: its subject and digest.
 #[must_use]
-pub fn pledge(committee: &Committee, subject: &Subject, digest: Digest) -> Vec<u8> {
+pub fn pledge(committee: &Committee, subject: &EndorsementSubject, digest: Digest) -> Vec<u8> {
     let mut body = borsh::to_vec(subject).expect("writing to memory does not fail");
     body.extend_from_slice(digest.as_bytes());
-    signed(committee, ENDORSEMENT, NO_PROTOCOL, &body)
+    signed_bytes(committee, ENDORSEMENT, NO_PROTOCOL, &body)
 }
 
 /// Returns the signed bytes of a view change: the view and the digest of its decided and prepared
@@ -84,18 +85,18 @@ pub fn view_change(
     committee: &Committee,
     view: View,
     decided: &QuorumCertificate,
-    prepared: Option<&Prepared>,
+    prepared: Option<&PreparedBlock>,
 ) -> Vec<u8> {
-    signed(committee, VIEW_CHANGE, protocol(committee), &about_view(view, &(decided, prepared)))
+    signed_bytes(committee, VIEW_CHANGE, protocol(committee), &view_and_digest(view, &(decided, prepared)))
 }
 
 /// Returns the signed bytes of a new-view message: the view and the digest of its view changes.
 #[must_use]
 pub fn new_view(committee: &Committee, view: View, changes: &[ViewChange]) -> Vec<u8> {
-    signed(committee, NEW_VIEW, protocol(committee), &about_view(view, &changes))
+    signed_bytes(committee, NEW_VIEW, protocol(committee), &view_and_digest(view, &changes))
 }
 
-fn about_view(view: View, rest: &impl BorshSerialize) -> Vec<u8> {
+fn view_and_digest(view: View, rest: &impl BorshSerialize) -> Vec<u8> {
     let rest = borsh::to_vec(rest).expect("writing to memory does not fail");
     [view.number().to_le_bytes().as_slice(), Digest::of(&rest).as_bytes()].concat()
 }
@@ -106,7 +107,7 @@ pub fn timeout(committee: &Committee, view: View, high_qc_view: View) -> Vec<u8>
     let mut body = Vec::with_capacity(16);
     body.extend_from_slice(&view.number().to_le_bytes());
     body.extend_from_slice(&high_qc_view.number().to_le_bytes());
-    signed(committee, TIMEOUT, protocol(committee), &body)
+    signed_bytes(committee, TIMEOUT, protocol(committee), &body)
 }
 
 /// Returns the signed bytes of a checkpoint vote.
@@ -120,7 +121,7 @@ pub fn checkpoint(committee: &Committee, checkpoint: &Checkpoint) -> Vec<u8> {
     body.extend_from_slice(state.root().as_bytes());
     body.extend_from_slice(&state.chunks().to_le_bytes());
     body.extend_from_slice(&state.bytes().to_le_bytes());
-    signed(committee, CHECKPOINT, protocol(committee), &body)
+    signed_bytes(committee, CHECKPOINT, protocol(committee), &body)
 }
 
 fn protocol(committee: &Committee) -> u8 {
@@ -131,7 +132,7 @@ fn protocol(committee: &Committee) -> u8 {
     }
 }
 
-fn signed(committee: &Committee, kind: u8, protocol: u8, body: &[u8]) -> Vec<u8> {
+fn signed_bytes(committee: &Committee, kind: u8, protocol: u8, body: &[u8]) -> Vec<u8> {
     let mut bytes = PREFIX.to_vec();
     bytes.push(kind);
     bytes.extend_from_slice(committee.cluster().as_bytes());

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use crate::{
     adversary::AdversaryKind,
     disk::Crash,
-    liveness::quiet,
-    net::{Delay, Weather},
+    liveness::baseline_scenario,
+    net::{Delay, LinkConditions},
     rng::{Cause, Stream},
-    scenario::{Damage, Fault, Scenario, Submission},
-    telemetry::Telemetry,
+    scenario::{ClientSubmission, DiskDamage, Scenario, ScenarioFault},
+    telemetry::SimulatedTelemetry,
 };
 use quorate_types::{Protocol, ReplicaIndex};
 
@@ -82,9 +82,14 @@ pub fn scenario(seed: u64, protocol: Option<Protocol>) -> Scenario {
     let is_costly = matches!(stress, Stress::Hoarding | Stress::LargeCommands | Stress::Overload);
     let replicas = if random.chance(200) && !is_costly { 7 } else { 4 };
     let protocol = protocol.unwrap_or(drawn);
-    let scenario =
-        Scenario { seed, stress: Some(stress), protocol, submissions: Vec::new(), ..quiet(replicas, 10_000) };
-    let mut draw = Draw { scenario, random };
+    let scenario = Scenario {
+        seed,
+        stress: Some(stress),
+        protocol,
+        submissions: Vec::new(),
+        ..baseline_scenario(replicas, 10_000)
+    };
+    let mut draw = StressBuilder { scenario, random };
     match stress {
         Stress::Pauses => draw.pauses(),
         Stress::Throttling => draw.unfair_leader(AdversaryKind::ThrottlingLeader),
@@ -99,12 +104,12 @@ pub fn scenario(seed: u64, protocol: Option<Protocol>) -> Scenario {
     draw.scenario
 }
 
-struct Draw {
+struct StressBuilder {
     scenario: Scenario,
     random: Stream,
 }
 
-impl Draw {
+impl StressBuilder {
     fn replicas(&self) -> Vec<ReplicaIndex> {
         (0..).map(ReplicaIndex::new).take(self.scenario.replicas).collect()
     }
@@ -120,7 +125,7 @@ impl Draw {
         // A block stores equal bodies only once, so make each body unique.
         let mut body = vec![7; usize::try_from(bytes).expect("the size fits in a usize")];
         body.extend(self.random.next().to_le_bytes());
-        self.scenario.submissions.push(Submission { at_ms, at, body });
+        self.scenario.submissions.push(ClientSubmission { at_ms, at, body });
     }
 
     fn steady_load(&mut self, every_ms: usize, until_ms: u64) {
@@ -133,20 +138,22 @@ impl Draw {
 
     fn crash(&mut self, at_ms: u64, replica: ReplicaIndex, away_ms: u64) {
         let crash = if self.random.chance(500) { Crash::Process } else { Crash::Power };
-        self.scenario.faults.push((at_ms, Fault::Crash { replica, after_outputs: 0, crash, away_ms }));
+        self.scenario
+            .faults
+            .push((at_ms, ScenarioFault::Crash { replica, after_outputs: 0, crash, away_ms }));
     }
 
     /// Briefly isolates single replicas. The faults end early, so that the resulting conduct patterns have
     /// time to clear.
     fn pauses(&mut self) {
         self.scenario.heal_ms = 120_000;
-        self.scenario.telemetry = Some(Arc::new(Telemetry::of_seed(1, self.scenario.heal_ms, true)));
+        self.scenario.telemetry = Some(Arc::new(SimulatedTelemetry::of_seed(1, self.scenario.heal_ms, true)));
         self.steady_load(700, 40_000);
         for round in 0..self.random.between(1, 3) {
             let part = vec![self.replicas()[self.random.index(self.scenario.replicas)]];
             let (at_ms, for_ms) =
                 (round * 12_000 + self.random.below(4_000), self.random.between(300, 6_000));
-            self.scenario.faults.push((at_ms, Fault::Partition { part, for_ms }));
+            self.scenario.faults.push((at_ms, ScenarioFault::Partition { part, for_ms }));
         }
     }
 
@@ -172,7 +179,7 @@ impl Draw {
         let (at, bytes) = (self.follower(), self.random.between(200_000, 500_000));
         self.submit(0, at, bytes);
         self.scenario.heal_ms = self.random.between(90_000, 130_000);
-        self.scenario.faults.push((1, Fault::Narrow { most_bytes: 100_000 }));
+        self.scenario.faults.push((1, ScenarioFault::Narrow { most_bytes: 100_000 }));
     }
 
     fn large_commands(&mut self) {
@@ -187,7 +194,7 @@ impl Draw {
             self.crash(at_ms + after_ms, victim, away_ms);
         }
         let (at_ms, part) = (self.random.below(8_000), vec![FIRST_LEADER, self.follower()]);
-        self.scenario.faults.push((at_ms, Fault::Partition { part, for_ms: 2_000 }));
+        self.scenario.faults.push((at_ms, ScenarioFault::Partition { part, for_ms: 2_000 }));
     }
 
     /// Sets up slow links. The simulated world submits the load itself. Under PBFT, one replica's occasional
@@ -195,13 +202,14 @@ impl Draw {
     fn overload(&mut self) {
         self.keep_journals_short();
         let delay = Delay::Steady { ms: self.random.between(150, 220), jitter_ms: 10 };
-        (self.scenario.weather, self.scenario.heal_ms) = (Weather { delay, ..Weather::CALM }, 6_000);
+        (self.scenario.weather, self.scenario.heal_ms) =
+            (LinkConditions { delay, ..LinkConditions::CALM }, 6_000);
         let from = ReplicaIndex::new(3);
         (0..6).for_each(|second| self.submit(second * 1_000, from, 0));
         if self.scenario.protocol == Protocol::Pbft && self.random.chance(500) {
             self.scenario
                 .faults
-                .push((0, Fault::Cut { from, to: FIRST_LEADER, for_ms: self.scenario.heal_ms }));
+                .push((0, ScenarioFault::Cut { from, to: FIRST_LEADER, for_ms: self.scenario.heal_ms }));
         }
     }
 
@@ -211,9 +219,9 @@ impl Draw {
             let lifted_ms = start_ms + self.random.between(150, 250);
             for peer in self.replicas().into_iter().filter(|peer| *peer != victim) {
                 self.scenario.faults.extend([
-                    (start_ms, Fault::Cut { from: victim, to: peer, for_ms: 2_500 }),
-                    (start_ms, Fault::Clog { from: peer, to: victim, for_ms: 1_500 }),
-                    (lifted_ms, Fault::Clog { from: peer, to: victim, for_ms: 0 }),
+                    (start_ms, ScenarioFault::Cut { from: victim, to: peer, for_ms: 2_500 }),
+                    (start_ms, ScenarioFault::Clog { from: peer, to: victim, for_ms: 1_500 }),
+                    (lifted_ms, ScenarioFault::Clog { from: peer, to: victim, for_ms: 0 }),
                 ]);
             }
             for at_ms in [start_ms + 1, lifted_ms + 1, lifted_ms + 2] {
@@ -225,14 +233,14 @@ impl Draw {
     }
 
     fn older_journal(&mut self) {
-        let (replica, damage) = (self.follower(), Damage::OlderCopy);
+        let (replica, damage) = (self.follower(), DiskDamage::OlderCopy);
         self.scenario.damaged = vec![(replica, damage)];
         self.steady_load(300, 10_000);
         let copied_ms = self.random.between(500, 5_000);
         let damaged_ms = copied_ms + self.random.below(4_000);
         self.scenario.faults.extend([
-            (copied_ms, Fault::Copy { replica }),
-            (damaged_ms, Fault::Damage { replica, damage, away_ms: 100 }),
+            (copied_ms, ScenarioFault::Copy { replica }),
+            (damaged_ms, ScenarioFault::Damage { replica, damage, away_ms: 100 }),
         ]);
     }
 }

@@ -16,12 +16,12 @@ use quorate_documents::{
     observation::{SeriesKey, SeriesSummary, WindowSummary},
     plan::OnStale,
     policy::{
-        Action, Approvals, Change, Combine, Condition, Controls, Indicator, Mode, OwnersApproval, Policy,
-        Risk, Selector, Side, Statistic, Target, TargetKind,
+        ActionKind, Approvals, Condition, Indicator, OwnersApproval, Policy, PolicyAction, PolicyControls,
+        PolicyMode, Risk, Selector, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
     rules::Rules,
 };
-use quorate_monitor::Unseen;
+use quorate_monitor::UnseenSources;
 use quorate_types::{Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, WindowIndex};
 
 /// The length of a window in a short run.
@@ -34,7 +34,7 @@ pub const LONG_WINDOW: Millis = Millis::new(10_000);
 pub const TARGETS: [&str; 2] = ["other-pool", "pool"];
 
 /// The wall-clock time at which a run starts.
-const BEGIN: UnixMillis = UnixMillis::new(1_800_000_000_000);
+const START_TIME: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
 /// The number of windows that are still reported after all faults end.
 const WINDOWS_AFTER_HEALING: u64 = 10;
@@ -43,21 +43,21 @@ const WINDOWS_AFTER_HEALING: u64 = 10;
 const WINDOWS_TO_SETTLE: u64 = 6;
 
 const SERIES: &str = "queue.length";
-const QUIET: i64 = 2;
-const CROWDED: i64 = 37;
+const SHORT_QUEUE: i64 = 2;
+const LONG_QUEUE: i64 = 37;
 
 /// The telemetry of one run.
 #[derive(Clone, Debug)]
-pub struct Telemetry {
+pub struct SimulatedTelemetry {
     seed: u64,
     heal_ms: u64,
     window: Millis,
     /// The windows in which the queue switches between short and long. It is always long after all faults
     /// end.
-    turns: BTreeSet<WindowIndex>,
+    transitions: BTreeSet<WindowIndex>,
 }
 
-impl Telemetry {
+impl SimulatedTelemetry {
     /// Generates the telemetry for a seed whose faults end at `heal_ms`.
     #[must_use]
     pub fn of_seed(seed: u64, heal_ms: u64, is_long: bool) -> Self {
@@ -68,7 +68,7 @@ impl Telemetry {
             let turn_ms = stream.below(heal_ms + window.as_millis());
             WindowIndex::containing(wall_clock(turn_ms, 0), window)
         });
-        Self { seed, heal_ms, window, turns: turns.collect() }
+        Self { seed, heal_ms, window, transitions: turns.collect() }
     }
 
     /// Returns the length of a window.
@@ -89,29 +89,29 @@ impl Telemetry {
     #[must_use]
     pub fn end_ms(&self) -> u64 {
         let end = self.last_window().close(self.window).plus(self.window.times(WINDOWS_TO_SETTLE));
-        end.as_millis() - BEGIN.as_millis()
+        end.as_millis() - START_TIME.as_millis()
     }
 
     /// Returns a replica's summary of a window, and which data it missed. After all faults end, all replicas
     /// get the same summary.
     #[must_use]
-    pub fn seen(&self, window: WindowIndex, by: ReplicaIndex) -> (WindowSummary, Unseen) {
-        let place = (window.index() % 1_000_000) * 64 + u64::from(by.place());
+    pub fn observed_window(&self, window: WindowIndex, by: ReplicaIndex) -> (WindowSummary, UnseenSources) {
+        let place = (window.index() % 1_000_000) * 64 + u64::from(by.as_u16());
         let mut stream = Stream::new(self.seed, Cause::Telemetry, 1 + place);
         let healed = window.start(self.window) >= wall_clock(self.heal_ms, 0);
-        let crowded = healed || self.turns.range(..=window).count() % 2 == 1;
-        let value = if crowded { CROWDED } else { QUIET };
+        let crowded = healed || self.transitions.range(..=window).count() % 2 == 1;
+        let value = if crowded { LONG_QUEUE } else { SHORT_QUEUE };
         if healed {
-            return (summary(value), Unseen::default());
+            return (summary(value), UnseenSources::default());
         }
         match stream.below(20) {
-            0 => (WindowSummary::default(), Unseen::of_any()),
-            1 => (WindowSummary::default(), Unseen::default()),
+            0 => (WindowSummary::default(), UnseenSources::of_any()),
+            1 => (WindowSummary::default(), UnseenSources::default()),
             // The replica missed data from its engine, which no policy names. After a policy change, it
             // matters which policies that refers to.
-            2 => (summary(QUIET), Unseen { others: true, ..Unseen::default() }),
-            3 => (summary(value + 1), Unseen::default()),
-            _ => (summary(value), Unseen::default()),
+            2 => (summary(SHORT_QUEUE), UnseenSources { others: true, ..UnseenSources::default() }),
+            3 => (summary(value + 1), UnseenSources::default()),
+            _ => (summary(value), UnseenSources::default()),
         }
     }
 }
@@ -120,7 +120,7 @@ impl Telemetry {
 /// negative.
 #[must_use]
 pub const fn wall_clock(now_ms: u64, skew_ms: i64) -> UnixMillis {
-    let shown = BEGIN.plus(Millis::new(now_ms)).as_millis();
+    let shown = START_TIME.plus(Millis::new(now_ms)).as_millis();
     UnixMillis::new(shown.saturating_add_signed(skew_ms))
 }
 
@@ -184,13 +184,13 @@ fn pool(place: usize, window: Millis) -> Target {
     Target {
         id: target(place),
         kind: TargetKind::Pool { initial: 3, min: 1, max: 1_000_000, max_step: 4 },
-        cooldown: rest(window),
+        cooldown: cooldown(window),
         plans_per_hour: MAX_PLANS_PER_HOUR,
         agent: agent_key(place, 0).public(),
         seen: Vec::new(),
         owner: owner(place),
         labels: Default::default(),
-        mode: Mode::Act,
+        mode: PolicyMode::Act,
     }
 }
 
@@ -200,23 +200,23 @@ fn policy(place: usize, window: Millis) -> Policy {
         indicator: Indicator {
             selector: Selector { source: None, name: SERIES.to_owned(), attributes: Default::default() },
             statistic: Statistic::Last,
-            combine: Combine::Sum,
+            combine: SeriesAggregation::Sum,
         },
         condition: Condition::Threshold {
-            side: Side::Above,
+            side: ThresholdSide::Above,
             enter: Quantity::from_i64(20),
             leave: Quantity::from_i64(5),
             hold: Millis::ZERO,
         },
-        action: Some(Action {
+        action: Some(PolicyAction {
             target: target(place),
-            change: Change::AddSlots(3),
-            cooldown: rest(window),
+            change: ActionKind::AddSlots(3),
+            cooldown: cooldown(window),
             expiry: Millis::from_secs(900),
             risk: Risk::Low,
             on_stale: OnStale::Hold,
             verify_within: window.times(6),
-            controls: Controls { approvals: approvals(place), ..Controls::ACTING },
+            controls: PolicyControls { approvals: approvals(place), ..PolicyControls::ACTING },
             witnesses: Vec::new(),
         }),
         for_each: None,
@@ -235,6 +235,6 @@ pub const fn approvals(place: usize) -> Approvals {
 }
 
 /// Returns the cooldown of a target and a policy after a plan: 2.5 windows.
-const fn rest(window: Millis) -> Millis {
+const fn cooldown(window: Millis) -> Millis {
     Millis::new(window.as_millis() * 5 / 2)
 }

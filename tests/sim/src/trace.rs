@@ -5,21 +5,21 @@
 
 use std::fmt;
 
-use crate::{letter::Words, rng::mixed};
+use crate::{rng::mix_bits, wire::WirePayload};
 use quorate_consensus::{
-    Asked, CheckpointVote, Chunks, Gone, Message, PbftMessage, PrePrepare, Proposal, QuorumCertificate,
-    Status, TimeoutCertificate, ViewChange, certify::Endorsement,
+    CatchUpRequest, CheckpointVote, Chunks, GoneResponse, Message, PbftMessage, PbftStatus, PrePrepare,
+    Proposal, QuorumCertificate, TimeoutCertificate, ViewChange, certify::Endorsement,
 };
 use quorate_types::Signature;
 
 /// A callback that receives the human-readable trace lines.
-pub type Lines<'a> = &'a mut dyn FnMut(&str);
+pub type TraceSink<'a> = &'a mut dyn FnMut(&str);
 
 /// The trace of one run.
 pub struct Trace<'a> {
     digest: u64,
     events: u64,
-    lines: Option<Lines<'a>>,
+    lines: Option<TraceSink<'a>>,
 }
 
 impl fmt::Debug for Trace<'_> {
@@ -31,15 +31,15 @@ impl fmt::Debug for Trace<'_> {
 impl<'a> Trace<'a> {
     /// Creates an empty trace. Human-readable lines are passed to `lines`, if it is set.
     #[must_use]
-    pub const fn new(lines: Option<Lines<'a>>) -> Self {
+    pub const fn new(lines: Option<TraceSink<'a>>) -> Self {
         Self { digest: 0, events: 0, lines }
     }
 
     /// Records an event. Mixes `words` into the digest, and emits `line` if human-readable output is enabled.
     pub fn event(&mut self, now_ms: u64, words: &[u64], line: impl FnOnce() -> String) {
         self.events += 1;
-        self.digest = words.iter().fold(mixed(self.digest ^ now_ms), |digest, word| {
-            mixed(digest.rotate_left(17) ^ mixed(word.wrapping_add(0x9e37_79b9_7f4a_7c15)))
+        self.digest = words.iter().fold(mix_bits(self.digest ^ now_ms), |digest, word| {
+            mix_bits(digest.rotate_left(17) ^ mix_bits(word.wrapping_add(0x9e37_79b9_7f4a_7c15)))
         });
         if let Some(lines) = &mut self.lines {
             lines(&format!("{:>8}.{:03}  {}", now_ms / 1000, now_ms % 1000, line()));
@@ -61,18 +61,22 @@ impl<'a> Trace<'a> {
 
 /// Reduces a message to three numbers for the trace digest.
 #[must_use]
-pub fn fingerprint(words: &Words) -> [u64; 3] {
+pub fn fingerprint(words: &WirePayload) -> [u64; 3] {
     match words {
-        Words::Consensus(message) => fingerprint_of_message(message),
-        Words::Endorsement(endorsement) => [8, endorsement.subject.number, first(endorsement.signature)],
+        WirePayload::Consensus(message) => fingerprint_of_message(message),
+        WirePayload::Endorsement(endorsement) => {
+            [8, endorsement.subject.number, signature_prefix(endorsement.signature)]
+        }
     }
 }
 
 fn fingerprint_of_message(message: &Message) -> [u64; 3] {
     match message {
-        Message::Proposal(proposal) => [1, proposal.block.view().number(), first(proposal.signature)],
-        Message::Vote(vote) => [2, vote.view.number(), first(vote.signature)],
-        Message::Timeout(timeout) => [3, timeout.view.number(), first(timeout.signature)],
+        Message::Proposal(proposal) => {
+            [1, proposal.block.view().number(), signature_prefix(proposal.signature)]
+        }
+        Message::Vote(vote) => [2, vote.view.number(), signature_prefix(vote.signature)],
+        Message::Timeout(timeout) => [3, timeout.view.number(), signature_prefix(timeout.signature)],
         Message::Certificates(certificates) => {
             let high_tc = certificates.high_tc.as_ref().map_or(0, |tc| tc.view.number());
             [4, certificates.high_qc.view.number(), high_tc]
@@ -80,9 +84,11 @@ fn fingerprint_of_message(message: &Message) -> [u64; 3] {
         Message::Commands(commands) => [5, commands.len() as u64, 0],
         Message::BlockRequest(request) => [6, request.target_height.number(), request.above.number()],
         Message::BlockResponse(response) => [7, response.blocks.len() as u64, response.tip.view.number()],
-        Message::CheckpointVote(vote) => [9, vote.checkpoint.height.number(), first(vote.signature)],
+        Message::CheckpointVote(vote) => {
+            [9, vote.checkpoint.height.number(), signature_prefix(vote.signature)]
+        }
         Message::Checkpoint(stable) => [10, stable.height().number(), stable.qc.view.number()],
-        Message::Gone(Gone { checkpoint, .. }) => {
+        Message::Gone(GoneResponse { checkpoint, .. }) => {
             [11, checkpoint.height().number(), checkpoint.qc.view.number()]
         }
         Message::ChunkRequest(request) => [12, request.height.number(), u64::from(request.first)],
@@ -95,37 +101,39 @@ fn fingerprint_of_message(message: &Message) -> [u64; 3] {
 fn fingerprint_of_pbft(message: &PbftMessage) -> [u64; 3] {
     match message {
         PbftMessage::PrePrepare(PrePrepare { prepare, .. }) => {
-            [15, prepare.view.number(), first(prepare.signature)]
+            [15, prepare.view.number(), signature_prefix(prepare.signature)]
         }
-        PbftMessage::Prepare(vote) => [16, vote.view.number(), first(vote.signature)],
-        PbftMessage::Commit(vote) => [17, vote.view.number(), first(vote.signature)],
-        PbftMessage::ViewChange(change) => [18, change.view.number(), first(change.signature)],
-        PbftMessage::NewView(new_view) => [19, new_view.view.number(), first(new_view.signature)],
+        PbftMessage::Prepare(vote) => [16, vote.view.number(), signature_prefix(vote.signature)],
+        PbftMessage::Commit(vote) => [17, vote.view.number(), signature_prefix(vote.signature)],
+        PbftMessage::ViewChange(change) => [18, change.view.number(), signature_prefix(change.signature)],
+        PbftMessage::NewView(new_view) => [19, new_view.view.number(), signature_prefix(new_view.signature)],
         PbftMessage::Status(status) => [20, status.view.number(), status.decided.height.number()],
-        PbftMessage::Suspicion(suspicion) => [40, suspicion.view.number(), first(suspicion.signature)],
+        PbftMessage::Suspicion(suspicion) => {
+            [40, suspicion.view.number(), signature_prefix(suspicion.signature)]
+        }
         PbftMessage::Suspected(certificate) => [41, certificate.view.number(), 0],
-        PbftMessage::Wanted(block) => [21, first_of(block.as_bytes()), 0],
-        PbftMessage::Block(block) => [22, block.height().number(), first_of(block.id().as_bytes())],
+        PbftMessage::Wanted(block) => [21, prefix_as_u64(block.as_bytes()), 0],
+        PbftMessage::Block(block) => [22, block.height().number(), prefix_as_u64(block.id().as_bytes())],
         PbftMessage::Decided(blocks) => {
             [23, blocks.len() as u64, blocks.first().map_or(0, |first| first.block.height().number())]
         }
     }
 }
 
-fn first(signature: Signature) -> u64 {
-    first_of(&signature.as_bytes()[..])
+fn signature_prefix(signature: Signature) -> u64 {
+    prefix_as_u64(&signature.as_bytes()[..])
 }
 
-fn first_of(bytes: &[u8]) -> u64 {
+fn prefix_as_u64(bytes: &[u8]) -> u64 {
     bytes.iter().take(8).fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 
 /// Returns a human-readable description of a message.
 #[must_use]
-pub fn describe(words: &Words) -> String {
+pub fn describe(words: &WirePayload) -> String {
     match words {
-        Words::Consensus(message) => describe_message(message),
-        Words::Endorsement(Endorsement { subject, digest, .. }) => {
+        WirePayload::Consensus(message) => describe_message(message),
+        WirePayload::Endorsement(Endorsement { subject, digest, .. }) => {
             format!("endorses {:?} {} {}: {digest:?}", subject.kind, subject.of, subject.number)
         }
     }
@@ -166,10 +174,10 @@ fn describe_message(message: &Message) -> String {
             format!("checkpoint vote h{} {:?}", checkpoint.height, checkpoint.state.root())
         }
         Message::Committed(digests) => format!("has committed {} of these commands", digests.len()),
-        Message::Gone(Gone { asked, checkpoint }) => {
+        Message::Gone(GoneResponse { asked, checkpoint }) => {
             let what = match asked {
-                Asked::Blocks(request) => format!("blocks above h{}", request.above),
-                Asked::Chunks(request) => format!("the state at h{}", request.height),
+                CatchUpRequest::Blocks(request) => format!("blocks above h{}", request.above),
+                CatchUpRequest::Chunks(request) => format!("the state at h{}", request.height),
             };
             format!("no longer has {what}; offers checkpoint h{}", checkpoint.height())
         }
@@ -203,7 +211,7 @@ fn describe_pbft(message: &PbftMessage) -> String {
             format!("view change to v{view} from h{}{}", decided.height, prepared.unwrap_or_default())
         }
         PbftMessage::NewView(new_view) => format!("new view v{}", new_view.view),
-        PbftMessage::Status(Status { view, decided }) => format!("is at v{view} h{}", decided.height),
+        PbftMessage::Status(PbftStatus { view, decided }) => format!("is at v{view} h{}", decided.height),
         PbftMessage::Suspicion(suspicion) => format!("suspicion for v{}", suspicion.view),
         PbftMessage::Suspected(certificate) => format!("a quorum's suspicions for v{}", certificate.view),
         PbftMessage::Wanted(block) => format!("requests {block:?}"),

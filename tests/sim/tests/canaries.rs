@@ -6,11 +6,11 @@
 
 use quorate_sim::{
     Scenario,
-    adversary::{AdversaryKind, Side},
+    adversary::{AdversaryKind, TwinSide},
     disk::Crash,
-    node::Plant,
+    node::InjectedBug,
     run,
-    scenario::Fault,
+    scenario::ScenarioFault,
 };
 use quorate_types::ReplicaIndex;
 
@@ -22,7 +22,7 @@ const SHORT_MS: u64 = 30_000;
 
 /// Asserts that one of the first short scenarios, modified by `change`, produces a violation whose message
 /// contains `what`.
-fn assert_seen(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
+fn assert_detected(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
     let scenarios = (0..).map(|seed| Scenario::of_seed(seed, Some(replicas)));
     let mut others = Vec::new();
     for mut scenario in scenarios.filter(|scenario| scenario.heal_ms <= SHORT_MS).take(SEEDS) {
@@ -35,99 +35,104 @@ fn assert_seen(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
     panic!("no violation with {what:?} within {SEEDS} seeds; other violations: {others:?}");
 }
 
-fn plant(scenario: &mut Scenario, plant: Plant) {
+fn plant(scenario: &mut Scenario, plant: InjectedBug) {
     scenario.adversaries.clear();
     scenario.plants = (0..4).map(|place| (ReplicaIndex::new(place), plant)).collect();
 }
 
 /// Makes the first replicas adversaries of these kinds, even if that exceeds f. Removes disk damage and the
 /// submissions to those replicas.
-fn cast(scenario: &mut Scenario, kinds: &[AdversaryKind]) {
+fn assign_adversaries(scenario: &mut Scenario, kinds: &[AdversaryKind]) {
     scenario.adversaries = (0..).map(ReplicaIndex::new).zip(kinds.iter().copied()).collect();
     scenario.damaged.clear();
-    scenario.faults.retain(|(_, fault)| !matches!(fault, Fault::Damage { .. }));
+    scenario.faults.retain(|(_, fault)| !matches!(fault, ScenarioFault::Damage { .. }));
     let adversaries = kinds.len();
     scenario.submissions.retain(|submission| submission.at.as_usize() >= adversaries);
 }
 
 #[test]
-fn a_driver_that_sends_before_it_syncs_is_seen() {
-    assert_seen("left before it was durable", 4, |scenario| plant(scenario, Plant::SendsBeforeSync));
+fn sending_before_syncing_is_detected() {
+    assert_detected("left before it was durable", 4, |scenario| {
+        plant(scenario, InjectedBug::SendsBeforeSync)
+    });
 }
 
 #[test]
-fn a_replica_that_forgets_its_journal_is_seen_to_contradict_itself() {
-    assert_seen("signed two", 4, |scenario| {
-        plant(scenario, Plant::ForgetsJournal);
+fn equivocation_after_a_lost_journal_is_detected() {
+    assert_detected("signed two", 4, |scenario| {
+        plant(scenario, InjectedBug::ForgetsJournal);
         for at_ms in (100..scenario.heal_ms).step_by(700) {
             let replica = ReplicaIndex::new(u16::try_from(at_ms / 100 % 4).expect("below four"));
-            let crash = Fault::Crash { replica, after_outputs: at_ms % 9, crash: Crash::Power, away_ms: 1 };
+            let crash =
+                ScenarioFault::Crash { replica, after_outputs: at_ms % 9, crash: Crash::Power, away_ms: 1 };
             scenario.faults.push((at_ms, crash));
         }
     });
 }
 
 #[test]
-fn a_replica_that_votes_twice_is_seen() {
-    assert_seen("signed two votes", 4, |scenario| plant(scenario, Plant::VotesTwice));
+fn a_double_vote_is_detected() {
+    assert_detected("signed two votes", 4, |scenario| plant(scenario, InjectedBug::VotesTwice));
 }
 
 /// Sets up f + 1 twins and partitions the honest replicas between the twins' two instances for the whole run.
 fn too_many_twins(scenario: &mut Scenario, twins: usize) {
-    cast(scenario, &vec![AdversaryKind::Twin; twins]);
+    assign_adversaries(scenario, &vec![AdversaryKind::Twin; twins]);
     let honest =
         || (twins..scenario.replicas).map(|place| u16::try_from(place).expect("the index fits in a u16"));
-    let side = |place: u16| if place.is_multiple_of(2) { Side::Left } else { Side::Right };
+    let side = |place: u16| if place.is_multiple_of(2) { TwinSide::Left } else { TwinSide::Right };
     let sides = honest().map(|place| Some(side(place)));
     scenario.sides = vec![(0, [None].into_iter().cycle().take(twins).chain(sides).collect())];
-    let part = honest().filter(|place| side(*place) == Side::Left).map(ReplicaIndex::new);
+    let part = honest().filter(|place| side(*place) == TwinSide::Left).map(ReplicaIndex::new);
     let part: Vec<_> = part.collect();
     let mut faults = Vec::new();
     for one in honest().map(ReplicaIndex::new) {
         for other in
             honest().map(ReplicaIndex::new).filter(|other| part.contains(&one) != part.contains(other))
         {
-            faults.push((0, Fault::Cut { from: one, to: other, for_ms: scenario.heal_ms }));
+            faults.push((0, ScenarioFault::Cut { from: one, to: other, for_ms: scenario.heal_ms }));
         }
     }
     scenario.faults = faults;
 }
 
 #[test]
-fn a_replica_whose_state_is_another_is_seen_to_diverge() {
-    assert_seen("has diverged from the certified state", 4, |scenario| {
+fn a_diverged_state_is_detected() {
+    assert_detected("has diverged from the certified state", 4, |scenario| {
         scenario.adversaries.clear();
-        scenario.plants = vec![(ReplicaIndex::new(0), Plant::NamesAnotherState)];
+        scenario.plants = vec![(ReplicaIndex::new(0), InjectedBug::NamesAnotherState)];
     });
 }
 
 #[test]
-fn one_twin_too_many_forks_the_chain_and_the_fork_is_seen() {
+fn a_fork_caused_by_too_many_twins_is_detected() {
     for (replicas, twins) in [(4, 2), (7, 3)] {
-        assert_seen("committed another block at height", replicas, |scenario| {
+        assert_detected("committed another block at height", replicas, |scenario| {
             too_many_twins(scenario, twins);
         });
     }
 }
 
 #[test]
-fn one_silent_adversary_too_many_is_seen_to_stop_the_cluster() {
+fn a_stall_caused_by_too_many_silent_adversaries_is_detected() {
     for (replicas, silent) in [(4, 2), (7, 3)] {
         let kinds = vec![AdversaryKind::Silent; silent];
-        assert_seen("not committed everywhere", replicas, |scenario| cast(scenario, &kinds));
+        assert_detected("not committed everywhere", replicas, |scenario| {
+            assign_adversaries(scenario, &kinds)
+        });
     }
 }
 
 #[test]
-fn one_adversary_too_many_that_keeps_its_votes_is_seen_to_stop_the_plans() {
-    assert_seen("is not stopped and has no new plan", 4, |scenario| {
-        cast(scenario, &[AdversaryKind::VoteWithholder; 2]);
+fn missing_plans_caused_by_too_many_vote_withholders_are_detected() {
+    assert_detected("is not stopped and has no new plan", 4, |scenario| {
+        assign_adversaries(scenario, &[AdversaryKind::VoteWithholder; 2]);
     });
 }
 
 #[test]
-fn one_lying_reporter_too_many_is_seen_in_what_is_planned() {
-    assert_seen("is not stopped and has no new plan", 4, |scenario| {
-        cast(scenario, &[AdversaryKind::LyingReporter; 2]);
+fn missing_plans_caused_by_too_many_lying_reporters_are_detected() {
+    assert_detected("is not stopped and has no new plan", 4, |scenario| {
+        assign_adversaries(scenario, &[AdversaryKind::LyingReporter; 2]);
     });
 }

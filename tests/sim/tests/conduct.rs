@@ -5,8 +5,8 @@ use quorate_knowledge::conduct::Motion;
 use quorate_sim::{
     Scenario,
     adversary::AdversaryKind,
-    conduct::{Row, SUBJECT, TROUBLE_MS, calm, rows, table},
-    requests::carry,
+    conduct::{ConductRow, FAULT_DURATION_MS, SUBJECT, fault_free, rows, table},
+    requests::pass_motion,
     run,
 };
 use quorate_types::{Protocol, ReplicaIndex};
@@ -16,17 +16,20 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conduct.md")
 const MARK: &str = "<!-- written by `just references` -->\n";
 
 #[test]
-fn the_manual_says_what_follows_for_each_adversary() {
-    let rows: Vec<Row> = rows(Protocol::HotStuff2).collect();
+fn the_docs_list_the_verdict_for_each_adversary() {
+    let rows: Vec<ConductRow> = rows(Protocol::HotStuff2).collect();
     for row in &rows {
         assert_eq!(row.outcome.violation, None, "{}", row.name);
         let hinders_the_next_leader = row.name == "`mutator`";
-        assert!(hinders_the_next_leader || row.honest_noted().iter().all(|noted| *noted == SUBJECT), "{row}");
+        assert!(
+            hinders_the_next_leader || row.flagged_honest_replicas().iter().all(|noted| *noted == SUBJECT),
+            "{row}"
+        );
         assert!(row.evidence_took_ms() <= Some(5_000) && row.patterns_took_ms() <= Some(10_000), "{row}");
     }
     let seen = |name: &str| {
         let row = rows.iter().find(|row| row.name == name).expect("the table has this row");
-        row.seen().into_iter().map(|(what, _)| what).collect::<Vec<_>>()
+        row.detections().into_iter().map(|(what, _)| what).collect::<Vec<_>>()
     };
     assert_eq!(seen("honest"), [""; 0]);
     assert_eq!(seen("honest, no link to r2"), ["unheard"], "a bad link is blamed on neither end");
@@ -55,17 +58,17 @@ fn the_manual_says_what_follows_for_each_adversary() {
 fn accused_by(accusers: u16) -> Scenario {
     let everybody: Vec<_> = (0..7).map(ReplicaIndex::new).collect();
     let adversaries = (1..=accusers).map(|place| (ReplicaIndex::new(2 * place), AdversaryKind::FalseAccuser));
-    let mut scenario = Scenario { adversaries: adversaries.collect(), ..calm(7, Protocol::HotStuff2) };
-    scenario.errands.extend(carry(
+    let mut scenario = Scenario { adversaries: adversaries.collect(), ..fault_free(7, Protocol::HotStuff2) };
+    scenario.errands.extend(pass_motion(
         &Motion::Quarantine { replica: everybody[0] },
-        TROUBLE_MS - 10_000,
+        FAULT_DURATION_MS - 10_000,
         &everybody,
     ));
     scenario
 }
 
 #[test]
-fn f_accusers_achieve_nothing_and_one_more_has_an_honest_replica_quarantined() {
+fn quarantining_an_honest_replica_takes_more_than_f_false_accusers() {
     let outcome = run(accused_by(2));
     assert_eq!(outcome.violation, None);
     assert_eq!(

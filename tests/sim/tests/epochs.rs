@@ -1,10 +1,10 @@
 //! Tests committee changes across epochs, over a fixed range of seeds.
 
-use quorate_sim::epochs::{Told, run};
+use quorate_sim::epochs::{EpochRunStats, run};
 
 #[test]
-fn committees_change_and_lose_their_quorum_while_replicas_crash_sleep_and_lie() {
-    let (mut all, mut broken) = (Told::default(), Vec::new());
+fn invariants_hold_across_committee_changes_and_quorum_loss_with_faulty_replicas() {
+    let (mut all, mut broken) = (EpochRunStats::default(), Vec::new());
     for seed in 0..40 {
         match run(seed) {
             Ok(counts) => all.add(counts),

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a case fails if it exceeds its bounds or no longer produces the situation that it describes.
 
-use quorate_sim::{Scenario, adversary::AdversaryKind, liveness, run, scenario::Fault};
+use quorate_sim::{Scenario, adversary::AdversaryKind, liveness, run, scenario::ScenarioFault};
 use quorate_types::{Protocol, ReplicaIndex};
 
 #[test]
@@ -16,8 +16,8 @@ fn after_every_case_the_first_block_is_committed_within_its_bounds() {
 }
 
 #[test]
-fn the_three_that_crash_had_each_timed_out_in_another_view() {
-    let outcome = run(liveness::each_in_another_view());
+fn replicas_that_crash_after_timing_out_in_different_views_recover() {
+    let outcome = run(liveness::replicas_in_different_views());
     assert_eq!(outcome.signed_views, [3, 2, 1, 0]);
     assert_eq!(outcome.violation, None);
     assert!(outcome.recovered.is_some(), "the replicas never resynchronized their views");
@@ -25,12 +25,12 @@ fn the_three_that_crash_had_each_timed_out_in_another_view() {
 
 /// PBFT-V1.
 #[test]
-fn a_primary_that_leaves_one_out_while_it_serves_the_others_is_replaced() {
-    assert_eq!(run(liveness::leaves_one_out()).violation, None);
+fn a_primary_that_censors_one_submitter_is_replaced() {
+    assert_eq!(run(liveness::censoring_primary()).violation, None);
 }
 
 /// Asserts that a replica that joins late gets the state from its peers, even if f of them are Byzantine.
-fn joins(scenario: Scenario) {
+fn assert_joins_by_state_transfer(scenario: Scenario) {
     let adversaries = scenario.adversaries.clone();
     let outcome = run(scenario);
     assert_eq!(outcome.violation, None, "{adversaries:?}");
@@ -43,28 +43,34 @@ fn joins(scenario: Scenario) {
 }
 
 #[test]
-fn f_peers_that_give_one_block_at_a_time_keep_nobody_from_beginning_at_a_checkpoint() {
+fn f_peers_that_send_one_block_at_a_time_do_not_prevent_state_transfer() {
     for drips in [[1, 3], [2, 4]] {
-        joins(liveness::joins_beside(AdversaryKind::DrippingSyncPeer, &drips));
+        assert_joins_by_state_transfer(liveness::late_join_with_adversaries(
+            AdversaryKind::DrippingSyncPeer,
+            &drips,
+        ));
     }
 }
 
 #[test]
-fn a_peer_that_lies_about_states_keeps_nobody_from_beginning_at_a_checkpoint() {
+fn a_peer_that_sends_false_states_does_not_prevent_state_transfer() {
     // Replica 0 is asked first.
     for seed in 0..8 {
-        joins(Scenario { seed, ..liveness::joins_beside(AdversaryKind::LyingSyncPeer, &[0]) });
+        assert_joins_by_state_transfer(Scenario {
+            seed,
+            ..liveness::late_join_with_adversaries(AdversaryKind::LyingSyncPeer, &[0])
+        });
     }
 }
 
 #[test]
-fn who_is_cut_off_while_it_takes_a_state_takes_the_one_that_peers_have_then() {
+fn a_replica_partitioned_during_state_transfer_fetches_the_newer_state() {
     for after_ms in (0..500).step_by(50) {
         let (joins_ms, joins_late) = (20_000, ReplicaIndex::new(6));
-        let mut scenario = liveness::joins_beside(AdversaryKind::Silent, &[]);
+        let mut scenario = liveness::late_join_with_adversaries(AdversaryKind::Silent, &[]);
         scenario.joins = Some((joins_late, joins_ms));
         scenario.faults =
-            vec![(joins_ms + after_ms, Fault::Partition { part: vec![joins_late], for_ms: 20_000 })];
-        joins(scenario);
+            vec![(joins_ms + after_ms, ScenarioFault::Partition { part: vec![joins_late], for_ms: 20_000 })];
+        assert_joins_by_state_transfer(scenario);
     }
 }

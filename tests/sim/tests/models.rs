@@ -9,18 +9,24 @@ use quorate_types::Protocol::{self, ChainedHotStuff, HotStuff2};
 use std::io::Write as _;
 
 /// Prints what a model covered. Run the tests with `--nocapture` to see it.
-fn tell(what: &str) {
+fn print_coverage(what: &str) {
     writeln!(std::io::stdout(), "{what}").expect("stdout is writable");
 }
 
 /// Explores all states with this replica Byzantine, and asserts that the search completes without a
 /// violation.
-fn explore(protocol: Protocol, byzantine: u8, views: u64, restarts: u8, merges: bool) -> breadth::Explored {
+fn explore(
+    protocol: Protocol,
+    byzantine: u8,
+    views: u64,
+    restarts: u8,
+    merges: bool,
+) -> breadth::HotStuffSearchResult {
     let byzantine = vec![byzantine];
     // Exploring a fourth view after three arbitrary views takes too many states. Locks matter after three
     // views that commit, so only those are explored.
     let certified_views = if views > 3 { 3 } else { 0 };
-    let bound = breadth::Bound {
+    let bound = breadth::HotStuffBound {
         protocol,
         byzantine,
         views,
@@ -30,20 +36,20 @@ fn explore(protocol: Protocol, byzantine: u8, views: u64, restarts: u8, merges: 
         merges,
         most_states: 20_000_000,
     };
-    let told = format!("{bound:?}");
+    let reported = format!("{bound:?}");
     let explored = breadth::explore(bound);
-    tell(&format!("{told}: {explored}"));
-    assert_eq!(explored.violation, None, "{told}");
-    assert!(explored.complete, "{told}: {explored}");
+    print_coverage(&format!("{reported}: {explored}"));
+    assert_eq!(explored.violation, None, "{reported}");
+    assert!(explored.complete, "{reported}: {explored}");
     explored
 }
 
-fn enumerate(protocol: Protocol, twin: u8, stages: u32) -> twins::Enumerated {
-    let bound = twins::Bound { protocol, twins: vec![twin], stages };
-    let told = format!("{bound:?}");
+fn enumerate(protocol: Protocol, twin: u8, stages: u32) -> twins::TwinsResult {
+    let bound = twins::TwinsBound { protocol, twins: vec![twin], stages };
+    let reported = format!("{bound:?}");
     let enumerated = twins::enumerate(bound);
-    tell(&format!("{told}: {enumerated}"));
-    assert_eq!(enumerated.violation, None, "{told}");
+    print_coverage(&format!("{reported}: {enumerated}"));
+    assert_eq!(enumerated.violation, None, "{reported}");
     enumerated
 }
 
@@ -63,7 +69,7 @@ fn no_interleaving_of_three_views_with_one_byzantine_replica_breaks_voting_or_lo
 
 #[test]
 #[ignore = "a larger bound: `just models`"]
-fn whichever_replica_is_byzantine_no_interleaving_breaks_voting_or_locking() {
+fn no_interleaving_of_four_views_with_other_byzantine_replicas_breaks_voting_or_locking() {
     for byzantine in [2, 3] {
         explore(HotStuff2, byzantine, 4, 0, true);
     }
@@ -75,8 +81,8 @@ fn a_restart_between_any_two_messages_breaks_neither_voting_nor_locking() {
 }
 
 #[test]
-fn breadth_first_finds_a_replica_that_forgets_its_journal() {
-    let bound = breadth::Bound {
+fn breadth_first_search_detects_a_lost_journal() {
+    let bound = breadth::HotStuffBound {
         protocol: HotStuff2,
         certified_views: 0,
         byzantine: vec![1],
@@ -91,8 +97,8 @@ fn breadth_first_finds_a_replica_that_forgets_its_journal() {
 }
 
 #[test]
-fn breadth_first_finds_what_one_byzantine_replica_too_many_does() {
-    let bound = breadth::Bound {
+fn breadth_first_search_finds_a_violation_with_too_many_byzantine_replicas() {
+    let bound = breadth::HotStuffBound {
         protocol: HotStuff2,
         certified_views: 0,
         byzantine: vec![0, 1],
@@ -121,10 +127,10 @@ fn no_byzantine_leader_of_the_fourth_view_gets_past_the_locks_of_chained_hotstuf
     explore(ChainedHotStuff, 0, 4, 0, true);
 }
 
-fn explore_pbft(byzantine: u8, views: u64, heights: u64, restarts: u8) -> pbft::Explored {
-    let bound = pbft::Bound { byzantine: vec![byzantine], views, heights, restarts, forgets: None };
+fn explore_pbft(byzantine: u8, views: u64, heights: u64, restarts: u8) -> pbft::PbftSearchStats {
+    let bound = pbft::PbftBound { byzantine: vec![byzantine], views, heights, restarts, forgets: None };
     let explored = pbft::explore(&bound).unwrap_or_else(|violation| panic!("{bound:?}: {violation:#?}"));
-    tell(&format!("{bound:?}: {explored:?}"));
+    print_coverage(&format!("{bound:?}: {explored:?}"));
     assert!(explored.with_all_decided > 0, "{explored:?}");
     explored
 }
@@ -149,20 +155,20 @@ fn no_interleaving_of_a_view_change_with_restarts_breaks_pbft() {
 }
 
 #[test]
-fn the_model_of_pbft_finds_a_forgotten_journal_and_one_byzantine_replica_too_many() {
+fn the_pbft_model_detects_a_lost_journal_and_too_many_byzantine_replicas() {
     for (byzantine, forgets, expected) in
         [(vec![1], Some(0), "contradicts"), (vec![0, 1], None, "two blocks")]
     {
-        let bound = pbft::Bound { byzantine, views: 1, heights: 1, restarts: 0, forgets };
+        let bound = pbft::PbftBound { byzantine, views: 1, heights: 1, restarts: 0, forgets };
         let violation = pbft::explore(&bound).expect_err("the injected fault causes a violation");
         assert!(violation.what.contains(expected), "{violation:?}");
     }
 }
 
 #[test]
-fn no_script_of_one_twin_and_partitions_of_two_stages_breaks_an_invariant() {
+fn one_twin_with_two_stages_of_partitions_breaks_no_invariant() {
     for protocol in Protocol::ALL {
-        let mut sum = twins::Enumerated::default();
+        let mut sum = twins::TwinsResult::default();
         for twin in 0..4 {
             let enumerated = enumerate(protocol, twin, 2);
             sum.scripts += enumerated.scripts;
@@ -175,7 +181,7 @@ fn no_script_of_one_twin_and_partitions_of_two_stages_breaks_an_invariant() {
 
 #[test]
 #[ignore = "a larger bound: `just models`"]
-fn no_script_of_one_twin_and_partitions_of_three_stages_breaks_an_invariant() {
+fn one_twin_with_three_stages_of_partitions_breaks_no_invariant() {
     for protocol in Protocol::ALL {
         for twin in 0..4 {
             enumerate(protocol, twin, 3);
@@ -184,9 +190,9 @@ fn no_script_of_one_twin_and_partitions_of_three_stages_breaks_an_invariant() {
 }
 
 #[test]
-fn the_scripts_find_one_twin_too_many() {
+fn twin_enumeration_finds_a_fork_with_too_many_twins() {
     for protocol in [HotStuff2, Protocol::Pbft] {
-        let enumerated = twins::enumerate(twins::Bound { protocol, twins: vec![1, 2], stages: 2 });
+        let enumerated = twins::enumerate(twins::TwinsBound { protocol, twins: vec![1, 2], stages: 2 });
         let (what, script) = enumerated.violation.expect("two of four twins fork the chain");
         assert!(what.contains("different blocks"), "{what}: {script:?}");
     }

@@ -6,15 +6,15 @@
 
 use quorate_knowledge::evidence::EvidenceKind;
 use quorate_sim::{
-    Outcome, Report, Scenario,
+    Scenario, SeedOutcome, SimulationReport,
     adversary::AdversaryKind,
     run,
-    scenario::{BatchTrick, Fault},
+    scenario::{BatchAttack, ScenarioFault},
 };
 use quorate_types::{Protocol, ReplicaIndex};
 use std::collections::BTreeSet;
 
-fn keeps_every_invariant(seed: u64, replicas: Option<usize>) -> Outcome {
+fn assert_invariants_hold(seed: u64, replicas: Option<usize>) -> SeedOutcome {
     let outcome = run(Scenario::of_seed(seed, replicas));
     let size = replicas.map_or(String::new(), |replicas| format!(" --replicas {replicas}"));
     if let Some(violation) = &outcome.violation {
@@ -24,10 +24,10 @@ fn keeps_every_invariant(seed: u64, replicas: Option<usize>) -> Outcome {
 }
 
 #[test]
-fn seeds_of_the_usual_sizes_keep_every_invariant_and_meet_every_kind_of_fault() {
-    let mut report = Report::default();
+fn default_seeds_keep_every_invariant_and_cover_every_kind_of_fault() {
+    let mut report = SimulationReport::default();
     for seed in 0..30 {
-        report.add(&keeps_every_invariant(seed, None));
+        report.add(&assert_invariants_hold(seed, None));
     }
     assert!(
         report.is_busy(),
@@ -72,24 +72,25 @@ fn seeds_of_the_usual_sizes_keep_every_invariant_and_meet_every_kind_of_fault() 
 }
 
 #[test]
-fn no_trick_with_batches_stops_any_protocol() {
+fn no_batch_attack_stalls_any_protocol() {
     for protocol in Protocol::ALL {
-        for trick in BatchTrick::ALL {
+        for trick in BatchAttack::ALL {
             // The adversary leads the first view. Its proposals are honest except for the batch attack.
             let adversaries = vec![(ReplicaIndex::new(1), AdversaryKind::VoteWithholder)];
             let mut scenario = Scenario::with_adversaries(1, Some(4), &[AdversaryKind::VoteWithholder]);
             scenario.submissions.truncate(20);
             scenario.submissions.iter_mut().for_each(|submission| submission.at = ReplicaIndex::new(0));
-            let (weather, faults, batches) = (quorate_sim::net::Weather::CALM, Vec::new(), Some(trick));
+            let (weather, faults, batches) =
+                (quorate_sim::net::LinkConditions::CALM, Vec::new(), Some(trick));
             let outcome =
                 run(Scenario { protocol, adversaries, batches, weather, faults, joins: None, ..scenario });
             let is_seen = match trick {
-                BatchTrick::Withholds | BatchTrick::TwoForms => {
+                BatchAttack::Withholds | BatchAttack::TwoForms => {
                     outcome.faults.contains_key("proposal sent again whole")
                 }
-                BatchTrick::OtherCommands => outcome.reached[&AdversaryKind::VoteWithholder].refused > 0,
-                BatchTrick::TooLarge => outcome.faults.contains_key("batch refused"),
-                BatchTrick::NeverDelivers => outcome.faults.contains_key("batch missing"),
+                BatchAttack::OtherCommands => outcome.reached[&AdversaryKind::VoteWithholder].refused > 0,
+                BatchAttack::TooLarge => outcome.faults.contains_key("batch refused"),
+                BatchAttack::NeverDelivers => outcome.faults.contains_key("batch missing"),
             };
             assert!(is_seen && outcome.violation.is_none(), "{protocol:?}, {trick:?}: {outcome:?}");
         }
@@ -97,7 +98,7 @@ fn no_trick_with_batches_stops_any_protocol() {
 }
 
 #[test]
-fn as_many_adversaries_of_one_kind_as_may_be_break_nothing() {
+fn f_adversaries_of_any_one_kind_break_no_invariant() {
     for kind in AdversaryKind::ALL {
         let mut reached = 0;
         let (mut witnessed, mut proven) = (BTreeSet::new(), BTreeSet::new());
@@ -119,7 +120,7 @@ fn as_many_adversaries_of_one_kind_as_may_be_break_nothing() {
         }
         let certain = certain_offences(kind);
         assert!(certain.iter().all(|offence| witnessed.contains(offence)), "{kind:?}: {witnessed:?}");
-        assert!(!is_silent_about_itself(kind) || witnessed.is_empty(), "{kind:?}: {witnessed:?}");
+        assert!(!leaves_no_consensus_evidence(kind) || witnessed.is_empty(), "{kind:?}: {witnessed:?}");
         assert_eq!(
             reached > 0,
             kind != AdversaryKind::Silent,
@@ -130,7 +131,7 @@ fn as_many_adversaries_of_one_kind_as_may_be_break_nothing() {
 
 /// In chained HotStuff, only the locks protect against stale proposals.
 #[test]
-fn in_chained_hotstuff_nobody_votes_below_its_lock() {
+fn in_chained_hotstuff_no_replica_votes_below_its_lock() {
     for seed in 0..6 {
         let scenario = Scenario::with_adversaries(seed, None, &[AdversaryKind::StaleProposer]);
         let outcome = run(Scenario { protocol: Protocol::ChainedHotStuff, ..scenario });
@@ -140,7 +141,7 @@ fn in_chained_hotstuff_nobody_votes_below_its_lock() {
 
 /// In PBFT, only the view-change messages protect against a new primary that starts from an invalid state.
 #[test]
-fn in_pbft_no_new_view_undoes_what_is_decided() {
+fn in_pbft_no_new_view_undoes_a_decided_block() {
     for kind in [AdversaryKind::StaleProposer, AdversaryKind::HiddenLock, AdversaryKind::Forger] {
         for seed in 0..20 {
             let scenario = Scenario::with_adversaries(seed, None, &[kind]);
@@ -185,7 +186,7 @@ const fn certain_offences(kind: AdversaryKind) -> &'static [EvidenceKind] {
 }
 
 /// Returns whether this adversary never signs conflicting consensus messages.
-const fn is_silent_about_itself(kind: AdversaryKind) -> bool {
+const fn leaves_no_consensus_evidence(kind: AdversaryKind) -> bool {
     matches!(
         kind,
         AdversaryKind::Silent
@@ -200,10 +201,10 @@ const fn is_silent_about_itself(kind: AdversaryKind) -> bool {
 }
 
 #[test]
-fn committees_without_a_fault_to_spare_keep_every_invariant() {
+fn committees_that_tolerate_no_faults_keep_every_invariant() {
     for replicas in [1, 2, 3] {
         for seed in 0..6 {
-            keeps_every_invariant(seed, Some(replicas));
+            assert_invariants_hold(seed, Some(replicas));
         }
     }
 }
@@ -212,25 +213,25 @@ fn committees_without_a_fault_to_spare_keep_every_invariant() {
 fn large_committees_keep_every_invariant() {
     for (replicas, seeds) in [(10, 0..3), (13, 0..2), (31, 0..1)] {
         for seed in seeds {
-            keeps_every_invariant(seed, Some(replicas));
+            assert_invariants_hold(seed, Some(replicas));
         }
     }
 }
 
 #[test]
-fn one_wrong_wall_clock_keeps_nobody_awake() {
+fn one_wrong_wall_clock_does_not_keep_the_cluster_from_idling() {
     for skew_ms in [-3_000_000, 3_000_000] {
         let mut scenario = Scenario::of_seed(2, Some(4));
         scenario.adversaries.clear();
         scenario.damaged.clear();
-        scenario.faults = vec![(1_000, Fault::SetClock { replica: ReplicaIndex::new(1), skew_ms })];
+        scenario.faults = vec![(1_000, ScenarioFault::SetClock { replica: ReplicaIndex::new(1), skew_ms })];
         assert!(scenario.telemetry.is_some(), "an even seed has a control cycle");
         assert_eq!(run(scenario).violation, None, "{skew_ms} ms off");
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
+fn equal_seeds_give_equal_traces_and_different_seeds_differ() {
     for seed in [3, 4, 5] {
         let traces: Vec<_> = (0..2).map(|_| run(Scenario::of_seed(seed, None)).trace).collect();
         assert_eq!(traces[0], traces[1], "seed {seed}");

@@ -4,7 +4,7 @@
 use quorate_types::{SecretKey, Signature};
 
 #[test]
-fn a_signature_that_was_verified_is_valid_for_its_own_key_and_bytes_alone() {
+fn a_cached_signature_is_valid_only_for_its_key_and_message() {
     let [ana, bea] = [1, 2].map(|seed| SecretKey::from_seed(&[seed; 32]));
     let signature = ana.sign(b"said");
     let mut changed = *signature.as_bytes();

@@ -1,14 +1,14 @@
 //! Runs the stress scenarios over a few seeds. `just stress` runs many more.
 
 use quorate_sim::{
-    Report, run,
+    SimulationReport, run,
     stress::{Stress, scenario},
 };
 use quorate_types::Protocol;
 
 #[test]
-fn every_protocol_bears_every_stress() {
-    let mut report = Report::default();
+fn every_protocol_passes_every_stress_scenario() {
+    let mut report = SimulationReport::default();
     for protocol in Protocol::ALL {
         for seed in 0..Stress::ALL.len() as u64 {
             let outcome = run(scenario(seed, Some(protocol)));

@@ -1,11 +1,11 @@
 //! Checks the whole control loop against the ground truth, over a few seeds. `just whole-loop` runs many
 //! more.
 
-use quorate_sim::whole_loop::{Summary, run, run_traced};
+use quorate_sim::whole_loop::{LoopSummary, run, run_traced};
 
 #[test]
 fn the_loop_keeps_its_invariants_with_every_policy_and_fault() {
-    let mut summary = Summary::default();
+    let mut summary = LoopSummary::default();
     for seed in 0..150 {
         let outcome = run(seed);
         assert_eq!(outcome.violation, None, "replay: quorate-sim whole-loop --seed {seed} --trace");

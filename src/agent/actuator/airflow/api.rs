@@ -14,36 +14,36 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
 use super::{
-    super::{ActuatorError, advice, said, secret::Secret},
+    super::{ActuatorError, advice_for_status, response_excerpt, secret::Secret},
     AirflowLogin,
 };
-use quorate_runtime::http::client::{Bounds, HttpAnswer, HttpClient};
+use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits};
 
 /// The maximum response size. A task instance or DAG takes about 1.5 KB in a list, plus descriptions and
 /// tags, and a request asks for at most a few hundred.
-const ANSWER_BYTES: usize = 4 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 
 /// The API client and credentials for one Airflow.
 #[derive(Debug)]
-pub(super) struct Api {
+pub(super) struct AirflowApi {
     client: HttpClient,
     url: String,
     login: AirflowLogin,
-    bounds: Bounds,
+    bounds: ResponseLimits,
     token: watch::Sender<Option<Secret>>,
     /// Allows one login at a time, because all targets share the token.
-    logging_in: Semaphore,
+    login_lock: Semaphore,
 }
 
 #[derive(Deserialize)]
-struct TokenAnswer {
+struct AirflowTokenResponse {
     access_token: String,
 }
 
-impl Api {
+impl AirflowApi {
     pub(super) fn new(client: HttpClient, url: String, login: AirflowLogin, timeout: Duration) -> Self {
-        let bounds = Bounds { timeout, body_bytes: ANSWER_BYTES };
-        Self { client, url, login, bounds, token: watch::Sender::new(None), logging_in: Semaphore::new(1) }
+        let bounds = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
+        Self { client, url, login, bounds, token: watch::Sender::new(None), login_lock: Semaphore::new(1) }
     }
 
     /// Sends a request and parses the response. If Airflow rejects the token, renews it once. A 401 means
@@ -63,12 +63,12 @@ impl Api {
             Some(token) => token,
             None => self.new_token(&doing, &tokens).await?,
         };
-        let mut answer = self.exchange(&doing, method.clone(), path, body, Some(&token)).await?;
+        let mut answer = self.send_request(&doing, method.clone(), path, body, Some(&token)).await?;
         if !is_new && matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             token = self.new_token(&doing, &tokens).await?;
-            answer = self.exchange(&doing, method, path, body, Some(&token)).await?;
+            answer = self.send_request(&doing, method, path, body, Some(&token)).await?;
         }
-        parsed(&doing, &answer, &[&token])
+        parse_response(&doing, &answer, &[&token])
     }
 
     /// Returns a token newer than the last one that `seen` observed, logging in if necessary.
@@ -78,7 +78,7 @@ impl Api {
         seen: &watch::Receiver<Option<Secret>>,
     ) -> Result<Secret, ActuatorError> {
         // Limit the wait, so that the timeouts of hanging logins do not accumulate.
-        let _turn = tokio::time::timeout(self.bounds.timeout, self.logging_in.acquire()).await;
+        let _turn = tokio::time::timeout(self.bounds.timeout, self.login_lock.acquire()).await;
         if seen.has_changed().unwrap_or(false)
             && let Some(token) = seen.borrow().clone()
         {
@@ -90,8 +90,9 @@ impl Api {
                 let password = password.read()?;
                 let body = json!({ "username": user, "password": password.expose() });
                 let doing = format!("log in as {user} to {doing}");
-                let answer = self.exchange(&doing, Method::POST, "/auth/token", Some(&body), None).await?;
-                let TokenAnswer { access_token } = parsed(&doing, &answer, &[&password])?;
+                let answer =
+                    self.send_request(&doing, Method::POST, "/auth/token", Some(&body), None).await?;
+                let AirflowTokenResponse { access_token } = parse_response(&doing, &answer, &[&password])?;
                 Secret::received(access_token)
             }
         };
@@ -99,14 +100,14 @@ impl Api {
         Ok(token)
     }
 
-    async fn exchange(
+    async fn send_request(
         &self,
         doing: &str,
         method: Method,
         path: &str,
         body: Option<&Value>,
         token: Option<&Secret>,
-    ) -> Result<HttpAnswer, ActuatorError> {
+    ) -> Result<HttpResponse, ActuatorError> {
         let mut headers = HeaderMap::new();
         if let Some(token) = token {
             let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose())).map_err(|_| {
@@ -131,23 +132,23 @@ impl Api {
 }
 
 /// Parses the response body as JSON, or returns an error if the status is not a success.
-fn parsed<T: DeserializeOwned>(
+fn parse_response<T: DeserializeOwned>(
     doing: &str,
-    answer: &HttpAnswer,
+    answer: &HttpResponse,
     secrets: &[&Secret],
 ) -> Result<T, ActuatorError> {
-    let said = || said(answer, secrets.iter().copied());
+    let output = || response_excerpt(answer, secrets.iter().copied());
     if !answer.status.is_success() {
         return Err(ActuatorError::EngineRefused {
             doing: doing.to_owned(),
             status: answer.status,
-            said: said(),
-            next: advice(answer.status),
+            said: output(),
+            next: advice_for_status(answer.status),
             retry_after: answer.retry_after,
         });
     }
     serde_json::from_slice(&answer.body).map_err(|error| ActuatorError::WrongAnswer {
         doing: doing.to_owned(),
-        problem: format!("the response is not in the format of Airflow 3 ({error}): {}", said()),
+        problem: format!("the response is not in the format of Airflow 3 ({error}): {}", output()),
     })
 }

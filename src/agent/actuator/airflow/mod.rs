@@ -38,15 +38,17 @@ use axum::http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::{api::Api, list::List};
-use super::{Actuator, ActuatorError, Listed, SecretSource, http::percent_encoded, kind};
-use crate::engine::Engine;
+use self::{api::AirflowApi, list::AirflowListCache};
+use super::{
+    Actuator, ActuatorError, ListedState, SecretSource, describe_target_kind, http::percent_encoded,
+};
+use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
-    genesis::MOST_RETRIES,
+    genesis::MAX_RETRIED_TASKS,
     plan::{DesiredState, Limits, Plan},
 };
-use quorate_execute::agent::{Aim, Attempt};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::{
     clock,
     http::client::{HttpClient, HttpError, is_confidential},
@@ -61,15 +63,15 @@ pub const PASSWORD_VARIABLE: &str = "QUORATE_AIRFLOW_PASSWORD";
 const DEFAULT_POOL: &str = "default_pool";
 /// The maximum delay between a task reporting its failure and Airflow recording it. On a loaded machine, 5 s
 /// has been observed.
-const NOTED_WITHIN: Millis = Millis::from_secs(10);
+const MAX_RECORDING_DELAY: Millis = Millis::from_secs(10);
 /// The prefixes of the Airflow versions that these calls were reviewed or tested against.
-const TRIED_VERSIONS: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
+const SUPPORTED_VERSIONS: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
 /// The maximum name length. Airflow's name columns hold 250 characters for DAGs and 256 for pools.
-const LONGEST_NAME: usize = 256;
+const MAX_NAME_LENGTH: usize = 256;
 
 /// The number of targets on one Airflow at which routine reads switch to the list endpoints. Fewer targets
 /// are cheaper to read individually if the Airflow has many DAGs.
-const LISTS_FROM: usize = 32;
+const MIN_TARGETS_FOR_LISTING: usize = 32;
 
 /// The settings of an Airflow actuator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +121,7 @@ impl AirflowTarget {
 
     fn check(&self) -> Result<(), AirflowSettingsError> {
         let (Self::Pool(name) | Self::Dag(name) | Self::FailedTasks(name)) = self;
-        if name.is_empty() || name == "~" || name.chars().count() > LONGEST_NAME {
+        if name.is_empty() || name == "~" || name.chars().count() > MAX_NAME_LENGTH {
             return Err(AirflowSettingsError::Name(name.clone()));
         }
         Ok(())
@@ -158,15 +160,15 @@ pub enum AirflowSettingsError {
 
 /// An actuator that reads and sets one Airflow pool or DAG.
 #[derive(Debug)]
-pub struct Airflow {
-    api: Arc<Api>,
+pub struct AirflowActuator {
+    api: Arc<AirflowApi>,
     /// The cached lists of DAGs and pools, shared by all targets of this Airflow.
-    lists: Arc<[List; 2]>,
+    lists: Arc<[AirflowListCache; 2]>,
     target: AirflowTarget,
-    noted_within: Millis,
+    recording_delay: Millis,
 }
 
-impl Airflow {
+impl AirflowActuator {
     /// Validates the settings and checks that the secret is readable. Sends no request.
     ///
     /// # Errors
@@ -181,12 +183,12 @@ impl Airflow {
         target.check()?;
         let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &login;
         secret.read()?;
-        let lists = Arc::new([List::of_dags(), List::of_pools()]);
+        let lists = Arc::new([AirflowListCache::of_dags(), AirflowListCache::of_pools()]);
         Ok(Self {
-            api: Arc::new(Api::new(client, url, login, timeout)),
+            api: Arc::new(AirflowApi::new(client, url, login, timeout)),
             lists,
             target,
-            noted_within: NOTED_WITHIN,
+            recording_delay: MAX_RECORDING_DELAY,
         })
     }
 
@@ -200,7 +202,7 @@ impl Airflow {
             api: Arc::clone(&self.api),
             lists: Arc::clone(&self.lists),
             target,
-            noted_within: self.noted_within,
+            recording_delay: self.recording_delay,
         })
     }
 
@@ -213,7 +215,7 @@ impl Airflow {
         self.check_kind().await?;
         match &self.target {
             AirflowTarget::Pool(name) => {
-                let (PoolAnswer { include_deferred, .. }, _) = self.pool(name).await?;
+                let (AirflowPoolResponse { include_deferred, .. }, _) = self.get_pool(name).await?;
                 if include_deferred {
                     tracing::info!(
                         target: LOG_TARGET,
@@ -224,7 +226,7 @@ impl Airflow {
                 }
                 Ok(())
             }
-            AirflowTarget::Dag(id) | AirflowTarget::FailedTasks(id) => self.dag(id).await.map(drop),
+            AirflowTarget::Dag(id) | AirflowTarget::FailedTasks(id) => self.get_dag(id).await.map(drop),
         }
     }
 
@@ -244,8 +246,9 @@ impl Airflow {
             );
         }
         let doing = "read the Airflow version";
-        let VersionAnswer { version } = self.api.call(doing, Method::GET, "/api/v2/version", None).await?;
-        if TRIED_VERSIONS.iter().any(|tried| version.starts_with(tried)) {
+        let AirflowVersionResponse { version } =
+            self.api.call(doing, Method::GET, "/api/v2/version", None).await?;
+        if SUPPORTED_VERSIONS.iter().any(|tried| version.starts_with(tried)) {
             return Ok(());
         }
         let tried = "only 3.0 to 3.4 are known to work";
@@ -260,10 +263,10 @@ impl Airflow {
         Ok(())
     }
 
-    async fn pool(&self, name: &str) -> Result<(PoolAnswer, u32), ActuatorError> {
+    async fn get_pool(&self, name: &str) -> Result<(AirflowPoolResponse, u32), ActuatorError> {
         let doing = format!("read Airflow pool {name}");
         let path = format!("/api/v2/pools/{}", percent_encoded(name));
-        let pool: PoolAnswer = self.api.call(&doing, Method::GET, &path, None).await?;
+        let pool: AirflowPoolResponse = self.api.call(&doing, Method::GET, &path, None).await?;
         match u32::try_from(pool.slots) {
             Ok(slots) => Ok((pool, slots)),
             Err(_) => {
@@ -277,7 +280,7 @@ impl Airflow {
         }
     }
 
-    async fn dag(&self, id: &str) -> Result<DagAnswer, ActuatorError> {
+    async fn get_dag(&self, id: &str) -> Result<AirflowDagResponse, ActuatorError> {
         let path = format!("/api/v2/dags/{}", percent_encoded(id));
         self.api.call(&format!("read Airflow DAG {id}"), Method::GET, &path, None).await
     }
@@ -286,36 +289,40 @@ impl Airflow {
         let body = if name == DEFAULT_POOL {
             json!({ "slots": slots })
         } else {
-            let (PoolAnswer { include_deferred, .. }, _) = self.pool(name).await?;
+            let (AirflowPoolResponse { include_deferred, .. }, _) = self.get_pool(name).await?;
             json!({ "pool": name, "slots": slots, "include_deferred": include_deferred })
         };
         let path = format!("/api/v2/pools/{}?update_mask=slots", percent_encoded(name));
         let doing = format!("set Airflow pool {name} to {slots} slots");
-        self.api.call::<PoolAnswer>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
+        self.api.call::<AirflowPoolResponse>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
 
     async fn set_paused(&self, id: &str, is_paused: bool) -> Result<(), ActuatorError> {
         let path = format!("/api/v2/dags/{}?update_mask=is_paused", percent_encoded(id));
         let doing = format!("{} Airflow DAG {id}", if is_paused { "pause" } else { "unpause" });
         let body = json!({ "is_paused": is_paused });
-        self.api.call::<DagAnswer>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
+        self.api.call::<AirflowDagResponse>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
 
     /// Extends the plan's period by Airflow's recording delay, waits until it has ended, and returns it. The
     /// extension overlaps the next plan's period. That is harmless, because a retried task is no longer in
     /// the failed state.
-    async fn noted(&self, after: UnixMillis, until: UnixMillis) -> Span {
-        let until = until.plus(self.noted_within);
-        let left = until.since(clock::wall_clock()).min(self.noted_within);
+    async fn await_recorded_period(&self, after: UnixMillis, until: UnixMillis) -> TaskFailurePeriod {
+        let until = until.plus(self.recording_delay);
+        let left = until.since(clock::wall_clock()).min(self.recording_delay);
         tokio::time::sleep(Duration::from_millis(left.as_millis())).await;
-        Span { after, until }
+        TaskFailurePeriod { after, until }
     }
 
     /// Returns the first page of tasks that failed in the period, oldest first, and their total count.
-    async fn failed(&self, id: &str, span: Span) -> Result<TasksAnswer, ActuatorError> {
+    async fn list_failed_tasks(
+        &self,
+        id: &str,
+        span: TaskFailurePeriod,
+    ) -> Result<AirflowTasksResponse, ActuatorError> {
         let path = format!(
             "/api/v2/dags/{}/dagRuns/~/taskInstances?state=failed&end_date_gte={}&end_date_lte={}\
-             &order_by=end_date&limit={MOST_RETRIES}",
+             &order_by=end_date&limit={MAX_RETRIED_TASKS}",
             percent_encoded(id),
             just_after(span.after),
             Utc(span.until).rfc_3339(),
@@ -326,19 +333,19 @@ impl Airflow {
     /// Clears the tasks that failed in the period and their downstream tasks. Clears nothing if there are
     /// more than `most` in total. Only tasks returned by a dry run are cleared, because a run may contain
     /// older failures that this plan does not cover.
-    async fn retry(&self, id: &str, span: Span, most: u32) -> Result<(), ActuatorError> {
+    async fn retry(&self, id: &str, span: TaskFailurePeriod, most: u32) -> Result<(), ActuatorError> {
         let doing = format!("retry the failed tasks of Airflow DAG {id}");
-        let failed = self.failed(id, span).await?.complete(&doing, most)?;
+        let failed = self.list_failed_tasks(id, span).await?.into_all_tasks(&doing, most)?;
         let mut runs: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         for task in &failed {
-            runs.entry(&task.dag_run_id).or_default().push(task.marker());
+            runs.entry(&task.dag_run_id).or_default().push(task.selector());
         }
         let (mut found, mut planned) = (0, Vec::new());
         for (run, tasks) in runs {
-            let mut body = clearing(run, &tasks);
+            let mut body = clear_request_body(run, &tasks);
             body["dry_run"] = true.into();
             body["include_downstream"] = true.into();
-            let mut tasks = self.clear(id, run, &body).await?.complete(&doing, most)?;
+            let mut tasks = self.clear(id, run, &body).await?.into_all_tasks(&doing, most)?;
             // Skip other indexes of a mapped task that failed earlier. They are not downstream tasks.
             tasks.retain(|task| !task.has_failed() || failed.iter().any(|failed| failed.is_same(task)));
             found += tasks.len() as u64;
@@ -348,7 +355,7 @@ impl Airflow {
             return Err(ActuatorError::TooMany { doing, found, most });
         }
         for (run, tasks) in &planned {
-            self.try_clearing(id, run, tasks, &doing, most).await?;
+            self.check_clear_request(id, run, tasks, &doing, most).await?;
         }
         for (run, tasks) in planned {
             // The tasks may have been cleared externally in the meantime, and Airflow rejects a request
@@ -356,8 +363,8 @@ impl Airflow {
             if tasks.is_empty() {
                 continue;
             }
-            if let Err(error) = self.clear(id, run, &clearing(run, &markers(&tasks))).await {
-                return Err(self.halfway(id, span, &failed, run, error).await);
+            if let Err(error) = self.clear(id, run, &clear_request_body(run, &task_selectors(&tasks))).await {
+                return Err(self.partial_retry_error(id, span, &failed, run, error).await);
             }
         }
         Ok(())
@@ -365,7 +372,7 @@ impl Airflow {
 
     /// Uses a dry run to reject a request that would clear more tasks than it lists. That only happens if it
     /// includes a map index.
-    async fn try_clearing(
+    async fn check_clear_request(
         &self,
         id: &str,
         run: &str,
@@ -376,9 +383,9 @@ impl Airflow {
         if tasks.iter().all(|task| task.map_index < 0) {
             return Ok(());
         }
-        let mut body = clearing(run, &markers(tasks));
+        let mut body = clear_request_body(run, &task_selectors(tasks));
         body["dry_run"] = true.into();
-        let cleared = self.clear(id, run, &body).await?.complete(doing, most)?;
+        let cleared = self.clear(id, run, &body).await?.into_all_tasks(doing, most)?;
         match cleared.iter().find(|cleared| !tasks.iter().any(|task| task.is_same(cleared))) {
             None => Ok(()),
             Some(FailedTask { task_id, map_index, .. }) => {
@@ -394,16 +401,16 @@ impl Airflow {
     /// Adds the number of tasks already retried to the error from clearing one run. A request that got no
     /// response may still have been executed, so the count comes from Airflow. If that query fails too, only
     /// the requests that succeeded earlier are counted.
-    async fn halfway(
+    async fn partial_retry_error(
         &self,
         id: &str,
-        span: Span,
+        span: TaskFailurePeriod,
         failed: &[FailedTask],
         run: &str,
         error: ActuatorError,
     ) -> ActuatorError {
         let of = failed.len() as u64;
-        let done = match self.failed(id, span).await {
+        let done = match self.list_failed_tasks(id, span).await {
             Ok(left) => of.saturating_sub(left.total_entries),
             // Runs are cleared in the order of their names.
             Err(_) => failed.iter().filter(|task| task.dag_run_id.as_str() < run).count() as u64,
@@ -411,20 +418,20 @@ impl Airflow {
         if done == 0 { error } else { ActuatorError::Halfway { done, of, source: Box::new(error) } }
     }
 
-    async fn clear(&self, id: &str, run: &str, body: &Value) -> Result<TasksAnswer, ActuatorError> {
+    async fn clear(&self, id: &str, run: &str, body: &Value) -> Result<AirflowTasksResponse, ActuatorError> {
         let path = format!("/api/v2/dags/{}/clearTaskInstances", percent_encoded(id));
         let doing = format!("clear the failed tasks in run {run} of Airflow DAG {id}");
         self.api.call(&doing, Method::POST, &path, Some(body)).await
     }
 
-    fn other_kind(&self, plan: &Plan) -> ActuatorError {
-        ActuatorError::OtherKind { plan: kind(plan), actuator: format!("{}", self.target) }
+    fn kind_mismatch_error(&self, plan: &Plan) -> ActuatorError {
+        ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator: format!("{}", self.target) }
     }
 }
 
 /// The period in which tasks failed, from `after` (exclusive) to `until` (inclusive).
 #[derive(Clone, Copy, Debug)]
-struct Span {
+struct TaskFailurePeriod {
     after: UnixMillis,
     until: UnixMillis,
 }
@@ -434,12 +441,12 @@ fn just_after(moment: UnixMillis) -> String {
     Utc(moment).rfc_3339().replace('Z', "001Z")
 }
 
-fn markers(tasks: &[FailedTask]) -> Vec<Value> {
-    tasks.iter().map(FailedTask::marker).collect()
+fn task_selectors(tasks: &[FailedTask]) -> Vec<Value> {
+    tasks.iter().map(FailedTask::selector).collect()
 }
 
 /// Builds the body of a request that clears these tasks of a run if they or an upstream task failed.
-fn clearing(run: &str, tasks: &[Value]) -> Value {
+fn clear_request_body(run: &str, tasks: &[Value]) -> Value {
     json!({
         "dry_run": false, "only_failed": true, "dag_run_id": run, "reset_dag_runs": true, "task_ids": tasks
     })
@@ -447,14 +454,14 @@ fn clearing(run: &str, tasks: &[Value]) -> Value {
 
 /// The fields that the actuator uses from a list of task instances.
 #[derive(Debug, Deserialize)]
-struct TasksAnswer {
+struct AirflowTasksResponse {
     task_instances: Vec<FailedTask>,
     total_entries: u64,
 }
 
-impl TasksAnswer {
+impl AirflowTasksResponse {
     /// Returns all tasks. Fails if there are more than `most`, or if the response is incomplete.
-    fn complete(self, doing: &str, most: u32) -> Result<Vec<FailedTask>, ActuatorError> {
+    fn into_all_tasks(self, doing: &str, most: u32) -> Result<Vec<FailedTask>, ActuatorError> {
         let Self { task_instances, total_entries: found } = self;
         let doing = || doing.to_owned();
         if found > u64::from(most) {
@@ -490,47 +497,48 @@ impl FailedTask {
 
     /// Returns the task's entry for `task_ids` in a request. An unmapped task has index -1 and is identified
     /// by its id alone.
-    fn marker(&self) -> Value {
+    fn selector(&self) -> Value {
         if self.map_index < 0 { json!(self.task_id) } else { json!([self.task_id, self.map_index]) }
     }
 }
 
 #[derive(Debug, Deserialize)]
-struct VersionAnswer {
+struct AirflowVersionResponse {
     version: String,
 }
 
 /// The fields that the actuator uses from an Airflow pool.
 #[derive(Debug, Deserialize)]
-struct PoolAnswer {
+struct AirflowPoolResponse {
     slots: i64,
     include_deferred: bool,
 }
 
 /// The fields that the actuator uses from an Airflow DAG.
 #[derive(Debug, Deserialize)]
-struct DagAnswer {
+struct AirflowDagResponse {
     is_paused: bool,
 }
 
-impl Actuator for Airflow {
+impl Actuator for AirflowActuator {
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         match (plan.desired, &self.target) {
             (DesiredState::Slots { .. }, AirflowTarget::Pool(name)) => {
-                let (_, slots) = self.pool(name).await?;
+                let (_, slots) = self.get_pool(name).await?;
                 Ok(DesiredState::Slots { slots })
             }
             (DesiredState::Paused {} | DesiredState::Running {}, AirflowTarget::Dag(id)) => {
-                let DagAnswer { is_paused } = self.dag(id).await?;
+                let AirflowDagResponse { is_paused } = self.get_dag(id).await?;
                 Ok(if is_paused { DesiredState::Paused {} } else { DesiredState::Running {} })
             }
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
-                let failed = self.failed(id, self.noted(after, until).await).await?;
+                let failed =
+                    self.list_failed_tasks(id, self.await_recorded_period(after, until).await).await?;
                 // This plan does not cover failures before its period, so only two states are possible.
                 Ok(if failed.total_entries == 0 { plan.desired } else { plan.preconditions.state })
             }
             (_, AirflowTarget::Pool(_) | AirflowTarget::Dag(_) | AirflowTarget::FailedTasks(_)) => {
-                Err(self.other_kind(plan))
+                Err(self.kind_mismatch_error(plan))
             }
         }
     }
@@ -538,12 +546,12 @@ impl Actuator for Airflow {
     async fn observe(
         &self,
         probe: &Plan,
-        engine: &Engine,
+        engine: &EngineLimiter,
         max_age: Millis,
-    ) -> Option<Result<Listed, ActuatorError>> {
+    ) -> Option<Result<ListedState, ActuatorError>> {
         let [dags, pools] = &*self.lists;
         let (list, name) = match (&probe.limits, &self.target) {
-            _ if Arc::strong_count(&self.lists) < LISTS_FROM => return None,
+            _ if Arc::strong_count(&self.lists) < MIN_TARGETS_FOR_LISTING => return None,
             (Limits::Switch {}, AirflowTarget::Dag(id)) => (dags, id),
             (Limits::Slots { .. }, AirflowTarget::Pool(name)) => (pools, name),
             (_, _) => return None,
@@ -551,7 +559,7 @@ impl Actuator for Airflow {
         Some(list.find(&self.api, (name, self.target.to_string()), engine, max_age).await)
     }
 
-    async fn set(&self, plan: &Certified<Plan>, aim: Aim, _: Attempt) -> Result<(), ActuatorError> {
+    async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let document = plan.document();
         match (aim.of(document), &self.target) {
             (DesiredState::Slots { slots }, AirflowTarget::Pool(name)) => self.set_slots(name, slots).await,
@@ -559,16 +567,16 @@ impl Actuator for Airflow {
             (DesiredState::Running {}, AirflowTarget::Dag(id)) => self.set_paused(id, false).await,
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 match (aim, &document.limits) {
-                    (Aim::Desired, Limits::Tasks { most, .. }) => {
-                        self.retry(id, self.noted(after, until).await, *most).await
+                    (ApplyGoal::Desired, Limits::Tasks { most, .. }) => {
+                        self.retry(id, self.await_recorded_period(after, until).await, *most).await
                     }
                     // A retry cannot be rolled back.
-                    (Aim::Rollback | Aim::Revert, Limits::Tasks { .. }) => Ok(()),
-                    (_, _) => Err(self.other_kind(document)),
+                    (ApplyGoal::Rollback | ApplyGoal::Revert, Limits::Tasks { .. }) => Ok(()),
+                    (_, _) => Err(self.kind_mismatch_error(document)),
                 }
             }
             (_, AirflowTarget::Pool(_) | AirflowTarget::Dag(_) | AirflowTarget::FailedTasks(_)) => {
-                Err(self.other_kind(document))
+                Err(self.kind_mismatch_error(document))
             }
         }
     }

@@ -9,15 +9,15 @@ use tempfile::TempDir;
 use super::{
     super::{
         Actuator as _, ActuatorError, SecretSource,
-        recorded::{Engine, PASSWORD, RecordedAirflow, USER},
+        recorded::{EngineLimiter, PASSWORD, RecordedAirflow, USER},
     },
-    Airflow, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget,
+    AirflowActuator, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget,
 };
 use quorate_documents::{
     fixtures::{certified_plan, plan},
     plan::{DesiredState, Limits, Plan, Preconditions},
 };
-use quorate_execute::agent::{Aim, Attempt};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::{Millis, UnixMillis};
 
@@ -49,8 +49,8 @@ fn retry_plan(most: u32) -> Plan {
     }
 }
 
-fn secret(folder: &Path, text: &str) -> SecretSource {
-    let path = folder.join("secret");
+fn secret(directory: &Path, text: &str) -> SecretSource {
+    let path = directory.join("secret");
     std::fs::write(&path, text).expect("the directory is writable");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("the test owns the path");
     SecretSource::File(path)
@@ -75,14 +75,15 @@ fn dag(id: &str) -> AirflowTarget {
 }
 
 /// Returns an actuator for the target, its mock server, and the directory that holds its password.
-async fn started(target: AirflowTarget) -> (Airflow, RecordedAirflow, TempDir) {
-    let (server, folder) =
+async fn start_actuator(target: AirflowTarget) -> (AirflowActuator, RecordedAirflow, TempDir) {
+    let (server, directory) =
         (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let password = secret(folder.path(), PASSWORD);
-    let airflow = Airflow::new(settings(&server.url, target, password), HttpClient::new());
+    let password = secret(directory.path(), PASSWORD);
+    let airflow = AirflowActuator::new(settings(&server.url, target, password), HttpClient::new());
     // The mock server records failures immediately.
-    let airflow = Airflow { noted_within: Millis::ZERO, ..airflow.expect("the settings are right") };
-    (airflow, server, folder)
+    let airflow =
+        AirflowActuator { recording_delay: Millis::ZERO, ..airflow.expect("the settings are right") };
+    (airflow, server, directory)
 }
 
 fn slots(slots: u32) -> DesiredState {
@@ -90,11 +91,11 @@ fn slots(slots: u32) -> DesiredState {
 }
 
 #[tokio::test]
-async fn a_pool_gets_its_slots_by_the_calls_that_were_recorded() {
-    let (airflow, server, _folder) = started(pool("extract_pool")).await;
+async fn pool_slots_are_set_with_the_recorded_calls() {
+    let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
     assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(3));
     airflow
-        .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
+        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(6));
@@ -108,7 +109,7 @@ async fn a_pool_gets_its_slots_by_the_calls_that_were_recorded() {
         ]
     );
     airflow
-        .set(&certified_plan(&slots_plan()), Aim::Rollback, Attempt::FIRST)
+        .set(&certified_plan(&slots_plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(server.engine().slots["extract_pool"], 3);
@@ -117,10 +118,10 @@ async fn a_pool_gets_its_slots_by_the_calls_that_were_recorded() {
 
 #[tokio::test]
 async fn a_pool_keeps_its_own_include_deferred() {
-    let (airflow, server, _folder) = started(pool("extract_pool")).await;
+    let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
     server.engine().include_deferred = true;
     airflow
-        .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
+        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert!(server.asked().last().expect("a request was sent").contains(r#""include_deferred":true"#));
@@ -128,10 +129,10 @@ async fn a_pool_keeps_its_own_include_deferred() {
 }
 
 #[tokio::test]
-async fn the_default_pool_takes_the_short_form() {
-    let (airflow, server, _folder) = started(pool("default_pool")).await;
+async fn the_default_pool_is_patched_with_slots_only() {
+    let (airflow, server, _directory) = start_actuator(pool("default_pool")).await;
     airflow
-        .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
+        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(server.asked(), [r#"PATCH /api/v2/pools/default_pool?update_mask=slots {"slots":6}"#]);
@@ -140,15 +141,15 @@ async fn the_default_pool_takes_the_short_form() {
 
 #[tokio::test]
 async fn a_dag_is_paused_and_unpaused() {
-    let (airflow, server, _folder) = started(dag("flaky_ingest")).await;
+    let (airflow, server, _directory) = start_actuator(dag("flaky_ingest")).await;
     assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
     airflow
-        .set(&certified_plan(&pause_plan()), Aim::Desired, Attempt::FIRST)
+        .set(&certified_plan(&pause_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Paused {});
     airflow
-        .set(&certified_plan(&pause_plan()), Aim::Rollback, Attempt::FIRST)
+        .set(&certified_plan(&pause_plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
@@ -164,7 +165,7 @@ async fn a_dag_is_paused_and_unpaused() {
 }
 
 /// Extracts the requests that clear tasks, each as (is dry run, run id, task ids).
-fn clearings(asked: &[String]) -> Vec<(bool, String, String)> {
+fn clear_requests(asked: &[String]) -> Vec<(bool, String, String)> {
     let clearing = |asked: &String| {
         let body = asked.strip_prefix("POST /api/v2/dags/flaky_ingest/clearTaskInstances ")?;
         let body: serde_json::Value = serde_json::from_str(body).expect("it is JSON");
@@ -177,11 +178,15 @@ fn clearings(asked: &[String]) -> Vec<(bool, String, String)> {
 }
 
 #[tokio::test]
-async fn failed_tasks_are_cleared_run_by_run_as_a_dry_run_named_them_and_nothing_takes_that_back() {
-    let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
+async fn failed_tasks_are_cleared_per_run_after_a_dry_run_and_rollback_does_nothing() {
+    let (airflow, server, _directory) =
+        start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
     let plan = retry_plan(4);
     assert_eq!(airflow.read(&plan).await.expect("the read succeeds"), plan.preconditions.state);
-    airflow.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
+    airflow
+        .set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .await
+        .expect("the change succeeds");
     assert_eq!(airflow.read(&plan).await.expect("the read succeeds"), plan.desired);
     let asked = server.asked();
     assert_eq!(
@@ -191,7 +196,7 @@ async fn failed_tasks_are_cleared_run_by_run_as_a_dry_run_named_them_and_nothing
     );
     let row = |is_dry, run: &str, tasks: &str| (is_dry, run.to_owned(), tasks.to_owned());
     assert_eq!(
-        clearings(&asked),
+        clear_requests(&asked),
         [
             row(true, "manual__one", "[fetch]"),
             row(true, "manual__two", "[fetch]"),
@@ -200,17 +205,21 @@ async fn failed_tasks_are_cleared_run_by_run_as_a_dry_run_named_them_and_nothing
         ]
     );
     airflow
-        .set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST)
+        .set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("a repeated call clears nothing further");
-    airflow.set(&certified_plan(&plan), Aim::Rollback, Attempt::FIRST).await.expect("there is nothing to do");
+    airflow
+        .set(&certified_plan(&plan), ApplyGoal::Rollback, PlanAttempt::FIRST)
+        .await
+        .expect("there is nothing to do");
     assert!(server.asked().iter().all(|asked| asked.starts_with("GET")));
 }
 
 #[tokio::test]
-async fn a_failure_that_the_engine_notes_after_it_was_told_is_waited_for() {
-    let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
-    let airflow = Airflow { noted_within: Millis::from_secs(1), ..airflow };
+async fn the_actuator_waits_for_failures_that_airflow_records_late() {
+    let (airflow, server, _directory) =
+        start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
+    let airflow = AirflowActuator { recording_delay: Millis::from_secs(1), ..airflow };
     server.engine().failed = Vec::new();
     let plan = retry_plan(20);
     let note = async {
@@ -222,32 +231,35 @@ async fn a_failure_that_the_engine_notes_after_it_was_told_is_waited_for() {
 }
 
 #[tokio::test]
-async fn what_failed_in_the_same_run_before_the_plans_span_is_left_as_it_is() {
-    let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
+async fn failures_in_the_same_run_before_the_plan_period_are_not_cleared() {
+    let (airflow, server, _directory) =
+        start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
     server.engine().failed = vec!["manual__one"];
     server.engine().older = vec!["manual__one"];
     let after = UnixMillis::new(1_790_000_000_000);
     let DesiredState::Retried { until, .. } = retry_plan(2).desired else { panic!("it is a retry") };
     let plan = Plan { desired: DesiredState::Retried { after, until }, ..retry_plan(2) };
     airflow
-        .set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST)
+        .set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("two tasks are within the limit");
     assert_eq!(server.engine().failed, Vec::<&str>::new());
     assert_eq!(server.engine().older, ["manual__one"]);
     let row = |is_dry, tasks: &str| (is_dry, "manual__one".to_owned(), tasks.to_owned());
-    assert_eq!(clearings(&server.asked()), [row(true, "[fetch]"), row(false, "[fetch,store]")]);
+    assert_eq!(clear_requests(&server.asked()), [row(true, "[fetch]"), row(false, "[fetch,store]")]);
 }
 
 #[tokio::test]
-async fn of_a_mapped_task_only_the_indexes_that_failed_in_the_span_run_again() {
+async fn only_mapped_indexes_that_failed_in_the_period_are_retried() {
     for clears_other_indexes in [false, true] {
-        let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
+        let (airflow, server, _directory) =
+            start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
         server.engine().failed = vec!["manual__one"];
         server.engine().is_mapped = true;
         server.engine().clears_other_indexes = clears_other_indexes;
-        let done = airflow.set(&certified_plan(&retry_plan(20)), Aim::Desired, Attempt::FIRST).await;
-        let asked = clearings(&server.asked());
+        let done =
+            airflow.set(&certified_plan(&retry_plan(20)), ApplyGoal::Desired, PlanAttempt::FIRST).await;
+        let asked = clear_requests(&server.asked());
         let named = r"[[fetch,3],store]".to_owned();
         assert_eq!(
             asked[1],
@@ -269,7 +281,7 @@ async fn of_a_mapped_task_only_the_indexes_that_failed_in_the_span_run_again() {
 }
 
 #[tokio::test]
-async fn a_version_that_nobody_tried_retries_nothing_and_does_the_rest_with_a_warning() {
+async fn an_untested_version_is_rejected_for_retries_and_accepted_for_other_targets() {
     let tasks = || AirflowTarget::FailedTasks("flaky_ingest".to_owned());
     for (version, target, is_taken) in [
         ("3.0.6", tasks(), true),
@@ -278,7 +290,7 @@ async fn a_version_that_nobody_tried_retries_nothing_and_does_the_rest_with_a_wa
         ("4.0.0", tasks(), false),
         ("4.0.0", pool("extract_pool"), true),
     ] {
-        let (airflow, server, _folder) = started(target).await;
+        let (airflow, server, _directory) = start_actuator(target).await;
         server.engine().version = version;
         let checked = airflow.check().await;
         assert_eq!(checked.is_ok(), is_taken, "{version}: {checked:?}");
@@ -286,62 +298,70 @@ async fn a_version_that_nobody_tried_retries_nothing_and_does_the_rest_with_a_wa
 }
 
 #[tokio::test]
-async fn more_tasks_than_the_plan_allows_and_failures_of_another_time_are_left_alone() {
-    let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
+async fn nothing_is_cleared_above_the_task_limit_or_outside_the_period() {
+    let (airflow, server, _directory) =
+        start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
     // Two tasks in two runs have failed. With their downstream tasks there are four.
-    for (most, told) in [
+    for (most, reported) in [
         (1, "2 tasks exceed the plan's limit of 1"),
         (2, "4 tasks exceed the plan's limit of 2"),
         (3, "4 tasks exceed the plan's limit of 3"),
     ] {
         let plan = certified_plan(&retry_plan(most));
-        let error = airflow.set(&plan, Aim::Desired, Attempt::FIRST).await.expect_err(told).to_string();
-        assert!(error.contains(&format!("{told}; next:")), "{error}");
-        assert!(clearings(&server.asked()).iter().all(|(is_dry, ..)| *is_dry), "most {most}");
+        let error =
+            airflow.set(&plan, ApplyGoal::Desired, PlanAttempt::FIRST).await.expect_err(reported).to_string();
+        assert!(error.contains(&format!("{reported}; next:")), "{error}");
+        assert!(clear_requests(&server.asked()).iter().all(|(is_dry, ..)| *is_dry), "most {most}");
     }
     assert_eq!(server.engine().failed.len(), 2);
     let (after, until) = (UnixMillis::new(1), UnixMillis::new(1_000_000_000_000));
     let early = Plan { desired: DesiredState::Retried { after, until }, ..retry_plan(20) };
     assert_eq!(airflow.read(&early).await.expect("the read succeeds"), early.desired);
-    airflow.set(&certified_plan(&early), Aim::Desired, Attempt::FIRST).await.expect("there is nothing to do");
+    airflow
+        .set(&certified_plan(&early), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .await
+        .expect("there is nothing to do");
     assert_eq!(server.engine().failed.len(), 2);
     airflow.read(&pause_plan()).await.expect_err("the target is not a switch");
 }
 
 #[tokio::test]
-async fn a_retry_that_fails_halfway_says_how_many_tasks_run_again() {
-    let told = async |change: &dyn Fn(&mut Engine)| {
-        let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
+async fn a_partial_retry_reports_how_many_tasks_were_retried() {
+    let reported = async |change: &dyn Fn(&mut EngineLimiter)| {
+        let (airflow, server, _directory) =
+            start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
         change(&mut server.engine());
         let plan = retry_plan(4);
-        let error =
-            airflow.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect_err("it fails");
+        let error = airflow
+            .set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
+            .await
+            .expect_err("it fails");
         let reads = airflow.read(&plan).await.expect("the read succeeds");
         change(&mut server.engine());
         let left = server.engine().failed.len();
         (error, reads == plan.desired, left)
     };
-    let (error, is_done, left) = told(&|engine| engine.refuses_run = Some("manual__two")).await;
+    let (error, is_done, left) = reported(&|engine| engine.refuses_run = Some("manual__two")).await;
     assert!(matches!(error, ActuatorError::Halfway { done: 1, of: 2, .. }), "{error:?}");
     assert!(error.to_string().contains("retried 1 of 2 failed tasks"), "{error}");
     assert_eq!((is_done, left), (false, 1));
     // Runs are cleared in name order, so this failure occurs before anything is cleared.
-    let (error, is_done, left) = told(&|engine| engine.refuses_run = Some("manual__one")).await;
+    let (error, is_done, left) = reported(&|engine| engine.refuses_run = Some("manual__one")).await;
     assert!(matches!(error, ActuatorError::EngineRefused { .. }), "{error:?}");
     assert_eq!((is_done, left), (false, 2));
     // A request that was executed counts even if its response was lost.
-    let (error, is_done, left) = told(&|engine| engine.loses_answer_of = Some("manual__one")).await;
+    let (error, is_done, left) = reported(&|engine| engine.loses_answer_of = Some("manual__one")).await;
     assert!(matches!(error, ActuatorError::Halfway { done: 1, of: 2, .. }), "{error:?}");
     assert_eq!((is_done, left), (false, 1));
-    let (error, is_done, left) = told(&|engine| engine.loses_answer_of = Some("manual__two")).await;
+    let (error, is_done, left) = reported(&|engine| engine.loses_answer_of = Some("manual__two")).await;
     assert!(matches!(error, ActuatorError::Halfway { done: 2, of: 2, .. }), "{error:?}");
     assert_eq!((is_done, left), (true, 0));
 }
 
 #[tokio::test]
-async fn a_token_that_is_not_taken_any_more_is_renewed_once() {
+async fn a_rejected_token_is_renewed_once() {
     for refusal in ["token_expired", "token_invalid"] {
-        let (airflow, server, _folder) = started(pool("extract_pool")).await;
+        let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
         airflow.read(&slots_plan()).await.expect("the read succeeds");
         server.engine().token = "token-2".to_owned();
         server.engine().other_token = refusal;
@@ -354,34 +374,34 @@ async fn a_token_that_is_not_taken_any_more_is_renewed_once() {
 
 #[tokio::test]
 async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
-    let (server, folder) =
+    let (server, directory) =
         (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let token = secret(folder.path(), "token-1");
+    let token = secret(directory.path(), "token-1");
     let settings = AirflowSettings {
         login: AirflowLogin::Token(token.clone()),
         ..settings(&server.url, pool("extract_pool"), token)
     };
-    let airflow = Airflow::new(settings, HttpClient::new()).expect("the settings are right");
+    let airflow = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
     airflow.read(&slots_plan()).await.expect("the token is right");
     server.engine().token = "token-2".to_owned();
     match airflow.read(&slots_plan()).await {
-        Err(ActuatorError::EngineRefused { status: StatusCode::UNAUTHORIZED, said, .. }) => {
-            assert!(said.contains("Token Expired"), "{said}");
+        Err(ActuatorError::EngineRefused { status: StatusCode::UNAUTHORIZED, said: output, .. }) => {
+            assert!(output.contains("Token Expired"), "{output}");
         }
         other => panic!("{other:?}"),
     }
-    secret(folder.path(), "token-2");
+    secret(directory.path(), "token-2");
     assert_eq!(airflow.read(&slots_plan()).await.expect("the token is new"), slots(3));
     assert_eq!(server.engine().logins, 0);
 }
 
 #[tokio::test]
-async fn what_airflow_refuses_is_told_with_what_to_do_and_changes_nothing() {
-    let (server, folder) =
+async fn airflow_errors_include_advice_and_change_nothing() {
+    let (server, directory) =
         (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let right = secret(folder.path(), PASSWORD);
+    let right = secret(directory.path(), PASSWORD);
     let actuator = |target, password: &SecretSource| {
-        Airflow::new(settings(&server.url, target, password.clone()), HttpClient::new())
+        AirflowActuator::new(settings(&server.url, target, password.clone()), HttpClient::new())
             .expect("the settings are valid")
     };
     let rows = [
@@ -390,22 +410,25 @@ async fn what_airflow_refuses_is_told_with_what_to_do_and_changes_nothing() {
         (pool("extract_pool"), pause_plan(), "a pause/resume switch", "Airflow pool extract_pool"),
         (dag("flaky_ingest"), slots_plan(), "a pool's slots", "Airflow DAG flaky_ingest"),
     ];
-    for (target, plan, doing, said) in rows {
+    for (target, plan, doing, output) in rows {
         let airflow = actuator(target, &right);
         let error = airflow.read(&plan).await.expect_err("it is refused").to_string();
-        assert!(error.contains(doing) && error.contains(said), "{error}");
-        airflow.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect_err("it is refused");
+        assert!(error.contains(doing) && error.contains(output), "{error}");
+        airflow
+            .set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
+            .await
+            .expect_err("it is refused");
     }
     server.engine().slots.insert("extract_pool", -1);
     let unlimited = actuator(pool("extract_pool"), &right).read(&slots_plan()).await;
     let error = unlimited.expect_err("-1 is not a number of slots").to_string();
     assert!(error.contains("-1 slots, which means no limit; next:"), "{error}");
     actuator(pool("extract_pool"), &right)
-        .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
+        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect_err("an unlimited pool is not given a limit");
 
-    let wrong = secret(folder.path(), "wrong");
+    let wrong = secret(directory.path(), "wrong");
     let error = actuator(pool("extract_pool"), &wrong).check().await.expect_err("the password is wrong");
     let error = error.to_string();
     assert!(error.contains("log in as admin") && error.contains("Invalid credentials"), "{error}");
@@ -415,8 +438,8 @@ async fn what_airflow_refuses_is_told_with_what_to_do_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn an_airflow_that_is_away_or_something_else_is_told_so() {
-    let (airflow, server, _folder) = started(pool("extract_pool")).await;
+async fn an_unreachable_or_non_airflow_server_is_reported() {
+    let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
     server.engine().broken = Some(StatusCode::BAD_GATEWAY);
     let error = airflow.read(&slots_plan()).await.expect_err("Airflow is down").to_string();
     assert!(error.contains("502 Bad Gateway: upstream is away; next: wait"), "{error}");
@@ -430,9 +453,9 @@ async fn an_airflow_that_is_away_or_something_else_is_told_so() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let closed = format!("http://{}", listener.local_addr().expect("it is bound"));
     drop(listener);
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let settings = settings(&closed, pool("extract_pool"), secret(folder.path(), PASSWORD));
-    let airflow = Airflow::new(settings, HttpClient::new()).expect("the settings are right");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let settings = settings(&closed, pool("extract_pool"), secret(directory.path(), PASSWORD));
+    let airflow = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
     match airflow.check().await {
         Err(ActuatorError::NoAnswer { doing, .. }) => assert!(doing.contains(&closed), "{doing}"),
         other => panic!("{other:?}"),
@@ -440,11 +463,11 @@ async fn an_airflow_that_is_away_or_something_else_is_told_so() {
 }
 
 #[test]
-fn settings_that_cannot_be_right_are_refused_at_the_start() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let password = secret(folder.path(), PASSWORD);
+fn invalid_settings_are_rejected_at_startup() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let password = secret(directory.path(), PASSWORD);
     let new = |url: &str, target, password: &SecretSource| {
-        Airflow::new(settings(url, target, password.clone()), HttpClient::new())
+        AirflowActuator::new(settings(url, target, password.clone()), HttpClient::new())
     };
     for url in ["", "localhost:8080", "ftp://localhost", "http://"] {
         let refused = new(url, pool("extract_pool"), &password);
@@ -454,21 +477,21 @@ fn settings_that_cannot_be_right_are_refused_at_the_start() {
     assert!(matches!(refused, Err(AirflowSettingsError::InClear(_))), "{refused:?}");
     let trusted = settings("http://airflow.example:8080", pool("extract_pool"), password.clone());
     let trusted = AirflowSettings { in_clear: true, ..trusted };
-    assert!(Airflow::new(trusted, HttpClient::new()).is_ok());
+    assert!(AirflowActuator::new(trusted, HttpClient::new()).is_ok());
     assert!(new("https://airflow.example", pool("extract_pool"), &password).is_ok());
     // A tilde in the path would pause every DAG.
     for name in ["", "~", &"x".repeat(257)] {
         let refused = new("http://localhost:8080/", dag(name), &password);
         assert!(matches!(refused, Err(AirflowSettingsError::Name(_))), "{name}: {refused:?}");
     }
-    let missing = SecretSource::File(folder.path().join("missing"));
+    let missing = SecretSource::File(directory.path().join("missing"));
     let refused = new("http://localhost:8080", pool("extract_pool"), &missing);
     assert!(matches!(refused, Err(AirflowSettingsError::Secret(_))), "{refused:?}");
     assert!(new("http://localhost:8080/team/", pool("extract_pool"), &password).is_ok());
 }
 
 #[tokio::test]
-async fn many_dags_are_observed_with_one_request_for_each_hundred() {
+async fn many_dags_are_observed_with_one_request_per_hundred() {
     use axum::{Json, Router, extract::Query, routing::get};
     use std::{
         collections::BTreeMap,
@@ -493,14 +516,14 @@ async fn many_dags_are_observed_with_one_request_for_each_hundred() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, Router::new().route("/api/v2/dags", get(list))).into_future());
-    let folder = TempDir::new().expect("a temporary directory");
-    let token = secret(folder.path(), "token");
+    let directory = TempDir::new().expect("a temporary directory");
+    let token = secret(directory.path(), "token");
     let settings =
         AirflowSettings { login: AirflowLogin::Token(token.clone()), ..settings(&url, dag("d0"), token) };
-    let first = Airflow::new(settings, HttpClient::new()).expect("the settings are right");
+    let first = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
     let all: Vec<_> =
         (0..251).map(|nth| first.for_target(dag(&format!("d{nth}"))).expect("a valid name")).collect();
-    let engine = crate::Engine::new("airflow", NonZeroU16::MIN).with_reads_per_second(NonZeroU16::MAX);
+    let engine = crate::EngineLimiter::new("airflow", NonZeroU16::MIN).with_reads_per_second(NonZeroU16::MAX);
     let mut unusual = Vec::new();
     for (nth, airflow) in all.iter().enumerate() {
         let listed =

@@ -16,36 +16,50 @@ use toml::Spanned;
 
 use super::{
     super::secret::{Secret, SecretSource},
-    template::{Form, Known, Template, Values, Word},
+    template::{AllowedPlaceholders, Placeholder, PlaceholderValues, TextTemplate, ValueEscaping},
 };
 use quorate_runtime::{
     causes::with_causes,
-    config_file::{ConfigError, Source, SpanText},
+    config_file::{ConfigError, ConfigText, DurationText},
     http::client::{HttpClient, is_confidential},
     text_file,
 };
 
 /// The placeholders that every request may use.
-const ALWAYS: [Word; 3] = [Word::Target, Word::Seq, Word::Plan];
+const COMMON_PLACEHOLDERS: [Placeholder; 3] = [Placeholder::Target, Placeholder::Seq, Placeholder::Plan];
 /// The placeholders that a notification request may use.
-const FOR_NOTICE: [Word; 7] =
-    [Word::Target, Word::Seq, Word::Plan, Word::Key, Word::Policy, Word::Since, Word::Series];
+const NOTICE_PLACEHOLDERS: [Placeholder; 7] = [
+    Placeholder::Target,
+    Placeholder::Seq,
+    Placeholder::Plan,
+    Placeholder::Key,
+    Placeholder::Policy,
+    Placeholder::Since,
+    Placeholder::Series,
+];
 /// The placeholders that a pause or resume request may use.
-const FOR_SWITCH: [Word; 6] = [Word::Target, Word::Seq, Word::Plan, Word::Key, Word::Paused, Word::State];
+const SWITCH_PLACEHOLDERS: [Placeholder; 6] = [
+    Placeholder::Target,
+    Placeholder::Seq,
+    Placeholder::Plan,
+    Placeholder::Key,
+    Placeholder::Paused,
+    Placeholder::State,
+];
 
 /// The default request timeout. An engine on the same network responds within seconds, and a plan's time
 /// windows do not allow for longer.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum request timeout. The agent is blocked during a request, so a longer timeout would delay an
 /// operator's stop.
-const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default response size limit, enough for one pool or job with its description.
-const ANSWER_BYTES: usize = 64 * 1024;
+const DEFAULT_RESPONSE_BYTES: usize = 64 * 1024;
 /// The largest configurable response size limit. A request that returns more is not suitable for reading one
 /// target's state.
-const MOST_ANSWER_BYTES: usize = 4 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum file size. A larger file is assumed to be the wrong file.
-const MOST_FILE_BYTES: u64 = 64 * 1024;
+const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 /// A validated request file for the `http` actuator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,15 +69,15 @@ pub struct HttpFile {
     /// Whether secrets may be sent to other machines over plain http://.
     pub(super) in_clear: bool,
     pub(super) secrets: BTreeMap<String, SecretSource>,
-    pub(super) target: Described,
+    pub(super) target: HttpTargetSpec,
 }
 
 /// The kind of target, the location of its state in a response, and the requests that read and set it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Described {
+pub(super) enum HttpTargetSpec {
     /// A slot count, number or choice. `word` is its placeholder, and `pointer` is the JSON pointer to its
     /// value.
-    Value { word: Word, pointer: String, read: RequestTemplate, set: RequestTemplate },
+    Value { word: Placeholder, pointer: String, read: RequestTemplate, set: RequestTemplate },
     /// A pause/resume switch. `paused` is the JSON pointer to its paused flag.
     Switch { paused: String, read: RequestTemplate, pause: RequestTemplate, resume: RequestTemplate },
     /// A notification, which has no state to read.
@@ -74,9 +88,9 @@ pub(super) enum Described {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RequestTemplate {
     pub(super) method: Method,
-    pub(super) url: Template,
-    pub(super) headers: Vec<(HeaderName, Template)>,
-    pub(super) body: Option<(Template, Form)>,
+    pub(super) url: TextTemplate,
+    pub(super) headers: Vec<(HeaderName, TextTemplate)>,
+    pub(super) body: Option<(TextTemplate, ValueEscaping)>,
     expect: Vec<StatusCode>,
     done: Vec<StatusCode>,
 }
@@ -98,22 +112,22 @@ impl RequestTemplate {
 impl HttpFile {
     /// Returns the names used in the file's `{target.NAME}` placeholders.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
-        self.templates().flat_map(Template::labels)
+        self.templates().flat_map(TextTemplate::labels)
     }
 
     /// Returns whether the file can serve several targets without `{target.NAME}` placeholders, because it
     /// uses `{target}` or only sends notifications.
     #[must_use]
     pub fn suits_any_target(&self) -> bool {
-        matches!(self.target, Described::Notice { .. })
-            || self.templates().any(|template| template.names_any(&[Word::Target]))
+        matches!(self.target, HttpTargetSpec::Notice { .. })
+            || self.templates().any(|template| template.uses_any(&[Placeholder::Target]))
     }
 
-    fn templates(&self) -> impl Iterator<Item = &Template> {
+    fn templates(&self) -> impl Iterator<Item = &TextTemplate> {
         let requests = match &self.target {
-            Described::Value { read, set, .. } => vec![read, set],
-            Described::Switch { read, pause, resume, .. } => vec![read, pause, resume],
-            Described::Notice { tell } => vec![tell],
+            HttpTargetSpec::Value { read, set, .. } => vec![read, set],
+            HttpTargetSpec::Switch { read, pause, resume, .. } => vec![read, pause, resume],
+            HttpTargetSpec::Notice { tell } => vec![tell],
         };
         requests.into_iter().flat_map(|RequestTemplate { url, headers, body, .. }| {
             let headers = headers.iter().map(|(_, value)| value);
@@ -130,34 +144,34 @@ impl HttpFile {
         let name = path.display().to_string();
         let unreadable =
             |error: std::io::Error| ConfigError::of_file(&name, format!("cannot be read: {error}"));
-        let mut file = std::fs::File::open(path).map_err(unreadable)?.take(MOST_FILE_BYTES + 1);
+        let mut file = std::fs::File::open(path).map_err(unreadable)?.take(MAX_FILE_BYTES + 1);
         let text = text_file::read_from(&mut file);
         if file.limit() == 0 {
             return Err(ConfigError::of_file(
                 &name,
-                format!("the file is larger than {MOST_FILE_BYTES} bytes"),
+                format!("the file is larger than {MAX_FILE_BYTES} bytes"),
             ));
         }
         Self::parse(&name, &text.map_err(unreadable)?, path.parent().unwrap_or(Path::new("")))
     }
 
     /// Parses and validates a file's text. `file` is the name used in errors, and secret paths are relative
-    /// to `folder`.
+    /// to `base_dir`.
     ///
     /// # Errors
     /// Returns a [`ConfigError`] with the problem and its location.
-    pub fn parse(file: &str, text: &str, folder: &Path) -> Result<Self, ConfigError> {
-        let source = Source { file, text };
-        let text = source.parse::<FileText>()?;
+    pub fn parse(file: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
+        let source = ConfigText { file, text };
+        let text = source.parse::<HttpFileText>()?;
         let in_clear = text.in_clear;
-        text.check(Checking { source, folder, in_clear, secrets: &BTreeMap::new() })
+        text.check(HttpFileValidator { source, base_dir, in_clear, secrets: &BTreeMap::new() })
     }
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FileText {
-    timeout: Option<Spanned<SpanText>>,
+struct HttpFileText {
+    timeout: Option<Spanned<DurationText>>,
     answer_bytes: Option<Spanned<usize>>,
     #[serde(default)]
     in_clear: bool,
@@ -213,23 +227,23 @@ enum MethodText {
 
 /// The context needed to validate a request file.
 #[derive(Clone, Copy, Debug)]
-struct Checking<'a> {
-    source: Source<'a>,
-    folder: &'a Path,
+struct HttpFileValidator<'a> {
+    source: ConfigText<'a>,
+    base_dir: &'a Path,
     /// Whether secrets may be sent to other machines over plain http://.
     in_clear: bool,
     /// The values of the secrets. A secret can be an entire URL, so its value is needed to validate the URL.
     secrets: &'a BTreeMap<String, Secret>,
 }
 
-impl FileText {
-    fn check(self, checking: Checking<'_>) -> Result<HttpFile, ConfigError> {
+impl HttpFileText {
+    fn check(self, checking: HttpFileValidator<'_>) -> Result<HttpFile, ConfigError> {
         let source = checking.source;
         let timeout = match self.timeout {
-            None => TIMEOUT,
+            None => DEFAULT_TIMEOUT,
             Some(span) => {
                 let timeout = Duration::from_millis(span.get_ref().0.as_millis());
-                if timeout.is_zero() || timeout > LONGEST_TIMEOUT {
+                if timeout.is_zero() || timeout > MAX_TIMEOUT {
                     return Err(
                         source.error(span.span(), "timeout must be greater than 0 and at most \"60s\"")
                     );
@@ -238,10 +252,10 @@ impl FileText {
             }
         };
         let answer_bytes = match self.answer_bytes {
-            None => ANSWER_BYTES,
-            Some(bytes) if (1..=MOST_ANSWER_BYTES).contains(bytes.get_ref()) => bytes.into_inner(),
+            None => DEFAULT_RESPONSE_BYTES,
+            Some(bytes) if (1..=MAX_RESPONSE_BYTES).contains(bytes.get_ref()) => bytes.into_inner(),
             Some(bytes) => {
-                let message = format!("answer_bytes must be between 1 and {MOST_ANSWER_BYTES}");
+                let message = format!("answer_bytes must be between 1 and {MAX_RESPONSE_BYTES}");
                 return Err(source.error(bytes.span(), message));
             }
         };
@@ -251,21 +265,24 @@ impl FileText {
             contents.insert(name.get_ref().clone(), content);
             secrets.insert(name.into_inner(), place);
         }
-        let checking = Checking { secrets: &contents, ..checking };
+        let checking = HttpFileValidator { secrets: &contents, ..checking };
         let names: Vec<&str> = secrets.keys().map(String::as_str).collect();
-        let requests = Requests { set: self.set, pause: self.pause, resume: self.resume };
+        let requests = SetStateSections { set: self.set, pause: self.pause, resume: self.resume };
         let target = match (self.tell, self.read, self.state) {
             (Some(tell), None, None) => {
-                requests.none(checking, "a file with [tell] must not have [set], [pause] or [resume]")?;
-                let known = Known { words: &FOR_NOTICE, secrets: &names };
+                requests.require_absent(
+                    checking,
+                    "a file with [tell] must not have [set], [pause] or [resume]",
+                )?;
+                let known = AllowedPlaceholders { placeholders: &NOTICE_PLACEHOLDERS, secrets: &names };
                 let checked = checking.request(tell.get_ref(), known)?;
-                checking.says(&tell, &checked, &[Word::Policy], "{policy}")?;
-                Described::Notice { tell: checked }
+                checking.require_placeholder(&tell, &checked, &[Placeholder::Policy], "{policy}")?;
+                HttpTargetSpec::Notice { tell: checked }
             }
             (None, Some(read), Some(state)) => {
-                let known = Known { words: &ALWAYS, secrets: &names };
+                let known = AllowedPlaceholders { placeholders: &COMMON_PLACEHOLDERS, secrets: &names };
                 let read = checking.request(read.get_ref(), known)?;
-                requests.described(checking, &names, &state, read)?
+                requests.into_target_spec(checking, &names, &state, read)?
             }
             (_, _, _) => {
                 let message = "the file must have either [read], [state] and the requests that set the state, or \
@@ -278,15 +295,15 @@ impl FileText {
 }
 
 /// The sections of the file that set a target's state.
-struct Requests {
+struct SetStateSections {
     set: Option<Spanned<RequestText>>,
     pause: Option<Spanned<RequestText>>,
     resume: Option<Spanned<RequestText>>,
 }
 
-impl Requests {
+impl SetStateSections {
     /// Returns an error with `message` if any of these sections is present.
-    fn none(&self, checking: Checking<'_>, message: &str) -> Result<(), ConfigError> {
+    fn require_absent(&self, checking: HttpFileValidator<'_>, message: &str) -> Result<(), ConfigError> {
         match [&self.set, &self.pause, &self.resume].into_iter().flatten().next() {
             Some(other) => Err(checking.error(other.span(), message)),
             None => Ok(()),
@@ -294,25 +311,26 @@ impl Requests {
     }
 
     /// Builds the specification of a target that has a readable state.
-    fn described(
+    fn into_target_spec(
         self,
-        checking: Checking<'_>,
+        checking: HttpFileValidator<'_>,
         secrets: &[&str],
         state: &Spanned<StateText>,
         read: RequestTemplate,
-    ) -> Result<Described, ConfigError> {
+    ) -> Result<HttpTargetSpec, ConfigError> {
         let StateText { slots, number, choice, paused } = state.get_ref();
-        let values = [(Word::Slots, slots), (Word::Number, number), (Word::Choice, choice)];
+        let values =
+            [(Placeholder::Slots, slots), (Placeholder::Number, number), (Placeholder::Choice, choice)];
         let mut values = values.into_iter().filter_map(|(word, at)| at.as_ref().map(|at| (word, at)));
         match (values.next(), values.next(), paused) {
             (Some((word, pointer)), None, None) => {
                 let pointer = checking.pointer(pointer)?;
-                let set = self.value(checking, secrets, word)?;
-                Ok(Described::Value { word, pointer, read, set })
+                let set = self.into_value_request(checking, secrets, word)?;
+                Ok(HttpTargetSpec::Value { word, pointer, read, set })
             }
             (None, None, Some(paused)) => {
-                let (pause, resume) = self.switch(checking, secrets, state.span())?;
-                Ok(Described::Switch { paused: checking.pointer(paused)?, read, pause, resume })
+                let (pause, resume) = self.into_switch_requests(checking, secrets, state.span())?;
+                Ok(HttpTargetSpec::Switch { paused: checking.pointer(paused)?, read, pause, resume })
             }
             (_, _, _) => {
                 let message = "[state] must have exactly one of `slots` (a pool), `number`, `choice` or `paused` (a \
@@ -322,11 +340,11 @@ impl Requests {
         }
     }
 
-    fn value(
+    fn into_value_request(
         self,
-        checking: Checking<'_>,
+        checking: HttpFileValidator<'_>,
         secrets: &[&str],
-        word: Word,
+        word: Placeholder,
     ) -> Result<RequestTemplate, ConfigError> {
         if let Some(other) = [self.pause, self.resume].into_iter().flatten().next() {
             let message = "[pause] and [resume] require `paused` in [state]; use [set] for other states";
@@ -339,23 +357,29 @@ impl Requests {
                 format!("[set] is missing: add a request that sets {name}"),
             )
         })?;
-        let words = [Word::Target, Word::Seq, Word::Plan, Word::Key, word];
-        let checked = checking.request(set.get_ref(), Known { words: &words, secrets })?;
-        checking.says(&set, &checked, &[word], &name)?;
+        let words = [Placeholder::Target, Placeholder::Seq, Placeholder::Plan, Placeholder::Key, word];
+        let checked =
+            checking.request(set.get_ref(), AllowedPlaceholders { placeholders: &words, secrets })?;
+        checking.require_placeholder(&set, &checked, &[word], &name)?;
         Ok(checked)
     }
 
-    fn switch(
+    fn into_switch_requests(
         self,
-        checking: Checking<'_>,
+        checking: HttpFileValidator<'_>,
         secrets: &[&str],
         state: Range<usize>,
     ) -> Result<(RequestTemplate, RequestTemplate), ConfigError> {
-        let known = Known { words: &FOR_SWITCH, secrets };
+        let known = AllowedPlaceholders { placeholders: &SWITCH_PLACEHOLDERS, secrets };
         match (self.set, self.pause, self.resume) {
             (Some(set), None, None) => {
                 let checked = checking.request(set.get_ref(), known)?;
-                checking.says(&set, &checked, &[Word::Paused, Word::State], "{paused} or {state}")?;
+                checking.require_placeholder(
+                    &set,
+                    &checked,
+                    &[Placeholder::Paused, Placeholder::State],
+                    "{paused} or {state}",
+                )?;
                 Ok((checked.clone(), checked))
             }
             (None, Some(pause), Some(resume)) => {
@@ -369,7 +393,7 @@ impl Requests {
     }
 }
 
-impl Checking<'_> {
+impl HttpFileValidator<'_> {
     fn error(&self, span: Range<usize>, message: impl Into<String>) -> ConfigError {
         self.source.error(span, message)
     }
@@ -381,7 +405,7 @@ impl Checking<'_> {
     ) -> Result<(SecretSource, Secret), ConfigError> {
         let span = text.span();
         let place = match text.into_inner() {
-            SecretText { file: Some(file), env: None } => SecretSource::File(self.folder.join(file)),
+            SecretText { file: Some(file), env: None } => SecretSource::File(self.base_dir.join(file)),
             SecretText { file: None, env: Some(variable) } => SecretSource::Environment(variable),
             SecretText { file: Some(_), env: Some(_) } | SecretText { file: None, env: None } => {
                 let message = format!("secret {} must have exactly one of `file` and `env`", name.get_ref());
@@ -395,16 +419,16 @@ impl Checking<'_> {
     }
 
     /// Checks that the request uses one of these placeholders. Without one, it cannot set the state.
-    fn says(
+    fn require_placeholder(
         &self,
         text: &Spanned<RequestText>,
         request: &RequestTemplate,
-        words: &[Word],
+        words: &[Placeholder],
         names: &str,
     ) -> Result<(), ConfigError> {
-        let in_headers = request.headers.iter().any(|(_, value)| value.names_any(words));
-        let in_body = request.body.as_ref().is_some_and(|(body, _)| body.names_any(words));
-        if in_headers || in_body || request.url.names_any(words) {
+        let in_headers = request.headers.iter().any(|(_, value)| value.uses_any(words));
+        let in_body = request.body.as_ref().is_some_and(|(body, _)| body.uses_any(words));
+        if in_headers || in_body || request.url.uses_any(words) {
             Ok(())
         } else {
             Err(self
@@ -423,13 +447,17 @@ impl Checking<'_> {
         }
     }
 
-    fn request(&self, text: &RequestText, known: Known<'_>) -> Result<RequestTemplate, ConfigError> {
-        let samples = samples(known, self.secrets);
+    fn request(
+        &self,
+        text: &RequestText,
+        known: AllowedPlaceholders<'_>,
+    ) -> Result<RequestTemplate, ConfigError> {
+        let samples = sample_values(known, self.secrets);
         let url = self.template(&text.url, known)?;
-        let address = url.render(&samples, Form::Url);
-        HttpClient::new()
-            .check(&address)
-            .map_err(|error| self.error(text.url.span(), error.naming(&url.shown(&samples)).to_string()))?;
+        let address = url.render(&samples, ValueEscaping::Url);
+        HttpClient::new().check(&address).map_err(|error| {
+            self.error(text.url.span(), error.with_address(&url.render_redacted(&samples)).to_string())
+        })?;
         if !self.in_clear && !known.secrets.is_empty() && !is_confidential(&address) {
             let message = "secrets are sent to another machine only over https://; if the network is trusted, set \
                  `in_clear = true` at the top of this file";
@@ -442,7 +470,7 @@ impl Checking<'_> {
                 .get_ref()
                 .parse::<HeaderName>()
                 .map_err(|_| self.error(name.span(), format!("{:?} is not a header name", name.get_ref())))?;
-            HeaderValue::from_str(&template.render(&samples, Form::Plain)).map_err(|_| {
+            HeaderValue::from_str(&template.render(&samples, ValueEscaping::Plain)).map_err(|_| {
                 self.error(
                     value.span(),
                     format!("the value of the header {name} contains invalid characters"),
@@ -475,23 +503,23 @@ impl Checking<'_> {
     fn body(
         &self,
         text: &Spanned<String>,
-        headers: &mut Vec<(HeaderName, Template)>,
-        samples: &Values,
-        known: Known<'_>,
-    ) -> Result<(Template, Form), ConfigError> {
+        headers: &mut Vec<(HeaderName, TextTemplate)>,
+        samples: &PlaceholderValues,
+        known: AllowedPlaceholders<'_>,
+    ) -> Result<(TextTemplate, ValueEscaping), ConfigError> {
         let body = self.template(text, known)?;
         let media_type = headers.iter().find(|(name, _)| *name == header::CONTENT_TYPE);
-        let form = match media_type.map(|(_, value)| value.render(samples, Form::Plain)) {
-            None => Form::Json,
-            Some(media_type) if media_type.contains("json") => Form::Json,
-            Some(media_type) if media_type.contains("x-www-form-urlencoded") => Form::Encoded,
-            Some(_) => Form::Plain,
+        let form = match media_type.map(|(_, value)| value.render(samples, ValueEscaping::Plain)) {
+            None => ValueEscaping::Json,
+            Some(media_type) if media_type.contains("json") => ValueEscaping::Json,
+            Some(media_type) if media_type.contains("x-www-form-urlencoded") => ValueEscaping::Encoded,
+            Some(_) => ValueEscaping::Plain,
         };
         if media_type.is_none() {
-            headers.push((header::CONTENT_TYPE, Template::plain("application/json")));
+            headers.push((header::CONTENT_TYPE, TextTemplate::plain("application/json")));
         }
-        if form == Form::Json {
-            let sample = body.render(samples, Form::Json);
+        if form == ValueEscaping::Json {
+            let sample = body.render(samples, ValueEscaping::Json);
             serde_json::from_str::<serde_json::Value>(&sample).map_err(|error| {
                 self.error(
                     text.span(),
@@ -502,8 +530,12 @@ impl Checking<'_> {
         Ok((body, form))
     }
 
-    fn template(&self, text: &Spanned<String>, known: Known<'_>) -> Result<Template, ConfigError> {
-        Template::parse(text.get_ref(), known).map_err(|bad| {
+    fn template(
+        &self,
+        text: &Spanned<String>,
+        known: AllowedPlaceholders<'_>,
+    ) -> Result<TextTemplate, ConfigError> {
+        TextTemplate::parse(text.get_ref(), known).map_err(|bad| {
             // TOML never escapes braces, so the placeholder appears verbatim in the file.
             let span = text.span();
             let written = self.source.text.get(span.clone()).unwrap_or_default();
@@ -525,16 +557,25 @@ impl Checking<'_> {
 }
 
 /// Returns the real secrets and sample placeholder values, for test-rendering a template.
-fn samples(known: Known<'_>, secrets: &BTreeMap<String, Secret>) -> Values {
-    let word = |word: &Word| {
+fn sample_values(known: AllowedPlaceholders<'_>, secrets: &BTreeMap<String, Secret>) -> PlaceholderValues {
+    let word = |word: &Placeholder| {
         let value = match word {
-            Word::Slots | Word::Number | Word::Seq => "1",
-            Word::Since => "2026-01-31T12:00:00.000Z",
-            Word::Paused => "true",
-            Word::State => "paused",
-            Word::Target | Word::Plan | Word::Key | Word::Choice | Word::Policy | Word::Series => "x",
+            Placeholder::Slots | Placeholder::Number | Placeholder::Seq => "1",
+            Placeholder::Since => "2026-01-31T12:00:00.000Z",
+            Placeholder::Paused => "true",
+            Placeholder::State => "paused",
+            Placeholder::Target
+            | Placeholder::Plan
+            | Placeholder::Key
+            | Placeholder::Choice
+            | Placeholder::Policy
+            | Placeholder::Series => "x",
         };
         (*word, value.to_owned())
     };
-    Values { words: known.words.iter().map(word).collect(), secrets: secrets.clone(), ..Values::default() }
+    PlaceholderValues {
+        placeholders: known.placeholders.iter().map(word).collect(),
+        secrets: secrets.clone(),
+        ..PlaceholderValues::default()
+    }
 }

@@ -19,29 +19,32 @@ use axum::{
 use serde_json::Value;
 
 use self::{
-    file::{Described, RequestTemplate},
-    template::{Form, Values, Word},
+    file::{HttpTargetSpec, RequestTemplate},
+    template::{Placeholder, PlaceholderValues, ValueEscaping},
 };
-use super::{Actuator, ActuatorError, Secret, advice, kind, said, shown};
+use super::{
+    Actuator, ActuatorError, Secret, advice_for_status, describe_target_kind, redacted_excerpt,
+    response_excerpt,
+};
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
-use quorate_execute::agent::{Aim, Attempt};
-use quorate_runtime::http::client::{Bounds, HttpAnswer, HttpClient, HttpError, is_confidential};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
+use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential};
 use quorate_types::{Digest, ShortName, Utc};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::http";
 
 /// An actuator that reads and sets a target with the HTTP requests defined in a file.
 #[derive(Clone, Debug)]
-pub struct Http {
+pub struct HttpActuator {
     client: Arc<HttpClient>,
     file: Arc<HttpFile>,
     labels: BTreeMap<String, String>,
 }
 
-impl Http {
+impl HttpActuator {
     /// Creates an actuator from a validated file.
     #[must_use]
     pub fn new(file: HttpFile, client: HttpClient) -> Self {
@@ -55,14 +58,16 @@ impl Http {
         Self { labels, ..self.clone() }
     }
 
-    fn other_kind(&self, plan: &Plan) -> ActuatorError {
+    fn kind_mismatch_error(&self, plan: &Plan) -> ActuatorError {
         let actuator = match &self.file.target {
-            Described::Value { word: Word::Slots, .. } => "a pool's slots ([state] slots)".to_owned(),
-            Described::Value { word, .. } => format!("a {0} ([state] {0})", word.name()),
-            Described::Switch { .. } => "a switch ([state] paused)".to_owned(),
-            Described::Notice { .. } => "a notification ([tell])".to_owned(),
+            HttpTargetSpec::Value { word: Placeholder::Slots, .. } => {
+                "a pool's slots ([state] slots)".to_owned()
+            }
+            HttpTargetSpec::Value { word, .. } => format!("a {0} ([state] {0})", word.name()),
+            HttpTargetSpec::Switch { .. } => "a switch ([state] paused)".to_owned(),
+            HttpTargetSpec::Notice { .. } => "a notification ([tell])".to_owned(),
         };
-        ActuatorError::OtherKind { plan: kind(plan), actuator }
+        ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator }
     }
 
     /// Sends a request and fails unless the file defines its status as a success. Returns the response and
@@ -71,31 +76,32 @@ impl Http {
         &self,
         verb: &'static str,
         request: &RequestTemplate,
-        words: BTreeMap<Word, String>,
-    ) -> Result<(HttpAnswer, Secrets), ActuatorError> {
-        let mut values = Values { words, secrets: BTreeMap::new(), labels: self.labels.clone() };
+        placeholders: BTreeMap<Placeholder, String>,
+    ) -> Result<(HttpResponse, Secrets), ActuatorError> {
+        let mut values =
+            PlaceholderValues { placeholders, secrets: BTreeMap::new(), labels: self.labels.clone() };
         for (name, source) in &self.file.secrets {
             values.secrets.insert(name.clone(), source.read()?);
         }
-        let url = request.url.render(&values, Form::Url);
-        let shown = request.url.shown(&values);
+        let url = request.url.render(&values, ValueEscaping::Url);
+        let shown = request.url.render_redacted(&values);
         let doing = || format!("{verb} the target at {shown}");
         let no_answer =
-            |error: HttpError| ActuatorError::NoAnswer { doing: doing(), source: error.naming(&shown) };
+            |error: HttpError| ActuatorError::NoAnswer { doing: doing(), source: error.with_address(&shown) };
         // A secret in the URL may have changed since the file was validated.
-        if request.url.names_secret() && !self.file.in_clear && !is_confidential(&url) {
+        if request.url.uses_secret() && !self.file.in_clear && !is_confidential(&url) {
             return Err(no_answer(HttpError::TokenInClear(url)));
         }
         let mut headers = HeaderMap::new();
         for (name, value) in &request.headers {
-            let mut value = HeaderValue::from_str(&value.render(&values, Form::Plain))
+            let mut value = HeaderValue::from_str(&value.render(&values, ValueEscaping::Plain))
                 .map_err(|_| ActuatorError::Header { doing: doing(), header: name.to_string() })?;
             value.set_sensitive(true);
             headers.append(name.clone(), value);
         }
         let body =
             request.body.as_ref().map_or_else(Bytes::new, |(body, form)| body.render(&values, *form).into());
-        let bounds = Bounds { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
+        let bounds = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
         let answer =
             self.client.send(request.method.clone(), &url, headers, body, bounds).await.map_err(no_answer)?;
         if request.was_done_before(answer.status) {
@@ -110,8 +116,8 @@ impl Http {
             Err(ActuatorError::EngineRefused {
                 doing: doing(),
                 status: answer.status,
-                said: said(&answer, values.secrets.values()),
-                next: advice(answer.status),
+                said: response_excerpt(&answer, values.secrets.values()),
+                next: advice_for_status(answer.status),
                 retry_after: answer.retry_after,
             })
         }
@@ -119,7 +125,7 @@ impl Http {
 }
 
 /// Builds the error for a response that does not match the file's description.
-fn wrong(problem: String) -> ActuatorError {
+fn unexpected_response(problem: String) -> ActuatorError {
     ActuatorError::WrongAnswer { doing: "read the target's state".to_owned(), problem }
 }
 
@@ -127,122 +133,142 @@ fn wrong(problem: String) -> ActuatorError {
 type Secrets = BTreeMap<String, Secret>;
 
 /// The value in a response that the file's JSON pointer selects.
-struct Found<'a> {
+struct ResponseValue<'a> {
     value: &'a Value,
     pointer: &'a str,
     /// The secrets to redact from error messages, in case the engine echoes them.
     secrets: &'a Secrets,
 }
 
-impl Found<'_> {
-    fn wrong(&self, what: &str) -> ActuatorError {
-        let value = shown(self.value.to_string(), self.secrets.values());
-        wrong(format!("{value} at {:?} is {what}", self.pointer))
+impl ResponseValue<'_> {
+    fn invalid_value_error(&self, what: &str) -> ActuatorError {
+        let value = redacted_excerpt(self.value.to_string(), self.secrets.values());
+        unexpected_response(format!("{value} at {:?} is {what}", self.pointer))
     }
 
-    fn number(&self, what: &str) -> Result<u32, ActuatorError> {
+    fn as_number(&self, what: &str) -> Result<u32, ActuatorError> {
         let number = self.value.as_u64().and_then(|number| u32::try_from(number).ok());
-        number.ok_or_else(|| self.wrong(&format!("not a {what} (0 to 4294967295)")))
+        number.ok_or_else(|| self.invalid_value_error(&format!("not a {what} (0 to 4294967295)")))
     }
 
-    fn choice(&self) -> Result<ShortName, ActuatorError> {
-        let text = self.value.as_str().ok_or_else(|| self.wrong("not a string"))?;
+    fn as_choice(&self) -> Result<ShortName, ActuatorError> {
+        let text = self.value.as_str().ok_or_else(|| self.invalid_value_error("not a string"))?;
         // Discard the original error, because it quotes the text, which may contain a secret.
-        ShortName::new(text)
-            .map_err(|_| self.wrong("not a valid name (1 to 64 characters of a-z A-Z 0-9 . _ - / :)"))
+        ShortName::new(text).map_err(|_| {
+            self.invalid_value_error("not a valid name (1 to 64 characters of a-z A-Z 0-9 . _ - / :)")
+        })
     }
 
-    fn truth(&self) -> Result<bool, ActuatorError> {
-        self.value.as_bool().ok_or_else(|| self.wrong("neither true nor false"))
+    fn as_bool(&self) -> Result<bool, ActuatorError> {
+        self.value.as_bool().ok_or_else(|| self.invalid_value_error("neither true nor false"))
     }
 }
 
-impl Actuator for Http {
+impl Actuator for HttpActuator {
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         let (request, pointer) = match &self.file.target {
-            Described::Value { read, pointer, .. } | Described::Switch { read, paused: pointer, .. } => {
-                (read, pointer)
-            }
-            Described::Notice { .. } => return Err(self.other_kind(plan)),
+            HttpTargetSpec::Value { read, pointer, .. }
+            | HttpTargetSpec::Switch { read, paused: pointer, .. } => (read, pointer),
+            HttpTargetSpec::Notice { .. } => return Err(self.kind_mismatch_error(plan)),
         };
-        let (answer, secrets) = self.send("read", request, words(plan, Digest::of(&plan.to_bytes()))).await?;
+        let (answer, secrets) =
+            self.send("read", request, common_placeholder_values(plan, Digest::of(&plan.to_bytes()))).await?;
         let json: Value = serde_json::from_slice(&answer.body).map_err(|error| {
-            wrong(format!("the response is not JSON ({error}): {}", said(&answer, secrets.values())))
-        })?;
-        let value = json.pointer(pointer).ok_or_else(|| {
-            wrong(format!(
-                "the response has no value at {pointer:?}: compare [state] with {}",
-                said(&answer, secrets.values())
+            unexpected_response(format!(
+                "the response is not JSON ({error}): {}",
+                response_excerpt(&answer, secrets.values())
             ))
         })?;
-        let found = Found { value, pointer, secrets: &secrets };
+        let value = json.pointer(pointer).ok_or_else(|| {
+            unexpected_response(format!(
+                "the response has no value at {pointer:?}: compare [state] with {}",
+                response_excerpt(&answer, secrets.values())
+            ))
+        })?;
+        let found = ResponseValue { value, pointer, secrets: &secrets };
         match (plan.desired, &self.file.target) {
-            (DesiredState::Slots { .. }, Described::Value { word: Word::Slots, .. }) => {
-                Ok(DesiredState::Slots { slots: found.number("number of slots")? })
+            (DesiredState::Slots { .. }, HttpTargetSpec::Value { word: Placeholder::Slots, .. }) => {
+                Ok(DesiredState::Slots { slots: found.as_number("number of slots")? })
             }
-            (DesiredState::Number { .. }, Described::Value { word: Word::Number, .. }) => {
-                Ok(DesiredState::Number { value: found.number("whole number")? })
+            (DesiredState::Number { .. }, HttpTargetSpec::Value { word: Placeholder::Number, .. }) => {
+                Ok(DesiredState::Number { value: found.as_number("whole number")? })
             }
-            (DesiredState::Chosen { .. }, Described::Value { word: Word::Choice, .. }) => {
-                Ok(DesiredState::Chosen { choice: found.choice()? })
+            (DesiredState::Chosen { .. }, HttpTargetSpec::Value { word: Placeholder::Choice, .. }) => {
+                Ok(DesiredState::Chosen { choice: found.as_choice()? })
             }
-            (DesiredState::Paused {} | DesiredState::Running {}, Described::Switch { .. }) => {
-                Ok(if found.truth()? { DesiredState::Paused {} } else { DesiredState::Running {} })
+            (DesiredState::Paused {} | DesiredState::Running {}, HttpTargetSpec::Switch { .. }) => {
+                Ok(if found.as_bool()? { DesiredState::Paused {} } else { DesiredState::Running {} })
             }
-            (_, _) => Err(self.other_kind(plan)),
+            (_, _) => Err(self.kind_mismatch_error(plan)),
         }
     }
 
-    async fn set(&self, plan: &Certified<Plan>, aim: Aim, attempt: Attempt) -> Result<(), ActuatorError> {
+    async fn set(
+        &self,
+        plan: &Certified<Plan>,
+        aim: ApplyGoal,
+        attempt: PlanAttempt,
+    ) -> Result<(), ActuatorError> {
         let document = plan.document();
-        let mut words = words(document, plan.digest());
+        let mut words = common_placeholder_values(document, plan.digest());
         let way = match aim {
-            Aim::Desired => "desired",
-            Aim::Rollback | Aim::Revert => "rollback",
+            ApplyGoal::Desired => "desired",
+            ApplyGoal::Rollback | ApplyGoal::Revert => "rollback",
         };
-        words.insert(Word::Key, format!("{}-{attempt}-{way}", plan.digest()));
+        words.insert(Placeholder::Key, format!("{}-{attempt}-{way}", plan.digest()));
         let request = match (aim.of(document), &self.file.target) {
             (
                 DesiredState::Slots { slots: number },
-                Described::Value { word: word @ Word::Slots, set, .. },
+                HttpTargetSpec::Value { word: word @ Placeholder::Slots, set, .. },
             )
             | (
                 DesiredState::Number { value: number },
-                Described::Value { word: word @ Word::Number, set, .. },
+                HttpTargetSpec::Value { word: word @ Placeholder::Number, set, .. },
             ) => {
                 words.insert(*word, number.to_string());
                 set
             }
-            (DesiredState::Chosen { choice }, Described::Value { word: Word::Choice, set, .. }) => {
-                words.insert(Word::Choice, choice.to_string());
+            (
+                DesiredState::Chosen { choice },
+                HttpTargetSpec::Value { word: Placeholder::Choice, set, .. },
+            ) => {
+                words.insert(Placeholder::Choice, choice.to_string());
                 set
             }
-            (DesiredState::Paused {}, Described::Switch { pause, .. }) => {
-                words.extend([(Word::Paused, "true".to_owned()), (Word::State, "paused".to_owned())]);
+            (DesiredState::Paused {}, HttpTargetSpec::Switch { pause, .. }) => {
+                words.extend([
+                    (Placeholder::Paused, "true".to_owned()),
+                    (Placeholder::State, "paused".to_owned()),
+                ]);
                 pause
             }
-            (DesiredState::Running {}, Described::Switch { resume, .. }) => {
-                words.extend([(Word::Paused, "false".to_owned()), (Word::State, "running".to_owned())]);
+            (DesiredState::Running {}, HttpTargetSpec::Switch { resume, .. }) => {
+                words.extend([
+                    (Placeholder::Paused, "false".to_owned()),
+                    (Placeholder::State, "running".to_owned()),
+                ]);
                 resume
             }
-            (DesiredState::Told { policy, since }, Described::Notice { tell }) if aim == Aim::Desired => {
-                words.insert(Word::Policy, policy.to_string());
-                words.insert(Word::Since, Utc(since).rfc_3339());
-                words.insert(Word::Series, document.verify.series.clone());
+            (DesiredState::Told { policy, since }, HttpTargetSpec::Notice { tell })
+                if aim == ApplyGoal::Desired =>
+            {
+                words.insert(Placeholder::Policy, policy.to_string());
+                words.insert(Placeholder::Since, Utc(since).rfc_3339());
+                words.insert(Placeholder::Series, document.verify.series.clone());
                 tell
             }
-            (_, _) => return Err(self.other_kind(document)),
+            (_, _) => return Err(self.kind_mismatch_error(document)),
         };
         self.send("set", request, words).await.map(drop)
     }
 }
 
 /// Returns the placeholder values that are available in every request.
-fn words(plan: &Plan, digest: Digest) -> BTreeMap<Word, String> {
+fn common_placeholder_values(plan: &Plan, digest: Digest) -> BTreeMap<Placeholder, String> {
     [
-        (Word::Target, plan.target.to_string()),
-        (Word::Seq, plan.seq.to_string()),
-        (Word::Plan, digest.to_string()),
+        (Placeholder::Target, plan.target.to_string()),
+        (Placeholder::Seq, plan.seq.to_string()),
+        (Placeholder::Plan, digest.to_string()),
     ]
     .into()
 }

@@ -6,12 +6,12 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
-use super::super::secret::{HIDDEN, Secret};
+use super::super::secret::{REDACTED, Secret};
 use quorate_runtime::config_file::nearest;
 
 /// A built-in placeholder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Word {
+pub(super) enum Placeholder {
     /// The number of slots to set.
     Slots,
     /// The numeric value to set.
@@ -38,7 +38,7 @@ pub(super) enum Word {
     Key,
 }
 
-impl Word {
+impl Placeholder {
     const ALL: [(Self, &'static str); 12] = [
         (Self::Slots, "slots"),
         (Self::Number, "number"),
@@ -65,16 +65,16 @@ const SECRET_PREFIX: &str = "secret.";
 const LABEL_PREFIX: &str = "target.";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum TemplateSegment {
     Text(String),
-    Word(Word),
+    Word(Placeholder),
     Secret(String),
     Label(String),
 }
 
 /// A parsed template in which every placeholder is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Template(Vec<Piece>);
+pub(super) struct TextTemplate(Vec<TemplateSegment>);
 
 /// A placeholder that is unknown, or is not allowed in this request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,22 +87,22 @@ pub(super) struct BadPlaceholder {
 
 /// The placeholders and secrets that a template may use.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known<'a> {
-    pub(super) words: &'a [Word],
+pub(super) struct AllowedPlaceholders<'a> {
+    pub(super) placeholders: &'a [Placeholder],
     pub(super) secrets: &'a [&'a str],
 }
 
 /// The values to substitute for placeholders. A placeholder that the request does not use needs no value.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Values {
-    pub(super) words: BTreeMap<Word, String>,
+pub(super) struct PlaceholderValues {
+    pub(super) placeholders: BTreeMap<Placeholder, String>,
     pub(super) secrets: BTreeMap<String, Secret>,
     pub(super) labels: BTreeMap<String, String>,
 }
 
 /// The escaping applied to a value, so that it cannot break out of its context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum ValueEscaping {
     /// No escaping.
     Plain,
     /// For URLs: all but unreserved characters are percent-encoded. Secrets are inserted unescaped, because a
@@ -114,9 +114,9 @@ pub(super) enum Form {
     Json,
 }
 
-impl Template {
+impl TextTemplate {
     /// Parses a template. `{` starts a placeholder only if a name and `}` follow, so JSON needs no escaping.
-    pub(super) fn parse(text: &str, known: Known<'_>) -> Result<Self, BadPlaceholder> {
+    pub(super) fn parse(text: &str, known: AllowedPlaceholders<'_>) -> Result<Self, BadPlaceholder> {
         let mut pieces = Vec::new();
         let mut plain = String::new();
         let mut rest = text;
@@ -130,38 +130,38 @@ impl Template {
             };
             plain.push_str(&rest[..open]);
             if !plain.is_empty() {
-                pieces.push(Piece::Text(std::mem::take(&mut plain)));
+                pieces.push(TemplateSegment::Text(std::mem::take(&mut plain)));
             }
-            pieces.push(known.piece(name)?);
+            pieces.push(known.resolve(name)?);
             rest = &after[name.len() + 1..];
         }
         plain.push_str(rest);
         if !plain.is_empty() {
-            pieces.push(Piece::Text(plain));
+            pieces.push(TemplateSegment::Text(plain));
         }
         Ok(Self(pieces))
     }
 
     /// Creates a template without placeholders.
     pub(super) fn plain(text: &str) -> Self {
-        Self(vec![Piece::Text(text.to_owned())])
+        Self(vec![TemplateSegment::Text(text.to_owned())])
     }
 
     /// Returns the text with its placeholders replaced.
-    pub(super) fn render(&self, values: &Values, form: Form) -> String {
+    pub(super) fn render(&self, values: &PlaceholderValues, form: ValueEscaping) -> String {
         let mut text = String::new();
         for piece in &self.0 {
             match piece {
-                Piece::Text(plain) => text.push_str(plain),
-                Piece::Word(word) => {
-                    push_value(&mut text, values.words.get(word).map_or("", String::as_str), form);
+                TemplateSegment::Text(plain) => text.push_str(plain),
+                TemplateSegment::Word(word) => {
+                    push_value(&mut text, values.placeholders.get(word).map_or("", String::as_str), form);
                 }
                 // Labels have no values yet while the file is being validated.
-                Piece::Label(name) => {
+                TemplateSegment::Label(name) => {
                     push_value(&mut text, values.labels.get(name).map_or("x", String::as_str), form);
                 }
-                Piece::Secret(name) => {
-                    let form = if form == Form::Url { Form::Plain } else { form };
+                TemplateSegment::Secret(name) => {
+                    let form = if form == ValueEscaping::Url { ValueEscaping::Plain } else { form };
                     push_value(&mut text, values.secrets.get(name).map_or("", Secret::expose), form);
                 }
             }
@@ -170,49 +170,50 @@ impl Template {
     }
 
     /// Returns whether the template uses any of these placeholders.
-    pub(super) fn names_any(&self, words: &[Word]) -> bool {
-        self.0.iter().any(|piece| matches!(piece, Piece::Word(word) if words.contains(word)))
+    pub(super) fn uses_any(&self, words: &[Placeholder]) -> bool {
+        self.0.iter().any(|piece| matches!(piece, TemplateSegment::Word(word) if words.contains(word)))
     }
 
     /// Renders a URL like [`Self::render`], but replaces each secret with `(secret)` for display.
-    pub(super) fn shown(&self, values: &Values) -> String {
-        let hide = |name: &String| (name.clone(), Secret::received(HIDDEN.to_owned()));
+    pub(super) fn render_redacted(&self, values: &PlaceholderValues) -> String {
+        let hide = |name: &String| (name.clone(), Secret::received(REDACTED.to_owned()));
         let secrets = values.secrets.keys().map(hide).collect();
-        self.render(&Values { secrets, ..values.clone() }, Form::Url)
+        self.render(&PlaceholderValues { secrets, ..values.clone() }, ValueEscaping::Url)
     }
 
     pub(super) fn labels(&self) -> impl Iterator<Item = &str> {
-        self.0
-            .iter()
-            .filter_map(|piece| if let Piece::Label(name) = piece { Some(name.as_str()) } else { None })
+        self.0.iter().filter_map(|piece| {
+            if let TemplateSegment::Label(name) = piece { Some(name.as_str()) } else { None }
+        })
     }
 
     /// Returns whether the template uses a secret.
-    pub(super) fn names_secret(&self) -> bool {
-        self.0.iter().any(|piece| matches!(piece, Piece::Secret(_)))
+    pub(super) fn uses_secret(&self) -> bool {
+        self.0.iter().any(|piece| matches!(piece, TemplateSegment::Secret(_)))
     }
 }
 
-impl Known<'_> {
-    fn piece(&self, name: &str) -> Result<Piece, BadPlaceholder> {
+impl AllowedPlaceholders<'_> {
+    fn resolve(&self, name: &str) -> Result<TemplateSegment, BadPlaceholder> {
         if let Some(secret) = name.strip_prefix(SECRET_PREFIX)
             && self.secrets.contains(&secret)
         {
-            return Ok(Piece::Secret(secret.to_owned()));
+            return Ok(TemplateSegment::Secret(secret.to_owned()));
         }
         if let Some(label) = name.strip_prefix(LABEL_PREFIX) {
-            return Ok(Piece::Label(label.to_owned()));
+            return Ok(TemplateSegment::Label(label.to_owned()));
         }
-        if let Some(word) = self.words.iter().find(|word| word.name() == name) {
-            return Ok(Piece::Word(*word));
+        if let Some(word) = self.placeholders.iter().find(|word| word.name() == name) {
+            return Ok(TemplateSegment::Word(*word));
         }
         let placeholder = format!("{{{name}}}");
-        let message = if Word::ALL.iter().any(|(_, other)| *other == name) {
+        let message = if Placeholder::ALL.iter().any(|(_, other)| *other == name) {
             format!("{placeholder} has no value in this request; available placeholders: {}", self.list())
         } else {
             let secrets: Vec<String> =
                 self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")).collect();
-            let names = self.words.iter().map(|word| word.name()).chain(secrets.iter().map(String::as_str));
+            let names =
+                self.placeholders.iter().map(|word| word.name()).chain(secrets.iter().map(String::as_str));
             match nearest(name, names) {
                 Some(near) => format!("unknown placeholder {placeholder}; did you mean {{{near}}}?"),
                 None => format!("unknown placeholder {placeholder}; available placeholders: {}", self.list()),
@@ -222,7 +223,7 @@ impl Known<'_> {
     }
 
     fn list(&self) -> String {
-        let words = self.words.iter().map(|word| format!("{{{}}}", word.name()));
+        let words = self.placeholders.iter().map(|word| format!("{{{}}}", word.name()));
         let secrets = self.secrets.iter().map(|secret| format!("{{{SECRET_PREFIX}{secret}}}"));
         words.chain(secrets).collect::<Vec<_>>().join(", ")
     }
@@ -233,11 +234,11 @@ fn is_name(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-fn push_value(text: &mut String, value: &str, form: Form) {
+fn push_value(text: &mut String, value: &str, form: ValueEscaping) {
     match form {
-        Form::Plain => text.push_str(value),
-        Form::Url | Form::Encoded => text.push_str(&percent_encoded(value)),
-        Form::Json => {
+        ValueEscaping::Plain => text.push_str(value),
+        ValueEscaping::Url | ValueEscaping::Encoded => text.push_str(&percent_encoded(value)),
+        ValueEscaping::Json => {
             // Escape as a JSON string and strip the quotes. A number or `true` is unchanged.
             let quoted = serde_json::Value::String(value.to_owned()).to_string();
             text.push_str(&quoted[1..quoted.len() - 1]);
@@ -254,54 +255,70 @@ pub fn percent_encoded(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Form, Known, Secret, Template, Values, Word};
+    use super::{AllowedPlaceholders, Placeholder, PlaceholderValues, Secret, TextTemplate, ValueEscaping};
 
-    const KNOWN: Known<'_> = Known { words: &[Word::Slots, Word::Target, Word::Seq], secrets: &["token"] };
+    const ALLOWED: AllowedPlaceholders<'_> = AllowedPlaceholders {
+        placeholders: &[Placeholder::Slots, Placeholder::Target, Placeholder::Seq],
+        secrets: &["token"],
+    };
 
-    fn values() -> Values {
-        Values {
-            words: [(Word::Slots, "6"), (Word::Target, "airflow/a \"b\""), (Word::Seq, "37")]
-                .map(|(word, value)| (word, value.to_owned()))
-                .into(),
+    fn values() -> PlaceholderValues {
+        PlaceholderValues {
+            placeholders: [
+                (Placeholder::Slots, "6"),
+                (Placeholder::Target, "airflow/a \"b\""),
+                (Placeholder::Seq, "37"),
+            ]
+            .map(|(word, value)| (word, value.to_owned()))
+            .into(),
             secrets: [("token".to_owned(), Secret::received("s3 cret".to_owned()))].into(),
             labels: [("pool".to_owned(), "a:b".to_owned())].into(),
         }
     }
 
     #[test]
-    fn placeholders_are_replaced_and_braces_of_json_stay() {
+    fn placeholders_are_replaced_and_json_braces_are_preserved() {
         let rows = [
-            ("", Form::Plain, ""),
-            ("/{target.pool}", Form::Url, "/a%3Ab"),
-            ("no placeholder", Form::Plain, "no placeholder"),
-            ("{slots}", Form::Json, "6"),
+            ("", ValueEscaping::Plain, ""),
+            ("/{target.pool}", ValueEscaping::Url, "/a%3Ab"),
+            ("no placeholder", ValueEscaping::Plain, "no placeholder"),
+            ("{slots}", ValueEscaping::Json, "6"),
             (
                 r#"{"slots":{slots},"of":"{target}","a":{}}"#,
-                Form::Json,
+                ValueEscaping::Json,
                 r#"{"slots":6,"of":"airflow/a \"b\"","a":{}}"#,
             ),
-            ("http://h/pools/{target}?n={seq}", Form::Url, "http://h/pools/airflow%2Fa%20%22b%22?n=37"),
-            ("Bearer {secret.token}", Form::Plain, "Bearer s3 cret"),
-            ("http://h/{secret.token}/{target}", Form::Url, "http://h/s3 cret/airflow%2Fa%20%22b%22"),
-            ("key={secret.token}", Form::Encoded, "key=s3%20cret"),
-            ("{{slots}}", Form::Plain, "{6}"),
-            ("{ slots } {", Form::Plain, "{ slots } {"),
-            ("{slots", Form::Plain, "{slots"),
-            ("é{slots}é", Form::Plain, "é6é"),
+            (
+                "http://h/pools/{target}?n={seq}",
+                ValueEscaping::Url,
+                "http://h/pools/airflow%2Fa%20%22b%22?n=37",
+            ),
+            ("Bearer {secret.token}", ValueEscaping::Plain, "Bearer s3 cret"),
+            (
+                "http://h/{secret.token}/{target}",
+                ValueEscaping::Url,
+                "http://h/s3 cret/airflow%2Fa%20%22b%22",
+            ),
+            ("key={secret.token}", ValueEscaping::Encoded, "key=s3%20cret"),
+            ("{{slots}}", ValueEscaping::Plain, "{6}"),
+            ("{ slots } {", ValueEscaping::Plain, "{ slots } {"),
+            ("{slots", ValueEscaping::Plain, "{slots"),
+            ("é{slots}é", ValueEscaping::Plain, "é6é"),
         ];
         for (text, form, expected) in rows {
-            let template = Template::parse(text, KNOWN).unwrap_or_else(|error| panic!("{text}: {error:?}"));
+            let template =
+                TextTemplate::parse(text, ALLOWED).unwrap_or_else(|error| panic!("{text}: {error:?}"));
             assert_eq!(template.render(&values(), form), expected, "{text}");
         }
     }
 
     #[test]
-    fn a_value_cannot_leave_its_json_string() {
+    fn a_value_cannot_break_out_of_its_json_string() {
         let mut values = values();
         for hostile in ["\"", "\\", "a\"b\\", "\"}{\"", "\u{1}\n", "\"\""] {
-            values.words.insert(Word::Target, hostile.to_owned());
-            let template = Template::parse(r#"["{target}"]"#, KNOWN).expect("it is known");
-            let rendered = template.render(&values, Form::Json);
+            values.placeholders.insert(Placeholder::Target, hostile.to_owned());
+            let template = TextTemplate::parse(r#"["{target}"]"#, ALLOWED).expect("it is known");
+            let rendered = template.render(&values, ValueEscaping::Json);
             assert_eq!(
                 serde_json::from_str::<Vec<String>>(&rendered).expect("it is JSON"),
                 [hostile],
@@ -311,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_placeholder_is_told_with_the_nearest_known() {
+    fn an_unknown_placeholder_error_suggests_the_closest_match() {
         let rows = [
             ("{slot}", "{slot}", "did you mean {slots}?"),
             ("{Slots}", "{Slots}", "did you mean {slots}?"),
@@ -324,7 +341,7 @@ mod tests {
             ("{key}", "{key}", "has no value in this request; available placeholders: {slots}"),
         ];
         for (text, placeholder, message) in rows {
-            let error = Template::parse(text, KNOWN).expect_err(text);
+            let error = TextTemplate::parse(text, ALLOWED).expect_err(text);
             assert_eq!(error.placeholder, placeholder);
             assert!(error.message.contains(message), "{}", error.message);
         }

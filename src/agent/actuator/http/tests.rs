@@ -11,18 +11,18 @@ use axum::{Router, http::StatusCode, response::IntoResponse as _, routing::get};
 
 use super::{
     super::{Actuator as _, ActuatorError, recorded::RecordedAirflow},
-    Found, Http, HttpFile, Secret,
+    HttpActuator, HttpFile, ResponseValue, Secret,
 };
 use quorate_documents::{
     fixtures::{certified_plan, plan},
     plan::{DesiredState, Limits, Plan, Preconditions},
 };
-use quorate_execute::agent::{Aim, Attempt};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::{causes::with_causes, http::client::HttpClient};
 use quorate_types::{ShortName, UnixMillis};
 
 /// A request file that controls an Airflow pool without the built-in Airflow actuator.
-const POOL: &str = r#"
+const POOL_FILE: &str = r#"
 [secret.token]
 file = "token"
 
@@ -43,7 +43,7 @@ expect = [200]
 "#;
 
 /// A request file that changes the pool by triggering a DAG. The run id is the idempotency key.
-const BY_RUN: &str = r#"
+const DAG_RUN_FILE: &str = r#"
 [secret.token]
 file = "token"
 
@@ -64,7 +64,7 @@ done = [409]
 "#;
 
 /// A request file for a switch with separate pause and resume requests.
-const SWITCH: &str = r#"
+const SWITCH_FILE: &str = r#"
 [secret.token]
 file = "token"
 
@@ -103,21 +103,21 @@ fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
-fn folder() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    write_token(folder.path(), "token-1");
-    folder
+fn dir_with_token() -> tempfile::TempDir {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    write_token(directory.path(), "token-1");
+    directory
 }
 
-fn write_token(folder: &Path, token: &str) {
-    let path = folder.join("token");
+fn write_token(directory: &Path, token: &str) {
+    let path = directory.join("token");
     std::fs::write(&path, token).expect("the directory is writable");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("the test owns the path");
 }
 
-fn http(text: &str, server: &str, folder: &Path) -> Http {
-    let file = HttpFile::parse("engine.toml", &text.replace("SERVER", server), folder);
-    Http::new(file.unwrap_or_else(|error| panic!("{error}")), HttpClient::new())
+fn http(text: &str, server: &str, directory: &Path) -> HttpActuator {
+    let file = HttpFile::parse("engine.toml", &text.replace("SERVER", server), directory);
+    HttpActuator::new(file.unwrap_or_else(|error| panic!("{error}")), HttpClient::new())
 }
 
 #[test]
@@ -132,28 +132,36 @@ fn the_examples_for_other_engines_are_correct() {
 
 #[tokio::test]
 async fn a_pool_is_read_and_set_by_the_files_requests() {
-    let (server, folder) = (RecordedAirflow::start().await, folder());
-    let http = http(POOL, &server.url, folder.path());
+    let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
+    let http = http(POOL_FILE, &server.url, directory.path());
     assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
-    http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
+    http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .await
+        .expect("the change succeeds");
     assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(6));
-    http.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("the change succeeds");
+    http.set(&certified_plan(&plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
+        .await
+        .expect("the change succeeds");
     assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
 }
 
 #[tokio::test]
-async fn a_key_that_was_used_counts_as_done_and_the_way_back_and_the_next_attempt_have_others() {
-    let (server, folder) = (RecordedAirflow::start().await, folder());
-    let http = http(BY_RUN, &server.url, folder.path());
+async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_get_new_keys() {
+    let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
+    let http = http(DAG_RUN_FILE, &server.url, directory.path());
     for _ in 0..2 {
-        http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("done now or before");
+        http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+            .await
+            .expect("done now or before");
     }
     assert_eq!(server.engine().slots["extract_pool"], 6);
     assert_eq!(server.engine().runs.len(), 1, "the second request got a 409");
-    http.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("the change succeeds");
+    http.set(&certified_plan(&plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
+        .await
+        .expect("the change succeeds");
     assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
     let digest = certified_plan(&plan()).digest();
-    http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST.next())
+    http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST.next())
         .await
         .expect("the change succeeds");
     assert_eq!(
@@ -169,11 +177,11 @@ async fn a_key_that_was_used_counts_as_done_and_the_way_back_and_the_next_attemp
 }
 
 #[tokio::test]
-async fn without_done_the_same_conflict_is_a_refusal() {
-    let (server, folder) = (RecordedAirflow::start().await, folder());
-    let http = http(&BY_RUN.replace("done = [409]", ""), &server.url, folder.path());
-    http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("it is new");
-    match http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await {
+async fn a_conflict_is_an_error_unless_listed_in_done() {
+    let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
+    let http = http(&DAG_RUN_FILE.replace("done = [409]", ""), &server.url, directory.path());
+    http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it is new");
+    match http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await {
         Err(ActuatorError::EngineRefused { status: StatusCode::CONFLICT, .. }) => {}
         other => panic!("{other:?}"),
     }
@@ -181,28 +189,33 @@ async fn without_done_the_same_conflict_is_a_refusal() {
 
 #[tokio::test]
 async fn a_switch_is_paused_and_resumed() {
-    let (server, folder) = (RecordedAirflow::start().await, folder());
-    let by_one =
-        SWITCH.split("[resume]").next().expect("split yields at least one part").replace("[pause]", "[set]");
-    for text in [SWITCH, &by_one] {
-        let http = http(text, &server.url, folder.path());
+    let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
+    let by_one = SWITCH_FILE
+        .split("[resume]")
+        .next()
+        .expect("split yields at least one part")
+        .replace("[pause]", "[set]");
+    for text in [SWITCH_FILE, &by_one] {
+        let http = http(text, &server.url, directory.path());
         assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
-        http.set(&certified_plan(&pause_plan()), Aim::Desired, Attempt::FIRST)
+        http.set(&certified_plan(&pause_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
             .await
             .expect("the change succeeds");
         assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Paused {});
-        http.set(&certified_plan(&pause_plan()), Aim::Rollback, Attempt::FIRST)
+        http.set(&certified_plan(&pause_plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
             .await
             .expect("the change succeeds");
         assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
         let error = http.read(&plan()).await.expect_err("it is not a pool").to_string();
         assert!(error.contains("a pool's slots") && error.contains("a switch ([state] paused)"), "{error}");
-        http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect_err("it is not a pool");
+        http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+            .await
+            .expect_err("it is not a pool");
     }
 }
 
 /// Starts a mock engine that stores one string, read and written verbatim at the path `/it`.
-async fn engine(begins: &str) -> (String, Arc<Mutex<String>>) {
+async fn start_mock_engine(begins: &str) -> (String, Arc<Mutex<String>>) {
     let text = Arc::new(Mutex::new(begins.to_owned()));
     let (read, written) = (Arc::clone(&text), Arc::clone(&text));
     let read = move || async move { read.lock().expect("the lock is not poisoned").clone() };
@@ -214,7 +227,7 @@ async fn engine(begins: &str) -> (String, Arc<Mutex<String>>) {
     (url, text)
 }
 
-fn changing(limits: Limits, from: DesiredState, to: DesiredState) -> Plan {
+fn plan_changing_state(limits: Limits, from: DesiredState, to: DesiredState) -> Plan {
     Plan { limits, preconditions: Preconditions { state: from }, desired: to, rollback: from, ..plan() }
 }
 
@@ -226,26 +239,30 @@ async fn a_number_and_a_choice_are_read_and_set() {
     let runs = Limits::Number { unit: "runs".to_owned(), min: 1, max: 12, max_step: 4 };
     let versions = Limits::Choice { values: vec![name("v12"), name("v11")] };
     let rows = [
-        ("number", r#"{"it":8}"#, r#"{"it":{number}}"#, changing(runs, number(8), number(6))),
+        ("number", r#"{"it":8}"#, r#"{"it":{number}}"#, plan_changing_state(runs, number(8), number(6))),
         (
             "choice",
             r#"{"it":"v12"}"#,
             r#"{"it":"{choice}"}"#,
-            changing(versions, chosen("v12"), chosen("v11")),
+            plan_changing_state(versions, chosen("v12"), chosen("v11")),
         ),
     ];
-    let folder = folder();
+    let directory = dir_with_token();
     for (word, begins, body, plan) in rows {
-        let (url, text) = engine(begins).await;
+        let (url, text) = start_mock_engine(begins).await;
         let file = format!(
             "[read]\nmethod = \"GET\"\nurl = \"SERVER/it\"\n[state]\n{word} = \"/it\"\n\
              [set]\nmethod = \"PUT\"\nurl = \"SERVER/it\"\nbody = '{body}'\n"
         );
-        let http = http(&file, &url, folder.path());
+        let http = http(&file, &url, directory.path());
         assert_eq!(http.read(&plan).await.expect("the read succeeds"), plan.preconditions.state);
-        http.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
+        http.set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
+            .await
+            .expect("the change succeeds");
         assert_eq!(http.read(&plan).await.expect("the read succeeds"), plan.desired);
-        http.set(&certified_plan(&plan), Aim::Rollback, Attempt::FIRST).await.expect("the change succeeds");
+        http.set(&certified_plan(&plan), ApplyGoal::Rollback, PlanAttempt::FIRST)
+            .await
+            .expect("the change succeeds");
         assert_eq!(http.read(&plan).await.expect("the read succeeds"), plan.rollback);
         "{\"it\":\"two words\"}".clone_into(&mut text.lock().expect("the lock is not poisoned"));
         let error = http.read(&plan).await.expect_err("the value is neither a number nor a name").to_string();
@@ -256,11 +273,12 @@ async fn a_number_and_a_choice_are_read_and_set() {
 }
 
 #[test]
-fn what_is_no_name_is_told_without_the_secret_in_it() {
+fn an_invalid_name_is_reported_with_secrets_redacted() {
     let secrets = BTreeMap::from([("token".to_owned(), Secret::received("token-1".to_owned()))]);
     let value = serde_json::json!("who has token-1");
-    let error =
-        Found { value: &value, pointer: "/it", secrets: &secrets }.choice().expect_err("it has spaces");
+    let error = ResponseValue { value: &value, pointer: "/it", secrets: &secrets }
+        .as_choice()
+        .expect_err("it has spaces");
     assert!(error.to_string().contains(r#""who has (secret)" at "/it" is not a valid name"#), "{error}");
     assert!(!error.to_string().contains("token-1"), "{error}");
 }
@@ -268,24 +286,26 @@ fn what_is_no_name_is_told_without_the_secret_in_it() {
 fn notice() -> Plan {
     let policy = ShortName::new("scheduler-silent").expect("the value is valid");
     let since = UnixMillis::new(1_800_000_000_000);
-    changing(Limits::Notice {}, DesiredState::Untold {}, DesiredState::Told { policy, since })
+    plan_changing_state(Limits::Notice {}, DesiredState::Untold {}, DesiredState::Told { policy, since })
 }
 
 #[tokio::test]
-async fn people_are_told_of_the_policy_its_series_and_since_when() {
-    let (url, told) = engine("").await;
+async fn a_notification_includes_the_policy_series_and_start_time() {
+    let (url, reported) = start_mock_engine("").await;
     let plan = notice();
     let text = "[tell]\nmethod = \"PUT\"\nurl = \"SERVER/it\"\n\
                 body = '{\"text\":\"{policy} since {since}: {series}\",\"key\":\"{key}\"}'\n";
-    let folder = folder();
-    let http = http(text, &url, folder.path());
-    http.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
+    let directory = dir_with_token();
+    let http = http(text, &url, directory.path());
+    http.set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .await
+        .expect("the change succeeds");
     let expected = format!(
         "{{\"text\":\"scheduler-silent since 2027-01-15T08:00:00.000Z: {}\",\"key\":\"{}-1-desired\"}}",
         plan.verify.series,
         certified_plan(&plan).digest()
     );
-    assert_eq!(*told.lock().expect("the lock is not poisoned"), expected);
+    assert_eq!(*reported.lock().expect("the lock is not poisoned"), expected);
     for (wrong, message) in [
         (text.replace("{policy}", "it"), "does not use {policy}"),
         (text.replace("[tell]", "[set]"), "or [tell] alone"),
@@ -293,22 +313,22 @@ async fn people_are_told_of_the_policy_its_series_and_since_when() {
         (format!("{text}{}", text.replace("[tell]", "[set]")), "a file with [tell] must not have [set]"),
     ] {
         let wrong = wrong.replace("SERVER", "http://h");
-        let error = HttpFile::parse("engine.toml", &wrong, folder.path()).expect_err(message).to_string();
+        let error = HttpFile::parse("engine.toml", &wrong, directory.path()).expect_err(message).to_string();
         assert!(error.contains(message), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_refused_token_is_told_without_the_token_and_the_file_is_read_anew() {
-    let (server, folder) = (RecordedAirflow::start().await, folder());
-    let http = http(POOL, &server.url, folder.path());
+async fn a_rejected_token_is_not_leaked_and_its_file_is_read_again() {
+    let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
+    let http = http(POOL_FILE, &server.url, directory.path());
     server.engine().token = "token-2".to_owned();
     let error = http.read(&plan()).await.expect_err("the token is old").to_string();
     assert!(error.contains("401") && error.contains("Token Expired") && error.contains("next:"), "{error}");
     assert!(!error.contains("token-1"), "{error}");
-    write_token(folder.path(), "token-2");
+    write_token(directory.path(), "token-2");
     assert_eq!(http.read(&plan()).await.expect("the token is new"), slots(3));
-    std::fs::remove_file(folder.path().join("token")).expect("it is there");
+    std::fs::remove_file(directory.path().join("token")).expect("it is there");
     let error = http.read(&plan()).await.expect_err("there is no token").to_string();
     assert!(error.contains("cannot read the secret in"), "{error}");
 }
@@ -330,12 +350,12 @@ async fn a_webhooks_secret_is_a_part_of_its_url_or_the_whole_and_never_shown() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, routes).into_future());
-    let folder = folder();
+    let directory = dir_with_token();
     let tell = |address: &str| {
         let text = format!(
             "[secret.hook]\nfile = \"token\"\n[tell]\nmethod = \"POST\"\nurl = \"{address}\"\nbody = '[\"{{policy}}\"]'\n"
         );
-        http(&text, &url, folder.path())
+        http(&text, &url, directory.path())
     };
     let notice = certified_plan(&notice());
     let closed = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -352,29 +372,29 @@ async fn a_webhooks_secret_is_a_part_of_its_url_or_the_whole_and_never_shown() {
         ("{secret.hook}", away, Some("(secret) does not answer")),
     ];
     for (address, secret, problem) in rows {
-        write_token(folder.path(), &secret);
-        let told = tell(address).set(&notice, Aim::Desired, Attempt::FIRST).await;
-        match (told, problem) {
+        write_token(directory.path(), &secret);
+        let reported = tell(address).set(&notice, ApplyGoal::Desired, PlanAttempt::FIRST).await;
+        match (reported, problem) {
             (Ok(()), None) => {}
             (Err(error), Some(problem)) => {
                 let error = format!("{} {error:?}", with_causes(&error));
                 assert!(error.contains(problem), "{error}");
                 assert!(!error.contains("team/hook-3"), "{error}");
             }
-            (told, problem) => panic!("{address}: {told:?}, but {problem:?}"),
+            (reported, problem) => panic!("{address}: {reported:?}, but {problem:?}"),
         }
     }
     let changed = tell("{secret.hook}");
-    write_token(folder.path(), "http://chat.example/services/team/hook-2");
+    write_token(directory.path(), "http://chat.example/services/team/hook-2");
     let refused = changed
-        .set(&notice, Aim::Desired, Attempt::FIRST)
+        .set(&notice, ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect_err("the secret would be sent unencrypted");
     assert!(with_causes(&refused).contains("(secret) is not on this machine"), "{refused:?}");
 }
 
 #[tokio::test]
-async fn an_answer_that_is_not_what_the_file_says_is_told() {
+async fn a_response_that_does_not_match_the_file_is_reported() {
     let routes = Router::new().route(
         "/{answer}",
         get(|path: axum::extract::Path<String>| async move {
@@ -405,33 +425,33 @@ async fn an_answer_that_is_not_what_the_file_says_is_told() {
         (r#"{"slots":6.5}"#, "is not a number of slots"),
         (r#"{"slots":4294967296}"#, "is not a number of slots"),
     ];
-    let folder = folder();
+    let directory = dir_with_token();
     for (answer, message) in rows {
         let timeout = if answer == "never" { "50ms" } else { "60s" };
         let path = super::percent_encoded(answer);
-        let text = POOL
+        let text = POOL_FILE
             .replace(
                 "GET\"\nurl = \"SERVER/api/v2/pools/extract_pool",
                 &format!("GET\"\nurl = \"SERVER/{path}"),
             )
             .replace("\"/slots\"", "\"/pool/slots\"");
         let text = format!("timeout = \"{timeout}\"\nanswer_bytes = 1000\n{text}");
-        let error = http(&text, &url, folder.path()).read(&plan()).await.expect_err(answer);
+        let error = http(&text, &url, directory.path()).read(&plan()).await.expect_err(answer);
         let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-        let told = format!("{error}: {cause}");
-        assert!(told.contains(message), "{told}");
-        assert!(!told.contains("token-1"), "{told}");
+        let reported = format!("{error}: {cause}");
+        assert!(reported.contains(message), "{reported}");
+        assert!(!reported.contains("token-1"), "{reported}");
     }
-    let switch = SWITCH
+    let switch = SWITCH_FILE
         .replace("SERVER/api/v2/dags/flaky_ingest\"", "SERVER/7\"")
         .replace("is_paused\"\n\n", "pool\"\n\n");
-    let error = http(&switch, &url, folder.path()).read(&pause_plan()).await.expect_err("the value is 7");
+    let error = http(&switch, &url, directory.path()).read(&pause_plan()).await.expect_err("the value is 7");
     assert!(error.to_string().contains("7 at \"/pool\" is neither true nor false"), "{error}");
 }
 
 #[test]
-fn a_wrong_file_is_refused_with_line_and_column() {
-    let folder = folder();
+fn an_invalid_file_is_rejected_with_line_and_column() {
+    let directory = dir_with_token();
     let rows = [
         ("method = \"GET\"", "method = \"FETCH\"", "engine.toml:6:10: "),
         (
@@ -483,13 +503,13 @@ fn a_wrong_file_is_refused_with_line_and_column() {
         ("\n[secret", "timeout = 3\n[secret", "engine.toml:1:11: "),
         ("\n[secret", "answer_bytes = 0\n[secret", "engine.toml:1:16: answer_bytes must be between 1 and"),
     ];
-    let good = POOL.replace("SERVER", "https://h");
-    HttpFile::parse("engine.toml", &good, folder.path()).expect("it is right");
+    let good = POOL_FILE.replace("SERVER", "https://h");
+    HttpFile::parse("engine.toml", &good, directory.path()).expect("it is right");
     let mut other = Vec::new();
     for (from, to, message) in rows {
         assert!(good.contains(from), "{from}");
         let text = good.replacen(from, to, 1);
-        let error = HttpFile::parse("engine.toml", &text, folder.path()).expect_err(to).to_string();
+        let error = HttpFile::parse("engine.toml", &text, directory.path()).expect_err(to).to_string();
         if !(error.starts_with("engine.toml:") && error.contains(message)) {
             other.push(format!("{to}: {error}"));
         }
@@ -499,8 +519,9 @@ fn a_wrong_file_is_refused_with_line_and_column() {
         good.replace("https://h", "http://[::1]:80"),
         format!("in_clear = true\n{}", good.replace("https", "http")),
     ] {
-        HttpFile::parse("engine.toml", &right, folder.path()).unwrap_or_else(|error| panic!("{error}"));
+        HttpFile::parse("engine.toml", &right, directory.path()).unwrap_or_else(|error| panic!("{error}"));
     }
-    let missing = HttpFile::read(&folder.path().join("missing.toml")).expect_err("there is none").to_string();
+    let missing =
+        HttpFile::read(&directory.path().join("missing.toml")).expect_err("there is none").to_string();
     assert!(missing.contains("missing.toml: cannot be read"), "{missing}");
 }

@@ -9,7 +9,7 @@ pub(super) fn slots(slots: u32) -> DesiredState {
 }
 
 /// Returns the fixture plan, issued one second ago.
-pub(super) fn plan_of_today() -> Plan {
+pub(super) fn fresh_plan() -> Plan {
     let now = wall_clock();
     Plan {
         issued_at: now.minus(Millis::from_secs(1)),
@@ -19,26 +19,29 @@ pub(super) fn plan_of_today() -> Plan {
     }
 }
 
-pub(super) fn head_of_today(number: u64, mode: Mode, plan: &Plan) -> Head {
+pub(super) fn fresh_head(number: u64, mode: Mode, plan: &Plan) -> Head {
     Head { time: wall_clock(), ..head_of(number, mode, plan) }
 }
 
 /// A mock target. A function determines its resulting state each time it is set.
 #[derive(Clone)]
-pub(super) struct Target {
+pub(super) struct ScriptedTarget {
     pub(super) state: Arc<Mutex<DesiredState>>,
-    pub(super) changes: Arc<Mutex<Vec<(Aim, Attempt)>>>,
-    pub(super) lands: fn(DesiredState, Aim) -> Option<DesiredState>,
+    pub(super) changes: Arc<Mutex<Vec<(ApplyGoal, PlanAttempt)>>>,
+    pub(super) resulting_state: fn(DesiredState, ApplyGoal) -> Option<DesiredState>,
     pub(super) error: fn() -> ActuatorError,
 }
 
-impl Target {
-    pub(super) fn new(state: DesiredState, lands: fn(DesiredState, Aim) -> Option<DesiredState>) -> Self {
+impl ScriptedTarget {
+    pub(super) fn new(
+        state: DesiredState,
+        resulting_state: fn(DesiredState, ApplyGoal) -> Option<DesiredState>,
+    ) -> Self {
         let error = || ActuatorError::Pool("it refuses".to_owned());
-        Self { state: Arc::new(Mutex::new(state)), changes: Arc::default(), lands, error }
+        Self { state: Arc::new(Mutex::new(state)), changes: Arc::default(), resulting_state, error }
     }
 
-    pub(super) fn obedient(state: DesiredState) -> Self {
+    pub(super) fn accepting_all_changes(state: DesiredState) -> Self {
         Self::new(state, |wanted, _| Some(wanted))
     }
 
@@ -47,14 +50,19 @@ impl Target {
     }
 }
 
-impl Actuator for Target {
+impl Actuator for ScriptedTarget {
     async fn read(&self, _: &Plan) -> Result<DesiredState, ActuatorError> {
         Ok(self.state())
     }
 
-    async fn set(&self, plan: &Certified<Plan>, aim: Aim, attempt: Attempt) -> Result<(), ActuatorError> {
+    async fn set(
+        &self,
+        plan: &Certified<Plan>,
+        aim: ApplyGoal,
+        attempt: PlanAttempt,
+    ) -> Result<(), ActuatorError> {
         self.changes.lock().expect("the lock is not poisoned").push((aim, attempt));
-        let landed = (self.lands)(aim.of(plan.document()), aim);
+        let landed = (self.resulting_state)(aim.of(plan.document()), aim);
         let landed = landed.ok_or_else(self.error)?;
         *self.state.lock().expect("the lock is not poisoned") = landed;
         Ok(())
@@ -62,7 +70,7 @@ impl Actuator for Target {
 }
 
 /// Four replicas that share one feed.
-pub(super) struct Cluster {
+pub(super) struct FeedCluster {
     pub(super) feed: Option<watch::Sender<Arc<Feed>>>,
     pub(super) receipts: mpsc::Receiver<ControlCommand>,
     pub(super) addresses: Vec<String>,
@@ -76,14 +84,14 @@ pub(super) async fn serve(routes: Router) -> (String, JoinHandle<()>) {
     (format!("http://{address}"), server)
 }
 
-impl Cluster {
+impl FeedCluster {
     pub(super) async fn start() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), [target()])));
         let (commands, receipts) = mpsc::channel(100);
         let (api, mut submissions) = api_over(seen);
         let waiting = api.submitter.waiting().clone();
         tokio::spawn(async move {
-            while let Some(Submission { command, answer, .. }) = submissions.next().await {
+            while let Some(CommandSubmission { command, answer, .. }) = submissions.next().await {
                 let (digest, encoded) = (command.digest(), command);
                 let command = ControlCommand::decode(encoded.head(), &SharedBody::of(encoded.body()))
                     .expect("the value is valid");
@@ -134,7 +142,7 @@ impl Cluster {
 
     /// Waits for the receipt with this counter. Others are skipped, because each receipt reaches several
     /// replicas.
-    pub(super) async fn newest_receipt(&mut self, counter: u64) -> Receipt {
+    pub(super) async fn receipt_with_counter(&mut self, counter: u64) -> Receipt {
         loop {
             let receipt = self.receipt().await;
             if receipt.counter == counter {
@@ -152,16 +160,16 @@ impl Cluster {
     }
 }
 
-pub(super) struct Running {
-    pub(super) events: mpsc::Receiver<Event>,
+pub(super) struct AgentUnderTest {
+    pub(super) events: mpsc::Receiver<AgentEvent>,
     pub(super) stop: oneshot::Sender<()>,
     pub(super) task: JoinHandle<Result<(), AgentError>>,
 }
 
-pub(super) fn settings(addresses: &[String], folder: &Path, stale_after: Millis) -> AgentSettings {
-    let replicas = Replicas::new(HttpClient::new(), addresses, committee().size());
+pub(super) fn settings(addresses: &[String], directory: &Path, stale_after: Millis) -> AgentSettings {
+    let replicas = AgentReplicaClient::new(HttpClient::new(), addresses, committee().size());
     AgentSettings {
-        trust: Trust {
+        trust: TrustConfig {
             roots: fixtures::roots(),
             target: target(),
             shard: Shard::new(0),
@@ -170,31 +178,31 @@ pub(super) fn settings(addresses: &[String], folder: &Path, stale_after: Millis)
         },
         key: agent_key(),
         replicas: replicas.expect("the addresses are distinct"),
-        state_folder: folder.join("state"),
-        envelopes_folder: Some(folder.join("envelopes")),
+        state_folder: directory.join("state"),
+        envelopes_folder: Some(directory.join("envelopes")),
     }
 }
 
-pub(super) fn start(settings: AgentSettings, target: &Target) -> Running {
+pub(super) fn start(settings: AgentSettings, target: &ScriptedTarget) -> AgentUnderTest {
     start_with(settings, |_| target.clone())
 }
 
 /// Starts an agent whose actuator has access to the event channel, so that it can count unread events.
 pub(super) fn start_with<A: Actuator + 'static>(
     settings: AgentSettings,
-    actuator: impl FnOnce(&mpsc::Sender<Event>) -> A,
-) -> Running {
+    actuator: impl FnOnce(&mpsc::Sender<AgentEvent>) -> A,
+) -> AgentUnderTest {
     let (sender, events) = mpsc::channel(100);
     let (stop, stopped) = oneshot::channel();
     let actuator = actuator(&sender);
     let agent = Agent::open(settings, actuator, sender).expect("the state directory is not locked");
     let task = tokio::spawn(agent.run(async { drop(stopped.await) }));
-    Running { events, stop, task }
+    AgentUnderTest { events, stop, task }
 }
 
-impl Running {
+impl AgentUnderTest {
     /// Waits for the next event for which `pick` returns `Some`.
-    pub(super) async fn wait_for<T>(&mut self, pick: impl Fn(&Event) -> Option<T>) -> T {
+    pub(super) async fn wait_for<T>(&mut self, pick: impl Fn(&AgentEvent) -> Option<T>) -> T {
         loop {
             let event = self.events.recv().await.expect("the agent runs");
             if let Some(picked) = pick(&event) {
@@ -211,10 +219,10 @@ impl Running {
 }
 
 /// Waits until the agent exits because of this contradiction.
-pub(super) async fn stops_over(agent: Running, proof: &Equivocation) {
-    let Running { mut events, stop: _stop, task } = agent;
-    let told = loop {
-        if let Event::Equivocation { contradiction, .. } =
+pub(super) async fn expect_stop_on_contradiction(agent: AgentUnderTest, proof: &Equivocation) {
+    let AgentUnderTest { mut events, stop: _stop, task } = agent;
+    let reported = loop {
+        if let AgentEvent::Equivocation { contradiction, .. } =
             events.recv().await.expect("the agent emits the event before it exits")
         {
             break contradiction;
@@ -223,7 +231,7 @@ pub(super) async fn stops_over(agent: Running, proof: &Equivocation) {
     let listening = tokio::spawn(async move { while events.recv().await.is_some() {} });
     match task.await.expect("it does not panic") {
         Err(AgentError::Equivocation { contradiction, .. }) => {
-            assert_eq!((contradiction, told), (proof.digest(), proof.digest()));
+            assert_eq!((contradiction, reported), (proof.digest(), proof.digest()));
         }
         other => panic!("{other:?}"),
     }

@@ -10,7 +10,7 @@ use axum::{
 };
 
 use super::*;
-use crate::{Engine, FleetAgent, FleetSettings, StateFolder, TargetEvent, Targets};
+use crate::{AgentStateDir, EngineLimiter, FleetAgent, FleetSettings, TargetEvent, TargetProvider};
 use quorate_documents::{
     head::HeadEntry,
     roster::{Roster, RosterEntry},
@@ -18,7 +18,7 @@ use quorate_documents::{
 use quorate_execute::feed::HEADS_HEADER;
 use quorate_types::TargetId;
 
-const AT_ONCE: u16 = 4;
+const MAX_CONCURRENCY: u16 = 4;
 
 fn id(number: u16) -> TargetId {
     TargetId::new(format!("pool/{number:02}")).expect("a valid name")
@@ -26,30 +26,30 @@ fn id(number: u16) -> TargetId {
 
 /// The state of the mock engine, and counters of the requests it received.
 #[derive(Default)]
-struct Seen {
+struct MockPoolsState {
     states: BTreeMap<TargetId, DesiredState>,
     sets: usize,
-    reading: usize,
-    most_reading: usize,
+    reads_in_flight: usize,
+    max_reads_in_flight: usize,
     /// The targets whose reads block.
     hanging: Vec<TargetId>,
 }
 
 #[derive(Clone)]
-struct Pools(watch::Sender<Seen>, Engine);
+struct MockPools(watch::Sender<MockPoolsState>, EngineLimiter);
 
-impl Actuator for Pools {
+impl Actuator for MockPools {
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         self.0.send_modify(|seen| {
-            seen.reading += 1;
-            seen.most_reading = seen.most_reading.max(seen.reading);
+            seen.reads_in_flight += 1;
+            seen.max_reads_in_flight = seen.max_reads_in_flight.max(seen.reads_in_flight);
         });
-        self.until(|seen| !seen.hanging.contains(&plan.target)).await;
-        self.0.send_modify(|seen| seen.reading -= 1);
+        self.wait_until(|seen| !seen.hanging.contains(&plan.target)).await;
+        self.0.send_modify(|seen| seen.reads_in_flight -= 1);
         Ok(self.0.borrow().states.get(&plan.target).copied().unwrap_or(slots(3)))
     }
 
-    async fn set(&self, plan: &Certified<Plan>, aim: Aim, _: Attempt) -> Result<(), ActuatorError> {
+    async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         self.0.send_modify(|seen| {
             seen.sets += 1;
             seen.states.insert(plan.document().target.clone(), aim.of(plan.document()));
@@ -58,10 +58,10 @@ impl Actuator for Pools {
     }
 }
 
-impl Targets for Pools {
+impl TargetProvider for MockPools {
     type Actuator = Self;
 
-    fn actuator(&mut self, _: &TargetId) -> Option<Result<(Self, Engine), String>> {
+    fn actuator(&mut self, _: &TargetId) -> Option<Result<(Self, EngineLimiter), String>> {
         Some(Ok((self.clone(), self.1.clone())))
     }
 
@@ -70,8 +70,8 @@ impl Targets for Pools {
     }
 }
 
-impl Pools {
-    async fn until(&self, holds: impl Fn(&Seen) -> bool) {
+impl MockPools {
+    async fn wait_until(&self, holds: impl Fn(&MockPoolsState) -> bool) {
         self.0.subscribe().wait_for(holds).await.expect("the sender is alive");
     }
 
@@ -82,25 +82,25 @@ impl Pools {
 
 /// A test cluster of two replicas, with two targets per shard. The second replica ignores the header that
 /// lists known head numbers, as released versions do.
-struct Site {
-    folder: tempfile::TempDir,
+struct FleetTestCluster {
+    dir: tempfile::TempDir,
     feed: watch::Sender<Arc<Feed>>,
     addresses: Vec<String>,
     plan: Plan,
-    pools: Pools,
+    pools: MockPools,
     /// The roster that the replicas serve for every shard. If `None`, they act like a release without roster
     /// support.
     roster: watch::Sender<Option<Roster>>,
-    asked_for_rosters: watch::Sender<usize>,
+    roster_request_count: watch::Sender<usize>,
 }
 
-impl Site {
+impl FleetTestCluster {
     async fn start() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), (0..80).map(id))));
         let (mut addresses, roster) = (Vec::new(), watch::Sender::<Option<Roster>>::default());
-        let asked_for_rosters = watch::Sender::<usize>::default();
+        let roster_request_count = watch::Sender::<usize>::default();
         for is_released in [false, true] {
-            let (served, asked) = (roster.subscribe(), asked_for_rosters.clone());
+            let (served, asked) = (roster.subscribe(), roster_request_count.clone());
             let front = from_fn(move |mut request: Request, next: Next| {
                 let (served, asked) = (served.clone(), asked.clone());
                 async move {
@@ -120,18 +120,18 @@ impl Site {
             });
             addresses.push(serve(router(api_over(seen.clone()).0).layer(front)).await.0);
         }
-        let pools = Pools(
+        let pools = MockPools(
             watch::Sender::default(),
-            Engine::new("pools", NonZeroU16::new(AT_ONCE).expect("not zero")),
+            EngineLimiter::new("pools", NonZeroU16::new(MAX_CONCURRENCY).expect("not zero")),
         );
         Self {
-            folder: tempfile::tempdir().expect("a temporary directory"),
+            dir: tempfile::tempdir().expect("a temporary directory"),
             feed,
             addresses,
-            plan: plan_of_today(),
+            plan: fresh_plan(),
             pools,
             roster,
-            asked_for_rosters,
+            roster_request_count,
         }
     }
 
@@ -142,7 +142,7 @@ impl Site {
                 let mut head = Head {
                     shard: Shard::new(shard),
                     targets: Vec::new(),
-                    ..head_of_today(number, mode, &self.plan)
+                    ..fresh_head(number, mode, &self.plan)
                 };
                 for target in [id(2 * shard), id(2 * shard + 1)] {
                     let plan = Plan { target: target.clone(), ..self.plan.clone() };
@@ -162,9 +162,11 @@ impl Site {
             let (owner, limits) = ((*owner).to_owned(), self.plan.limits.clone());
             (id(*target), RosterEntry { owner, agents, labels: BTreeMap::new(), limits, initial: slots(3) })
         };
-        let roster = Roster { v: 1, stale_after: CALM, targets: targets.iter().map(entry).collect() };
-        let mut head = Head { targets: Vec::new(), ..head_of_today(number, Mode::Act, &self.plan) };
-        (head.roster, head.stale_after) = (has_digest.then(|| roster.digest()), has_digest.then_some(CALM));
+        let roster =
+            Roster { v: 1, stale_after: LONG_STALE_AFTER, targets: targets.iter().map(entry).collect() };
+        let mut head = Head { targets: Vec::new(), ..fresh_head(number, Mode::Act, &self.plan) };
+        (head.roster, head.stale_after) =
+            (has_digest.then(|| roster.digest()), has_digest.then_some(LONG_STALE_AFTER));
         self.roster.send_replace(Some(roster.clone()));
         self.feed.send_modify(|feed| {
             let feed = Arc::make_mut(feed);
@@ -182,38 +184,39 @@ impl Site {
         });
     }
 
-    fn agent(&self, name: &str, stale_after: Millis) -> Fleet {
-        let AgentSettings { key, replicas, .. } = settings(&self.addresses, self.folder.path(), stale_after);
+    fn agent(&self, name: &str, stale_after: Millis) -> FleetAgentUnderTest {
+        let AgentSettings { key, replicas, .. } = settings(&self.addresses, self.dir.path(), stale_after);
         let settings = FleetSettings {
             root: verified_root(),
             key,
             replicas,
             stale_after,
-            clock_tolerance: CALM,
-            state_folder: self.folder.path().join(name),
+            clock_tolerance: LONG_STALE_AFTER,
+            state_folder: self.dir.path().join(name),
             envelopes_folder: None,
         };
         let ((sender, events), (stop, stopped)) = (mpsc::channel(10_000), oneshot::channel());
         let agent = FleetAgent::open(settings, sender).expect("the state directory is not locked");
         let task = tokio::spawn(agent.run(self.pools.clone(), async { drop(stopped.await) }));
-        Fleet { events, told: Vec::new(), stop, task }
+        FleetAgentUnderTest { events, received: Vec::new(), stop, task }
     }
 }
 
-struct Fleet {
+struct FleetAgentUnderTest {
     events: mpsc::Receiver<TargetEvent>,
-    told: Vec<Event>,
+    received: Vec<AgentEvent>,
     stop: oneshot::Sender<()>,
     task: JoinHandle<Result<(), AgentError>>,
 }
 
-impl Fleet {
+impl FleetAgentUnderTest {
     /// Waits until `count` events that start with `words` have been received in total.
-    async fn tells(&mut self, count: usize, words: &str) {
-        while self.told.iter().filter(|event| event.to_string().starts_with(words)).count() < count {
+    async fn wait_for_events(&mut self, count: usize, words: &str) {
+        while self.received.iter().filter(|event| event.to_string().starts_with(words)).count() < count {
             let next = tokio::time::timeout(Duration::from_secs(120), self.events.recv()).await;
-            self.told
-                .push(next.ok().flatten().unwrap_or_else(|| panic!("no {words:?} in {:?}", self.told)).event);
+            self.received.push(
+                next.ok().flatten().unwrap_or_else(|| panic!("no {words:?} in {:?}", self.received)).event,
+            );
         }
     }
 
@@ -225,117 +228,118 @@ impl Fleet {
 
 #[tokio::test]
 async fn all_shards_are_found_and_a_target_that_hangs_delays_no_other() {
-    let site = Site::start().await;
+    let site = FleetTestCluster::start().await;
     site.pools.hang(0..1);
     site.publish(0..2, 50, Mode::Act);
-    let mut agent = site.agent("state", CALM);
-    agent.tells(3, "receipt sent").await;
+    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    agent.wait_for_events(3, "receipt sent").await;
     // Publish more shards than the first request covers, with lower head numbers than the known shards.
     site.publish(2..34, 8, Mode::Act);
-    agent.tells(67, "receipt sent").await;
+    agent.wait_for_events(67, "receipt sent").await;
     assert_eq!(site.pools.0.borrow().states, (1..68).map(|number| (id(number), slots(6))).collect());
     site.pools.hang(0..0);
-    agent.tells(68, "receipt sent").await;
-    let is_blame =
-        |event: &Event| matches!(event, Event::ReplicaFault { kind, .. } if *kind != FaultKind::Slow);
-    assert!(!agent.told.iter().any(is_blame), "{:?}", agent.told);
+    agent.wait_for_events(68, "receipt sent").await;
+    let is_blame = |event: &AgentEvent| matches!(event, AgentEvent::ReplicaFault { kind, .. } if *kind != ResponseFaultKind::Slow);
+    assert!(!agent.received.iter().any(is_blame), "{:?}", agent.received);
 
-    let mut second = site.agent("second", CALM);
-    second.tells(68, "plan 37 changes nothing").await;
+    let mut second = site.agent("second", LONG_STALE_AFTER);
+    second.wait_for_events(68, "plan 37 changes nothing").await;
     assert_eq!(site.pools.0.borrow().sets, 68);
     agent.stop().await.and(second.stop().await).expect("both agents exit cleanly");
 }
 
 #[tokio::test]
-async fn requests_are_bounded_and_a_stop_reaches_targets_that_wait_for_their_turn() {
-    let site = Site::start().await;
+async fn requests_are_bounded_and_a_stop_reaches_targets_waiting_for_a_permit() {
+    let site = FleetTestCluster::start().await;
     site.pools.hang(0..12);
     site.publish(0..6, 8, Mode::Act);
-    let mut agent = site.agent("state", CALM);
-    site.pools.until(|seen| seen.reading >= AT_ONCE.into()).await;
+    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    site.pools.wait_until(|seen| seen.reads_in_flight >= MAX_CONCURRENCY.into()).await;
     site.publish(0..6, 9, Mode::Hold);
-    agent.tells(8, "on hold").await;
+    agent.wait_for_events(8, "on hold").await;
     site.pools.hang(0..0);
-    agent.tells(12, "on hold").await;
+    agent.wait_for_events(12, "on hold").await;
     agent.stop().await.expect("the agent exits cleanly");
     let seen = site.pools.0.borrow();
-    assert_eq!((seen.sets, seen.most_reading), (0, AT_ONCE.into()));
+    assert_eq!((seen.sets, seen.max_reads_in_flight), (0, MAX_CONCURRENCY.into()));
 }
 
 #[tokio::test]
-async fn after_a_restart_without_heads_plans_are_taken_back_unless_stopped_or_damaged() {
-    let site = Site::start().await;
+async fn after_a_restart_without_heads_plans_are_rolled_back_unless_stopped_or_damaged() {
+    let site = FleetTestCluster::start().await;
     site.publish(0..2, 8, Mode::Act);
-    let mut agent = site.agent("state", CALM);
-    agent.tells(4, "receipt sent").await;
+    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    agent.wait_for_events(4, "receipt sent").await;
     site.publish(1..3, 9, Mode::Hold);
-    agent.tells(2, "on hold").await;
+    agent.wait_for_events(2, "on hold").await;
     agent.stop().await.expect("the agent exits cleanly");
 
     // The replicas now replay the head from before the stop.
     site.feed.send_replace(Arc::new(Feed::new(verified_root(), [])));
     site.publish(1..2, 8, Mode::Act);
-    std::fs::write(site.folder.path().join("state/targets/pool+01.state"), "")
-        .expect("the test owns the path");
+    std::fs::write(site.dir.path().join("state/targets/pool+01.state"), "").expect("the test owns the path");
     let mut agent = site.agent("state", Millis::from_secs(1));
-    agent.tells(1, "not served").await;
-    agent.tells(1, "rolled back plan 37").await;
-    agent.tells(2, "heads are stale and the newest one holds").await;
+    agent.wait_for_events(1, "not served").await;
+    agent.wait_for_events(1, "rolled back plan 37").await;
+    agent.wait_for_events(2, "heads are stale and the newest one holds").await;
     agent.stop().await.expect("the agent exits cleanly");
     assert!(site.pools.0.borrow().states.values().eq(&[3, 6, 6, 6].map(slots)));
 }
 
 #[tokio::test]
 async fn a_contradiction_in_one_shard_stops_all_targets_until_it_is_cleared() {
-    let mut site = Site::start().await;
+    let mut site = FleetTestCluster::start().await;
     site.publish(0..2, 8, Mode::Act);
-    let mut agent = site.agent("state", CALM);
-    agent.tells(4, "receipt sent").await;
+    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    agent.wait_for_events(4, "receipt sent").await;
     site.plan.desired = slots(7);
     site.publish(1..2, 9, Mode::Act);
-    agent.tells(8, "receipt sent").await;
+    agent.wait_for_events(8, "receipt sent").await;
     assert!(matches!(agent.stop().await, Err(AgentError::Equivocation { .. })));
 
     (site.plan.seq, site.plan.preconditions.state) = (CycleNumber::new(38), slots(6));
     site.publish(0..2, 10, Mode::Act);
-    let mut agent = site.agent("state", CALM);
-    agent.tells(1, "stopping").await;
+    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    agent.wait_for_events(1, "stopping").await;
     assert!(matches!(agent.stop().await, Err(AgentError::Equivocation { .. })));
     assert_eq!(site.pools.0.borrow().sets, 4);
 
-    let folder = site.folder.path().join("state");
+    let directory = site.dir.path().join("state");
     assert!(
-        StateFile::open(&folder, &verified_root(), &id(0)).is_err(),
+        StateFile::open(&directory, &verified_root(), &id(0)).is_err(),
         "a single-target agent would start without the high-water marks"
     );
-    StateFolder::open(&folder, &verified_root())
-        .and_then(|folder| folder.clear())
+    AgentStateDir::open(&directory, &verified_root())
+        .and_then(|directory| directory.clear())
         .expect("the agent has ended");
-    let mut agent = site.agent("state", CALM);
-    agent.tells(4, "applied plan 38").await;
+    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    agent.wait_for_events(4, "applied plan 38").await;
     agent.stop().await.expect("the agent exits cleanly");
 }
 
 #[tokio::test]
-async fn the_agent_of_one_target_finds_its_shard_and_blames_nobody() {
-    let site = Site::start().await;
+async fn a_single_target_agent_finds_its_shard_without_reporting_replica_faults() {
+    let site = FleetTestCluster::start().await;
     site.publish(0..2, 50, Mode::Act);
     site.publish(2..3, 8, Mode::Act);
     for awaited in ["receipt sent", "up to date"] {
-        let mut settings = settings(&site.addresses, site.folder.path(), CALM);
-        (settings.trust.target, settings.trust.clock_tolerance) = (id(5), CALM);
+        let mut settings = settings(&site.addresses, site.dir.path(), LONG_STALE_AFTER);
+        (settings.trust.target, settings.trust.clock_tolerance) = (id(5), LONG_STALE_AFTER);
         let (sender, mut events) = mpsc::channel(100);
         let mut agent =
             Agent::open(settings, site.pools.clone(), sender).expect("the state directory is not locked");
         agent.find_shard();
-        let told = async {
+        let reported = async {
             while let Some(event) =
                 events.recv().await.filter(|event| !event.to_string().starts_with(awaited))
             {
-                assert!(!matches!(event, Event::ReplicaFault { kind: FaultKind::Foreign, .. }), "{event}");
+                assert!(
+                    !matches!(event, AgentEvent::ReplicaFault { kind: ResponseFaultKind::Foreign, .. }),
+                    "{event}"
+                );
             }
         };
-        Box::pin(agent.run(told)).await.expect("the agent exits cleanly");
+        Box::pin(agent.run(reported)).await.expect("the agent exits cleanly");
     }
     assert_eq!(site.pools.0.borrow().states, [(id(5), slots(6))].into());
 }
@@ -343,38 +347,38 @@ async fn the_agent_of_one_target_finds_its_shard_and_blames_nobody() {
 #[tokio::test]
 async fn only_bound_targets_of_the_pinned_owner_are_served_also_after_a_restart() {
     for has_digest in [true, false] {
-        let site = Site::start().await;
+        let site = FleetTestCluster::start().await;
         site.publish_roster(8, &[(0, "ours", true), (1, "ours", false)], has_digest);
         let mut agent = site.agent("state", Millis::from_secs(60));
-        agent.tells(1, "not served: this agent's key is not bound").await;
-        agent.tells(1, "receipt sent").await;
-        agent.tells(1, "warning: `stale_after` is 60 s, but the cluster's is 300 s").await;
+        agent.wait_for_events(1, "not served: this agent's key is not bound").await;
+        agent.wait_for_events(1, "receipt sent").await;
+        agent.wait_for_events(1, "warning: `stale_after` is 60 s, but the cluster's is 300 s").await;
         agent.stop().await.expect("the agent exits cleanly");
         site.publish_roster(9, &[(0, "ours", true), (2, "theirs", true), (3, "ours", true)], has_digest);
-        let mut agent = site.agent("state", CALM);
-        agent.tells(1, "not served: it belongs to theirs").await;
-        agent.tells(1, "applied plan").await;
+        let mut agent = site.agent("state", LONG_STALE_AFTER);
+        agent.wait_for_events(1, "not served: it belongs to theirs").await;
+        agent.wait_for_events(1, "applied plan").await;
         site.publish_roster(10, &[(3, "ours", true)], has_digest);
-        agent.tells(1, "the target was removed").await;
+        agent.wait_for_events(1, "the target was removed").await;
         agent.stop().await.expect("the agent exits cleanly");
         assert_eq!(site.pools.0.borrow().states, [(id(0), slots(6)), (id(3), slots(6))].into());
     }
 }
 
 #[tokio::test]
-async fn a_roster_that_the_head_does_not_name_entitles_to_nothing() {
-    let site = Site::start().await;
+async fn a_roster_that_does_not_match_the_head_grants_no_access() {
+    let site = FleetTestCluster::start().await;
     site.publish_roster(8, &[(0, "ours", false)], true);
     let genuine = site.roster.borrow().clone();
     site.roster.send_modify(|roster| {
         let entries = roster.iter_mut().flat_map(|roster| roster.targets.values_mut());
         entries.for_each(|entry| entry.agents.push(agent_key().public().id()));
     });
-    let mut agent = site.agent("state", CALM);
-    let asked = site.asked_for_rosters.subscribe().wait_for(|asked| *asked > 2).await.map(drop);
+    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let asked = site.roster_request_count.subscribe().wait_for(|asked| *asked > 2).await.map(drop);
     asked.expect("the sender is alive");
     site.roster.send_replace(genuine);
-    agent.tells(1, "not served: this agent's key is not bound").await;
+    agent.wait_for_events(1, "not served: this agent's key is not bound").await;
     agent.stop().await.expect("the agent exits cleanly");
     assert_eq!(site.pools.0.borrow().sets, 0);
 }

@@ -1,21 +1,24 @@
 //! Tests for readings that are only a lower bound or a histogram bucket (rules 3).
 
-use super::{Condition, Interval, Quantity, Reading, Side, Symptom, confirmed, exactly, findings, threshold};
-use quorate_documents::policy::Detection;
+use super::{
+    Condition, IndicatorReading, Interval, Quantity, Symptom, ThresholdSide, confirmed, exactly, findings,
+    threshold,
+};
+use quorate_documents::policy::DetectorSpec;
 use quorate_types::Millis;
 
-fn at_least(value: i64) -> Reading {
-    Reading::Fresh(Interval::point(Quantity::from_i64(value)).or_more())
+fn at_least(value: i64) -> IndicatorReading {
+    IndicatorReading::Fresh(Interval::point(Quantity::from_i64(value)).or_more())
 }
 
-fn bucket(lower: i64, upper: i64) -> Reading {
-    Reading::Fresh(Interval::between(
+fn bucket(lower: i64, upper: i64) -> IndicatorReading {
+    IndicatorReading::Fresh(Interval::between(
         Quantity::from_i64(lower).plus(Quantity::from_nanos(1)),
         Quantity::from_i64(upper),
     ))
 }
 
-fn symptoms(condition: Condition, readings: &[Reading]) -> Vec<Option<Symptom>> {
+fn symptoms(condition: Condition, readings: &[IndicatorReading]) -> Vec<Option<Symptom>> {
     findings(condition, &confirmed(readings))
         .into_iter()
         .map(|found| found.map(|(symptom, _)| symptom))
@@ -26,33 +29,42 @@ const FOUND: Option<Symptom> = Some(Symptom::Threshold);
 const DISPUTED: Option<Symptom> = Some(Symptom::Disputed);
 
 #[test]
-fn a_lower_bound_can_start_a_symptom_above_but_never_ends_it() {
+fn a_lower_bound_can_start_but_not_end_an_above_threshold_symptom() {
     let readings = [at_least(2), at_least(25), at_least(0), exactly(10), exactly(5)];
-    assert_eq!(symptoms(threshold(Side::Above, 20, 5, 0), &readings), [None, FOUND, DISPUTED, FOUND, None]);
+    assert_eq!(
+        symptoms(threshold(ThresholdSide::Above, 20, 5, 0), &readings),
+        [None, FOUND, DISPUTED, FOUND, None]
+    );
 }
 
 #[test]
-fn a_lower_bound_never_starts_a_symptom_below() {
+fn a_lower_bound_never_starts_a_below_threshold_symptom() {
     let readings = [at_least(0), exactly(3), exactly(0), at_least(9)];
-    assert_eq!(symptoms(threshold(Side::Below, 1, 5, 0), &readings), [DISPUTED, None, FOUND, None]);
+    assert_eq!(symptoms(threshold(ThresholdSide::Below, 1, 5, 0), &readings), [DISPUTED, None, FOUND, None]);
 }
 
 #[test]
-fn a_threshold_on_a_bound_is_decided_by_the_buckets() {
+fn a_threshold_on_a_bucket_boundary_is_never_disputed() {
     let readings = [bucket(1_000, 5_000), bucket(5_000, 10_000), bucket(1_000, 5_000), bucket(500, 1_000)];
-    assert_eq!(symptoms(threshold(Side::Above, 5_000, 1_000, 0), &readings), [None, FOUND, FOUND, None]);
-    assert_eq!(symptoms(threshold(Side::Above, 2_000, 1_000, 0), &readings[..1]), [DISPUTED]);
+    assert_eq!(
+        symptoms(threshold(ThresholdSide::Above, 5_000, 1_000, 0), &readings),
+        [None, FOUND, FOUND, None]
+    );
+    assert_eq!(symptoms(threshold(ThresholdSide::Above, 2_000, 1_000, 0), &readings[..1]), [DISPUTED]);
 }
 
 #[test]
 fn an_undecided_window_restarts_the_hold_time() {
     let readings = [exactly(30), at_least(1), exactly(30), exactly(30), exactly(30)];
-    assert_eq!(symptoms(threshold(Side::Above, 20, 5, 20), &readings), [None, None, None, None, FOUND]);
+    assert_eq!(
+        symptoms(threshold(ThresholdSide::Above, 20, 5, 20), &readings),
+        [None, None, None, None, FOUND]
+    );
 }
 
 #[test]
 fn an_outlier_is_found_in_a_high_lower_bound_but_not_in_a_low_one() {
-    let outlier = || Condition::Detection { detection: Box::new(Detection::Outlier), hold: Millis::ZERO };
+    let outlier = || Condition::Detection { detection: Box::new(DetectorSpec::Outlier), hold: Millis::ZERO };
     let last = |reading| {
         let usual = (0..700).map(|nth| exactly(1_000 + nth * 7 % 13));
         symptoms(outlier(), &usual.chain([reading]).collect::<Vec<_>>()).pop().flatten()

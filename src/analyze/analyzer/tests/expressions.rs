@@ -2,19 +2,21 @@
 //! finding.
 
 use super::*;
-use quorate_documents::policy::expression::{Comparison, Expression, Step};
-use quorate_knowledge::windows::merge::ByReport;
+use quorate_documents::policy::expression::{Comparison, Expression, ExpressionStep};
+use quorate_knowledge::windows::merge::PerReportValues;
 
 /// Returns a genesis with two policies. p0 is `backlog > 20 && done / started < 1 && !found('p1')` with a
 /// hold time of 20 s, and p1 is an absence policy that is listed after it.
-fn starved() -> Genesis {
-    let more = |number, comparison| [Step::Number(Quantity::from_i64(number)), Step::Compare(comparison)];
+fn starvation_genesis() -> Genesis {
+    let more = |number, comparison| {
+        [ExpressionStep::Number(Quantity::from_i64(number)), ExpressionStep::Compare(comparison)]
+    };
     let steps = [
-        vec![Step::Input(0)],
+        vec![ExpressionStep::Input(0)],
         more(20, Comparison::More).to_vec(),
-        vec![Step::Input(1), Step::Input(2), Step::Divide],
+        vec![ExpressionStep::Input(1), ExpressionStep::Input(2), ExpressionStep::Divide],
         more(1, Comparison::Less).to_vec(),
-        vec![Step::Found("p1".to_owned()), Step::Not, Step::All(3)],
+        vec![ExpressionStep::Found("p1".to_owned()), ExpressionStep::Not, ExpressionStep::All(3)],
     ];
     let names = ["backlog", "done", "started"].map(str::to_owned).to_vec();
     let expression = Expression::new(names, steps.concat()).expect("the expression is valid");
@@ -29,16 +31,16 @@ fn starved() -> Genesis {
 }
 
 #[test]
-fn an_expression_is_found_when_it_has_held_for_its_time_at_every_point() {
+fn an_expression_is_reported_once_it_holds_at_every_point_for_the_hold_time() {
     let (yes, alive, silence) = (Finality::Confirmed, exactly(1), silent(Some(90), 10_000));
     let (holds, ends) = ([exactly(21), exactly(1), exactly(2)], [exactly(20), exactly(1), exactly(2)]);
     let disputed = [between(20, 21, 22), exactly(1), exactly(2)];
     let missing = [exactly(21), silent(Some(90), 10_000), exactly(2)];
-    let unknown = [exactly(21), exactly(1), Reading::Unknown];
+    let unknown = [exactly(21), exactly(1), IndicatorReading::Unknown];
     let by_zero = [exactly(21), exactly(1), exactly(0)];
-    let unread = [exactly(1), Reading::Unknown, silent(None, 0)];
-    let found = |since| Some((Symptom::Expression, agreed(since)));
-    let said = |symptom, since| Some((symptom, agreed(since)));
+    let unread = [exactly(1), IndicatorReading::Unknown, silent(None, 0)];
+    let found = |since| Some((Symptom::Expression, agreed_time(since)));
+    let output = |symptom, since| Some((symptom, agreed_time(since)));
     let steps = [
         (100, "the symptom starts", yes, holds, alive, None),
         (101, "the hold time is running", yes, holds, alive, None),
@@ -49,13 +51,20 @@ fn an_expression_is_found_when_it_has_held_for_its_time_at_every_point() {
             yes,
             disputed,
             alive,
-            said(Symptom::Disputed, 100),
+            output(Symptom::Disputed, 100),
         ),
         (104, "a series without samples", yes, missing, alive, None),
-        (105, "too few reports", yes, unknown, alive, said(Symptom::Unconfirmed, 105)),
+        (105, "too few reports", yes, unknown, alive, output(Symptom::Unconfirmed, 105)),
         (106, "division by zero", yes, by_zero, alive, None),
         (107, "a symptom past its hold time stays active", yes, holds, alive, found(100)),
-        (108, "an unconfirmed window", Finality::Unconfirmed, holds, alive, said(Symptom::Unconfirmed, 100)),
+        (
+            108,
+            "an unconfirmed window",
+            Finality::Unconfirmed,
+            holds,
+            alive,
+            output(Symptom::Unconfirmed, 100),
+        ),
         (109, "the window after the unconfirmed one", yes, holds, alive, found(100)),
         (110, "another policy's finding ends the symptom", yes, holds, silence, None),
         (111, "the symptom starts again", yes, holds, alive, None),
@@ -67,30 +76,30 @@ fn an_expression_is_found_when_it_has_held_for_its_time_at_every_point() {
         (117, "the symptom had ended, so the hold time restarts", yes, holds, alive, None),
         (118, "the expression is false", yes, ends, alive, None),
     ];
-    let genesis = starved();
+    let genesis = starvation_genesis();
     let mut analyzer = Analyzer::new(&genesis);
     for (index, what, finality, [backlog, done, started], heartbeat, expected) in steps {
-        let window = closed(index, finality, vec![backlog, heartbeat, done, started]);
-        let findings = analyzer.advance(&window, agreed(index));
+        let window = closed_window(index, finality, vec![backlog, heartbeat, done, started]);
+        let findings = analyzer.advance(&window, agreed_time(index));
         let own = findings.iter().find(|finding| finding.policy.as_deref() == Some("p0"));
         assert_eq!(own.map(|finding| (finding.symptom, finding.since)), expected, "{index}: {what}");
         let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
         analyzer = borsh::from_slice(&bytes).expect("the encoded state decodes");
-        assert!(analyzer.fits(&genesis), "{what}");
+        assert!(analyzer.matches_genesis(&genesis), "{what}");
     }
 }
 
 /// The backlog is measured every third window, and one of its readings is a spike. The other series are
 /// measured in every window.
 #[test]
-fn what_began_a_symptom_must_be_measured_again() {
+fn the_series_that_started_a_symptom_must_be_measured_again() {
     for (odd, expected) in [(true, None), (false, Some(Symptom::Expression))] {
-        let mut analyzer = Analyzer::new(&starved());
+        let mut analyzer = Analyzer::new(&starvation_genesis());
         let backlogs = [exactly(21), held(21, 100), held(21, 100), exactly(if odd { 1 } else { 21 })];
         for (index, backlog) in (100..).zip(backlogs) {
             let window =
-                closed(index, Finality::Confirmed, vec![backlog, exactly(1), exactly(1), exactly(2)]);
-            let found = analyzer.advance(&window, agreed(index));
+                closed_window(index, Finality::Confirmed, vec![backlog, exactly(1), exactly(1), exactly(2)]);
+            let found = analyzer.advance(&window, agreed_time(index));
             let expected = expected.filter(|_| index == 103);
             assert_eq!(found.first().map(|finding| finding.symptom), expected, "window {index}, {odd}");
         }
@@ -100,17 +109,17 @@ fn what_began_a_symptom_must_be_measured_again() {
 /// Each series lies between honest values, but without the faulty replica's report too few reports have both
 /// series high.
 #[test]
-fn what_one_wrong_report_brings_together_is_disputed() {
+fn a_combination_of_values_that_too_few_reports_contain_is_disputed() {
     let steps = [
-        Step::Input(0),
-        Step::Input(1),
-        Step::Add,
-        Step::Number(Quantity::from_i64(19)),
-        Step::Compare(Comparison::More),
+        ExpressionStep::Input(0),
+        ExpressionStep::Input(1),
+        ExpressionStep::Add,
+        ExpressionStep::Number(Quantity::from_i64(19)),
+        ExpressionStep::Compare(Comparison::More),
     ];
     let names = ["a", "b"].map(str::to_owned).to_vec();
     let expression = Expression::new(names, steps.to_vec()).expect("the expression is valid");
-    let mut genesis = genesis(&[threshold(Side::Above, 1, 0, 0)]);
+    let mut genesis = genesis(&[threshold(ThresholdSide::Above, 1, 0, 0)]);
     let others = vec![genesis.policies[0].indicator.clone()];
     genesis.policies[0].condition =
         Condition::Expression { expression: Box::new(expression), others, hold: Millis::ZERO };
@@ -119,44 +128,47 @@ fn what_one_wrong_report_brings_together_is_disputed() {
     let honest = [(report([10, 0]), 1), (report([0, 10]), 1), (report([10, 10]), 1)];
     for (liar, expected) in [([10, 10], Symptom::Expression), ([9, 9], Symptom::Disputed)] {
         let reports = honest.iter().cloned().chain([(report(liar), 1)]).collect();
-        let by_report = BTreeMap::from([(0, ByReport { reports, one_honest: 2 })]);
+        let by_report = BTreeMap::from([(0, PerReportValues { reports, one_honest: 2 })]);
         let readings = vec![exactly(10), exactly(10)];
-        let window = ClosedWindow { by_report, ..closed(100, Finality::Confirmed, readings) };
-        let found = Analyzer::new(&genesis).advance(&window, agreed(100));
+        let window = MergedWindow { by_report, ..closed_window(100, Finality::Confirmed, readings) };
+        let found = Analyzer::new(&genesis).advance(&window, agreed_time(100));
         assert_eq!(found.iter().map(|finding| finding.symptom).collect::<Vec<_>>(), [expected], "{liar:?}");
     }
     // A held value is the same in every report.
-    let said = vec![(vec![Some(Quantity::from_i64(10)), None], 2), (report([10, 10]), 1)];
-    let by_report = BTreeMap::from([(0, ByReport { reports: said, one_honest: 2 })]);
-    let held = Reading::Held { value: interval(10, 10, 10), since: agreed(99) };
-    let window = ClosedWindow { by_report, ..closed(100, Finality::Confirmed, vec![exactly(10), held]) };
-    let found = Analyzer::new(&genesis).advance(&window, agreed(100));
+    let output = vec![(vec![Some(Quantity::from_i64(10)), None], 2), (report([10, 10]), 1)];
+    let by_report = BTreeMap::from([(0, PerReportValues { reports: output, one_honest: 2 })]);
+    let held = IndicatorReading::Held { value: interval(10, 10, 10), since: agreed_time(99) };
+    let window =
+        MergedWindow { by_report, ..closed_window(100, Finality::Confirmed, vec![exactly(10), held]) };
+    let found = Analyzer::new(&genesis).advance(&window, agreed_time(100));
     assert_eq!(found.first().map(|finding| finding.symptom), Some(Symptom::Expression));
 }
 
 #[test]
-fn a_window_that_lacks_readings_says_nothing_of_an_expression() {
-    let mut analyzer = Analyzer::new(&starved());
-    let found = analyzer.advance(&closed(100, Finality::Confirmed, vec![exactly(21)]), agreed(100));
+fn an_expression_is_unconfirmed_in_a_window_with_missing_readings() {
+    let mut analyzer = Analyzer::new(&starvation_genesis());
+    let found =
+        analyzer.advance(&closed_window(100, Finality::Confirmed, vec![exactly(21)]), agreed_time(100));
     assert!(found.iter().all(|finding| finding.symptom == Symptom::Unconfirmed), "{found:?}");
     assert_eq!(found.len(), 2);
 }
 
 #[test]
-fn that_nothing_was_found_says_nothing_where_the_other_expression_is_unknown() {
-    let expression = |names: &[&str], steps: &[Step]| {
+fn an_expression_that_refers_to_an_unknown_expression_is_unknown() {
+    let expression = |names: &[&str], steps: &[ExpressionStep]| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         Box::new(Expression::new(names, steps.to_vec()).expect("the expression is valid"))
     };
     // p0 is `done / started < 1`, and p1 is its negation.
     let half = [
-        Step::Input(0),
-        Step::Input(1),
-        Step::Divide,
-        Step::Number(Quantity::ONE),
-        Step::Compare(Comparison::Less),
+        ExpressionStep::Input(0),
+        ExpressionStep::Input(1),
+        ExpressionStep::Divide,
+        ExpressionStep::Number(Quantity::ONE),
+        ExpressionStep::Compare(Comparison::Less),
     ];
-    let mut genesis = genesis(&[threshold(Side::Above, 1, 0, 0), threshold(Side::Above, 1, 0, 0)]);
+    let mut genesis =
+        genesis(&[threshold(ThresholdSide::Above, 1, 0, 0), threshold(ThresholdSide::Above, 1, 0, 0)]);
     let others = vec![genesis.policies[0].indicator.clone()];
     genesis.policies[0].condition = Condition::Expression {
         expression: expression(&["done", "started"], &half),
@@ -164,40 +176,46 @@ fn that_nothing_was_found_says_nothing_where_the_other_expression_is_unknown() {
         hold: Millis::ZERO,
     };
     genesis.policies[1].condition = Condition::Expression {
-        expression: expression(&[], &[Step::Found("p0".to_owned()), Step::Not]),
+        expression: expression(&[], &[ExpressionStep::Found("p0".to_owned()), ExpressionStep::Not]),
         others: Vec::new(),
         hold: Millis::ZERO,
     };
     genesis.check().expect("the genesis is valid");
     for (what, started, expected) in [("all", 1, "p1"), ("half", 2, "p0"), ("division by zero", 0, "")] {
-        let window = closed(100, Finality::Confirmed, vec![exactly(1), exactly(1), exactly(started)]);
-        let found = Analyzer::new(&genesis).advance(&window, agreed(100));
+        let window = closed_window(100, Finality::Confirmed, vec![exactly(1), exactly(1), exactly(started)]);
+        let found = Analyzer::new(&genesis).advance(&window, agreed_time(100));
         let names: String = found.iter().filter_map(|finding| finding.policy.as_deref()).collect();
         assert_eq!(names, expected, "{what}");
     }
 }
 
 #[test]
-fn an_absence_that_is_being_proved_again_does_not_count_as_a_recovery() {
-    let mut analyzer = Analyzer::new(&starved());
+fn an_absence_that_is_being_confirmed_again_does_not_count_as_a_recovery() {
+    let mut analyzer = Analyzer::new(&starvation_genesis());
     let again = (102..108).map(|index| silent(Some(index - 1), 100_000));
-    let silences = [silent(Some(90), 10_000), Reading::Unknown].into_iter().chain(again);
+    let silences = [silent(Some(90), 10_000), IndicatorReading::Unknown].into_iter().chain(again);
     for (index, silence) in (100..).zip(silences) {
         let readings = vec![exactly(21), silence, exactly(1), exactly(2)];
-        let found = analyzer.advance(&closed(index, Finality::Confirmed, readings), agreed(index));
+        let found =
+            analyzer.advance(&closed_window(index, Finality::Confirmed, readings), agreed_time(index));
         assert!(found.iter().all(|finding| finding.symptom != Symptom::Expression), "window {index}");
     }
 }
 
 #[test]
-fn an_expression_that_asks_for_its_own_finding_ends_at_another_bound() {
-    let more_than =
-        |number| [Step::Input(0), Step::Number(Quantity::from_i64(number)), Step::Compare(Comparison::More)];
+fn an_expression_can_refer_to_its_own_finding_for_hysteresis() {
+    let more_than = |number| {
+        [
+            ExpressionStep::Input(0),
+            ExpressionStep::Number(Quantity::from_i64(number)),
+            ExpressionStep::Compare(Comparison::More),
+        ]
+    };
     // `backlog > 20 || (found('p0') && backlog > 5)`.
     let mut steps = more_than(20).to_vec();
-    steps.push(Step::Found("p0".to_owned()));
+    steps.push(ExpressionStep::Found("p0".to_owned()));
     steps.extend(more_than(5));
-    steps.extend([Step::All(2), Step::Any(2)]);
+    steps.extend([ExpressionStep::All(2), ExpressionStep::Any(2)]);
     let expression = Expression::new(vec!["backlog".to_owned()], steps).expect("the expression is valid");
     let (expression, hold) = (Box::new(expression), Millis::ZERO);
     let genesis = genesis(&[Condition::Expression { expression, others: Vec::new(), hold }]);
@@ -205,8 +223,8 @@ fn an_expression_that_asks_for_its_own_finding_ends_at_another_bound() {
     let mut analyzer = Analyzer::new(&genesis);
     let rows = [(10, false), (21, true), (10, true), (6, true), (5, false), (10, false)];
     for (index, (backlog, expected)) in (100..).zip(rows) {
-        let found =
-            analyzer.advance(&closed(index, Finality::Confirmed, vec![exactly(backlog)]), agreed(index));
+        let found = analyzer
+            .advance(&closed_window(index, Finality::Confirmed, vec![exactly(backlog)]), agreed_time(index));
         assert_eq!(!found.is_empty(), expected, "{backlog} in window {index}");
     }
 }

@@ -3,35 +3,35 @@
 use super::*;
 use quorate_documents::{
     plan::OnStale,
-    policy::{Action, Change, Controls, Detection, Fallback, Risk},
+    policy::{ActionKind, DetectorSpec, Fallback, PolicyAction, PolicyControls, Risk},
 };
 use quorate_types::TargetId;
 
 /// Returns a genesis with one policy that falls back after it has been blind for 20 s.
-fn falling_back(condition: Condition, statistic: Statistic) -> Genesis {
+fn genesis_with_fallback(condition: Condition, statistic: Statistic) -> Genesis {
     let mut genesis = genesis(&[condition]);
-    let fallback = Some(Fallback { change: Change::Pause, after: Millis::from_secs(20) });
+    let fallback = Some(Fallback { change: ActionKind::Pause, after: Millis::from_secs(20) });
     genesis.policies[0].indicator.statistic = statistic;
-    genesis.policies[0].action = Some(Action {
+    genesis.policies[0].action = Some(PolicyAction {
         target: TargetId::new("dag").expect("a valid name"),
-        change: Change::Resume,
+        change: ActionKind::Resume,
         cooldown: Millis::ZERO,
         expiry: Millis::from_secs(900),
         risk: Risk::Low,
         on_stale: OnStale::Hold,
         verify_within: Millis::from_secs(60),
-        controls: Controls { fallback, ..Controls::ACTING },
+        controls: PolicyControls { fallback, ..PolicyControls::ACTING },
         witnesses: Vec::new(),
     });
     genesis
 }
 
 #[test]
-fn a_missing_gauge_blinds_and_events_that_do_not_happen_do_not() {
-    let above = || threshold(Side::Above, 5, 0, 0);
+fn a_missing_gauge_makes_a_policy_blind_but_a_silent_event_counter_does_not() {
+    let above = || threshold(ThresholdSide::Above, 5, 0, 0);
     let stall = || {
         let backlog = genesis(&[above()]).policies[0].indicator.clone();
-        let detection = Box::new(Detection::Stall { backlog });
+        let detection = Box::new(DetectorSpec::Stall { backlog });
         Condition::Detection { detection, hold: Millis::ZERO }
     };
     let gone = silent(Some(90), 10_000);
@@ -42,11 +42,11 @@ fn a_missing_gauge_blinds_and_events_that_do_not_happen_do_not() {
         ("the backlog of a stall detector", stall(), Statistic::Increase, vec![exactly(3), gone], true),
     ];
     for (what, condition, statistic, readings, expected) in rows {
-        let mut analyzer = Analyzer::new(&falling_back(condition, statistic));
+        let mut analyzer = Analyzer::new(&genesis_with_fallback(condition, statistic));
         let mut is_blind = false;
         for index in 100..110 {
-            let found =
-                analyzer.advance(&closed(index, Finality::Confirmed, readings.clone()), agreed(index));
+            let found = analyzer
+                .advance(&closed_window(index, Finality::Confirmed, readings.clone()), agreed_time(index));
             is_blind = found.iter().any(|finding| finding.symptom == Symptom::Blind);
         }
         assert_eq!(is_blind, expected, "{what}");

@@ -7,8 +7,8 @@
 
 use std::{env, fs, path::Path};
 
-use super::{Clean, CleanSeries, Detector, Quantity, Sample, detector, number};
-use quorate_tables::Table;
+use super::{CleanSamples, CleanSeries, Quantity, SeriesDetector, SeriesSample, detector, number};
+use quorate_tables::CsvTable;
 
 /// The series of Microsoft's Cloud Monitoring Dataset that are scored. Twelve others were used to choose constants.
 const HELD_OUT: [&str; 11] = [
@@ -25,16 +25,16 @@ const HELD_OUT: [&str; 11] = [
     "middle-tier-api-dependency-latency/outbound-08.csv",
 ];
 
-struct Labelled {
-    samples: Vec<Sample>,
+struct LabelledSeries {
+    samples: Vec<SeriesSample>,
     /// The indexes of the first and the last sample of each event.
     events: Vec<(usize, usize)>,
 }
 
 /// Reads a file with the columns `TimeStamp,Value,Label`.
-fn read_series(path: &Path) -> Labelled {
+fn read_series(path: &Path) -> LabelledSeries {
     let bytes = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
-    let table = Table::parse(&bytes, &["Value", "Label"], &[]).expect("it is a CSV file");
+    let table = CsvTable::parse(&bytes, &["Value", "Label"], &[]).expect("it is a CSV file");
     let [value, label] = ["Value", "Label"].map(|name| table.column(name).expect("the column exists"));
     let mut samples = Vec::new();
     let mut events: Vec<(usize, usize)> = Vec::new();
@@ -48,19 +48,20 @@ fn read_series(path: &Path) -> Labelled {
             }
         }
         let (_, at) = row.time().expect("the row has a time");
-        samples.push(Sample { at, value: number(value.parse().expect("a number")) });
+        samples.push(SeriesSample { at, value: number(value.parse().expect("a number")) });
     }
-    Labelled { samples, events }
+    LabelledSeries { samples, events }
 }
 
 /// Returns `[events, detected events, alarms, false alarms]`. The event counts exclude the first event of
 /// each series. Events and alarms during the warm-up samples are ignored.
-fn figures(mut detector: impl FnMut() -> Detector, services: &[Labelled]) -> [usize; 4] {
+fn measure_accuracy(mut detector: impl FnMut() -> SeriesDetector, services: &[LabelledSeries]) -> [usize; 4] {
     let [mut later, mut found, mut alarms, mut wrong] = [0; 4];
-    for Labelled { samples, events } in services {
+    for LabelledSeries { samples, events } in services {
         let learned = 300.min(samples.len() / 4);
         let mut detector = detector();
-        let seen: Vec<bool> = samples.iter().map(|sample| detector.look(*sample).finding.is_some()).collect();
+        let seen: Vec<bool> =
+            samples.iter().map(|sample| detector.observe(*sample).finding.is_some()).collect();
         let begins = |at: &usize| seen[*at] && (*at == 0 || !seen[*at - 1]);
         let of_series: Vec<usize> = (0..samples.len()).filter(begins).collect();
         let is_of = |alarm: usize, (first, last): (usize, usize)| alarm + 3 >= first && alarm <= last + 3;
@@ -78,14 +79,14 @@ fn figures(mut detector: impl FnMut() -> Detector, services: &[Labelled]) -> [us
 
 #[test]
 #[ignore = "needs a public data set: `just detectors-on-services DIRECTORY`"]
-fn later_incidents_of_real_services_are_found_as_often_as_the_docs_say() {
+fn accuracy_on_real_services_matches_the_docs() {
     let directory = env::var_os("QUORATE_SERVICES").expect("QUORATE_SERVICES names the data set's directory");
     let held_out = HELD_OUT.map(|name| read_series(&Path::new(&directory).join(name)));
     assert_eq!(held_out.iter().map(|service| service.samples.len()).sum::<usize>(), 24_866);
     for (name, expected) in
         [("incidents", [30, 11, 36, 16]), ("outlier", [30, 18, 51, 17]), ("level-shift", [30, 1, 15, 14])]
     {
-        let measured @ [later, found, alarms, wrong] = figures(|| detector(name), &held_out);
+        let measured @ [later, found, alarms, wrong] = measure_accuracy(|| detector(name), &held_out);
         println!("{name}: {found} of {later} later incidents found, {wrong} of {alarms} alarms false");
         assert_eq!(measured, expected, "{name}");
     }
@@ -93,23 +94,24 @@ fn later_incidents_of_real_services_are_found_as_often_as_the_docs_say() {
 
 /// Generates one service for each kind of anomaly-free series. Each has five incidents of ten samples,
 /// alternating between outages and surges.
-fn generated() -> Vec<Labelled> {
+fn generated_services() -> Vec<LabelledSeries> {
     let service = |(kind, seed)| {
-        let mut samples: Vec<Sample> = Clean::new(kind, seed).take(5000).collect();
+        let mut samples: Vec<SeriesSample> = CleanSamples::new(kind, seed).take(5000).collect();
         let events = [1000, 1700, 2500, 3400, 4400].map(|first| (first, first + 9));
         for ((first, last), is_outage) in events.into_iter().zip([true, false].into_iter().cycle()) {
-            for Sample { value, .. } in &mut samples[first..=last] {
+            for SeriesSample { value, .. } in &mut samples[first..=last] {
                 *value = if is_outage { Quantity::ZERO } else { value.plus(*value) };
             }
         }
-        Labelled { samples, events: events.into() }
+        LabelledSeries { samples, events: events.into() }
     };
     CleanSeries::ALL.into_iter().zip(200..).map(service).collect()
 }
 
 #[test]
-fn later_incidents_of_generated_services_are_found_as_often_as_the_docs_say() {
-    let services = generated();
-    let found = ["incidents", "outlier", "level-shift"].map(|name| figures(|| detector(name), &services));
+fn accuracy_on_generated_services_matches_the_docs() {
+    let services = generated_services();
+    let found =
+        ["incidents", "outlier", "level-shift"].map(|name| measure_accuracy(|| detector(name), &services));
     assert_eq!(found, [[44, 26, 55, 19], [44, 26, 44, 10], [44, 1, 4, 3]]);
 }

@@ -12,14 +12,14 @@ use quorate_types::{CommitteeSize, Epoch, Protocol, TargetId, Utc};
 
 /// A replica's details, formatted for output.
 #[derive(Clone, Serialize, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Replica {
+pub(super) struct ReplicaListing {
     name: String,
     owner: String,
     address: String,
     keyid: String,
 }
 
-impl fmt::Display for Replica {
+impl fmt::Display for ReplicaListing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, owner, address, keyid } = self;
         write!(f, "{name} at {address}, run by {owner}, key {}", keyid.get(..8).unwrap_or(keyid))
@@ -29,11 +29,11 @@ impl fmt::Display for Replica {
 /// The members and parameters of an epoch, formatted for output.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "committee")]
-pub(super) struct Committee {
+pub(super) struct CommitteeSummary {
     pub(super) epoch: Epoch,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) rules: Option<u32>,
-    pub(super) replicas: Vec<Replica>,
+    pub(super) replicas: Vec<ReplicaListing>,
     decide: usize,
     pub(super) may_fail: usize,
     pub(super) owners: Vec<String>,
@@ -45,7 +45,7 @@ pub(super) struct Committee {
     pub(super) until: String,
 }
 
-impl Committee {
+impl CommitteeSummary {
     /// Lists the replicas that are removed or added, and the changed fields of those that remain.
     pub(super) fn replica_changes(&self, next: &Self) -> Vec<String> {
         let mut changes = Vec::new();
@@ -71,7 +71,7 @@ impl Committee {
     }
 
     pub(super) fn of(root: &Root, addresses: &[String]) -> Self {
-        let replica = |(place, replica): (usize, &RootReplica)| Replica {
+        let replica = |(place, replica): (usize, &RootReplica)| ReplicaListing {
             name: format!("r{place}"),
             owner: replica.owner.clone(),
             address: match (&replica.address, addresses.get(place)) {
@@ -98,7 +98,7 @@ impl Committee {
     }
 }
 
-impl fmt::Display for Committee {
+impl fmt::Display for CommitteeSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             epoch,
@@ -132,17 +132,17 @@ impl fmt::Display for Committee {
 
 /// The output of `quorate cluster show`: the current committee.
 #[derive(Serialize)]
-pub(super) struct Shown {
+pub(super) struct MembershipReport {
     #[serde(flatten)]
-    pub(super) committee: Committee,
+    pub(super) committee: CommitteeSummary,
     /// The targets whose agents would be unable to follow the next root.
     pub(super) unheard: Vec<TargetId>,
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for MembershipReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.committee)?;
-        match without_agent(&self.unheard) {
+        match unseen_agents_warning(&self.unheard) {
             Some(line) => write!(f, "\n{line}"),
             None => Ok(()),
         }
@@ -152,7 +152,7 @@ impl fmt::Display for Shown {
 /// Returns a warning about targets whose agent has not identified itself to any replica, if there are any.
 ///
 /// Agents from the first release do not identify themselves, and support only one root.
-pub(super) fn without_agent(unheard: &[TargetId]) -> Option<String> {
+pub(super) fn unseen_agents_warning(unheard: &[TargetId]) -> Option<String> {
     (!unheard.is_empty()).then(|| {
         format!(
             "the agents of these targets are down or too old to follow a new root: {}; upgrade them \

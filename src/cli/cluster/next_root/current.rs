@@ -6,13 +6,13 @@ use crate::{
     Failure,
     common::{
         cluster::read_root,
-        operator::{ReplicaArguments, Replicas, progress},
-        runtime::wait_for,
+        operator::{ClusterConnection, ReplicaQueryArgs, progress},
+        runtime::run_async,
     },
-    output::Output,
+    output::CliOutput,
 };
-use quorate_api::{OutdatedAgents, client::Surroundings};
-use quorate_config::{Completion, PolicyFile, ReplicaConfig};
+use quorate_api::{OutdatedAgents, client::ClusterTopology};
+use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig};
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 
 /// Extra time for reading the current rules version, because a replica that is down can use up all of
@@ -22,7 +22,7 @@ const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 /// The epoch that a draft follows.
 pub(super) struct CurrentEpoch {
     pub(super) root: VerifiedRoot,
-    pub(super) around: Surroundings,
+    pub(super) around: ClusterTopology,
     /// The current rules version. A first root does not record it, so it is unknown if no replica was
     /// reached.
     pub(super) rules: Option<u32>,
@@ -32,29 +32,29 @@ pub(super) struct CurrentEpoch {
 }
 
 /// Fetches the current root, the replicas' peer addresses and the targets whose agents have not been seen.
-pub(super) async fn in_force(
-    arguments: ReplicaArguments,
-    output: Output,
-) -> Result<(VerifiedRoot, Surroundings), Failure> {
-    let Replicas { client, root, .. } = Replicas::open(arguments, output).await?;
-    let around = client.surroundings(&root, progress(output)).await;
+pub(super) async fn fetch_root_and_peers(
+    arguments: ReplicaQueryArgs,
+    output: CliOutput,
+) -> Result<(VerifiedRoot, ClusterTopology), Failure> {
+    let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
+    let around = client.topology(&root, progress(output)).await;
     Ok((root, around))
 }
 
 /// Reads the current epoch from the replicas. `wanted` is the draft's rules version.
 async fn fetch_current(
     wanted: Option<u32>,
-    arguments: ReplicaArguments,
-    output: Output,
+    arguments: ReplicaQueryArgs,
+    output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
-    let Replicas { client, root, .. } = Replicas::open(arguments, output).await?;
-    let around = client.surroundings(&root, progress(output)).await;
+    let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
+    let around = client.topology(&root, progress(output)).await;
     let mut rules = root.root().rules;
     if rules.is_none() {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
         let served = client.extended(RULES_TIMEOUT).policies(&root, |_| true, |_, _| {}).await.ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
-        let genesis = file.and_then(|file| file.genesis(&Completion::default()).ok());
+        let genesis = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
         rules = genesis.map(|genesis| genesis.rules.number());
     }
     let needs_upgrade = |number| Rules::numbered(number).is_some_and(Rules::requires_upgraded_agents);
@@ -67,13 +67,13 @@ async fn fetch_current(
 
 /// Reads the current epoch from the root file `after` if given, otherwise from the replicas. `wanted` is the
 /// draft's rules version.
-pub(super) fn before(
+pub(super) fn load_current_epoch(
     wanted: Option<u32>,
     after: Option<&Path>,
-    replicas: ReplicaArguments,
-    output: Output,
+    replicas: ReplicaQueryArgs,
+    output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
-    let Some(after) = after else { return wait_for(fetch_current(wanted, replicas, output)) };
+    let Some(after) = after else { return run_async(fetch_current(wanted, replicas, output)) };
     let root = read_root(after)?;
     let stated = || root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
     let addresses = configured_addresses(after, &root).unwrap_or_else(stated);
@@ -82,19 +82,24 @@ pub(super) fn before(
     let beside = || {
         let genesis = PolicyFile::read(&after.with_file_name("genesis.toml"))
             .ok()?
-            .genesis(&Completion::default())
+            .genesis(&GenesisDefaults::default())
             .ok()?;
         (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
     };
     let rules = root.root().rules.or_else(beside);
-    Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules, outdated: None })
+    Ok(CurrentEpoch {
+        root,
+        around: ClusterTopology { addresses, unheard: Vec::new() },
+        rules,
+        outdated: None,
+    })
 }
 
 /// Reads the replica addresses from a configuration file that `init` or `join` wrote next to the root file. A
 /// first root contains no addresses.
 fn configured_addresses(file: &Path, root: &VerifiedRoot) -> Option<Vec<String>> {
     ["replica.toml", "replicas/r0/replica.toml"].into_iter().find_map(|name| {
-        let (root_file, peers) = ReplicaConfig::founding_peers(&file.with_file_name(name))?;
+        let (root_file, peers) = ReplicaConfig::bootstrap_peers(&file.with_file_name(name))?;
         let is_same = read_root(&root_file).ok()?.root() == root.root();
         (is_same && peers.len() == root.root().replicas.len()).then_some(peers)
     })

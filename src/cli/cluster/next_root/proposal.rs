@@ -5,22 +5,22 @@ use std::{collections::BTreeSet, fmt, path::Path};
 use serde::Serialize;
 
 use super::{
-    committee::{Committee, without_agent},
+    committee::{CommitteeSummary, unseen_agents_warning},
     current::CurrentEpoch,
 };
 use crate::{
     ExitCode, Failure,
     cluster::draft::{failure, new_draft},
-    common::{roots::obstacle, signing::spaced},
-    output::Output,
+    common::{roots::predicted_refusal, signing::format_fingerprint},
+    output::CliOutput,
 };
-use quorate_api::{OutdatedAgents, client::Surroundings};
+use quorate_api::{OutdatedAgents, client::ClusterTopology};
 use quorate_config::draft::Draft;
 use quorate_documents::{
     root::{EpochParameters, Root, RootReplica},
     rules::Rules,
 };
-use quorate_types::{Digest, Height, TargetId, span_text};
+use quorate_types::{Digest, Height, TargetId, format_duration};
 
 /// The maximum number of targets listed in a warning. One agent may serve thousands.
 const MAX_NAMED: usize = 10;
@@ -40,8 +40,8 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
     Ok(())
 }
 
-pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Result<ExitCode, Failure> {
-    let CurrentEpoch { root, around: Surroundings { addresses, unheard }, rules, outdated } = current;
+pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> Result<ExitCode, Failure> {
+    let CurrentEpoch { root, around: ClusterTopology { addresses, unheard }, rules, outdated } = current;
     let mut draft = match Draft::read(file).map_err(Failure::configuration)? {
         Some(draft) => draft,
         None => {
@@ -59,11 +59,14 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Res
     }
     let next = draft.next(&root).map_err(failure)?;
     check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::configuration)?;
-    output.event(&Proposal {
+    output.event(&RootProposal {
         unheard,
         outdated_agents: outdated,
-        warnings: obstacle(&root, &next).into_iter().chain(unusual_threshold(root.root(), &next)).collect(),
-        ..Proposal::of(file, root.root(), &addresses, rules, &next)
+        warnings: predicted_refusal(&root, &next)
+            .into_iter()
+            .chain(unusual_threshold(root.root(), &next))
+            .collect(),
+        ..RootProposal::of(file, root.root(), &addresses, rules, &next)
     })?;
     Ok(ExitCode::Done)
 }
@@ -84,11 +87,11 @@ fn unusual_threshold(before: &Root, next: &Root) -> Option<String> {
 /// The output of `quorate cluster propose`: the changes that a draft would make.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "proposal")]
-struct Proposal {
+struct RootProposal {
     file: String,
     fingerprint: String,
-    before: Committee,
-    after: Committee,
+    before: CommitteeSummary,
+    after: CommitteeSummary,
     /// The highest surviving height, from which the new epoch starts. Set only if the previous epoch has lost
     /// its quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,9 +115,9 @@ struct Proposal {
     warnings: Vec<String>,
 }
 
-impl Proposal {
+impl RootProposal {
     fn of(file: &Path, before: &Root, known: &[String], rules_in_force: Option<u32>, next: &Root) -> Self {
-        let fingerprint = spaced(&Digest::of(&next.to_bytes()).to_string());
+        let fingerprint = format_fingerprint(&Digest::of(&next.to_bytes()).to_string());
         // A first root contains no addresses. If no replica has reported an address either, use the one in
         // the draft.
         let address = |(place, old): (usize, &RootReplica)| {
@@ -123,7 +126,7 @@ impl Proposal {
             old.address.clone().or(known).or_else(drafted).unwrap_or_default()
         };
         let addresses: Vec<String> = before.replicas.iter().enumerate().map(address).collect();
-        let (before, after) = (Committee::of(before, &addresses), Committee::of(next, &[]));
+        let (before, after) = (CommitteeSummary::of(before, &addresses), CommitteeSummary::of(next, &[]));
         let mut changes = changes(&before, &after);
         if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
             changes.insert(0, format!("rules: {old} -> {new}"));
@@ -152,7 +155,7 @@ impl Proposal {
     }
 }
 
-fn changes(before: &Committee, after: &Committee) -> Vec<String> {
+fn changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<String> {
     let mut changes = before.replica_changes(after);
     let mut compare = |what: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
         changes.extend(before.difference(&after).map(|gone| format!("- {what}{gone}")));
@@ -174,7 +177,8 @@ fn changes(before: &Committee, after: &Committee) -> Vec<String> {
     }
     let EpochParameters { window, series_limit, checkpoint_interval } = after.parameters;
     if let Some(window) = window.filter(|window| before.parameters.window != Some(*window)) {
-        changes.push(format!("windows of {}, with the default timing for that length", span_text(window)));
+        changes
+            .push(format!("windows of {}, with the default timing for that length", format_duration(window)));
     }
     if let Some(limit) = series_limit.filter(|limit| before.parameters.series_limit != Some(*limit)) {
         changes.push(format!("reports of at most {limit} series"));
@@ -190,7 +194,7 @@ fn changes(before: &Committee, after: &Committee) -> Vec<String> {
     changes
 }
 
-impl fmt::Display for Proposal {
+impl fmt::Display for RootProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             file,
@@ -238,7 +242,7 @@ impl fmt::Display for Proposal {
             after.owners.join(", ")
         )?;
         warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))?;
-        if let Some(line) = without_agent(unheard) {
+        if let Some(line) = unseen_agents_warning(unheard) {
             writeln!(f, "{line}")?;
         }
         if let Some(outdated) = outdated_agents {
@@ -290,7 +294,7 @@ fn write_outdated(f: &mut fmt::Formatter<'_>, outdated: &OutdatedAgents, rules: 
 mod tests {
     use std::path::Path;
 
-    use super::{OutdatedAgents, Proposal, Root, check_rules};
+    use super::{OutdatedAgents, Root, RootProposal, check_rules};
     use quorate_documents::fixtures::{next_root, root, target};
 
     #[test]
@@ -310,7 +314,7 @@ mod tests {
     fn a_proposal_lists_a_change_of_rules_and_offers_newer_ones() {
         let text = |in_force: Option<u32>, rules: u32| {
             let next = Root { rules: Some(rules), ..next_root() };
-            Proposal::of(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()
+            RootProposal::of(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()
         };
         let (kept, moved) = (text(Some(2), 2), text(Some(2), 3));
         assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
@@ -322,8 +326,8 @@ mod tests {
     fn a_proposal_names_the_agents_that_are_too_old_for_its_rules() {
         let text = |outdated| {
             let next = Root { rules: Some(3), ..next_root() };
-            let proposal = Proposal::of(Path::new("next.toml"), &root(), &[], Some(2), &next);
-            Proposal { outdated_agents: Some(outdated), ..proposal }.to_string()
+            let proposal = RootProposal::of(Path::new("next.toml"), &root(), &[], Some(2), &next);
+            RootProposal { outdated_agents: Some(outdated), ..proposal }.to_string()
         };
         let none = OutdatedAgents { complete: true, ..OutdatedAgents::default() };
         assert!(!text(none.clone()).contains("warning"));

@@ -8,38 +8,38 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::read_envelope,
-        operator::{self, ReplicaArguments, Replicas, progress},
+        operator::{self, ClusterConnection, ReplicaQueryArgs, progress},
     },
-    output::Output,
+    output::CliOutput,
 };
-use quorate_api::client::{Handed, OperatorClientError};
+use quorate_api::client::{OperatorClientError, SubmitResponse};
 use quorate_documents::root::{Root, VerifiedRoot};
-use quorate_knowledge::{conduct::Standby, fold::is_standby};
+use quorate_knowledge::{conduct::StandbyRootSummary, fold::is_standby};
 use quorate_types::{Digest, Envelope, Epoch};
 
 pub(super) async fn submit(
     file: &Path,
     force: bool,
-    arguments: ReplicaArguments,
-    output: Output,
+    arguments: ReplicaQueryArgs,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let bytes = read_envelope(file)?;
-    let replicas = Replicas::open(arguments, output).await?;
+    let replicas = ClusterConnection::open(arguments, output).await?;
     if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| is_standby(&bytes)) {
-        return stand_by(&envelope, &replicas, output).await;
+        return submit_standby_root(&envelope, &replicas, output).await;
     }
-    let Replicas { client, root, .. } = replicas;
+    let ClusterConnection { client, root, .. } = replicas;
     let next = if Envelope::from_json(&bytes)
         .is_ok_and(|it| Digest::of(it.unverified_body()) == root.committee().root())
     {
         root.clone()
     } else {
-        VerifiedRoot::following(root.before(), &bytes).map_err(|error| {
+        VerifiedRoot::following(root.as_predecessor(), &bytes).map_err(|error| {
             Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
                 .next("run `quorate cluster propose` to see the current epoch and who must sign")
         })?
     };
-    let mut refusals = Refusals::new(output);
+    let mut refusals = RefusalBuffer::new(output);
     let served_by = if force {
         client.force_root(&root, &next, refusals.collect()).await
     } else {
@@ -59,42 +59,50 @@ pub(super) async fn submit(
         }
     })?;
     refusals.print();
-    output.event(&Begun { epoch: next.committee().epoch(), served_by, asked: client.given() })?;
+    output.event(&EpochStartedEvent {
+        epoch: next.committee().epoch(),
+        served_by,
+        asked: client.replica_count(),
+    })?;
     Ok(ExitCode::Done)
 }
 
 /// Submits a standby root, and waits until it is on standby or its epoch has started.
-async fn stand_by(envelope: &Envelope, replicas: &Replicas, output: Output) -> Result<ExitCode, Failure> {
+async fn submit_standby_root(
+    envelope: &Envelope,
+    replicas: &ClusterConnection,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
     let digest = Digest::of(envelope.unverified_body());
     let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refused)?;
-    let standby = Standby { epoch: root.epoch, protocol: root.protocol, digest };
-    let mut refusals = Refusals::new(output);
+    let standby = StandbyRootSummary { epoch: root.epoch, protocol: root.protocol, digest };
+    let mut refusals = RefusalBuffer::new(output);
     replicas.client.submit_standby(envelope, refusals.collect()).await.map_err(operator::failure)?;
     refusals.print();
     let (overview, _) =
         replicas.conduct(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch).await?;
-    output.event(&StandsBy { standby, has_begun: overview.epoch >= standby.epoch })?;
+    output.event(&StandbyEvent { standby, has_begun: overview.epoch >= standby.epoch })?;
     Ok(ExitCode::Done)
 }
 
 /// Buffered refusals from individual replicas. They are printed only on success, because on failure the error
 /// already lists them.
-struct Refusals {
-    held: Vec<(String, Handed)>,
-    output: Output,
+struct RefusalBuffer {
+    held: Vec<(String, SubmitResponse)>,
+    output: CliOutput,
 }
 
-impl Refusals {
-    const fn new(output: Output) -> Self {
+impl RefusalBuffer {
+    const fn new(output: CliOutput) -> Self {
         Self { held: Vec::new(), output }
     }
 
     /// Returns a progress callback that buffers refusals and prints all other responses.
-    fn collect(&mut self) -> impl FnMut(&str, &Handed) {
+    fn collect(&mut self) -> impl FnMut(&str, &SubmitResponse) {
         let mut print = progress(self.output);
         move |replica, response| match response {
-            Handed::Refused(_) => self.held.push((replica.to_owned(), response.clone())),
-            Handed::Taken | Handed::Unanswered(_) => print(replica, response),
+            SubmitResponse::Refused(_) => self.held.push((replica.to_owned(), response.clone())),
+            SubmitResponse::Taken | SubmitResponse::Unanswered(_) => print(replica, response),
         }
     }
 
@@ -106,13 +114,13 @@ impl Refusals {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "standby")]
-struct StandsBy {
+struct StandbyEvent {
     #[serde(flatten)]
-    standby: Standby,
+    standby: StandbyRootSummary,
     has_begun: bool,
 }
 
-impl fmt::Display for StandsBy {
+impl fmt::Display for StandbyEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.has_begun {
             write!(f, "epoch {} has started", self.standby.epoch)
@@ -124,13 +132,13 @@ impl fmt::Display for StandsBy {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "epoch_begun")]
-struct Begun {
+struct EpochStartedEvent {
     epoch: Epoch,
     served_by: usize,
     asked: usize,
 }
 
-impl fmt::Display for Begun {
+impl fmt::Display for EpochStartedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { epoch, served_by, asked } = self;
         write!(

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use super::{Replicas, Session, failure, progress};
-use crate::{Failure, output::Output};
-use quorate_api::client::{Committed, Handed};
+use super::{ClusterConnection, OperatorSession, failure, progress};
+use crate::{Failure, output::CliOutput};
+use quorate_api::client::{CommittedRequest, SubmitResponse};
 use quorate_knowledge::{
     conduct::Motion,
     operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequest},
@@ -32,7 +32,7 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 /// emergency stop.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-impl Session {
+impl OperatorSession {
     /// Signs the request, sends it to all replicas and waits until it is committed.
     ///
     /// # Errors
@@ -40,15 +40,15 @@ impl Session {
     pub(crate) async fn commit(
         &self,
         request: OperatorAction,
-    ) -> Result<(OperatorRequest, Committed), Failure> {
-        let Replicas { client, root, .. } = &self.replicas;
+    ) -> Result<(OperatorRequest, CommittedRequest), Failure> {
+        let ClusterConnection { client, root, .. } = &self.replicas;
         let may_retry = self.counter.is_none()
             && matches!(request, OperatorAction::Stop { .. } | OperatorAction::Resume { .. });
         let (mut backoff, mut refused_counter) = (FIRST_BACKOFF, 0);
         loop {
             let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
             let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress(self.output));
-            let print_unless_retried = |replica: &str, response: &Handed| {
+            let print_unless_retried = |replica: &str, response: &SubmitResponse| {
                 if !(may_retry && response.is_old_counter()) {
                     print(replica, response);
                 }
@@ -58,7 +58,7 @@ impl Session {
                 delivered => return Ok((signed, delivered.map_err(failure)?)),
             }
             // A closed output must not cancel a stop.
-            let _ = self.output.say(
+            let _ = self.output.human_line(
                 "another request signed with this key was committed first; retrying with a higher counter",
             );
             // Concurrent requests have different digests, which provides the jitter.
@@ -73,13 +73,13 @@ impl Session {
         request: OperatorAction,
         refused_counter: u64,
     ) -> Result<(OperatorRequest, Envelope), Failure> {
-        let Replicas { client, root, .. } = &self.replicas;
+        let ClusterConnection { client, root, .. } = &self.replicas;
         let committee = root.committee();
         let (newest, agreed) = client
             .counter_and_time(self.key.public().id(), root, progress(self.output))
             .await
             .map_err(failure)?;
-        let now = now_by(agreed, wall_clock(), self.output)?;
+        let now = request_time(agreed, wall_clock(), self.output)?;
         let lifetime = match &request {
             OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
                 REQUEST_LIFETIME
@@ -126,14 +126,14 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 
 /// Returns the time from which a request's expiry is computed: the local time, or the agreed time if the two
 /// are far apart.
-fn now_by(agreed: UnixMillis, wall: UnixMillis, output: Output) -> Result<UnixMillis, Failure> {
+fn request_time(agreed: UnixMillis, wall: UnixMillis, output: CliOutput) -> Result<UnixMillis, Failure> {
     let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
     if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
         return Ok(wall);
     }
     let (by, way) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
     let seconds = by.as_millis() / 1000;
-    output.say(format_args!(
+    output.human_line(format_args!(
         "this machine's clock is {seconds} s {way} the cluster's agreed time; using the agreed time \
          for the request"
     ))?;
@@ -155,21 +155,26 @@ mod tests {
     };
     use serde_json::json;
 
-    use super::{Digest, Envelope, OperatorAction, OperatorRequest, Output, Replicas, Session};
+    use super::{
+        CliOutput, ClusterConnection, Digest, Envelope, OperatorAction, OperatorRequest, OperatorSession,
+    };
     use crate::ExitCode;
     use quorate_api::{client::OperatorClient, testing::snapshot};
     use quorate_documents::fixtures::{operator_keys, roots, verified_root};
     use quorate_knowledge::{
         log::refusal::OperatorRefusal,
-        operator_request::{All, Selection, StopMode},
+        operator_request::{AllTargets, StopMode, TargetSelection},
     };
     use quorate_runtime::http::client::HttpClient;
 
     const STOP: OperatorAction =
-        OperatorAction::Stop { targets: Selection::All(All::All), mode: StopMode::Hold };
+        OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold };
 
     /// Commits a stop at a replica that refuses it twice: on receipt, and then in the fold. Returns the counters that were sent.
-    async fn stop_against(why: &OperatorRefusal, counter: Option<u64>) -> (Result<(), ExitCode>, Vec<u64>) {
+    async fn commit_stop_with_refusals(
+        why: &OperatorRefusal,
+        counter: Option<u64>,
+    ) -> (Result<(), ExitCode>, Vec<u64>) {
         let counters = Arc::new(Mutex::new(Vec::new()));
         let (sent, text) = (Arc::clone(&counters), why.to_string());
         let receive = post(async move |Json(envelope): Json<Envelope>| {
@@ -202,28 +207,30 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         tokio::spawn(axum::serve(listener, routes).into_future());
 
-        let output = Output::new(crate::output::Format::Jsonl);
+        let output = CliOutput::new(crate::output::OutputFormat::Jsonl);
         let client = OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60));
-        let replicas = Replicas { client, root: verified_root(), roots: roots(), served_by: None, output };
-        let session = Session { replicas, key: operator_keys()[0].clone(), counter, output };
+        let replicas =
+            ClusterConnection { client, root: verified_root(), roots: roots(), served_by: None, output };
+        let session = OperatorSession { replicas, key: operator_keys()[0].clone(), counter, output };
         let result = session.commit(STOP).await.map(drop).map_err(|failure| failure.code());
         (result, counters.lock().expect("no panic").clone())
     }
 
     #[tokio::test]
     async fn a_stop_that_another_request_overtook_is_signed_again_with_a_higher_counter() {
-        let (result, counters) = stop_against(&OperatorRefusal::OldCounter { got: 1, last: 2 }, None).await;
+        let (result, counters) =
+            commit_stop_with_refusals(&OperatorRefusal::OldCounter { got: 1, last: 2 }, None).await;
         assert_eq!((result, counters.len()), (Ok(()), 3));
         assert!(counters.is_sorted_by(|earlier, later| earlier < later), "{counters:?}");
     }
 
     #[tokio::test]
-    async fn a_given_counter_and_any_other_refusal_are_final() {
+    async fn a_stop_is_not_retried_with_an_explicit_counter_or_after_other_refusals() {
         for (why, counter) in [
             (OperatorRefusal::OldCounter { got: 1, last: 2 }, Some(1)),
             (OperatorRefusal::CounterAhead { got: 2, most: 1 }, None),
         ] {
-            let (result, counters) = stop_against(&why, counter).await;
+            let (result, counters) = commit_stop_with_refusals(&why, counter).await;
             assert_eq!((result, counters.len()), (Err(ExitCode::Refused), 1), "{why}");
         }
     }

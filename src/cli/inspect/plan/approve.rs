@@ -10,10 +10,10 @@ use super::source::PlanName;
 use crate::{
     ExitCode, Failure,
     common::{
-        operator::{OperatorArguments, Session},
-        words::{Awaited, because},
+        operator::{OperatorArguments, OperatorSession},
+        text::{ApprovalProgress, describe_reason},
     },
-    output::Output,
+    output::CliOutput,
 };
 use quorate_api::{client::AwaitingPlan, status::AwaitedApprovals};
 use quorate_documents::{
@@ -26,7 +26,7 @@ use quorate_types::{Digest, Utc};
 
 /// An operator's decision on a pending plan.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Word {
+pub(super) enum ApprovalDecision {
     /// Allow agents to apply the plan.
     Approve,
     /// Withdraw the plan.
@@ -40,28 +40,28 @@ pub(super) enum Word {
 /// is unknown.
 pub(super) async fn run(
     name: PlanName,
-    word: Word,
+    word: ApprovalDecision,
     arguments: OperatorArguments,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let session = Session::open(arguments, output).await?;
-    let awaiting = session.awaiting().await?;
+    let session = OperatorSession::open(arguments, output).await?;
+    let awaiting = session.plans_awaiting_approval().await?;
     let (named, others): (Vec<AwaitingPlan>, Vec<AwaitingPlan>) =
-        awaiting.into_iter().partition(|awaiting| name.names(awaiting.seq, awaiting.plan));
-    let [awaiting] = named.as_slice() else { return Err(not_one(&name, &named, &others)) };
+        awaiting.into_iter().partition(|awaiting| name.matches_plan(awaiting.seq, awaiting.plan));
+    let [awaiting] = named.as_slice() else { return Err(no_unique_match_error(&name, &named, &others)) };
     let plan = session.plan(awaiting).await?;
     let operators = session.replicas.root.operators();
-    output.event(&Shown::of(plan.document(), awaiting, session.operator(), operators))?;
+    output.event(&PendingPlanEvent::of(plan.document(), awaiting, session.operator(), operators))?;
     let (target, plan) = (awaiting.target.clone(), awaiting.plan);
     session
-        .order(match word {
-            Word::Approve => OperatorAction::Approve { target, plan },
-            Word::Reject => OperatorAction::Reject { target, plan },
+        .submit_and_report(match word {
+            ApprovalDecision::Approve => OperatorAction::Approve { target, plan },
+            ApprovalDecision::Reject => OperatorAction::Reject { target, plan },
         })
         .await
 }
 
-fn not_one(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> Failure {
+fn no_unique_match_error(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> Failure {
     let list = |plans: &[AwaitingPlan]| {
         let plans =
             plans.iter().map(|AwaitingPlan { target, seq, plan, .. }| format!("{target} {seq} ({plan})"));
@@ -82,7 +82,7 @@ fn not_one(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> 
 /// The pending plan, printed before the operator's decision is signed.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "awaiting")]
-struct Shown<'a> {
+struct PendingPlanEvent<'a> {
     digest: Digest,
     plan: &'a Plan,
     awaits: &'a AwaitedApprovals,
@@ -90,7 +90,7 @@ struct Shown<'a> {
     others: BTreeSet<&'a str>,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> PendingPlanEvent<'a> {
     fn of(
         plan: &'a Plan,
         awaiting: &'a AwaitingPlan,
@@ -106,7 +106,7 @@ impl<'a> Shown<'a> {
     }
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for PendingPlanEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { digest, plan, awaits, others } = self;
         let risk = match plan.risk {
@@ -116,11 +116,11 @@ impl fmt::Display for Shown<'_> {
         };
         writeln!(f, "plan {} for {}, {risk} risk, certified", plan.seq, plan.target)?;
         writeln!(f, "  digest     {digest}")?;
-        let why = because(plan.reason);
+        let why = describe_reason(plan.reason);
         writeln!(f, "  changes    {} -> {}, because of {why}", plan.preconditions.state, plan.desired)?;
         writeln!(f, "  rollback   {}", plan.rollback)?;
         writeln!(f, "  issued     {}, expires {}", Utc(plan.issued_at), Utc(plan.expires_at))?;
-        write!(f, "  approvals  {}", Awaited(awaits))?;
+        write!(f, "  approvals  {}", ApprovalProgress(awaits))?;
         if awaits.missing() > 1 {
             let others: Vec<&str> = others.iter().copied().collect();
             write!(f, "; after yours, operators of these owners can approve: {}", others.join(", "))?;

@@ -11,41 +11,46 @@ use std::{
 use serde::Serialize;
 
 use super::{
-    focus::left_out,
-    source::{Gathered, PlanName},
+    focus::omitted_instances,
+    source::{LoadedBundle, PlanName},
 };
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_documents::{
     finding::Finding,
-    observation::Missed,
+    observation::MissedSamples,
     plan::{Limits, Plan},
     policy::{
-        Combine, Condition, Detection, Indicator, Policy, Side, Statistic, Tunable,
-        expression::{Range, Step, Truth, Value},
+        Condition, DetectorSpec, Indicator, Policy, SeriesAggregation, Statistic, ThresholdSide,
+        TunableDetector,
+        expression::{ExpressionStep, StepValue, Truth, ValueRange},
     },
-    reading::Reading,
+    reading::IndicatorReading,
 };
 use quorate_knowledge::windows::snapshot::{AdviceRecord, Finality, Snapshot, TargetState, TrackRecord};
-use quorate_plan::{Decision, Facts, Hold, PlanningReport, PolicyReport, check_with};
+use quorate_plan::{CheckContext, HoldReason, PlanningReport, PolicyDecision, PolicyReport, check_with};
 use quorate_types::{
     CycleNumber, Digest, Millis, ShortName, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json,
 };
 
-pub(super) fn run(gathered: &Gathered, targets: Option<&str>, output: Output) -> Result<ExitCode, Failure> {
+pub(super) fn run(
+    gathered: &LoadedBundle,
+    targets: Option<&str>,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
     let (snapshot, findings) = (gathered.bundle.snapshot(), gathered.bundle.findings());
     let planned = gathered.bundle.replay();
-    output.event(&CycleAccount::of(&snapshot, findings, gathered.bundle.digest()))?;
+    output.event(&CycleExplanation::of(&snapshot, findings, gathered.bundle.digest()))?;
     let (policies, certified) = (&snapshot.genesis.policies, gathered.certified.as_deref());
     let places: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
     let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
     let plans = planned.plans.iter().map(|plan| ("plan", plan)).chain(advised);
     let meant = plans.clone().find(|(_, plan)| match &gathered.name {
-        Some(name @ PlanName::Digest(_)) => name.names(plan.seq, Digest::of(&plan.to_bytes())),
+        Some(name @ PlanName::Digest(_)) => name.matches_plan(plan.seq, Digest::of(&plan.to_bytes())),
         Some(PlanName::Cycle(_)) => false,
         None => certified.is_some_and(|body| body == plan.to_bytes()),
     });
     let meant = meant.map(|(_, plan)| &policies[places[&plan.policy]]);
-    let (hidden, counted) = left_out(snapshot.genesis, &planned.report, targets, meant);
+    let (hidden, counted) = omitted_instances(snapshot.genesis, &planned.report, targets, meant);
     let mut found: BTreeMap<Option<&str>, Vec<Finding>> = BTreeMap::new();
     findings
         .iter()
@@ -55,13 +60,14 @@ pub(super) fn run(gathered: &Gathered, targets: Option<&str>, output: Output) ->
         let findings: Vec<Finding> =
             names.into_iter().filter_map(|name| found.get(&Some(name))).flatten().cloned().collect();
         let decision = &planned.report.policies[place].decision;
-        output.event(&PolicyAccount::of(place, policy, decision, &snapshot, &findings))?;
+        output.event(&PolicyExplanation::of(place, policy, decision, &snapshot, &findings))?;
     }
     counted.iter().try_for_each(|instances| output.event(instances))?;
-    let (facts, mut passed_over) = (Facts::of(&snapshot, findings), passed_over(&planned.report));
+    let (facts, mut passed_over) =
+        (CheckContext::of(&snapshot, findings), overridden_policies(&planned.report));
     for (event, plan) in plans.filter(|(_, plan)| !hidden.contains(&places[&plan.policy])) {
         let over = passed_over.remove(&policies[places[&plan.policy]].name).unwrap_or_default();
-        output.event(&PlanAccount::of(event, plan, (&snapshot, &facts), over, certified))?;
+        output.event(&PlanExplanation::of(event, plan, (&snapshot, &facts), over, certified))?;
     }
     Ok(ExitCode::Done)
 }
@@ -69,7 +75,7 @@ pub(super) fn run(gathered: &Gathered, targets: Option<&str>, output: Output) ->
 /// A summary of the control cycle: its window, reporters and evidence digest.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "cycle")]
-struct CycleAccount {
+struct CycleExplanation {
     cycle: CycleNumber,
     window: WindowIndex,
     closes_at: UnixMillis,
@@ -88,16 +94,16 @@ struct CycleAccount {
     evidence: Digest,
 }
 
-impl CycleAccount {
+impl CycleExplanation {
     fn of(snapshot: &Snapshot<'_>, findings: &[Finding], evidence: Digest) -> Self {
         let of_kind = |partial: bool| {
-            let is_partial = |missed: &Missed| *missed == Missed::Anything;
+            let is_partial = |missed: &MissedSamples| *missed == MissedSamples::Anything;
             let of_kind = snapshot.reporters.iter().filter(move |(_, missed)| is_partial(missed) == partial);
             of_kind.map(|(place, _)| place.to_string()).collect()
         };
         let missed = snapshot.reporters.iter().filter_map(|(place, missed)| match missed {
-            Missed::Of(sources) => Some((place.to_string(), sources.names())),
-            Missed::Nothing | Missed::Anything => None,
+            MissedSamples::Of(sources) => Some((place.to_string(), sources.names())),
+            MissedSamples::Nothing | MissedSamples::Anything => None,
         });
         Self {
             cycle: snapshot.cycle,
@@ -108,7 +114,7 @@ impl CycleAccount {
             findings: findings
                 .iter()
                 .filter(|finding| finding.policy.is_none())
-                .map(|finding| found(finding, snapshot.window))
+                .map(|finding| describe_finding(finding, snapshot.window))
                 .collect(),
             reporters: of_kind(false),
             partial: of_kind(true),
@@ -118,7 +124,7 @@ impl CycleAccount {
     }
 }
 
-impl fmt::Display for CycleAccount {
+impl fmt::Display for CycleExplanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let confirmed = if self.confirmed { "confirmed by a quorum" } else { "not confirmed by a quorum" };
         writeln!(f, "cycle {}: window {}, {confirmed}", self.cycle, self.window)?;
@@ -141,7 +147,7 @@ impl fmt::Display for CycleAccount {
 /// The inputs, findings and decision of one policy.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "policy")]
-struct PolicyAccount {
+struct PolicyExplanation {
     policy: String,
     reads: String,
     condition: String,
@@ -150,15 +156,15 @@ struct PolicyAccount {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     parts: Vec<String>,
     findings: Vec<String>,
-    decision: Decision,
+    decision: PolicyDecision,
     account: String,
 }
 
-impl PolicyAccount {
+impl PolicyExplanation {
     fn of(
         place: usize,
         policy: &Policy,
-        decision: &Decision,
+        decision: &PolicyDecision,
         snapshot: &Snapshot<'_>,
         findings: &[Finding],
     ) -> Self {
@@ -166,19 +172,23 @@ impl PolicyAccount {
         let readings = snapshot.genesis.readings_of(place, &snapshot.readings);
         Self {
             policy: policy.name.clone(),
-            reads: inputs(policy, |_, indicator| reads(indicator))
-                + &policy.over.map_or_else(String::new, |over| format!(", over the last {}", span(over))),
-            condition: condition(&policy.condition),
-            saw: inputs(policy, |input, _| readings.get(input).map_or_else(|| "nothing".to_owned(), saw)),
-            parts: parts(&policy.condition, &readings, snapshot.window, findings),
-            findings: own.map(|finding| found(finding, snapshot.window)).collect(),
+            reads: describe_inputs(policy, |_, indicator| describe_indicator(indicator))
+                + &policy
+                    .over
+                    .map_or_else(String::new, |over| format!(", over the last {}", format_duration(over))),
+            condition: describe_condition(&policy.condition),
+            saw: describe_inputs(policy, |input, _| {
+                readings.get(input).map_or_else(|| "nothing".to_owned(), describe_reading)
+            }),
+            parts: describe_expression_parts(&policy.condition, &readings, snapshot.window, findings),
+            findings: own.map(|finding| describe_finding(finding, snapshot.window)).collect(),
             decision: decision.clone(),
             account: decision.to_string(),
         }
     }
 }
 
-impl fmt::Display for PolicyAccount {
+impl fmt::Display for PolicyExplanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "policy {}: {}", self.policy, self.account)?;
         writeln!(f, "  reads      {}", self.reads)?;
@@ -196,7 +206,7 @@ impl fmt::Display for PolicyAccount {
 
 /// A plan from this cycle, or the plan that an advice proposes, with the limits that apply to it.
 #[derive(Debug, Serialize)]
-struct PlanAccount {
+struct PlanExplanation {
     event: &'static str,
     target: TargetId,
     change: String,
@@ -210,11 +220,11 @@ struct PlanAccount {
     checker: Vec<String>,
 }
 
-impl PlanAccount {
+impl PlanExplanation {
     fn of(
         event: &'static str,
         plan: &Plan,
-        (snapshot, facts): (&Snapshot<'_>, &Facts<'_>),
+        (snapshot, facts): (&Snapshot<'_>, &CheckContext<'_>),
         over: Vec<String>,
         certified: Option<&[u8]>,
     ) -> Self {
@@ -230,7 +240,7 @@ impl PlanAccount {
             format!(
                 ", at most {} plans per hour, at least {} apart",
                 target.plans_per_hour,
-                span(target.cooldown)
+                format_duration(target.cooldown)
             )
         });
         Self {
@@ -240,8 +250,8 @@ impl PlanAccount {
             over,
             digest: Digest::of(&body),
             equals_the_certified: certified.map(|certified| certified == body),
-            limits: limits(&plan.limits) + &rests,
-            history: snapshot.targets.get(&plan.target).map_or(String::new(), history),
+            limits: describe_limits(&plan.limits) + &rests,
+            history: snapshot.targets.get(&plan.target).map_or(String::new(), describe_history),
             checker: match check_with(plan, facts) {
                 Ok(()) => Vec::new(),
                 Err(violations) => violations.iter().map(ToString::to_string).collect(),
@@ -250,7 +260,7 @@ impl PlanAccount {
     }
 }
 
-impl fmt::Display for PlanAccount {
+impl fmt::Display for PlanExplanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} for {}: {}", self.event, self.target, self.change)?;
         for other in &self.over {
@@ -270,7 +280,7 @@ impl fmt::Display for PlanAccount {
 }
 
 /// Formats each input of the policy with `say`. If there are several inputs, each is prefixed with its name.
-fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String {
+fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String {
     let names: Vec<&str> = match &policy.condition {
         Condition::Expression { expression, .. } if expression.names().is_empty() => {
             return "the findings of other policies".to_owned();
@@ -278,16 +288,16 @@ fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String 
         Condition::Expression { expression, .. } => expression.names().iter().map(String::as_str).collect(),
         Condition::Capacity(_) => vec!["arrivals", "work", "completions", "backlog"],
         Condition::Detection { detection, .. } => match **detection {
-            Detection::BurnRate { .. } => vec!["errors", "of"],
-            Detection::Stall { .. } => vec!["completions", "backlog"],
-            Detection::Novelty
-            | Detection::Holt
-            | Detection::Range
-            | Detection::LevelShift
-            | Detection::Limit { .. }
-            | Detection::Outlier
-            | Detection::Frozen
-            | Detection::Tuned { .. } => return say(0, &policy.indicator),
+            DetectorSpec::BurnRate { .. } => vec!["errors", "of"],
+            DetectorSpec::Stall { .. } => vec!["completions", "backlog"],
+            DetectorSpec::Novelty
+            | DetectorSpec::Holt
+            | DetectorSpec::Range
+            | DetectorSpec::LevelShift
+            | DetectorSpec::Limit { .. }
+            | DetectorSpec::Outlier
+            | DetectorSpec::Frozen
+            | DetectorSpec::Tuned { .. } => return say(0, &policy.indicator),
         },
         Condition::Threshold { .. }
         | Condition::Absence { .. }
@@ -299,21 +309,22 @@ fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String 
     let further = policy.condition.further_indicators();
     let indicators = std::iter::once(&policy.indicator).chain(further).enumerate();
     let named = names.into_iter().zip(indicators);
-    let said: Vec<String> =
+    let output: Vec<String> =
         named.map(|(name, (input, indicator))| format!("{name} = {}", say(input, indicator))).collect();
-    said.join("; ")
+    output.join("; ")
 }
 
 /// Describes whether each part of an expression holds: its comparisons, with their values, and the findings
 /// that it refers to.
-fn parts(
+fn describe_expression_parts(
     condition: &Condition,
-    readings: &[Reading],
+    readings: &[IndicatorReading],
     window: WindowIndex,
     findings: &[Finding],
 ) -> Vec<String> {
     let Condition::Expression { expression, .. } = condition else { return Vec::new() };
-    let ranges: Vec<Option<Range>> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
+    let ranges: Vec<Option<ValueRange>> =
+        readings.iter().map(|reading| reading.value().map(Into::into)).collect();
     let found = |policy: &str| {
         let is_its =
             |finding: &&Finding| finding.window == window && finding.policy.as_deref() == Some(policy);
@@ -327,15 +338,15 @@ fn parts(
     let mut parts = Vec::new();
     for (place, (step, value)) in expression.steps().iter().zip(values).enumerate() {
         let holds = match value {
-            Value::Condition(Truth::Every) => "holds",
-            Value::Condition(Truth::Some) => "holds for some of the possible values",
-            Value::Condition(Truth::None) => "does not hold",
-            Value::Unknown(_) => "cannot be decided",
-            Value::Number(_) => continue,
+            StepValue::Condition(Truth::Every) => "holds",
+            StepValue::Condition(Truth::Some) => "holds for some of the possible values",
+            StepValue::Condition(Truth::None) => "does not hold",
+            StepValue::Unknown(_) => "cannot be decided",
+            StepValue::Number(_) => continue,
         };
-        if matches!(step, Step::Compare(_)) {
+        if matches!(step, ExpressionStep::Compare(_)) {
             parts.push(format!("{} {holds}: {}", names[place], numbers[place]));
-        } else if matches!(step, Step::Found(_)) {
+        } else if matches!(step, ExpressionStep::Found(_)) {
             parts.push(format!("{} {holds}", names[place]));
         }
     }
@@ -344,17 +355,17 @@ fn parts(
 
 /// Returns the policies that lost their target to another policy in this cycle, keyed by the winning policy's
 /// name.
-fn passed_over(report: &PlanningReport) -> BTreeMap<&String, Vec<String>> {
+fn overridden_policies(report: &PlanningReport) -> BTreeMap<&String, Vec<String>> {
     let mut passed: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for PolicyReport { policy, decision } in &report.policies {
-        if let Decision::Held { why: Hold::TargetTaken { by, wanted, .. } } = decision {
+        if let PolicyDecision::Held { why: HoldReason::TargetTaken { by, wanted, .. } } = decision {
             passed.entry(by).or_default().push(format!("policy {policy}, which wanted {wanted}"));
         }
     }
     passed
 }
 
-fn reads(indicator: &Indicator) -> String {
+fn describe_indicator(indicator: &Indicator) -> String {
     let statistic = match indicator.statistic {
         Statistic::Last => "newest value",
         Statistic::Min => "smallest value",
@@ -366,9 +377,9 @@ fn reads(indicator: &Indicator) -> String {
         Statistic::P99 => "99 % quantile",
     };
     let combine = match indicator.combine {
-        Combine::Sum => "summed over all series",
-        Combine::Min => "minimum over all series",
-        Combine::Max => "maximum over all series",
+        SeriesAggregation::Sum => "summed over all series",
+        SeriesAggregation::Min => "minimum over all series",
+        SeriesAggregation::Max => "maximum over all series",
     };
     let selector = &indicator.selector;
     let source = selector.source.as_ref().map_or(String::new(), |source| format!(" of {source}"));
@@ -379,14 +390,18 @@ fn reads(indicator: &Indicator) -> String {
     format!("{statistic} of {}{attributes}{source}, {combine}", selector.name)
 }
 
-fn condition(condition: &Condition) -> String {
+fn describe_condition(condition: &Condition) -> String {
     match condition {
         Condition::Threshold { side, enter, leave, hold } => {
             let (from, back) = match side {
-                Side::Above => ("at least", "down to"),
-                Side::Below => ("at most", "up to"),
+                ThresholdSide::Above => ("at least", "down to"),
+                ThresholdSide::Below => ("at most", "up to"),
             };
-            let hold = if *hold == Millis::ZERO { String::new() } else { format!(" for {}", span(*hold)) };
+            let hold = if *hold == Millis::ZERO {
+                String::new()
+            } else {
+                format!(" for {}", format_duration(*hold))
+            };
             format!("{from} {enter}{hold}, until it is {back} {leave}")
         }
         Condition::Inactivity { after_milli_intervals } => {
@@ -401,10 +416,10 @@ fn condition(condition: &Condition) -> String {
             "balances with the outflow {} and the stock {}, within {tolerance}, over {}",
             outflow.name,
             stock.name,
-            span(*over)
+            format_duration(*over)
         ),
         Condition::Capacity(capacity) => {
-            let (milli, drain) = (capacity.utilization_milli, span(capacity.drain));
+            let (milli, drain) = (capacity.utilization_milli, format_duration(capacity.drain));
             let (whole, thousandths) = (milli / 1000, milli % 1000);
             format!(
                 "enough slots for the load at a utilization of {whole}.{thousandths:03}, and to drain \
@@ -412,55 +427,61 @@ fn condition(condition: &Condition) -> String {
             )
         }
         Condition::Detection { detection, hold } => {
-            let hold = if *hold == Millis::ZERO { String::new() } else { format!(", for {}", span(*hold)) };
-            detector(detection) + &hold
+            let hold = if *hold == Millis::ZERO {
+                String::new()
+            } else {
+                format!(", for {}", format_duration(*hold))
+            };
+            describe_detector(detection) + &hold
         }
         Condition::Expression { expression, hold, .. } if *hold == Millis::ZERO => expression.text(),
         Condition::Expression { expression, hold, .. } => {
-            format!("{}, for {}", expression.text(), span(*hold))
+            format!("{}, for {}", expression.text(), format_duration(*hold))
         }
     }
 }
 
-fn detector(detection: &Detection) -> String {
+fn describe_detector(detection: &DetectorSpec) -> String {
     match detection {
-        Detection::Novelty | Detection::Tuned { unusual: Tunable::Novelty, .. } => {
+        DetectorSpec::Novelty | DetectorSpec::Tuned { unusual: TunableDetector::Novelty, .. } => {
             "unlike every earlier value, on its own or combined with the mean of the last 300".to_owned()
         }
         // Rules 1 and 2 compute the expected value with different methods.
-        Detection::Holt | Detection::Range => "far from the expected value".to_owned(),
-        Detection::Outlier | Detection::Tuned { unusual: Tunable::Outlier, .. } => {
+        DetectorSpec::Holt | DetectorSpec::Range => "far from the expected value".to_owned(),
+        DetectorSpec::Outlier | DetectorSpec::Tuned { unusual: TunableDetector::Outlier, .. } => {
             "unusually far from its normal level, even for this time of day".to_owned()
         }
-        Detection::LevelShift => "its level has shifted".to_owned(),
-        Detection::Frozen => "a value that usually changes is constant".to_owned(),
-        Detection::BurnRate { objective, of } => {
+        DetectorSpec::LevelShift => "its level has shifted".to_owned(),
+        DetectorSpec::Frozen => "a value that usually changes is constant".to_owned(),
+        DetectorSpec::BurnRate { objective, of } => {
             format!(
                 "errors, as a fraction of {}, burn the error budget of the objective {objective} too fast",
                 of.selector.name
             )
         }
-        Detection::Limit { limit, within } => format!("reaches {limit} within {}", span(*within)),
-        Detection::Stall { backlog } => {
+        DetectorSpec::Limit { limit, within } => {
+            format!("reaches {limit} within {}", format_duration(*within))
+        }
+        DetectorSpec::Stall { backlog } => {
             format!("nothing completes while {} shows a backlog", backlog.selector.name)
         }
     }
 }
 
-fn saw(reading: &Reading) -> String {
+fn describe_reading(reading: &IndicatorReading) -> String {
     match reading {
-        Reading::Fresh(value) => value.to_string(),
-        Reading::Held { value, since } => format!("{value}, carried forward since {}", Utc(*since)),
-        Reading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
-        Reading::NoSamples { since: Some(since), learned_interval_ms } => {
-            let interval = span(Millis::new(*learned_interval_ms));
+        IndicatorReading::Fresh(value) => value.to_string(),
+        IndicatorReading::Held { value, since } => format!("{value}, carried forward since {}", Utc(*since)),
+        IndicatorReading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
+        IndicatorReading::NoSamples { since: Some(since), learned_interval_ms } => {
+            let interval = format_duration(Millis::new(*learned_interval_ms));
             format!("no samples since {}, the learned interval is {interval}", Utc(*since))
         }
-        Reading::Unknown => "too few valid reports".to_owned(),
+        IndicatorReading::Unknown => "too few valid reports".to_owned(),
     }
 }
 
-fn found(finding: &Finding, window: WindowIndex) -> String {
+fn describe_finding(finding: &Finding, window: WindowIndex) -> String {
     let mut words = finding.to_string();
     words += &format!(", since {}", Utc(finding.since));
     if finding.window != window {
@@ -469,14 +490,14 @@ fn found(finding: &Finding, window: WindowIndex) -> String {
     words
 }
 
-fn limits(limits: &Limits) -> String {
+fn describe_limits(limits: &Limits) -> String {
     match limits {
         Limits::Slots { min, max, max_step } => {
             format!("{min} to {max} slots, changing by at most {max_step} per plan")
         }
         Limits::Switch {} => "none (the target is a switch)".to_owned(),
         Limits::Tasks { most, within } => {
-            format!("at most {most} tasks that failed within {}", span(*within))
+            format!("at most {most} tasks that failed within {}", format_duration(*within))
         }
         Limits::Number { unit, min, max, max_step } => {
             format!("{min} to {max} {unit}, changing by at most {max_step} per plan")
@@ -489,7 +510,7 @@ fn limits(limits: &Limits) -> String {
     }
 }
 
-fn history(state: &TargetState) -> String {
+fn describe_history(state: &TargetState) -> String {
     let policies: BTreeSet<&str> = state.recent_plans.iter().map(|plan| plan.policy.as_str()).collect();
     let policies: Vec<&str> = policies.into_iter().collect();
     let mut words = match state.recent_plans.last() {
@@ -502,12 +523,12 @@ fn history(state: &TargetState) -> String {
         ),
     };
     for (policy, record) in &state.records {
-        let TrackRecord { better, worse, inconclusive, failures_in_a_row, told } = record;
+        let TrackRecord { better, worse, inconclusive, failures_in_a_row, told: reported } = record;
         words += &format!("; plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive");
         if *failures_in_a_row > 0 {
             words += &format!(", the last {failures_in_a_row} evaluated plans made things worse");
         }
-        if let Some(since) = told {
+        if let Some(since) = reported {
             words += &format!(", last notified about a symptom that started at {}", Utc(*since));
         }
     }
@@ -522,7 +543,7 @@ fn history(state: &TargetState) -> String {
     words
 }
 
-fn span(span: Millis) -> String {
+fn format_duration(span: Millis) -> String {
     let millis = span.as_millis();
     if millis.is_multiple_of(1000) { format!("{} s", millis / 1000) } else { format!("{millis} ms") }
 }
@@ -531,9 +552,9 @@ fn span(span: Millis) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::PolicyAccount;
+    use super::PolicyExplanation;
     use quorate_config::PolicyFile;
-    use quorate_documents::{finding::Interval, genesis::Genesis, reading::Reading, rules::Rules};
+    use quorate_documents::{finding::Interval, genesis::Genesis, reading::IndicatorReading, rules::Rules};
     use quorate_knowledge::windows::snapshot::{Finality, Snapshot};
     use quorate_plan::plan;
     use quorate_types::{CycleNumber, Digest, Epoch, Quantity, UnixMillis, WindowIndex};
@@ -567,7 +588,7 @@ when = { absent = 1.5 }
         };
         let exactly = |value| {
             let point = Quantity::from_i64(value);
-            Reading::Fresh(Interval { low: point, median: point, high: point })
+            IndicatorReading::Fresh(Interval { low: point, median: point, high: point })
         };
         let snapshot = Snapshot {
             cluster: Digest::ZERO,
@@ -587,7 +608,7 @@ when = { absent = 1.5 }
         let explained = |snapshot: &Snapshot<'_>| {
             let planned = plan(snapshot, &[]);
             let decision = &planned.report.policies[0].decision;
-            PolicyAccount::of(0, &genesis.policies[0], decision, snapshot, &[]).to_string()
+            PolicyExplanation::of(0, &genesis.policies[0], decision, snapshot, &[]).to_string()
         };
         let expected = "policy starved: quiet: no symptom
   reads      backlog = newest value of waiting, summed over all series; done = increase of finished, summed over all series; started = increase of begun, summed over all series
@@ -597,7 +618,7 @@ when = { absent = 1.5 }
   part       done / started < 0.5 does not hold: 12 / 15 < 0.5
   part       found('silent') does not hold";
         assert_eq!(explained(&snapshot), expected);
-        let missing = Reading::NoSamples { since: None, learned_interval_ms: 0 };
+        let missing = IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 };
         let account = explained(&Snapshot { readings: vec![exactly(37), exactly(1), missing], ..snapshot });
         assert!(
             account.contains(

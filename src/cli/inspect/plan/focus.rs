@@ -10,12 +10,12 @@ use quorate_documents::{
     genesis::Genesis,
     policy::{Policy, matches, split_instance_name},
 };
-use quorate_plan::{Decision, PlanningReport};
+use quorate_plan::{PlanningReport, PolicyDecision};
 
 /// A count of one template's instances that are omitted from the explanation.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "instances")]
-pub(super) struct LeftOut {
+pub(super) struct OmittedInstances {
     policy: String,
     left_out: usize,
     /// The number of omitted instances that have no finding.
@@ -26,16 +26,16 @@ pub(super) struct LeftOut {
 ///
 /// An instance is shown if its target matches `pattern`. Without a pattern, the instances for the target of
 /// the policy `meant` are shown. Without either, the instances that have a finding are shown.
-pub(super) fn left_out(
+pub(super) fn omitted_instances(
     genesis: &Genesis,
     report: &PlanningReport,
     pattern: Option<&str>,
     meant: Option<&Policy>,
-) -> (BTreeSet<usize>, Vec<LeftOut>) {
+) -> (BTreeSet<usize>, Vec<OmittedInstances>) {
     let own = meant.and_then(|policy| Some(split_instance_name(&policy.name)?.1));
     let pattern = pattern.or(own).or_else(|| Some(meant?.action.as_ref()?.target.as_str()));
-    let is_quiet = |place: &usize| matches!(report.policies[*place].decision, Decision::Quiet { .. });
-    let (mut all, mut told) = (BTreeSet::new(), Vec::new());
+    let is_quiet = |place: &usize| matches!(report.policies[*place].decision, PolicyDecision::Quiet { .. });
+    let (mut all, mut reported) = (BTreeSet::new(), Vec::new());
     for template in genesis.templates() {
         let hidden = template.places.clone().zip(&template.targets).filter(|(place, target)| {
             pattern
@@ -44,14 +44,18 @@ pub(super) fn left_out(
         let hidden: Vec<usize> = hidden.map(|(place, _)| place).collect();
         if !hidden.is_empty() {
             let quiet = hidden.iter().copied().filter(is_quiet).count();
-            told.push(LeftOut { policy: template.policy.name.clone(), left_out: hidden.len(), quiet });
+            reported.push(OmittedInstances {
+                policy: template.policy.name.clone(),
+                left_out: hidden.len(),
+                quiet,
+            });
         }
         all.extend(hidden);
     }
-    (all, told)
+    (all, reported)
 }
 
-impl fmt::Display for LeftOut {
+impl fmt::Display for OmittedInstances {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { policy, left_out, quiet } = self;
         write!(

@@ -8,15 +8,15 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::source::Gathered;
-use crate::{ExitCode, Failure, output::Output};
+use super::source::LoadedBundle;
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_documents::{
     advice::Advice,
     plan::{DesiredState, Plan},
 };
 use quorate_types::{CycleNumber, Digest, TargetId, from_strict_json};
 
-pub(super) fn run(gathered: &Gathered, output: Output) -> Result<ExitCode, Failure> {
+pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode, Failure> {
     let planned = gathered.bundle.replay();
     // The body of an advice is the plan that it proposes.
     let advised = planned.advice.values().map(Advice::plan);
@@ -28,7 +28,9 @@ pub(super) fn run(gathered: &Gathered, output: Output) -> Result<ExitCode, Failu
             let is_same = |plan: &Plan| (&plan.target, plan.policy) == (&certified.target, certified.policy);
             plans.filter(|(plan, _)| is_same(plan)).collect()
         }
-        (None, Some(name)) => plans.filter(|(plan, body)| name.names(plan.seq, Digest::of(body))).collect(),
+        (None, Some(name)) => {
+            plans.filter(|(plan, body)| name.matches_plan(plan.seq, Digest::of(body))).collect()
+        }
         (None, None) => plans.collect(),
     };
     if chosen.is_empty() {
@@ -45,7 +47,7 @@ pub(super) fn run(gathered: &Gathered, output: Output) -> Result<ExitCode, Failu
     }
     let is_compared = gathered.certified.is_some();
     for (plan, body) in &chosen {
-        output.event(&Replayed::of(plan, body, is_compared))?;
+        output.event(&ReplayedPlan::of(plan, body, is_compared))?;
     }
     Ok(ExitCode::Done)
 }
@@ -63,21 +65,21 @@ fn compare(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
     let (replayed, certified) =
         (fields(replayed).map_err(Failure::refused)?, fields(certified).map_err(Failure::refused)?);
     let differs = certified.iter().find(|(field, value)| replayed.get(*field) != Some(value));
-    let told = match differs {
+    let reported = match differs {
         Some((field, value)) => {
             let other = replayed.get(field).cloned().unwrap_or_default();
             format!("the plan has {field} {value}, but the bundle yields {other}")
         }
         None => "the plan's bytes are not the canonical encoding".to_owned(),
     };
-    Err(Failure::refused(anyhow::anyhow!(told))
+    Err(Failure::refused(anyhow::anyhow!(reported))
         .next("check the plan's `evidence` field first: a plan can be replayed only from its own bundle"))
 }
 
 /// A plan recomputed from an evidence bundle.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "replayed")]
-struct Replayed {
+struct ReplayedPlan {
     target: TargetId,
     seq: CycleNumber,
     before: DesiredState,
@@ -90,7 +92,7 @@ struct Replayed {
     body: String,
 }
 
-impl Replayed {
+impl ReplayedPlan {
     fn of(plan: &Plan, body: &[u8], compared: bool) -> Self {
         Self {
             target: plan.target.clone(),
@@ -105,7 +107,7 @@ impl Replayed {
     }
 }
 
-impl fmt::Display for Replayed {
+impl fmt::Display for ReplayedPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { target, seq, before, desired, digest, evidence, compared, .. } = self;
         writeln!(f, "replayed: plan {seq} for {target}, {before} -> {desired}")?;

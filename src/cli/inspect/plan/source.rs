@@ -12,10 +12,10 @@ use super::super::plans;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, one_replica, read_document},
-        runtime::wait_for,
+        cluster::{DEV_REPLICAS, first_replica, read_document},
+        runtime::run_async,
     },
-    output::{Output, is_stdout},
+    output::{CliOutput, is_stdout},
 };
 use quorate_documents::plan::Plan;
 use quorate_plan::{EvidenceBundle, MAX_BUNDLE_BYTES};
@@ -63,7 +63,7 @@ impl fmt::Display for PlanName {
 }
 
 impl PlanName {
-    pub(super) fn names(&self, seq: CycleNumber, digest: Digest) -> bool {
+    pub(super) fn matches_plan(&self, seq: CycleNumber, digest: Digest) -> bool {
         match self {
             Self::Digest(digits) => digest.to_string().starts_with(digits),
             Self::Cycle(cycle) => seq == *cycle,
@@ -72,7 +72,7 @@ impl PlanName {
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Source {
+pub(super) struct BundleSource {
     /// The plan, identified by a prefix of its digest or by its control cycle number
     #[arg(value_name = "PLAN", required_unless_present = "bundle")]
     name: Option<PlanName>,
@@ -80,7 +80,7 @@ pub(super) struct Source {
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
     /// The replica to query, unless --bundle is given
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = one_replica, default_value = DEV_REPLICAS[0])]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = first_replica, default_value = DEV_REPLICAS[0])]
     replica: String,
     #[command(flatten)]
     reach: ClientFlags,
@@ -88,7 +88,7 @@ pub(super) struct Source {
 
 /// An evidence bundle, with the plan that the user selected.
 #[derive(Debug)]
-pub(super) struct Gathered {
+pub(super) struct LoadedBundle {
     pub(super) bundle: EvidenceBundle,
     pub(super) name: Option<PlanName>,
     /// The body of the plan to compare with.
@@ -96,12 +96,12 @@ pub(super) struct Gathered {
     bytes: Vec<u8>,
 }
 
-impl Source {
+impl BundleSource {
     /// Loads the bundle from the `--bundle` file if given, otherwise from the replica.
-    pub(super) fn get(self, plan: Option<&Path>) -> Result<Gathered, Failure> {
+    pub(super) fn get(self, plan: Option<&Path>) -> Result<LoadedBundle, Failure> {
         let Some(path) = &self.bundle else {
             let mut fetched = None;
-            wait_for(async {
+            run_async(async {
                 fetched = Some(fetch(&self).await?);
                 Ok(ExitCode::Done)
             })?;
@@ -115,13 +115,13 @@ impl Source {
                 .map_err(|error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display())))?;
             Ok::<_, Failure>(envelope.unverified_body().to_vec())
         });
-        Ok(Gathered { bundle, name: self.name, certified: certified.transpose()?, bytes })
+        Ok(LoadedBundle { bundle, name: self.name, certified: certified.transpose()?, bytes })
     }
 }
 
-impl Gathered {
+impl LoadedBundle {
     /// Writes the bundle's bytes to `path` or to standard output.
-    pub(super) fn write(&self, path: &Path, output: Output) -> Result<ExitCode, Failure> {
+    pub(super) fn write(&self, path: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
         if is_stdout(path) {
             output.document(&self.bytes)?;
             return Ok(ExitCode::Done);
@@ -129,7 +129,7 @@ impl Gathered {
         fs::write(path, &self.bytes).map_err(|error| {
             Failure::failed(anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
         })?;
-        output.say(format_args!(
+        output.human_line(format_args!(
             "wrote {} bytes with the digest {} to {}",
             self.bytes.len(),
             self.bundle.digest(),
@@ -140,7 +140,7 @@ impl Gathered {
 }
 
 /// Fetches a plan and its evidence bundle from a replica.
-pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
+pub(super) async fn fetch(source: &BundleSource) -> Result<LoadedBundle, Failure> {
     let name = source.name.clone().ok_or_else(|| {
         Failure::usage(anyhow::anyhow!(
             "no plan selected: pass a digest prefix, a cycle number or --bundle FILE"
@@ -148,14 +148,14 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
     })?;
     let replica = source.reach.replica(&source.replica)?;
     let url = replica.url();
-    let (plans, advice) = (plans::served(&replica).await?, replica.advice().await?);
+    let (plans, advice) = (plans::fetch_recent_plans(&replica).await?, replica.advice().await?);
     let mut meant = Vec::new();
     // The body of an advice is the plan that it proposes.
     for envelope in plans.into_iter().chain(advice) {
         let body = envelope.unverified_body();
         let plan: Plan = from_strict_json(body)
             .map_err(|error| Failure::failed(anyhow::anyhow!("{url} returned an invalid plan: {error}")))?;
-        if name.names(plan.seq, Digest::of(body)) {
+        if name.matches_plan(plan.seq, Digest::of(body)) {
             meant.push((plan, body.to_vec()));
         }
     }
@@ -174,13 +174,13 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
     };
     let bytes = replica.bundle(plan.evidence).await?;
     if Digest::of(&bytes) != plan.evidence {
-        let told =
+        let reported =
             anyhow::anyhow!("{url} returned an evidence bundle that does not match the digest in the plan");
-        return Err(Failure::refused(told).next("query another replica, and investigate this one"));
+        return Err(Failure::refused(reported).next("query another replica, and investigate this one"));
     }
     let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refused)?;
     let certified = (meant.len() == 1).then(|| body.clone());
-    Ok(Gathered { bundle, name: Some(name), certified, bytes })
+    Ok(LoadedBundle { bundle, name: Some(name), certified, bytes })
 }
 
 #[cfg(test)]

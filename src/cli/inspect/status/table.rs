@@ -5,14 +5,14 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use super::answers::{Line, works};
-use crate::common::words::{Awaited, word, write_table};
+use super::responses::{ReplicaStatusResult, overall_health};
+use crate::common::text::{ApprovalProgress, mode_name, write_table};
 use quorate_api::{
-    entrance::Expiry,
+    listener::Expiry,
     status::{
-        AdviceStatus, EvidenceStatus, FindingStatus, GapStatus, HinderedPolicyStatus, NotReady,
-        PoliciesStatus, PolicySignatureStatus, RecordStatus, RefusedStatus, SourceStatus, StandingStatus,
-        StatusSnapshot, StopStatus, StoreState, TargetStatus,
+        AdviceStatus, BlockedPolicyStatus, EvidenceStatus, FindingStatus, GapStatus, NotReady,
+        PendingAdviceStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus, RefusedStatus,
+        SourceStatus, StatusSnapshot, StopStatus, StoreState, TargetStatus,
     },
 };
 use quorate_documents::head::Mode;
@@ -24,40 +24,40 @@ use quorate_types::{Digest, Millis, UnixMillis, Utc};
 const EXPIRES_SOON: Millis = Millis::from_secs(21 * 86_400);
 
 /// Displays the status of all replicas as a table.
-pub(super) struct Table<'a>(pub(super) &'a [Line]);
+pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 
 const HEADING: [&str; 10] =
     ["REPLICA", "READY", "VIEW", "HEIGHT", "AGREED TIME", "CYCLE", "LAG", "PEERS", "STORE", "HEAD"];
 
-fn row(said: &StatusSnapshot) -> [String; 10] {
-    let connected = said.peers.iter().filter(|peer| peer.connected).count();
-    let store = match (said.store.state, said.store.lag_heights) {
+fn row(output: &StatusSnapshot) -> [String; 10] {
+    let connected = output.peers.iter().filter(|peer| peer.connected).count();
+    let store = match (output.store.state, output.store.lag_heights) {
         (state @ StoreState::Trouble(_), lag) => format!("{}, {lag} behind", state.as_str()),
         (StoreState::Absent, _) => "none".to_owned(),
         (StoreState::Connecting | StoreState::Storing, 0) => "in sync".to_owned(),
         (StoreState::Connecting | StoreState::Storing, 1) => "1 block behind".to_owned(),
         (StoreState::Connecting | StoreState::Storing, lag) => format!("{lag} blocks behind"),
     };
-    let agreed = said.agreed_time_ms;
+    let agreed = output.agreed_time_ms;
     [
-        said.replica.clone(),
-        if said.is_ready() { "yes".to_owned() } else { "no".to_owned() },
-        said.view.to_string(),
-        said.height.to_string(),
+        output.replica.clone(),
+        if output.is_ready() { "yes".to_owned() } else { "no".to_owned() },
+        output.view.to_string(),
+        output.height.to_string(),
         if agreed == UnixMillis::ZERO { "-".to_owned() } else { Utc(agreed).to_string() },
-        said.cycle.to_string(),
-        said.windows.lag_ms.to_string(),
-        format!("{connected}/{}", said.peers.len()),
+        output.cycle.to_string(),
+        output.windows.lag_ms.to_string(),
+        format!("{connected}/{}", output.peers.len()),
         store,
-        said.head.map_or_else(|| "-".to_owned(), |head| head.number.to_string()),
+        output.head.map_or_else(|| "-".to_owned(), |head| head.number.to_string()),
     ]
 }
 
-impl fmt::Display for Table<'_> {
+impl fmt::Display for StatusTable<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows: Vec<_> = self.0.iter().filter_map(|line| line.said.as_ref().ok()).map(row).collect();
+        let rows: Vec<_> = self.0.iter().filter_map(|line| line.response.as_ref().ok()).map(row).collect();
         if !rows.is_empty() {
-            let (word, without) = works(self.0);
+            let (word, without) = overall_health(self.0);
             let mut without = Vec::from_iter(without);
             // List quorum and replica problems first, so that a long list of targets cannot hide them.
             without.sort_by_key(|it| {
@@ -69,22 +69,22 @@ impl fmt::Display for Table<'_> {
             write_table(f, &HEADING, rows.into_iter().map(Vec::from))?;
         }
         for line in self.0 {
-            match &line.said {
-                Ok(said) => write_troubles(f, said)?,
+            match &line.response {
+                Ok(output) => write_problems(f, output)?,
                 Err(error) => writeln!(f, "{}: {error}", line.url)?,
             }
         }
         write_expiries(f, self.0)?;
         write_checkpoints(f, self.0)?;
-        write_some(f, "findings", |f| write_findings(f, self.0))?;
+        write_truncated(f, "findings", |f| write_findings(f, self.0))?;
         write_evidence(f, self.0)?;
         write_conduct(f, self.0)?;
         write_targets(f, self.0)?;
         write_policies(f, self.0)?;
-        write_hindered(f, self.0)?;
+        write_blocked_policies(f, self.0)?;
         write_sources(f, self.0)?;
-        write_some(f, "lines about agents", |f| write_agents(f, self.0))?;
-        write_some(f, "records", |f| write_records(f, self.0))?;
+        write_truncated(f, "lines about agents", |f| write_agents(f, self.0))?;
+        write_truncated(f, "records", |f| write_records(f, self.0))?;
         write_refused(f, self.0)?;
         write_summary(f, self.0)
     }
@@ -92,7 +92,7 @@ impl fmt::Display for Table<'_> {
 
 /// Writes the first [`MAX_LISTED`] lines of a section that can have lines for every target, then counts the
 /// rest.
-fn write_some(
+fn write_truncated(
     f: &mut fmt::Formatter<'_>,
     what: &str,
     part: impl Fn(&mut fmt::Formatter<'_>) -> fmt::Result,
@@ -106,22 +106,22 @@ fn write_some(
     }
 }
 
-fn write_troubles(f: &mut fmt::Formatter<'_>, said: &StatusSnapshot) -> fmt::Result {
-    for NotReady { reason: _, detail } in &said.not_ready {
-        writeln!(f, "{} is not ready: {detail}", said.replica)?;
+fn write_problems(f: &mut fmt::Formatter<'_>, output: &StatusSnapshot) -> fmt::Result {
+    for NotReady { reason: _, detail } in &output.not_ready {
+        writeln!(f, "{} is not ready: {detail}", output.replica)?;
     }
-    for warning in said.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
-        writeln!(f, "{} warns: {warning}", said.replica)?;
+    for warning in output.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
+        writeln!(f, "{} warns: {warning}", output.replica)?;
     }
-    if let Some(detail) = &said.recovery_alarm {
-        writeln!(f, "alarm at {}: {detail}", said.replica)?;
+    if let Some(detail) = &output.recovery_alarm {
+        writeln!(f, "alarm at {}: {detail}", output.replica)?;
     }
-    for alarm in &said.alarms {
+    for alarm in &output.alarms {
         let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
         writeln!(
             f,
             "alarm at {}: {kind} by {}, {} {times}, last at {}: {}",
-            said.replica,
+            output.replica,
             alarm.replica,
             alarm.count,
             Utc(alarm.last_ms),
@@ -132,14 +132,14 @@ fn write_troubles(f: &mut fmt::Formatter<'_>, said: &StatusSnapshot) -> fmt::Res
 }
 
 /// Writes each replica's certificates, keys and other items that expire within three weeks.
-fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
-        for Expiry { what, at_ms } in &said.expires {
-            let left = at_ms.since(said.agreed_time_ms);
-            if said.agreed_time_ms == UnixMillis::ZERO || left > EXPIRES_SOON {
+fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for Expiry { what, at_ms } in &output.expires {
+            let left = at_ms.since(output.agreed_time_ms);
+            if output.agreed_time_ms == UnixMillis::ZERO || left > EXPIRES_SOON {
                 continue;
             }
-            let (replica, days) = (&said.replica, left.as_millis() / 86_400_000);
+            let (replica, days) = (&output.replica, left.as_millis() / 86_400_000);
             if left == Millis::ZERO {
                 writeln!(f, "{replica}: the {what} expired on {}", Utc(*at_ms))?;
             } else {
@@ -152,57 +152,57 @@ fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 
 /// Writes each distinct newest checkpoint with the replicas that have it, and any permanent gaps in their
 /// databases.
-fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
-    let said = || lines.iter().filter_map(|line| line.said.as_ref().ok());
+fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    let output = || lines.iter().filter_map(|line| line.response.as_ref().ok());
     let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
-    for said in said() {
-        if let Some(checkpoint) = said.checkpoint {
+    for output in output() {
+        if let Some(checkpoint) = output.checkpoint {
             let key = (checkpoint.height.number(), checkpoint.state.to_string());
-            checkpoints.entry(key).or_default().push(&said.replica);
+            checkpoints.entry(key).or_default().push(&output.replica);
         }
     }
     for ((height, state), replicas) in checkpoints {
         let state = state.get(..16).unwrap_or(&state);
-        writeln!(f, "checkpoint at height {height} (state {state}){}", only(&replicas, lines))?;
+        writeln!(f, "checkpoint at height {height} (state {state}){}", only_suffix(&replicas, lines))?;
     }
-    for said in said() {
-        if let Some(GapStatus { first, last }) = said.store.gap {
-            writeln!(f, "{}'s database does not hold heights {first} to {last}", said.replica)?;
+    for output in output() {
+        if let Some(GapStatus { first, last }) = output.store.gap {
+            writeln!(f, "{}'s database does not hold heights {first} to {last}", output.replica)?;
         }
     }
     Ok(())
 }
 
 /// Writes each distinct finding from the newest windows, with the replicas that report it.
-fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut findings: BTreeMap<_, (&FindingStatus, Vec<&str>)> = BTreeMap::new();
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
-        for finding in &said.findings {
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for finding in &output.findings {
             let about = finding.policy.as_deref().or(finding.claim.as_deref());
             let key = (about, finding.symptom.as_str(), finding.since_ms);
-            findings.entry(key).or_insert((finding, Vec::new())).1.push(&said.replica);
+            findings.entry(key).or_insert((finding, Vec::new())).1.push(&output.replica);
         }
     }
     for ((about, symptom, since), (finding, replicas)) in findings {
         let by = if finding.policy.is_some() { "found by" } else { "found for" };
         let seen = finding_details(symptom, finding.observed.as_deref(), finding.against.as_deref());
-        let (about, only) = (about.unwrap_or("the control loop itself"), only(&replicas, lines));
+        let (about, only) = (about.unwrap_or("the control loop itself"), only_suffix(&replicas, lines));
         writeln!(f, "{by} {about}: {symptom} since {}{seen}{only}", Utc(since))?;
     }
     Ok(())
 }
 
 /// Writes each distinct piece of evidence, with the replicas that hold it.
-fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut proofs: BTreeMap<Digest, (&EvidenceStatus, Vec<&str>)> = BTreeMap::new();
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
-        for proof in &said.evidence {
-            proofs.entry(proof.digest).or_insert((proof, Vec::new())).1.push(&said.replica);
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for proof in &output.evidence {
+            proofs.entry(proof.digest).or_insert((proof, Vec::new())).1.push(&output.replica);
         }
     }
     for (digest, (proof, replicas)) in proofs {
         let EvidenceStatus { replica, kind, about, .. } = proof;
-        let (kind, only) = (kind.as_str(), only(&replicas, lines));
+        let (kind, only) = (kind.as_str(), only_suffix(&replicas, lines));
         writeln!(f, "evidence {digest} against {replica}: {kind}, {about}{only}")?;
     }
     Ok(())
@@ -210,17 +210,17 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 
 /// Writes the fault tolerance margin, the threat level, the measures taken against replicas, and any running
 /// drill.
-fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
-    let mut said_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
-        let mut facts = Vec::from_iter(said.margin.as_ref().map(|margin| format!("margin: {margin}")));
-        if let Some(conduct) = &said.conduct {
+fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    let mut output_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        let mut facts = Vec::from_iter(output.margin.as_ref().map(|margin| format!("margin: {margin}")));
+        if let Some(conduct) = &output.conduct {
             let level = conduct.threat.level;
             facts.extend(
                 (level > ThreatLevel::Low)
                     .then(|| format!("threat level {level}; see `quorate replica list`")),
             );
-            facts.extend(conduct.reach.troubles());
+            facts.extend(conduct.reach.problems());
             let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
             facts.extend(answered.map(|it| {
                 format!("replica {}: {}", it.replica, it.responses_in_words(conduct.settings.respond))
@@ -228,9 +228,9 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
             let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
             facts.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
         }
-        facts.into_iter().for_each(|fact| said_by.entry(fact).or_default().push(&said.replica));
+        facts.into_iter().for_each(|fact| output_by.entry(fact).or_default().push(&output.replica));
     }
-    said_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only(replicas, lines)))
+    output_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only_suffix(replicas, lines)))
 }
 
 /// The maximum number of lines in a section. With more targets than this, only those that need attention are
@@ -239,17 +239,19 @@ const MAX_LISTED: usize = 40;
 
 /// Writes each target's newest plan and mode, with the replicas that report them. Several lines for one
 /// target mean that a replica is lagging.
-fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut targets: BTreeMap<(&str, u64, Mode), (&TargetStatus, Vec<&str>)> = BTreeMap::new();
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
-        for target in &said.targets {
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for target in &output.targets {
             let key = (target.target.as_str(), target.seq.number(), target.mode);
-            targets.entry(key).or_insert((target, Vec::new())).1.push(&said.replica);
+            targets.entry(key).or_insert((target, Vec::new())).1.push(&output.replica);
         }
     }
     let all = targets.len();
     if all > MAX_LISTED {
-        targets.retain(|(.., mode), (_, replicas)| *mode != Mode::Act || !only(replicas, lines).is_empty());
+        targets.retain(|(.., mode), (_, replicas)| {
+            *mode != Mode::Act || !only_suffix(replicas, lines).is_empty()
+        });
         writeln!(f, "targets: {} in mode act at all replicas; `-o jsonl` lists them", all - targets.len())?;
     }
     let mut targets = Vec::from_iter(targets);
@@ -260,7 +262,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         targets.drain(MAX_LISTED..).for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
     }
     for ((name, seq, _), (target, replicas)) in targets {
-        let (only, mode) = (only(&replicas, lines), mode_of(target));
+        let (only, mode) = (only_suffix(&replicas, lines), mode_of(target));
         if seq == 0 {
             writeln!(f, "target {name}: {mode}, no plan yet{only}")?;
             continue;
@@ -270,26 +272,26 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         writeln!(f, "target {name}: plan {seq} ({digest}), {mode}{only}")?;
     }
     unlisted.into_iter().try_for_each(|(mode, count)| {
-        writeln!(f, "{count} more targets in mode {}; `-o jsonl` lists them", word(mode))
+        writeln!(f, "{count} more targets in mode {}; `-o jsonl` lists them", mode_name(mode))
     })
 }
 
 /// Writes the active policies and the signatures for pending changes, grouping replicas that report the same.
-fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
-    let mut told: Vec<(&PoliciesStatus, Vec<&str>)> = Vec::new();
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
-        match told.iter_mut().find(|(policies, _)| **policies == said.policies) {
-            Some((_, replicas)) => replicas.push(&said.replica),
-            None => told.push((&said.policies, vec![&said.replica])),
+fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    let mut reported: Vec<(&PoliciesStatus, Vec<&str>)> = Vec::new();
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        match reported.iter_mut().find(|(policies, _)| **policies == output.policies) {
+            Some((_, replicas)) => replicas.push(&output.replica),
+            None => reported.push((&output.policies, vec![&output.replica])),
         }
     }
-    for (PoliciesStatus { in_force, count, since_ms, signed_by, waiting, .. }, replicas) in told {
+    for (PoliciesStatus { in_force, count, since_ms, signed_by, waiting, .. }, replicas) in reported {
         let since = since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
         let origin = match signed_by.as_slice() {
             [] => "from the genesis".to_owned(),
             signers => format!("in force{since}, signed by {}", signers.join(", ")),
         };
-        writeln!(f, "policies: {count} ({in_force:?}) {origin}{}", only(&replicas, lines))?;
+        writeln!(f, "policies: {count} ({in_force:?}) {origin}{}", only_suffix(&replicas, lines))?;
         for PolicySignatureStatus { operator, policies, until_ms, .. } in waiting {
             writeln!(
                 f,
@@ -302,11 +304,11 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 }
 
 /// Writes the policies that are idle or imprecise and the reason, according to the most up-to-date replica.
-fn write_hindered(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
-    for HinderedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_LISTED) {
+    for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_LISTED) {
         // Such a policy can still fire.
-        let state = if by == HinderedPolicyStatus::INSIDE_BUCKET { "imprecise" } else { "idle" };
+        let state = if by == BlockedPolicyStatus::INSIDE_BUCKET { "imprecise" } else { "idle" };
         writeln!(f, "policy {policy} is {state}: {detail}")?;
     }
     if let more @ 1.. = newest.hindered.len().saturating_sub(MAX_LISTED) {
@@ -317,26 +319,26 @@ fn write_hindered(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 
 /// Writes the sources that exceed their quota, whose points are mostly rejected, or whose silence cannot be
 /// confirmed, as each replica reports them.
-fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut unknown: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
         for (source, over) in
-            said.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
+            output.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
         {
-            writeln!(f, "{}: source {source} {over}", said.replica)?;
+            writeln!(f, "{}: source {source} {over}", output.replica)?;
         }
-        for above in said.sources.iter().filter_map(SourceStatus::above_its_share) {
-            writeln!(f, "{}: {above}", said.replica)?;
+        for above in output.sources.iter().filter_map(SourceStatus::quota_loss) {
+            writeln!(f, "{}: {above}", output.replica)?;
         }
-        for refused in said.sources.iter().filter_map(SourceStatus::mostly_refused) {
-            writeln!(f, "{}: {refused}", said.replica)?;
+        for refused in output.sources.iter().filter_map(SourceStatus::mostly_refused) {
+            writeln!(f, "{}: {refused}", output.replica)?;
         }
-        for stopped in said.sources.iter().filter_map(SourceStatus::stopped) {
-            unknown.entry(stopped).or_default().push(said.replica.as_str());
+        for stopped in output.sources.iter().filter_map(SourceStatus::unknown_silence_message) {
+            unknown.entry(stopped).or_default().push(output.replica.as_str());
         }
     }
     for (stopped, replicas) in unknown.iter().take(MAX_LISTED) {
-        writeln!(f, "{stopped}{}", only(replicas, lines))?;
+        writeln!(f, "{stopped}{}", only_suffix(replicas, lines))?;
     }
     if let more @ 1.. = unknown.len().saturating_sub(MAX_LISTED) {
         writeln!(f, "{more} more lines about sources whose silence is unknown; `-o jsonl` lists them")?;
@@ -346,20 +348,20 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 
 /// Returns a suffix such as ` (only r0)`, or an empty string if `replicas` includes every replica that
 /// responded.
-fn only(replicas: &[&str], lines: &[Line]) -> String {
-    let answered = lines.iter().filter(|line| line.said.is_ok()).count();
+fn only_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]) -> String {
+    let answered = lines.iter().filter(|line| line.response.is_ok()).count();
     if replicas.len() == answered { String::new() } else { format!(" (only {})", replicas.join(", ")) }
 }
 
 /// Returns the status with the highest cycle number. All up-to-date replicas report the same policies and
 /// targets.
-fn newest(lines: &[Line]) -> Option<&StatusSnapshot> {
-    lines.iter().filter_map(|line| line.said.as_ref().ok()).max_by_key(|said| said.cycle)
+fn newest(lines: &[ReplicaStatusResult]) -> Option<&StatusSnapshot> {
+    lines.iter().filter_map(|line| line.response.as_ref().ok()).max_by_key(|output| output.cycle)
 }
 
 /// Describes a target's mode and the operators who stopped it.
 fn mode_of(target: &TargetStatus) -> String {
-    let mode = word(target.mode);
+    let mode = mode_name(target.mode);
     let stop = |stop: &StopStatus| match stop.since_ms {
         Some(since) => format!("{} since {}", stop.operator, Utc(since)),
         None => stop.operator.clone(),
@@ -367,7 +369,7 @@ fn mode_of(target: &TargetStatus) -> String {
     let stops: Vec<String> = target.stopped_by.iter().map(stop).collect();
     match (&target.awaits, stops.is_empty(), target.mode) {
         (_, false, _) => format!("{mode}, stopped by {}", stops.join(" and by ")),
-        (Some(awaits), true, _) => format!("{mode}, waits for approvals: {}", Awaited(awaits)),
+        (Some(awaits), true, _) => format!("{mode}, waits for approvals: {}", ApprovalProgress(awaits)),
         (None, true, Mode::Act) => mode.to_owned(),
         (None, true, Mode::Waiting | Mode::Hold | Mode::Revoked) => format!("{mode} until its next plan"),
     }
@@ -375,7 +377,7 @@ fn mode_of(target: &TargetStatus) -> String {
 
 /// Writes the targets whose agents are silent, failing or contradicted by telemetry, according to the most
 /// up-to-date replica.
-fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
     let mut targets = newest.targets.iter().filter(|it| {
         let times =
@@ -425,7 +427,7 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 }
 
 /// Writes the outcomes of plans and advice, according to the most up-to-date replica.
-fn write_records(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+fn write_records(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
     for target in &newest.targets {
         let judged =
@@ -439,7 +441,7 @@ fn write_records(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         }
         for AdviceStatus { policy, standing, needless, regretted, unknown } in &target.advice {
             write!(f, "advice of {policy} for {}: ", target.target)?;
-            if let Some(StandingStatus { seq, from, to, .. }) = standing {
+            if let Some(PendingAdviceStatus { seq, from, to, .. }) = standing {
                 write!(f, "{from} -> {to} since cycle {seq}; ")?;
             }
             writeln!(f, "not followed, {regretted} regretted, {needless} needless, {unknown} unknown")?;
@@ -448,21 +450,21 @@ fn write_records(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-fn write_refused(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
-    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
-        for RefusedStatus { document, stage, reason, count } in &said.refused {
+fn write_refused(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for RefusedStatus { document, stage, reason, count } in &output.refused {
             let (document, plural) = (document.replace('_', " "), if *count == 1 { "" } else { "s" });
             let where_ = if stage == "api" { "at its API" } else { "after consensus" };
-            writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", said.replica)?;
+            writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", output.replica)?;
         }
     }
     Ok(())
 }
 
-fn write_summary(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
-    let said: Vec<_> = lines.iter().filter_map(|line| line.said.as_ref().ok()).collect();
-    let ready = said.iter().filter(|said| said.is_ready()).count();
-    match said.first() {
+fn write_summary(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    let output: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
+    let ready = output.iter().filter(|output| output.is_ready()).count();
+    match output.first() {
         Some(first) => write!(
             f,
             "{ready} of {} queried replicas are ready; the quorum is {} of {}",

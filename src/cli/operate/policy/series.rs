@@ -11,17 +11,17 @@ use std::{
     path::PathBuf,
 };
 
-use crate::{ClientFlags, ExitCode, Failure, output::Output};
-use quorate_analyze::series::Method;
+use crate::{ClientFlags, ExitCode, Failure, output::CliOutput};
+use quorate_analyze::series::DetectionMethod;
 use quorate_api::{SeriesList, ServedHistogram, ServedPolicies, ServedSeries};
 use quorate_config::{
-    Completion, PolicyFile, attribute_text,
-    coverage::{Coverage, Covered},
+    GenesisDefaults, PolicyFile, attribute_text,
+    coverage::{CoverageReport, TemplateCoverage},
 };
 use quorate_documents::{
     genesis::{Genesis, some_names},
     observation::SeriesKey,
-    policy::{Condition, Detection, Indicator, Policy, Selector},
+    policy::{Condition, DetectorSpec, Indicator, Policy, Selector},
     rules::Rules,
 };
 use quorate_knowledge::windows::selection::SeriesLookup;
@@ -29,13 +29,13 @@ use quorate_runtime::config_file::did_you_mean;
 use quorate_types::Millis;
 
 /// The maximum number of series listed per instance. A DAG has one series for each of its tasks.
-const SERIES_TOLD: usize = 20;
+const MAX_SERIES_LISTED: usize = 20;
 /// The maximum number of targets for which the reason for missing series is printed.
-const REASONS_TOLD: usize = 10;
+const MAX_REASONS_LISTED: usize = 10;
 
 /// Check a policy file
 #[derive(Debug, clap::Args)]
-pub(super) struct Arguments {
+pub(super) struct PolicyCheckArgs {
     /// The policy file
     file: PathBuf,
     /// A replica's address; each policy instance is listed with the series that it matches there [default:
@@ -50,7 +50,7 @@ pub(super) struct Arguments {
 ///
 /// # Errors
 /// Returns [`Failure`] with code 78 if the file is invalid, and 1 if the replica does not respond.
-pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
     let genesis = file.outline();
     let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
@@ -59,26 +59,26 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         // If the replica runs a rules version that this binary does not support, use the newest supported
         // one.
         let rules = Rules::numbered(list.rules).unwrap_or(Rules::NEWEST);
-        let posted: Vec<Posted> = list.series.into_iter().map(Posted::from).collect();
-        let known = Known::new(rules, &posted);
+        let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
+        let known = ReportedSeriesIndex::new(rules, &posted);
         warnings.extend(Genesis { rules, ..genesis.clone() }.check().err().map(|error| error.to_string()));
         for (policy, places) in genesis.declarations() {
             let policies = &genesis.policies[places];
-            warnings.extend(doubts(&policy.name, policies, &known));
+            warnings.extend(policy_warnings(&policy.name, policies, &known));
             warnings.extend(
                 policies
                     .iter()
-                    .find_map(|instance| inside_bucket(&policy.name, instance, rules, &list.histograms)),
+                    .find_map(|instance| bucket_warning(&policy.name, instance, rules, &list.histograms)),
             );
             if policy.for_each.is_some() {
-                instances.extend(policies.iter().map(|instance| Instance::of(instance, &known)));
+                instances.extend(policies.iter().map(|instance| InstanceMatches::of(instance, &known)));
             }
         }
-        warnings.extend(unseen(&file, &known));
+        warnings.extend(unmatched_seen_warnings(&file, &known));
         series = Some(posted.len());
     }
-    let coverage = Coverage::of(genesis, in_force.as_ref());
-    output.event(&Report {
+    let coverage = CoverageReport::of(genesis, in_force.as_ref());
+    output.event(&PolicyCheckReport {
         file: arguments.file.display().to_string(),
         policies: genesis.declarations().count(),
         series,
@@ -93,7 +93,7 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
 /// Fetches a replica's series, and its policies if needed. If the replicas come from `QUORATE_REPLICAS`, a
 /// failure is only a warning.
 async fn fetch(
-    arguments: &Arguments,
+    arguments: &PolicyCheckArgs,
     needs_policies: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
@@ -124,12 +124,12 @@ async fn fetch(
 /// Parses the genesis from the policy text that a replica serves.
 pub(super) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
     let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::failed)?;
-    text.genesis(&Completion::default()).map_err(Failure::failed)
+    text.genesis(&GenesisDefaults::default()).map_err(Failure::failed)
 }
 
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many
 /// instances is reported once.
-fn doubts(name: &str, policies: &[Policy], known: &Known<'_>) -> Vec<String> {
+fn policy_warnings(name: &str, policies: &[Policy], known: &ReportedSeriesIndex<'_>) -> Vec<String> {
     let blind: Vec<&Policy> = policies.iter().filter(|policy| known.lacks(policy.selectors())).collect();
     let mut doubts = Vec::new();
     if let Some(first) = blind.first() {
@@ -139,18 +139,19 @@ fn doubts(name: &str, policies: &[Policy], known: &Known<'_>) -> Vec<String> {
                 format!("each of {count} of the {all} instances of policy {name}, such as {},", first.name)
             }
         };
-        doubts.extend(unknown(&what, first.selectors(), known));
+        doubts.extend(unmatched_selector_warnings(&what, first.selectors(), known));
     }
     let what = format!("policy {name}");
-    let mut misread = policies.iter().map(|policy| unfit(&what, policy, known).collect::<Vec<_>>());
-    doubts.extend(misread.find(|told| !told.is_empty()).unwrap_or_default());
-    doubts.extend(policies.iter().find_map(|policy| slow(&what, policy, known)));
+    let mut misread =
+        policies.iter().map(|policy| missing_statistic_warnings(&what, policy, known).collect::<Vec<_>>());
+    doubts.extend(misread.find(|reported| !reported.is_empty()).unwrap_or_default());
+    doubts.extend(policies.iter().find_map(|policy| sample_interval_warning(&what, policy, known)));
     doubts
 }
 
 /// Returns a warning if the policy's threshold lies inside a histogram bucket, so that the comparison cannot
 /// be decided.
-fn inside_bucket(
+fn bucket_warning(
     name: &str,
     policy: &Policy,
     rules: Rules,
@@ -169,32 +170,32 @@ fn inside_bucket(
 
 /// Returns warnings for targets whose `seen` selector matches no series. Only the first few include a reason,
 /// because finding it scans all series.
-fn unseen(file: &PolicyFile, known: &Known<'_>) -> Vec<String> {
+fn unmatched_seen_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -> Vec<String> {
     let mut targets = file.seen().filter(|(_, selectors)| known.lacks(*selectors));
-    let mut told = Vec::new();
-    for (target, selectors) in targets.by_ref().take(REASONS_TOLD) {
-        told.extend(unknown(&format!("`seen` of target {target}"), selectors, known));
+    let mut reported = Vec::new();
+    for (target, selectors) in targets.by_ref().take(MAX_REASONS_LISTED) {
+        reported.extend(unmatched_selector_warnings(&format!("`seen` of target {target}"), selectors, known));
     }
     let more = some_names(targets.map(|(target, _)| target));
-    told.extend((!more.is_empty()).then(|| format!("`seen` also selects nothing for {more}")));
-    told
+    reported.extend((!more.is_empty()).then(|| format!("`seen` also selects nothing for {more}")));
+    reported
 }
 
 /// A policy instance that the file would create, and the series that it would read.
 #[derive(Debug, Serialize)]
-struct Instance {
+struct InstanceMatches {
     name: String,
     /// The number of matching series.
     finds: usize,
-    /// The first matching series, at most [`SERIES_TOLD`].
+    /// The first matching series, at most [`MAX_SERIES_LISTED`].
     series: Vec<String>,
 }
 
-impl Instance {
-    fn of(policy: &Policy, known: &Known<'_>) -> Self {
+impl InstanceMatches {
+    fn of(policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Self {
         let selectors = BTreeSet::from_iter(policy.selectors());
         let mut found = selectors.into_iter().flat_map(|selector| known.selected(selector));
-        let text = |Posted { key, .. }: &Posted| {
+        let text = |ReportedSeries { key, .. }: &ReportedSeries| {
             let attributes: BTreeMap<_, _> = key.resource.iter().chain(key.attributes.iter()).collect();
             let attributes: Vec<String> = attributes
                 .iter()
@@ -202,37 +203,37 @@ impl Instance {
                 .collect();
             format!("{}{{{}}}", key.name, attributes.join(","))
         };
-        let series: Vec<String> = found.by_ref().take(SERIES_TOLD).map(text).collect();
+        let series: Vec<String> = found.by_ref().take(MAX_SERIES_LISTED).map(text).collect();
         Self { name: policy.name.clone(), finds: series.len() + found.count(), series }
     }
 }
 
 /// A series that the cluster has received.
-struct Posted {
+struct ReportedSeries {
     key: SeriesKey,
     statistics: Vec<String>,
     /// The interval between the most recent samples.
     apart: Option<Millis>,
 }
 
-impl From<ServedSeries> for Posted {
+impl From<ServedSeries> for ReportedSeries {
     fn from(served: ServedSeries) -> Self {
         Self { key: served.key(), apart: served.apart_ms.map(Millis::new), statistics: served.statistics }
     }
 }
 
 /// The series that the cluster has received, indexed for lookup by selector.
-struct Known<'a> {
-    series: &'a [Posted],
-    lookup: SeriesLookup<'a, Posted>,
+struct ReportedSeriesIndex<'a> {
+    series: &'a [ReportedSeries],
+    lookup: SeriesLookup<'a, ReportedSeries>,
 }
 
-impl<'a> Known<'a> {
-    fn new(rules: Rules, series: &'a [Posted]) -> Self {
+impl<'a> ReportedSeriesIndex<'a> {
+    fn new(rules: Rules, series: &'a [ReportedSeries]) -> Self {
         Self { series, lookup: SeriesLookup::new(rules, series.iter().map(|posted| (&posted.key, posted))) }
     }
 
-    fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a Posted> {
+    fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a ReportedSeries> {
         self.lookup.selected(selector)
     }
 
@@ -242,18 +243,22 @@ impl<'a> Known<'a> {
 }
 
 /// Returns a warning for each selector that matches no series.
-fn unknown<'a>(
+fn unmatched_selector_warnings<'a>(
     what: &str,
     selectors: impl IntoIterator<Item = &'a Selector>,
-    known: &Known<'_>,
+    known: &ReportedSeriesIndex<'_>,
 ) -> impl Iterator<Item = String> {
     let missing = selectors.into_iter().filter(|selector| known.selected(selector).next().is_none());
-    missing.map(move |selector| format!("{what} selects nothing: {}", reason(selector, known)))
+    missing.map(move |selector| format!("{what} selects nothing: {}", no_match_reason(selector, known)))
 }
 
 /// Returns a warning for each statistic that the policy reads but its series lack, such as the last value of
 /// a counter.
-fn unfit(what: &str, policy: &Policy, known: &Known<'_>) -> impl Iterator<Item = String> {
+fn missing_statistic_warnings(
+    what: &str,
+    policy: &Policy,
+    known: &ReportedSeriesIndex<'_>,
+) -> impl Iterator<Item = String> {
     let read = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
     read.filter_map(move |Indicator { selector, statistic, .. }| {
         let has: BTreeSet<&str> =
@@ -267,7 +272,7 @@ fn unfit(what: &str, policy: &Policy, known: &Known<'_>) -> impl Iterator<Item =
 
 /// Returns a warning if the samples are too far apart for the policy's hold time, or make its detector slow
 /// to learn.
-fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
+fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
     let selector = &policy.indicator.selector;
     let apart = known.selected(selector).filter_map(|posted| posted.apart).min()?;
     let (name, seconds) = (&selector.name, apart.as_millis() / 1000);
@@ -276,13 +281,13 @@ fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
             "{what} acts after {seconds} s, regardless of `for`: it needs a second sample, and samples \
              of {name} arrive {seconds} s apart"
         )),
-        Condition::Detection { detection, .. } if detection.is_of_one_value() => {
-            let samples = if matches!(**detection, Detection::LevelShift) {
-                Method::LevelShift
+        Condition::Detection { detection, .. } if detection.fires_on_single_value() => {
+            let samples = if matches!(**detection, DetectorSpec::LevelShift) {
+                DetectionMethod::LevelShift
             } else {
-                Method::Outlier
+                DetectionMethod::Outlier
             };
-            let minutes = samples.learned_from() * seconds / 60;
+            let minutes = samples.warm_up_samples() * seconds / 60;
             (minutes > 60).then(|| {
                 format!(
                     "{what} must learn for {} h before it can detect anything: samples of {name} arrive \
@@ -301,7 +306,7 @@ fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
     }
 }
 
-fn reason(selector: &Selector, known: &Known<'_>) -> String {
+fn no_match_reason(selector: &Selector, known: &ReportedSeriesIndex<'_>) -> String {
     let keys = || known.series.iter().map(|posted| &posted.key);
     let named: Vec<&SeriesKey> = keys().filter(|key| key.name == selector.name).collect();
     let Some(first) = named.first() else {
@@ -329,28 +334,28 @@ fn reason(selector: &Selector, known: &Known<'_>) -> String {
 }
 
 #[derive(Debug, Serialize)]
-struct Report {
+struct PolicyCheckReport {
     file: String,
     policies: usize,
     /// The number of series that the cluster has. Absent if no replica was queried.
     #[serde(skip_serializing_if = "Option::is_none")]
     series: Option<usize>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    instances: Vec<Instance>,
+    instances: Vec<InstanceMatches>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    templates: Vec<Covered>,
+    templates: Vec<TemplateCoverage>,
     notes: Vec<String>,
     warnings: Vec<String>,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for PolicyCheckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, policies, series, instances, templates, notes, warnings } = self;
         write!(f, "{file}: valid policy file; policies: {policies}")?;
         if let Some(series) = series {
             write!(f, "; the cluster has {series} series")?;
         }
-        for Instance { name, finds, series } in instances {
+        for InstanceMatches { name, finds, series } in instances {
             write!(f, "\n  {name} matches {finds} series")?;
             series.iter().try_for_each(|series| write!(f, "\n    {series}"))?;
         }
@@ -362,22 +367,27 @@ impl fmt::Display for Report {
 
 #[cfg(test)]
 mod tests {
-    use super::{Condition, Known, Millis, Posted, slow, unfit, unknown};
+    use super::{
+        Condition, Millis, ReportedSeries, ReportedSeriesIndex, missing_statistic_warnings,
+        sample_interval_warning, unmatched_selector_warnings,
+    };
     use quorate_documents::{
         fixtures::finding_policy,
         observation::{AttributeValue, SeriesKey},
-        policy::{Policy, Side},
+        policy::{Policy, ThresholdSide},
         rules::Rules,
     };
     use quorate_types::{Quantity, SourceId};
 
     #[test]
-    fn a_policy_that_selects_nothing_is_told_with_the_nearest_series() {
+    fn an_unmatched_selector_warning_suggests_the_closest_series() {
         let series = [queue(&["last"])];
-        let known = Known::new(Rules::One, &series);
+        let known = ReportedSeriesIndex::new(Rules::One, &series);
         let policy = finding_policy("waiting");
-        let told = |policy: &Policy| unknown("it", policy.selectors(), &known).collect::<Vec<_>>();
-        assert_eq!(told(&policy), [""; 0]);
+        let reported = |policy: &Policy| {
+            unmatched_selector_warnings("it", policy.selectors(), &known).collect::<Vec<_>>()
+        };
+        assert_eq!(reported(&policy), [""; 0]);
         type Change = fn(&mut quorate_documents::policy::Selector);
         let cases: [(Change, &str); 4] = [
             (|selector| selector.name = "queeu".to_owned(), "did you mean queue?"),
@@ -394,12 +404,12 @@ mod tests {
         for (change, words) in cases {
             let mut policy = policy.clone();
             change(&mut policy.indicator.selector);
-            let told = told(&policy);
-            assert!(told.len() == 1 && told[0].contains(words), "{told:?}");
+            let reported = reported(&policy);
+            assert!(reported.len() == 1 && reported[0].contains(words), "{reported:?}");
         }
     }
 
-    fn queue(statistics: &[&str]) -> Posted {
+    fn queue(statistics: &[&str]) -> ReportedSeries {
         let key = SeriesKey {
             source: SourceId::new("engine").expect("a valid name"),
             name: "queue".to_owned(),
@@ -407,28 +417,28 @@ mod tests {
             resource: Default::default(),
         };
         let statistics = statistics.iter().map(|name| (*name).to_owned()).collect();
-        Posted { key, statistics, apart: Some(Millis::from_secs(60)) }
+        ReportedSeries { key, statistics, apart: Some(Millis::from_secs(60)) }
     }
 
     #[test]
-    fn a_hold_time_between_two_samples_is_told() {
+    fn a_hold_time_shorter_than_the_sample_interval_causes_a_warning() {
         let series = [queue(&["last"])];
-        let known = Known::new(Rules::NEWEST, &series);
-        for (seconds, is_told) in [(0, false), (30, true), (60, false)] {
+        let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
+        for (seconds, is_reported) in [(0, false), (30, true), (60, false)] {
             let (enter, leave, hold) = (Quantity::ONE, Quantity::ZERO, Millis::from_secs(seconds));
-            let condition = Condition::Threshold { side: Side::Above, enter, leave, hold };
+            let condition = Condition::Threshold { side: ThresholdSide::Above, enter, leave, hold };
             let policy = Policy { condition, ..finding_policy("waiting") };
-            let told = slow("it", &policy, &known);
+            let reported = sample_interval_warning("it", &policy, &known);
             assert_eq!(
-                told.is_some_and(|told| told.starts_with("it acts after 60 s")),
-                is_told,
+                reported.is_some_and(|reported| reported.starts_with("it acts after 60 s")),
+                is_reported,
                 "{seconds} s"
             );
         }
     }
 
     #[test]
-    fn a_policy_that_reads_what_a_series_does_not_have_is_told() {
+    fn reading_a_statistic_that_the_series_lacks_causes_a_warning() {
         let policy = finding_policy("waiting");
         let rows: [(&[&str], &[&str]); 4] = [
             (&["last", "max", "mean", "min"], &[]),
@@ -439,8 +449,8 @@ mod tests {
         ];
         for (statistics, expected) in rows {
             let series = [queue(statistics)];
-            let known = Known::new(Rules::NEWEST, &series);
-            assert_eq!(unfit("it", &policy, &known).collect::<Vec<_>>(), expected);
+            let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
+            assert_eq!(missing_statistic_warnings("it", &policy, &known).collect::<Vec<_>>(), expected);
         }
     }
 }

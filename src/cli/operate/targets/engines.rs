@@ -11,30 +11,31 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_agent::actuator::{Secret, percent_encoded, said};
-use quorate_config::{Found, Listing, MetricLabel};
-use quorate_runtime::http::client::{Bounds, HttpClient};
+use quorate_agent::actuator::{Secret, percent_encoded, response_excerpt};
+use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
+use quorate_runtime::http::client::{HttpClient, ResponseLimits};
 
 /// The request limits. They are generous because a page of Deployments includes all their pod templates.
-const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(60), body_bytes: 64 * 1024 * 1024 };
+const REQUEST_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 64 * 1024 * 1024 };
 /// The page size, which is Airflow's default maximum.
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 /// The page limit, which guards against endless pagination. It allows far more targets than one cluster
 /// supports.
 const MAX_PAGES: usize = 1000;
 
-const CHANGED: &str = "the list changed while it was read; run the command again";
+const LIST_CHANGED_MESSAGE: &str = "the list changed while it was read; run the command again";
 const DAGSTER_POOLS: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
 /// Without this label, `{target.pool_name}` is the part of a target's name after `pool`, so most pools need none.
 const AIRFLOW_POOL_NAME: MetricLabel = MetricLabel { key: "pool_name", value: airflow_metric_name };
 
-type Things = BTreeMap<Vec<String>, Found>;
+type DiscoveredItems = BTreeMap<Vec<String>, DiscoveredState>;
 
 /// An engine in which targets can be discovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
-pub(super) enum Engine {
+pub(super) enum EngineKind {
     /// DAGs and pools of Airflow 3: airflow/dag/{dag_id}, airflow/pool/{pool}
     Airflow,
     /// Work pools of Prefect 3: prefect/work-pool/{work_pool}
@@ -46,8 +47,8 @@ pub(super) enum Engine {
 }
 
 /// A client for an engine's API.
-pub(super) struct Api {
-    engine: Engine,
+pub(super) struct EngineClient {
+    engine: EngineKind,
     client: HttpClient,
     url: String,
     headers: HeaderMap,
@@ -55,8 +56,8 @@ pub(super) struct Api {
     secrets: Vec<Secret>,
 }
 
-impl Api {
-    pub(super) fn new(engine: Engine, client: HttpClient, url: &str) -> Self {
+impl EngineClient {
+    pub(super) fn new(engine: EngineKind, client: HttpClient, url: &str) -> Self {
         let headers =
             HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         Self { engine, client, url: url.trim_end_matches('/').to_owned(), headers, secrets: Vec::new() }
@@ -68,7 +69,7 @@ impl Api {
         self.secrets.push(secret.clone());
         let (scheme, credential) = match user {
             None => ("Bearer", secret.expose().to_owned()),
-            Some(user) if self.engine == Engine::Airflow => {
+            Some(user) if self.engine == EngineKind::Airflow => {
                 let login = json!({ "username": user, "password": secret.expose() });
                 ("Bearer", field(&self.call("/auth/token", Some(login)).await?, "/access_token")?)
             }
@@ -87,34 +88,36 @@ impl Api {
         prefix: &str,
         namespace: Option<&str>,
         may_match: impl Fn(&str) -> bool,
-    ) -> anyhow::Result<Vec<Listing>> {
+    ) -> anyhow::Result<Vec<EngineListing>> {
         let kinds: &[(&str, &'static [&str])] = match self.engine {
-            Engine::Airflow => &[("dag", &["dag_id"]), ("pool", &["pool"])],
-            Engine::Prefect => &[("work-pool", &["work_pool"])],
-            Engine::Dagster => &[("pool", &["pool"])],
-            Engine::Kubernetes => &[("deployment", &["namespace", "deployment"])],
+            EngineKind::Airflow => &[("dag", &["dag_id"]), ("pool", &["pool"])],
+            EngineKind::Prefect => &[("work-pool", &["work_pool"])],
+            EngineKind::Dagster => &[("pool", &["pool"])],
+            EngineKind::Kubernetes => &[("deployment", &["namespace", "deployment"])],
         };
         let mut listings = Vec::new();
         for (kind, labels) in kinds.iter().filter(|(kind, _)| may_match(&format!("{prefix}/{kind}/"))) {
             let found = match self.engine {
-                Engine::Airflow if *kind == "dag" => self.dags().await?,
-                Engine::Airflow => pools(&self.airflow("pools", "order_by=id").await?, &["/name"], "/slots")?,
-                Engine::Prefect => pools(&self.prefect().await?, &["/name"], "/concurrency_limit")?,
-                Engine::Dagster => pools(&self.dagster().await?, &["/concurrencyKey"], "/limit")?,
-                Engine::Kubernetes => self.deployments(namespace).await?,
+                EngineKind::Airflow if *kind == "dag" => self.dags().await?,
+                EngineKind::Airflow => {
+                    pools(&self.airflow("pools", "order_by=id").await?, &["/name"], "/slots")?
+                }
+                EngineKind::Prefect => pools(&self.prefect().await?, &["/name"], "/concurrency_limit")?,
+                EngineKind::Dagster => pools(&self.dagster().await?, &["/concurrencyKey"], "/limit")?,
+                EngineKind::Kubernetes => self.deployments(namespace).await?,
             };
-            let is_airflow_pool = self.engine == Engine::Airflow && *kind == "pool";
+            let is_airflow_pool = self.engine == EngineKind::Airflow && *kind == "pool";
             let metric_label = is_airflow_pool.then_some(AIRFLOW_POOL_NAME);
-            listings.push(Listing { prefix: format!("{prefix}/{kind}"), labels, metric_label, found });
+            listings.push(EngineListing { prefix: format!("{prefix}/{kind}"), labels, metric_label, found });
         }
         Ok(listings)
     }
 
-    async fn dags(&self) -> anyhow::Result<Things> {
-        let mut found = Things::new();
+    async fn dags(&self) -> anyhow::Result<DiscoveredItems> {
+        let mut found = DiscoveredItems::new();
         for dag in self.airflow("dags", "order_by=dag_id&exclude_stale=false").await? {
             let Some(state) = dag_state(&dag) else { continue };
-            ensure!(found.insert(vec![field(&dag, "/dag_id")?], state).is_none(), CHANGED);
+            ensure!(found.insert(vec![field(&dag, "/dag_id")?], state).is_none(), LIST_CHANGED_MESSAGE);
         }
         Ok(found)
     }
@@ -122,17 +125,21 @@ impl Api {
     async fn airflow(&self, what: &str, query: &str) -> anyhow::Result<Vec<Value>> {
         let (mut all, mut first_total) = (Vec::new(), None);
         for _ in 0..MAX_PAGES {
-            let answer =
-                self.call(&format!("/api/v2/{what}?{query}&limit={PAGE}&offset={}", all.len()), None).await?;
+            let answer = self
+                .call(&format!("/api/v2/{what}?{query}&limit={PAGE_SIZE}&offset={}", all.len()), None)
+                .await?;
             let (total, page): (usize, Vec<Value>) =
                 (field(&answer, "/total_entries")?, field(&answer, &format!("/{what}"))?);
-            ensure!(*first_total.get_or_insert(total) == total && (total == 0 || !page.is_empty()), CHANGED);
+            ensure!(
+                *first_total.get_or_insert(total) == total && (total == 0 || !page.is_empty()),
+                LIST_CHANGED_MESSAGE
+            );
             all.extend(page);
             if all.len() >= total {
                 return Ok(all);
             }
         }
-        Err(endless())
+        Err(too_many_pages_error())
     }
 
     async fn prefect(&self) -> anyhow::Result<Vec<Value>> {
@@ -145,12 +152,12 @@ impl Api {
                 self.call(&format!("{api}/work_pools/filter"), Some(json!({ "offset": all.len() }))).await?;
             let page: Vec<Value> = field(&page, "")?;
             if page.is_empty() {
-                ensure!(all.len() == total, CHANGED);
+                ensure!(all.len() == total, LIST_CHANGED_MESSAGE);
                 return Ok(all);
             }
             all.extend(page);
         }
-        Err(endless())
+        Err(too_many_pages_error())
     }
 
     async fn dagster(&self) -> anyhow::Result<Vec<Value>> {
@@ -159,13 +166,13 @@ impl Api {
         field(&answer, "/data/instance/concurrencyLimits")
     }
 
-    async fn deployments(&self, namespace: Option<&str>) -> anyhow::Result<Things> {
+    async fn deployments(&self, namespace: Option<&str>) -> anyhow::Result<DiscoveredItems> {
         let within =
             namespace.map_or_else(String::new, |name| format!("/namespaces/{}", percent_encoded(name)));
-        let (mut found, mut next) = (Things::new(), String::new());
+        let (mut found, mut next) = (DiscoveredItems::new(), String::new());
         for _ in 0..MAX_PAGES {
             let page = self
-                .call(&format!("/apis/apps/v1{within}/deployments?limit={PAGE}&continue={next}"), None)
+                .call(&format!("/apis/apps/v1{within}/deployments?limit={PAGE_SIZE}&continue={next}"), None)
                 .await?;
             let items: Vec<Value> = field(&page, "/items")?;
             found.extend(pools(&items, &["/metadata/namespace", "/metadata/name"], "/spec/replicas")?);
@@ -174,7 +181,7 @@ impl Api {
                 return Ok(found);
             }
         }
-        Err(endless())
+        Err(too_many_pages_error())
     }
 
     /// Sends a GET request to `path`, or a POST if there is a body, and returns the JSON response.
@@ -182,26 +189,33 @@ impl Api {
         let address = format!("{}{path}", self.url);
         let (method, body) =
             body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
-        let answer = self.client.send(method, &address, self.headers.clone(), body.into(), BOUNDS).await?;
+        let answer =
+            self.client.send(method, &address, self.headers.clone(), body.into(), REQUEST_LIMITS).await?;
         match serde_json::from_slice::<Value>(&answer.body) {
             // GraphQL can return status 200 with errors and partial data.
             Ok(value) if answer.status.is_success() && value["errors"][0].is_null() => Ok(value),
             Ok(_) | Err(_) => {
-                bail!("{address} returned {}: {}", answer.status, said(&answer, self.secrets.iter()))
+                bail!(
+                    "{address} returned {}: {}",
+                    answer.status,
+                    response_excerpt(&answer, self.secrets.iter())
+                )
             }
         }
     }
 }
 
 /// Returns the state of a DAG, or `None` if it is gone.
-fn dag_state(dag: &Value) -> Option<Found> {
+fn dag_state(dag: &Value) -> Option<DiscoveredState> {
     // Airflow calls a DAG stale when its file is gone, but also while that file has an error.
     Some(match ["is_stale", "has_import_errors", "is_paused"].map(|flag| dag[flag].as_bool()) {
         [Some(true), Some(false), _] => return None,
-        [Some(true), Some(true), _] => Found::Unfit("not added, because Airflow cannot import its file"),
-        [Some(false), _, Some(true)] => Found::Paused,
-        [Some(false), _, Some(false)] => Found::Running,
-        _ => Found::Unfit("not added, because Airflow does not report its state"),
+        [Some(true), Some(true), _] => {
+            DiscoveredState::Unfit("not added, because Airflow cannot import its file")
+        }
+        [Some(false), _, Some(true)] => DiscoveredState::Paused,
+        [Some(false), _, Some(false)] => DiscoveredState::Running,
+        _ => DiscoveredState::Unfit("not added, because Airflow does not report its state"),
     })
 }
 
@@ -210,7 +224,7 @@ fn airflow_metric_name(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"_.-".contains(letter), "_")
 }
 
-fn endless() -> anyhow::Error {
+fn too_many_pages_error() -> anyhow::Error {
     anyhow::anyhow!("the list does not end after {MAX_PAGES} pages")
 }
 
@@ -222,23 +236,23 @@ fn field<T: DeserializeOwned>(value: &Value, pointer: &str) -> anyhow::Result<T>
 
 /// Extracts each pool's labels and slot count at the given JSON pointers. Engines use -1 or null for an
 /// unlimited pool.
-fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<Things> {
-    let mut found = Things::new();
+fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<DiscoveredItems> {
+    let mut found = DiscoveredItems::new();
     for item in items {
         let values = labels.iter().map(|label| field(item, label)).collect::<Result<_, _>>()?;
         let size = item.pointer(slots);
         let state = match size.and_then(Value::as_u64).and_then(|size| u32::try_from(size).ok()) {
-            Some(size) => Found::Slots(size),
+            Some(size) => DiscoveredState::Slots(size),
             None if size
                 .is_some_and(|size| size.is_null() || size.as_i64().is_some_and(i64::is_negative)) =>
             {
-                Found::Unfit("not added, because it has no limit; set one in the engine")
+                DiscoveredState::Unfit("not added, because it has no limit; set one in the engine")
             }
-            None => {
-                Found::Unfit("not added, because its size is missing or not a whole number up to 4294967295")
-            }
+            None => DiscoveredState::Unfit(
+                "not added, because its size is missing or not a whole number up to 4294967295",
+            ),
         };
-        ensure!(found.insert(values, state).is_none(), CHANGED);
+        ensure!(found.insert(values, state).is_none(), LIST_CHANGED_MESSAGE);
     }
     Ok(found)
 }
@@ -248,16 +262,17 @@ mod tests {
     use serde_json::json;
 
     use super::{AIRFLOW_POOL_NAME, dag_state, pools};
-    use quorate_config::{Found, Listing, MetricLabel, PolicyFile, Proposal};
+    use quorate_config::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel, PolicyFile};
     use quorate_documents::{observation::AttributeValue, policy::Policy};
-    use quorate_runtime::config_file::Source;
+    use quorate_runtime::config_file::ConfigText;
 
     const TEMPLATE: &str = include_str!("../../../../examples/policies/fleet-pools.toml");
 
-    fn discover(text: &str, pools: &[&str], metric_label: Option<MetricLabel>) -> Proposal {
-        let found = pools.iter().map(|pool| (vec![(*pool).to_owned()], Found::Slots(2))).collect();
-        let listing = Listing { prefix: "airflow/pool".to_owned(), labels: &["pool"], metric_label, found };
-        listing.propose(Source { file: "policy.toml", text }, |_| true, "").expect("the file is valid")
+    fn discover(text: &str, pools: &[&str], metric_label: Option<MetricLabel>) -> DiscoveryProposal {
+        let found = pools.iter().map(|pool| (vec![(*pool).to_owned()], DiscoveredState::Slots(2))).collect();
+        let listing =
+            EngineListing { prefix: "airflow/pool".to_owned(), labels: &["pool"], metric_label, found };
+        listing.propose(ConfigText { file: "policy.toml", text }, |_| true, "").expect("the file is valid")
     }
 
     /// Returns the `pool_name` that each instance of the template selects.
@@ -309,8 +324,11 @@ mod tests {
             let found = Vec::from_iter(
                 pools(&items, &["/name"], "/spec/slots").expect("the list is whole").into_values(),
             );
-            assert!(matches!(found[..], [Found::Unfit(_), Found::Slots(2)]), "{found:?}");
+            assert!(matches!(found[..], [DiscoveredState::Unfit(_), DiscoveredState::Slots(2)]), "{found:?}");
         }
-        assert!(matches!(dag_state(&json!({"is_stale": false, "is_paused": null})), Some(Found::Unfit(_))));
+        assert!(matches!(
+            dag_state(&json!({"is_stale": false, "is_paused": null})),
+            Some(DiscoveredState::Unfit(_))
+        ));
     }
 }

@@ -12,8 +12,9 @@ use std::{
 
 use crate::Failure;
 use quorate_agent::actuator::{
-    ActuatorError, Airflow, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget, AnyActuator,
-    Exec, Http, HttpFile, PASSWORD_VARIABLE, PoolMetrics, SecretSource, WorkerPool, WorkerPoolSettings,
+    ActuatorError, AirflowActuator, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget,
+    AnyActuator, ExecActuator, HttpActuator, HttpFile, PASSWORD_VARIABLE, PoolMetrics, SecretSource,
+    WorkerPool, WorkerPoolSettings,
 };
 use quorate_runtime::{
     causes::with_causes,
@@ -151,7 +152,11 @@ impl ActuatorArguments {
             ActuatorKind::Exec => {
                 let ExecArguments { command, command_args, command_timeout } = self.exec;
                 let program = command.unwrap_or_default();
-                Ok(AnyActuator::Exec(Exec::new(program, command_args, Duration::from_secs(command_timeout))))
+                Ok(AnyActuator::Exec(ExecActuator::new(
+                    program,
+                    command_args,
+                    Duration::from_secs(command_timeout),
+                )))
             }
             ActuatorKind::Http => {
                 let path = self.http.http_file.unwrap_or_default();
@@ -163,11 +168,12 @@ impl ActuatorArguments {
                     );
                     return Err(Failure::configuration(error));
                 }
-                Ok(AnyActuator::Http(Http::new(file, client()?)))
+                Ok(AnyActuator::Http(HttpActuator::new(file, client()?)))
             }
             ActuatorKind::Airflow => {
-                let airflow = Airflow::new(self.airflow.settings()?, client()?).map_err(unusable)?;
-                reachable(airflow.check().await)?;
+                let airflow =
+                    AirflowActuator::new(self.airflow.settings()?, client()?).map_err(settings_failure)?;
+                handle_startup_check(airflow.check().await)?;
                 Ok(AnyActuator::Airflow(airflow))
             }
             ActuatorKind::WorkerPool => self.pool.start(target, state_dir).map(AnyActuator::WorkerPool),
@@ -231,7 +237,7 @@ impl PoolArguments {
     }
 }
 
-fn unusable(error: AirflowSettingsError) -> Failure {
+fn settings_failure(error: AirflowSettingsError) -> Failure {
     match &error {
         AirflowSettingsError::Address(_) | AirflowSettingsError::Name(_) => Failure::usage(error),
         AirflowSettingsError::InClear(_) => {
@@ -243,7 +249,7 @@ fn unusable(error: AirflowSettingsError) -> Failure {
 
 /// Fails if Airflow rejected the startup check or returned an invalid response. An unreachable Airflow may
 /// recover, so that only logs a warning.
-pub(super) fn reachable(checked: Result<(), ActuatorError>) -> Result<(), Failure> {
+pub(super) fn handle_startup_check(checked: Result<(), ActuatorError>) -> Result<(), Failure> {
     match checked {
         Ok(()) => Ok(()),
         Err(error @ (ActuatorError::EngineRefused { .. } | ActuatorError::WrongAnswer { .. })) => {
@@ -268,7 +274,7 @@ mod tests {
     use quorate_types::TargetId;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct ActuatorTestCli {
         #[arg(long)]
         config: Option<String>,
         #[command(flatten)]
@@ -276,11 +282,11 @@ mod tests {
     }
 
     fn parse(more: &[&str]) -> Result<ActuatorArguments, clap::Error> {
-        Line::try_parse_from(["agent"].iter().chain(more)).map(|line| line.arguments)
+        ActuatorTestCli::try_parse_from(["agent"].iter().chain(more)).map(|line| line.arguments)
     }
 
     #[test]
-    fn each_actuator_asks_for_what_it_needs() {
+    fn each_actuator_enforces_its_required_flags() {
         let exec = parse(&["--actuator", "exec", "--command", "set", "--command-arg", "--dry-run"]);
         let exec = exec.expect("it is complete");
         assert_eq!(
@@ -311,9 +317,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_engine_needs_and_is_not_there_is_told_at_the_start() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let missing = folder.path().join("missing").display().to_string();
+    async fn missing_engine_settings_are_reported_at_startup() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let missing = directory.path().join("missing").display().to_string();
         let target = TargetId::new("airflow/extract_pool").expect("a valid name");
         let rows = [
             ("airflow --airflow http://localhost:1", ExitCode::Usage, "give --airflow-pool, --airflow-dag"),
@@ -357,7 +363,7 @@ mod tests {
         for (line, code, message) in rows {
             let line = format!("--actuator {}", line.replace("MISSING", &missing));
             let arguments = parse(&line.split(' ').collect::<Vec<_>>()).expect(&line);
-            let failure = arguments.start(&target, folder.path()).await.expect_err(&line);
+            let failure = arguments.start(&target, directory.path()).await.expect_err(&line);
             assert_eq!(failure.code(), code, "{line}: {failure}");
             assert!(failure.to_string().contains(message), "{line}: {failure}");
         }

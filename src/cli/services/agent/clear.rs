@@ -10,9 +10,9 @@ use std::{fmt, path::PathBuf};
 use crate::{
     ExitCode, Failure,
     common::cluster::{read_root, target},
-    output::Output,
+    output::CliOutput,
 };
-use quorate_agent::{StateFile, StateFileError, StateFolder};
+use quorate_agent::{AgentStateDir, StateFile, StateFileError};
 use quorate_execute::agent::Equivocation;
 use quorate_types::{Digest, TargetId};
 
@@ -34,7 +34,7 @@ Exit codes: 0 cleared, 1 failed, 2 usage error, 4 refused because there is no su
 /// Unblock an agent that stopped because a quorum signed conflicting documents
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(super) struct Arguments {
+pub(super) struct AgentClearArgs {
     /// The trusted root file, as provided by the owners
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: PathBuf,
@@ -53,8 +53,8 @@ pub(super) struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the state is unusable or does not contain that contradiction.
-pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let Arguments { root, target, state_dir, contradiction } = arguments;
+pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let AgentClearArgs { root, target, state_dir, contradiction } = arguments;
     let root = read_root(root)?;
     let check = |kept: Option<&Equivocation>| {
         let found = match kept.map(Equivocation::digest) {
@@ -73,21 +73,22 @@ pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Fai
         state.clear(*contradiction);
         file.save(&state).map_err(state_failure)?;
     } else {
-        let folder = StateFolder::open(state_dir, &root).map_err(state_failure)?;
-        check(folder.contradiction().map_err(state_failure)?.as_ref())?;
-        folder.clear().map_err(state_failure)?;
+        let directory = AgentStateDir::open(state_dir, &root).map_err(state_failure)?;
+        check(directory.contradiction().map_err(state_failure)?.as_ref())?;
+        directory.clear().map_err(state_failure)?;
     }
-    output.event(&Cleared { contradiction: *contradiction, state_dir: state_dir.clone() })?;
+    output
+        .event(&ContradictionClearedEvent { contradiction: *contradiction, state_dir: state_dir.clone() })?;
     Ok(ExitCode::Done)
 }
 
 #[derive(Debug, Serialize)]
-struct Cleared {
+struct ContradictionClearedEvent {
     contradiction: Digest,
     state_dir: PathBuf,
 }
 
-impl fmt::Display for Cleared {
+impl fmt::Display for ContradictionClearedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { contradiction, state_dir } = self;
         write!(f, "cleared {contradiction}; both documents stay in {}", state_dir.display())
@@ -114,8 +115,8 @@ pub(super) fn state_failure(error: StateFileError) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arguments, run};
-    use crate::{ExitCode, output::Output};
+    use super::{AgentClearArgs, run};
+    use crate::{ExitCode, output::CliOutput};
     use quorate_agent::StateFile;
     use quorate_documents::{
         fixtures::{certified_head, head, target, verified_root},
@@ -126,8 +127,8 @@ mod tests {
 
     #[test]
     fn only_the_contradiction_that_is_named_is_cleared() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let (root, state_dir) = (folder.path().join("root.json"), folder.path().join("state"));
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (root, state_dir) = (directory.path().join("root.json"), directory.path().join("state"));
         std::fs::write(&root, verified_root().envelope().to_json()).expect("the directory is writable");
         let proof = Equivocation {
             kept: certified_head(&head(7, Mode::Act)).envelope().clone(),
@@ -140,8 +141,8 @@ mod tests {
         let code = |contradiction| {
             let (root, state_dir) = (root.clone(), state_dir.clone());
             match run(
-                &Arguments { root, target: Some(target()), state_dir, contradiction },
-                Output::default(),
+                &AgentClearArgs { root, target: Some(target()), state_dir, contradiction },
+                CliOutput::default(),
             ) {
                 Ok(code) => code,
                 Err(failure) => failure.code(),

@@ -10,11 +10,11 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, Session, failure, progress},
-    output::Output,
+    common::operator::{OperatorArguments, OperatorSession, failure, progress},
+    output::CliOutput,
 };
-use quorate_agent::config::Pattern;
-use quorate_config::{Completion, PolicyFile, key_file::read_public_key};
+use quorate_agent::config::TargetPattern;
+use quorate_config::{GenesisDefaults, PolicyFile, key_file::read_public_key};
 use quorate_documents::rules::Rules;
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_types::{Digest, KeyId, TargetId};
@@ -42,12 +42,12 @@ const TARGETS_PER_REQUEST: usize = 480;
 /// Bind an agent's key to targets, so that replicas accept its receipts
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(super) struct Arguments {
+pub(super) struct AgentEnrollArgs {
     /// A target name, in which `*` matches any text; may be repeated
     #[arg(long = "target", value_name = "NAME", required = true)]
-    targets: Vec<Pattern>,
+    targets: Vec<TargetPattern>,
     #[command(flatten)]
-    what: What,
+    what: KeyChangeArgs,
     /// ID of the bound key that the new key replaces
     #[arg(long, value_name = "KEYID", requires = "agent_key")]
     replaces: Option<KeyId>,
@@ -57,7 +57,7 @@ pub(super) struct Arguments {
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct What {
+struct KeyChangeArgs {
     /// The agent's public key: 64 hexadecimal characters, or the file that `quorate key new` wrote
     #[arg(long, value_name = "HEX|FILE")]
     agent_key: Option<String>,
@@ -70,13 +70,13 @@ struct What {
 ///
 /// # Errors
 /// Returns a [`Failure`] if a request is refused or its outcome is unknown.
-pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let Arguments { targets, what, replaces, operator } = arguments;
-    let keys = Keys {
+pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let AgentEnrollArgs { targets, what, replaces, operator } = arguments;
+    let keys = AgentKeyChange {
         bind: what.agent_key.as_deref().map(public_key).transpose()?,
         unbind: what.unbind.or(replaces),
     };
-    let mut session = Session::open(operator, output).await?;
+    let mut session = OperatorSession::open(operator, output).await?;
     let requests = if let [pattern] = &targets[..]
         && let Some(target) = pattern.only()
     {
@@ -87,16 +87,16 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         let in_force = PolicyFile::parse("the policies in force", &replicas.policies(|_| true).await?.text);
         let rules = in_force
             .map_err(Failure::failed)?
-            .genesis(&Completion::default())
+            .genesis(&GenesisDefaults::default())
             .map_err(Failure::failed)?
             .rules;
         keys.requests(&targets, bound, rules).map_err(Failure::refused)?
     };
     if requests.is_empty() {
-        output.say("nothing to do: these targets already have the requested keys")?;
+        output.human_line("nothing to do: these targets already have the requested keys")?;
     }
     for request in requests {
-        session.order(request).await?;
+        session.submit_and_report(request).await?;
         session.advance_counter();
     }
     Ok(ExitCode::Done)
@@ -104,12 +104,12 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
 
 /// The raw public key to bind and the ID of the key to unbind.
 #[derive(Clone, Copy)]
-struct Keys {
+struct AgentKeyChange {
     bind: Option<Digest>,
     unbind: Option<KeyId>,
 }
 
-impl Keys {
+impl AgentKeyChange {
     fn request(self, target: TargetId) -> Option<OperatorAction> {
         match self.bind {
             Some(ed25519) => Some(OperatorAction::BindAgent { target, ed25519, replaces: self.unbind }),
@@ -121,7 +121,7 @@ impl Keys {
     /// request per target.
     fn requests(
         self,
-        patterns: &[Pattern],
+        patterns: &[TargetPattern],
         mut bound: BTreeMap<TargetId, Vec<KeyId>>,
         rules: Rules,
     ) -> anyhow::Result<Vec<OperatorAction>> {
@@ -183,30 +183,34 @@ fn looks_secret(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Digest, Keys, Rules, TargetId};
+    use super::{AgentKeyChange, Digest, Rules, TargetId};
     use quorate_types::MAX_DOCUMENT_BYTES;
 
     #[test]
-    fn many_targets_take_few_requests_and_those_that_have_the_key_none() {
+    fn targets_are_batched_and_already_enrolled_targets_are_skipped() {
         let (raw, old) = (Digest::of(b"new"), Digest::of(b"old"));
         let requests = |bind, unbind, pattern: &str, rules| {
             let bound = (0..1000).map(|number| {
                 let key = if number < 10 { Digest::of(raw.as_bytes()) } else { old };
                 (TargetId::new(format!("dag/{number:0124}")).expect("the longest name"), vec![key])
             });
-            Keys { bind, unbind }.requests(&[pattern.parse().expect(pattern)], bound.collect(), rules)
+            AgentKeyChange { bind, unbind }.requests(
+                &[pattern.parse().expect(pattern)],
+                bound.collect(),
+                rules,
+            )
         };
         assert_eq!(requests(Some(raw), Some(old), "*", Rules::One).expect("all match").len(), 990);
         let few = requests(Some(raw), Some(old), "dag/*", Rules::Two).expect("all match");
         assert_eq!(few.len(), 3);
         assert!(serde_json::to_vec(&few[0]).expect("it is JSON").len() + 1024 < MAX_DOCUMENT_BYTES);
-        for (bind, unbind, pattern, told) in [
+        for (bind, unbind, pattern, reported) in [
             (Some(raw), None, "pool/*", "1000 targets matches pool/*"),
             (Some(raw), Some(Digest::ZERO), "*", "is bound to any"),
             (None, Some(old), "*", "the only key of dag/"),
         ] {
-            let error = requests(bind, unbind, pattern, Rules::Two).expect_err(told);
-            assert!(error.to_string().contains(told), "{error}");
+            let error = requests(bind, unbind, pattern, Rules::Two).expect_err(reported);
+            assert!(error.to_string().contains(reported), "{error}");
         }
     }
 }

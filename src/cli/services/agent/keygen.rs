@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use crate::{ExitCode, Failure, output::Output, setup::key};
+use crate::{ExitCode, Failure, output::CliOutput, setup::key};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -17,7 +17,7 @@ the operators of the target's owner, who bind it to the target with `quorate age
 /// Generate a new key for an agent
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(super) struct Arguments {
+pub(super) struct AgentKeygenArgs {
     /// The file to create for the secret key
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -27,26 +27,26 @@ pub(super) struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if a file already exists or cannot be written.
-pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
-    key::make(&arguments.out, output)
+pub(super) fn run(arguments: &AgentKeygenArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    key::generate_key_pair(&arguments.out, output)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Arguments, run};
-    use crate::output::{Format, Output};
+    use super::{AgentKeygenArgs, run};
+    use crate::output::{CliOutput, OutputFormat};
     use quorate_config::key_file::{read_public_key, read_secret_key};
 
     #[test]
-    fn a_made_key_reads_back_and_a_second_one_never_takes_its_place() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let out = folder.path().join("agent.key");
-        let arguments = Arguments { out: out.clone() };
-        run(&arguments, Output::new(Format::Jsonl)).expect("the directory is writable");
+    fn a_generated_key_can_be_read_and_is_never_overwritten() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let out = directory.path().join("agent.key");
+        let arguments = AgentKeygenArgs { out: out.clone() };
+        run(&arguments, CliOutput::new(OutputFormat::Jsonl)).expect("the directory is writable");
         let secret = read_secret_key(&out).expect("it was written");
-        let public = read_public_key(&folder.path().join("agent.key.pub")).expect("it was written");
+        let public = read_public_key(&directory.path().join("agent.key.pub")).expect("it was written");
         assert_eq!(secret.public(), public);
-        assert!(run(&arguments, Output::new(Format::Jsonl)).is_err());
+        assert!(run(&arguments, CliOutput::new(OutputFormat::Jsonl)).is_err());
         assert_eq!(read_secret_key(&out).expect("it is still there").public(), public);
     }
 }

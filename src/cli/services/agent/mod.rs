@@ -8,33 +8,33 @@ mod keygen;
 mod run;
 mod show;
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 
 /// Run an agent, or enroll its key for targets
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct AgentArgs {
     #[command(subcommand)]
-    action: Action,
+    action: AgentSubcommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Action {
-    Run(Box<run::Arguments>),
+enum AgentSubcommand {
+    Run(Box<run::AgentRunArgs>),
     #[command(hide = true)]
-    Keygen(keygen::Arguments),
-    Enroll(Box<enroll::Arguments>),
-    Clear(clear::Arguments),
+    Keygen(keygen::AgentKeygenArgs),
+    Enroll(Box<enroll::AgentEnrollArgs>),
+    Clear(clear::AgentClearArgs),
 }
 
 /// Runs `quorate agent`.
 ///
 /// # Errors
 /// Returns the subcommand's [`Failure`].
-pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: AgentArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.action {
-        Action::Run(arguments) => Box::pin(run::run(*arguments, output)).await,
-        Action::Keygen(arguments) => keygen::run(&arguments, output),
-        Action::Enroll(arguments) => enroll::run(*arguments, output).await,
-        Action::Clear(arguments) => clear::run(&arguments, output),
+        AgentSubcommand::Run(arguments) => Box::pin(run::run(*arguments, output)).await,
+        AgentSubcommand::Keygen(arguments) => keygen::run(&arguments, output),
+        AgentSubcommand::Enroll(arguments) => enroll::run(*arguments, output).await,
+        AgentSubcommand::Clear(arguments) => clear::run(&arguments, output),
     }
 }

@@ -12,26 +12,27 @@ use tokio::{
 };
 
 use super::{
-    actuator::{ActuatorArguments, reachable},
+    actuator::{ActuatorArguments, handle_startup_check},
     clear::state_failure,
     show::show,
 };
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::cluster::{read_root, target},
-    output::Output,
+    output::CliOutput,
 };
 use quorate_agent::{
-    Agent, AgentError, AgentSettings, AgentTrace, FleetAgent, FleetSettings, Insight, Replicas,
+    Agent, AgentError, AgentReplicaClient, AgentSettings, AgentStatusHandle, AgentTrace, FleetAgent,
+    FleetSettings,
     config::{AgentFile, FileTargets},
 };
-use quorate_api::entrance::{Entrance, EntranceFlags};
+use quorate_api::listener::{ApiListener, ListenerFlags};
 use quorate_config::key_file::read_secret_key;
 use quorate_documents::root::Roots;
-use quorate_execute::agent::Trust;
+use quorate_execute::agent::TrustConfig;
 use quorate_runtime::{
     http::server,
-    lifecycle::{asked_to_end, tell_ready},
+    lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry::{self, TelemetryConfig},
 };
 use quorate_types::{Millis, Shard, TargetId};
@@ -73,15 +74,15 @@ const ONE_TARGET_FLAGS: [&str; 8] = [
 ];
 
 /// The capacity of the event queue. When it is full, a blocked terminal applies backpressure to the agent.
-const EVENTS: usize = 64;
+const EVENT_QUEUE_CAPACITY: usize = 64;
 
 /// The default for `--clock-tolerance`, and for `--stale-after` until the cluster's value is known.
-const DEFAULT_SPAN: Millis = Millis::from_secs(30);
+const DEFAULT_TOLERANCE: Millis = Millis::from_secs(30);
 
 /// Run an agent for many targets (with --config) or for one target (with flags)
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(super) struct Arguments {
+pub(super) struct AgentRunArgs {
     /// Configuration file that lists the targets and their actuators; flags override its settings
     #[arg(long, value_name = "FILE", conflicts_with_all = ONE_TARGET_FLAGS)]
     config: Option<PathBuf>,
@@ -128,7 +129,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     #[command(flatten)]
-    entrance: EntranceFlags,
+    listener: ListenerFlags,
     #[command(flatten)]
     actuator: ActuatorArguments,
     #[command(flatten)]
@@ -139,7 +140,7 @@ pub(super) struct Arguments {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the agent cannot start or stops unexpectedly.
-pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.config.as_deref().map(AgentFile::read).transpose();
     let file = file.map_err(Failure::configuration)?.unwrap_or_default();
     let settings = arguments.settings(&file)?;
@@ -154,9 +155,9 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     .map_err(Failure::usage)?;
     let served = match arguments.http.or(file.http) {
         Some(address) => {
-            let entrance = Entrance::open(&arguments.entrance.config(), address);
-            let entrance = entrance.map_err(Failure::configuration)?;
-            Some((entrance, server::listen(address).await.map_err(Failure::failed)?))
+            let listener = ApiListener::open(&arguments.listener.config(), address);
+            let listener = listener.map_err(Failure::configuration)?;
+            Some((listener, server::listen(address).await.map_err(Failure::failed)?))
         }
         None => None,
     };
@@ -164,30 +165,36 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     let trace = AgentTrace::new(settings.root.committee().cluster(), telemetry.tracer());
     let ended = if let Some(target) = arguments.target {
         let actuator = arguments.actuator.start(&target, &settings.state_folder).await?;
-        let (sender, events) = mpsc::channel(EVENTS);
-        let settings = of_one_target(settings, target, Shard::new(arguments.shard.unwrap_or(0)));
-        let mut agent = Agent::open(settings, actuator, sender).map_err(failure)?;
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let settings = single_target_settings(settings, target, Shard::new(arguments.shard.unwrap_or(0)));
+        let mut agent = Agent::open(settings, actuator, sender).map_err(agent_failure)?;
         if follows_cluster {
             agent.use_cluster_stale_after();
         }
         if arguments.shard.is_none() {
             agent.find_shard();
         }
-        serve(agent.insight(), served, Box::pin(agent.run(asked_to_end())), show(events, output, trace)).await
+        serve(
+            agent.insight(),
+            served,
+            Box::pin(agent.run(wait_for_shutdown_request())),
+            show(events, output, trace),
+        )
+        .await
     } else {
         let targets = FileTargets::open(&file, &settings.state_folder).map_err(Failure::configuration)?;
         for airflow in targets.airflows() {
-            reachable(airflow.check_kind().await)?;
+            handle_startup_check(airflow.check_kind().await)?;
         }
-        let (sender, events) = mpsc::channel(EVENTS);
-        let mut agent = FleetAgent::open(settings, sender).map_err(failure)?;
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let mut agent = FleetAgent::open(settings, sender).map_err(agent_failure)?;
         if follows_cluster {
             agent.use_cluster_stale_after();
         }
         serve(
             agent.insight(),
             served,
-            Box::pin(agent.run(targets, asked_to_end())),
+            Box::pin(agent.run(targets, wait_for_shutdown_request())),
             show(events, output, trace),
         )
         .await
@@ -196,7 +203,7 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     ended
 }
 
-impl Arguments {
+impl AgentRunArgs {
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
     fn settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
         let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
@@ -207,9 +214,10 @@ impl Arguments {
         let addresses = if self.replicas.is_empty() { &file.replicas } else { &self.replicas };
         let client =
             self.reach.clone().or(file.ca_file.clone(), file.token_file.clone()).client(addresses)?;
-        let span = |flag: Option<u64>, key| flag.map(Millis::from_secs).or(key).unwrap_or(DEFAULT_SPAN);
+        let span = |flag: Option<u64>, key| flag.map(Millis::from_secs).or(key).unwrap_or(DEFAULT_TOLERANCE);
         Ok(FleetSettings {
-            replicas: Replicas::new(client, addresses, root.committee().size()).map_err(Failure::usage)?,
+            replicas: AgentReplicaClient::new(client, addresses, root.committee().size())
+                .map_err(Failure::usage)?,
             key: read_secret_key(&path(&self.key, &file.key_file, "--key, or `key_file`")?)
                 .map_err(Failure::refused)?,
             root,
@@ -221,17 +229,30 @@ impl Arguments {
     }
 }
 
-fn of_one_target(settings: FleetSettings, target: TargetId, shard: Shard) -> AgentSettings {
-    let FleetSettings { root, key, replicas, stale_after, clock_tolerance, state_folder, envelopes_folder } =
-        settings;
-    let trust = Trust { roots: Roots::new(root), target, shard, stale_after, clock_tolerance };
-    AgentSettings { trust, key, replicas, state_folder, envelopes_folder }
+fn single_target_settings(settings: FleetSettings, target: TargetId, shard: Shard) -> AgentSettings {
+    let FleetSettings {
+        root,
+        key,
+        replicas,
+        stale_after,
+        clock_tolerance,
+        state_folder: state_directory,
+        envelopes_folder: envelopes_directory,
+    } = settings;
+    let trust = TrustConfig { roots: Roots::new(root), target, shard, stale_after, clock_tolerance };
+    AgentSettings {
+        trust,
+        key,
+        replicas,
+        state_folder: state_directory,
+        envelopes_folder: envelopes_directory,
+    }
 }
 
 /// Runs the agent and its event output, and serves its status endpoints until it stops.
 async fn serve(
-    insight: Insight,
-    served: Option<(Entrance, TcpListener)>,
+    insight: AgentStatusHandle,
+    served: Option<(ApiListener, TcpListener)>,
     running: impl Future<Output = Result<(), AgentError>>,
     showing: impl Future<Output = Result<(), Failure>>,
 ) -> Result<ExitCode, Failure> {
@@ -240,7 +261,7 @@ async fn serve(
         let routes = insight.routes(entrance.metrics());
         tokio::spawn(entrance.serve(listener, routes, stopped))
     });
-    tell_ready();
+    notify_ready();
     // The event stream closes when the agent stops. If events can no longer be written, the agent detects the
     // closed channel and stops.
     let (ended, shown) = tokio::join!(running, showing);
@@ -249,10 +270,10 @@ async fn serve(
         server.await.map_err(Failure::failed)?;
     }
     shown?;
-    ended.map(|()| ExitCode::Done).map_err(failure)
+    ended.map(|()| ExitCode::Done).map_err(agent_failure)
 }
 
-fn failure(error: AgentError) -> Failure {
+fn agent_failure(error: AgentError) -> Failure {
     match error {
         AgentError::Equivocation { .. } => Failure::refused(error).next(
             "more replicas have signed conflicting documents than the committee tolerates; show both \

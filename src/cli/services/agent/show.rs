@@ -9,27 +9,27 @@ use tokio::sync::mpsc;
 
 use crate::{
     Failure,
-    output::{Format, Output},
+    output::{CliOutput, OutputFormat},
 };
-use quorate_agent::{AgentTrace, Event, TargetEvent};
+use quorate_agent::{AgentEvent, AgentTrace, TargetEvent};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::TargetId;
 
 /// How long idle events are batched before they are printed.
-const GATHERED_FOR: Duration = Duration::from_secs(1);
+const IDLE_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn show(
     mut events: mpsc::Receiver<impl Into<TargetEvent>>,
-    output: Output,
+    output: CliOutput,
     trace: AgentTrace,
 ) -> Result<(), Failure> {
     let mut traces: BTreeMap<Option<TargetId>, AgentTrace> = BTreeMap::new();
     let mut idle: BTreeMap<TargetId, String> = BTreeMap::new();
-    let mut gathered = tokio::time::interval(GATHERED_FOR);
+    let mut gathered = tokio::time::interval(IDLE_BATCH_INTERVAL);
     loop {
-        let told: TargetEvent = tokio::select! {
-            told = events.recv() => match told {
-                Some(told) => told.into(),
+        let reported: TargetEvent = tokio::select! {
+            reported = events.recv() => match reported {
+                Some(reported) => reported.into(),
                 None => return show_idle(&mut idle, output),
             },
             _ = gathered.tick(), if !idle.is_empty() => {
@@ -37,31 +37,31 @@ pub(super) async fn show(
                 continue;
             }
         };
-        let mut own = traces.remove(&told.target).unwrap_or_else(|| trace.clone());
-        own.note(&told, wall_clock());
-        traces.extend(own.is_open().then(|| (told.target.clone(), own)));
-        if let (Format::Human, Some(target)) = (output.format(), &told.target) {
+        let mut own = traces.remove(&reported.target).unwrap_or_else(|| trace.clone());
+        own.note(&reported, wall_clock());
+        traces.extend(own.is_open().then(|| (reported.target.clone(), own)));
+        if let (OutputFormat::Human, Some(target)) = (output.format(), &reported.target) {
             if idle.is_empty() {
                 gathered.reset();
             }
-            if let Event::Idle { why } = told.event {
+            if let AgentEvent::Idle { why } = reported.event {
                 idle.insert(target.clone(), why);
                 continue;
             }
             idle.remove(target);
         }
-        output.happened(&told)?;
+        output.timestamped_event(&reported)?;
     }
 }
 
-fn show_idle(idle: &mut BTreeMap<TargetId, String>, output: Output) -> Result<(), Failure> {
+fn show_idle(idle: &mut BTreeMap<TargetId, String>, output: CliOutput) -> Result<(), Failure> {
     let mut by_reason: BTreeMap<String, (TargetId, usize)> = BTreeMap::new();
     for (target, why) in std::mem::take(idle) {
         by_reason.entry(why).and_modify(|(_, others)| *others += 1).or_insert((target, 0));
     }
     for (why, (first, others)) in by_reason {
         let others = if others == 0 { String::new() } else { format!(" and {others} more") };
-        output.happened(&format!("{first}{others}: {why}"))?;
+        output.timestamped_event(&format!("{first}{others}: {why}"))?;
     }
     Ok(())
 }

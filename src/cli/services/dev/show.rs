@@ -11,28 +11,28 @@ use std::{collections::BTreeSet, fs::File, io::Write as _};
 use super::wrap::wrapped;
 use crate::{
     common::cluster::DEV_REPLICAS,
-    output::{Format, Output, OutputError, terminal_width, time_of_day},
+    output::{CliOutput, OutputError, OutputFormat, terminal_width, time_of_day},
 };
-use quorate_agent::{Event as AgentEvent, TargetEvent};
-use quorate_dev::{ReadyInfo, Shown};
-use quorate_knowledge::conduct::Fact;
+use quorate_agent::{AgentEvent, TargetEvent};
+use quorate_dev::{DevClusterUpdate, ReadyInfo};
+use quorate_knowledge::conduct::ConductFact;
 use quorate_replica::ReplicaEvent;
 
 const LOG_TARGET: &str = "quorate::cli::dev::show";
 
 /// The maximum number of printed events that are remembered for deduplication.
-const REMEMBERED: usize = 4_096;
+const MAX_DEDUP_ENTRIES: usize = 4_096;
 
-pub(super) struct Screen {
-    output: Output,
+pub(super) struct DevEventPrinter {
+    output: CliOutput,
     events: File,
-    told: BTreeSet<String>,
+    printed: BTreeSet<String>,
     /// The reason in the most recent idle event of the multi-target agent.
     idle: Option<String>,
 }
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct ProcessEventRecord<'a> {
     process: &'a str,
     #[serde(flatten)]
     event: Value,
@@ -40,33 +40,36 @@ struct Line<'a> {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "step")]
-struct Step<'a> {
+struct DevStepEvent<'a> {
     detail: &'a str,
 }
 
-impl Screen {
+impl DevEventPrinter {
     /// Creates a printer that writes to `output` and also appends every event to the `events` file.
-    pub(super) const fn new(output: Output, events: File) -> Self {
-        Self { output, events, told: BTreeSet::new(), idle: None }
+    pub(super) const fn new(output: CliOutput, events: File) -> Self {
+        Self { output, events, printed: BTreeSet::new(), idle: None }
     }
 
-    pub(super) fn show(&mut self, shown: &Shown) -> Result<(), OutputError> {
-        if let Shown::Event { name, json } = shown {
-            self.keep(name, json);
+    pub(super) fn show(&mut self, shown: &DevClusterUpdate) -> Result<(), OutputError> {
+        if let DevClusterUpdate::Event { name, json } = shown {
+            self.append_to_file(name, json);
         }
         match (self.output.format(), shown) {
-            (Format::Human, Shown::Step(step)) => self.say(step),
-            (Format::Jsonl, Shown::Step(step)) => self.output.record(&Step { detail: step }),
-            (Format::Human, Shown::Ready(info)) => self.say(&ready_text(info)),
-            (Format::Jsonl, Shown::Ready(info)) => {
+            (OutputFormat::Human, DevClusterUpdate::Step(step)) => self.print_wrapped(step),
+            (OutputFormat::Jsonl, DevClusterUpdate::Step(step)) => {
+                self.output.record(&DevStepEvent { detail: step })
+            }
+            (OutputFormat::Human, DevClusterUpdate::Ready(info)) => self.print_wrapped(&ready_text(info)),
+            (OutputFormat::Jsonl, DevClusterUpdate::Ready(info)) => {
                 let event = serde_json::to_value(info).unwrap_or_default();
-                self.output.record(&Line { process: "dev", event: with_name(event, "cluster_ready") })
+                self.output
+                    .record(&ProcessEventRecord { process: "dev", event: with_name(event, "cluster_ready") })
             }
-            (Format::Jsonl, Shown::Event { name, json }) => {
+            (OutputFormat::Jsonl, DevClusterUpdate::Event { name, json }) => {
                 let event = serde_json::from_str(json).unwrap_or_default();
-                self.output.record(&Line { process: name, event })
+                self.output.record(&ProcessEventRecord { process: name, event })
             }
-            (Format::Human, Shown::Event { name, json }) => self.show_event(name, json),
+            (OutputFormat::Human, DevClusterUpdate::Event { name, json }) => self.show_event(name, json),
         }
     }
 
@@ -80,23 +83,23 @@ impl Screen {
             {
                 return Ok(());
             }
-            return self.say(&format!("{} {name}: {event}", time_of_day()));
+            return self.print_wrapped(&format!("{} {name}: {event}", time_of_day()));
         }
         match serde_json::from_str::<ReplicaEvent>(json) {
-            Ok(event) => {
-                self.line_of(&event).map_or(Ok(()), |line| self.say(&format!("{} {line}", time_of_day())))
-            }
+            Ok(event) => self
+                .line_of(&event)
+                .map_or(Ok(()), |line| self.print_wrapped(&format!("{} {line}", time_of_day()))),
             // Output that is not an event is still printed as text.
-            Err(_) if json.starts_with(name) => self.say(json),
-            Err(_) => self.say(&format!("{name}: {json}")),
+            Err(_) if json.starts_with(name) => self.print_wrapped(json),
+            Err(_) => self.print_wrapped(&format!("{name}: {json}")),
         }
     }
 
     /// Prints a human-readable line, wrapped to the terminal's width. Redirected output is not wrapped.
-    fn say(&self, text: &str) -> Result<(), OutputError> {
+    fn print_wrapped(&self, text: &str) -> Result<(), OutputError> {
         match terminal_width() {
-            Some(width) => self.output.say(wrapped(text, width)),
-            None => self.output.say(text),
+            Some(width) => self.output.human_line(wrapped(text, width)),
+            None => self.output.human_line(text),
         }
     }
 
@@ -110,7 +113,7 @@ impl Screen {
             | ReplicaEvent::Installed { .. }
             | ReplicaEvent::Alarm { .. } => return Some(line),
             // Standing updates repeat in every window while a fault pattern persists.
-            ReplicaEvent::Conduct { fact: Fact::Standing { .. }, .. } => return None,
+            ReplicaEvent::Conduct { fact: ConductFact::Standing { .. }, .. } => return None,
             ReplicaEvent::WindowFinal { .. }
             | ReplicaEvent::Found { .. }
             | ReplicaEvent::ReceiptLogged { .. }
@@ -123,26 +126,26 @@ impl Screen {
             | ReplicaEvent::Conduct { .. }
             | ReplicaEvent::EffectSettled { .. } => {
                 let (_replica, rest) = line.split_once(' ')?;
-                return self.first(rest).then(|| rest.to_owned());
+                return self.is_first_occurrence(rest).then(|| rest.to_owned());
             }
             ReplicaEvent::PlanCertified { cycle, .. } => format!("certified {cycle}"),
             ReplicaEvent::PlanLogged { cycle, .. } => format!("logged {cycle}"),
         };
-        self.first(&once).then_some(line)
+        self.is_first_occurrence(&once).then_some(line)
     }
 
-    fn first(&mut self, what: &str) -> bool {
-        if self.told.len() >= REMEMBERED {
-            self.told.clear();
+    fn is_first_occurrence(&mut self, what: &str) -> bool {
+        if self.printed.len() >= MAX_DEDUP_ENTRIES {
+            self.printed.clear();
         }
-        self.told.insert(what.to_owned())
+        self.printed.insert(what.to_owned())
     }
 
     /// Appends an event to the event file. Errors are only logged, because a full disk must not stop the
     /// cluster.
-    fn keep(&mut self, name: &str, json: &str) {
+    fn append_to_file(&mut self, name: &str, json: &str) {
         if let Ok(event) = serde_json::from_str::<Value>(json)
-            && let Ok(mut line) = serde_json::to_vec(&Line { process: name, event })
+            && let Ok(mut line) = serde_json::to_vec(&ProcessEventRecord { process: name, event })
         {
             line.push(b'\n');
             if let Err(error) = self.events.write_all(&line) {

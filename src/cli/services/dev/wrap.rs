@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_blanks_changes() {
+    fn wrapping_changes_only_whitespace() {
         let text =
             "agent-airflow_extract_pool: verified plan 31 under head 33 (1 of 1 signatures: 45c86c84..)";
         for width in 1..120 {

@@ -3,35 +3,36 @@
 use serde::Serialize;
 use std::{fmt, time::Duration};
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_documents::genesis::some_names;
-use quorate_ingest::relays::{FORGET_PATH, ForgetRelay, Forgotten};
-use quorate_relay::Replica;
+use quorate_ingest::relays::{FORGET_PATH, ForgetRelay, ForgetRelayResponse};
+use quorate_relay::RelayDestination;
 use quorate_runtime::{
     causes::with_causes,
-    http::client::{Bounds, HttpClient},
+    http::client::{HttpClient, ResponseLimits},
 };
 
 /// The maximum number of characters to show from a replica's error response.
 const MAX_MESSAGE: usize = 200;
 
-const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 1024 * 1024 };
+const REQUEST_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 1024 * 1024 };
 
 /// Sends the request to every replica. Fails if any replica does not accept it, or if no replica was waiting
 /// for the relay.
 pub(super) async fn run(
     relay: &str,
-    replicas: &[Replica],
+    replicas: &[RelayDestination],
     client: &HttpClient,
-    output: Output,
+    output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let body = serde_json::to_vec(&ForgetRelay { relay: relay.to_owned() }).map_err(Failure::failed)?;
     let (mut errors, mut was_known) = (Vec::new(), false);
     for replica in replicas {
-        match ask(replica, body.clone(), client).await {
+        match send_forget_request(replica, body.clone(), client).await {
             Ok(forgotten) => {
                 was_known |= !forgotten.sources.is_empty();
-                output.event(&Done { replica: &replica.name, relay, forgotten })?;
+                output.event(&RelayForgottenEvent { replica: &replica.name, relay, forgotten })?;
             }
             Err(error) => errors.push(format!("{}: {error}", replica.name)),
         }
@@ -52,10 +53,16 @@ pub(super) async fn run(
     Ok(ExitCode::Done)
 }
 
-async fn ask(replica: &Replica, body: Vec<u8>, client: &HttpClient) -> Result<Forgotten, String> {
+async fn send_forget_request(
+    replica: &RelayDestination,
+    body: Vec<u8>,
+    client: &HttpClient,
+) -> Result<ForgetRelayResponse, String> {
     let address = replica.address_of(FORGET_PATH);
-    let answer =
-        client.post(&address, "application/json", body, BOUNDS).await.map_err(|error| with_causes(&error))?;
+    let answer = client
+        .post(&address, "application/json", body, REQUEST_LIMITS)
+        .await
+        .map_err(|error| with_causes(&error))?;
     serde_json::from_slice(&answer.body).map_err(|_| {
         let message: String =
             String::from_utf8_lossy(&answer.body).trim().chars().take(MAX_MESSAGE).collect();
@@ -65,16 +72,16 @@ async fn ask(replica: &Replica, body: Vec<u8>, client: &HttpClient) -> Result<Fo
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "relay_forgotten")]
-struct Done<'a> {
+struct RelayForgottenEvent<'a> {
     replica: &'a str,
     relay: &'a str,
     #[serde(flatten)]
-    forgotten: Forgotten,
+    forgotten: ForgetRelayResponse,
 }
 
-impl fmt::Display for Done<'_> {
+impl fmt::Display for RelayForgottenEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { replica, relay, forgotten: Forgotten { sources } } = self;
+        let Self { replica, relay, forgotten: ForgetRelayResponse { sources } } = self;
         if sources.is_empty() {
             write!(f, "{replica}: was not waiting for relay {relay}")
         } else {

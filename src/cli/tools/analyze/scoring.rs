@@ -12,10 +12,11 @@ use std::{
 use anyhow::Context as _;
 use serde::Serialize;
 
-use super::recorded;
+use super::series_table;
 use crate::{Failure, common::table_file};
 use quorate_analyze::series::{
-    BurnRate, Detector, Incidents, LevelShift, Limit, Method, Outlier, SOON, Stall, Verdict,
+    BurnRate, DEFAULT_HORIZON, DetectionMethod, DetectorVerdict, Incidents, LevelShift, LimitForecast,
+    Outlier, SeriesDetector, Stall,
 };
 use quorate_types::{Quantity, Sensitivity, Utc};
 
@@ -44,7 +45,7 @@ Exit codes: 0 success, with or without findings; 1 the recording is invalid or a
 /// Run a detector over a recorded series
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Arguments {
+pub struct AnalyzeArgs {
     /// The recorded series: a CSV file, or a directory of CSV files
     #[arg(long = "in", value_name = "FILE.csv")]
     pub(super) input: PathBuf,
@@ -59,25 +60,25 @@ pub struct Arguments {
     pub(super) threads: Option<u16>,
     /// The detector to run
     #[arg(long, value_name = "NAME", value_enum, default_value = "novelty")]
-    pub(super) detector: Method,
+    pub(super) detector: DetectionMethod,
     /// Sensitivity of the `novelty` and `outlier` detectors
     #[arg(long, value_name = "HOW", value_enum, default_value = "normal")]
     pub(super) sensitivity: Sensitivity,
     /// The upper limit that the series must not reach, for the `limit` detector
-    #[arg(long, value_name = "VALUE", allow_negative_numbers = true, value_parser = quantity, required_if_eq("detector", "limit"))]
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true, value_parser = parse_quantity, required_if_eq("detector", "limit"))]
     pub(super) limit: Option<Quantity>,
     /// The success ratio objective (SLO), for the `burn-rate` detector
-    #[arg(long, value_name = "SHARE", value_parser = quantity, default_value = "0.999")]
+    #[arg(long, value_name = "SHARE", value_parser = parse_quantity, default_value = "0.999")]
     pub(super) objective: Quantity,
 }
 
-fn quantity(text: &str) -> Result<Quantity, String> {
+fn parse_quantity(text: &str) -> Result<Quantity, String> {
     let number: f64 = text.parse().map_err(|_| "expected a decimal number such as 0.5 or 2e9".to_owned())?;
     Quantity::from_f64(number).map_err(|error| error.to_string())
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Done {
+pub(super) struct ScoringSummary {
     recording: PathBuf,
     detector: &'static str,
     rows: usize,
@@ -90,7 +91,7 @@ pub(super) struct Done {
     learned_from: u64,
 }
 
-impl fmt::Display for Done {
+impl fmt::Display for ScoringSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { recording, detector, rows, findings, empty, older, learned_from } = self;
         write!(f, "{}: {rows} rows, {findings} findings by {detector}", recording.display())?;
@@ -117,45 +118,49 @@ impl fmt::Display for Done {
 
 /// Scores a recording, and returns the CSV table of scores with a summary.
 pub(super) fn score(
-    arguments: &Arguments,
-    mut detector: Detector,
+    arguments: &AnalyzeArgs,
+    mut detector: SeriesDetector,
     input: &Path,
-) -> anyhow::Result<(Vec<u8>, Done)> {
+) -> anyhow::Result<(Vec<u8>, ScoringSummary)> {
     let bytes = table_file::read(input)?;
     let (mut table, mut findings) = (csv::Writer::from_writer(Vec::new()), 0);
     let mut write = |row: [&str; 3]| table.write_record(row).expect("writing to memory cannot fail");
     write(["timestamp", "anomaly_score", "finding"]);
-    let counted = recorded::read(&bytes, |written, sample| {
-        let verdict = sample.map_or(Verdict::QUIET, |sample| detector.look(sample));
+    let counted = series_table::read(&bytes, |written, sample| {
+        let verdict = sample.map_or(DetectorVerdict::QUIET, |sample| detector.observe(sample));
         findings += usize::from(verdict.finding.is_some());
         let finding = verdict.finding.map(|finding| format!("{finding}; since {}", Utc(finding.since)));
         write([written, &verdict.score.to_string(), &finding.unwrap_or_default()]);
     });
     let counted = counted.with_context(|| format!("{} is not a recording", input.display()))?;
-    let done = Done {
+    let done = ScoringSummary {
         recording: input.to_owned(),
         detector: arguments.detector.name(),
         rows: counted.rows,
         findings,
         empty: counted.empty,
         older: counted.older,
-        learned_from: arguments.detector.learned_from(),
+        learned_from: arguments.detector.warm_up_samples(),
     };
     Ok((table.into_inner().expect("writing to memory cannot fail"), done))
 }
 
-pub(super) fn detector(arguments: &Arguments) -> Result<Detector, Failure> {
+pub(super) fn detector(arguments: &AnalyzeArgs) -> Result<SeriesDetector, Failure> {
     Ok(match arguments.detector {
-        Method::Novelty => Detector::Incidents(Box::new(Incidents::new(arguments.sensitivity))),
-        Method::Outlier => Detector::Outlier(Box::new(Outlier::new(arguments.sensitivity))),
-        Method::LevelShift => Detector::LevelShift(LevelShift::new()),
-        Method::BurnRate => Detector::BurnRate(BurnRate::new(arguments.objective).map_err(|error| {
-            Failure::usage(anyhow::anyhow!("--objective {}: {error}", arguments.objective))
-        })?),
-        Method::Limit => {
-            let limit = arguments.limit.expect("the parser requires it with this detector");
-            Detector::Limit(Limit::new(limit, SOON))
+        DetectionMethod::Novelty => {
+            SeriesDetector::Incidents(Box::new(Incidents::new(arguments.sensitivity)))
         }
-        Method::Stall => Detector::Stall(Stall::new()),
+        DetectionMethod::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(arguments.sensitivity))),
+        DetectionMethod::LevelShift => SeriesDetector::LevelShift(LevelShift::new()),
+        DetectionMethod::BurnRate => {
+            SeriesDetector::BurnRate(BurnRate::new(arguments.objective).map_err(|error| {
+                Failure::usage(anyhow::anyhow!("--objective {}: {error}", arguments.objective))
+            })?)
+        }
+        DetectionMethod::Limit => {
+            let limit = arguments.limit.expect("the parser requires it with this detector");
+            SeriesDetector::Limit(LimitForecast::new(limit, DEFAULT_HORIZON))
+        }
+        DetectionMethod::Stall => SeriesDetector::Stall(Stall::new()),
     })
 }

@@ -6,15 +6,15 @@ use std::fmt;
 use strum::VariantArray as _;
 
 use super::{
-    recorded,
-    scoring::{Arguments, detector},
+    scoring::{AnalyzeArgs, detector},
+    series_table,
 };
-use crate::{ExitCode, Failure, common::table_file, output::Output};
-use quorate_analyze::series::{Method, Sample};
+use crate::{ExitCode, Failure, common::table_file, output::CliOutput};
+use quorate_analyze::series::{DetectionMethod, SeriesSample};
 use quorate_types::{Sensitivity, UnixMillis, Utc};
 
 /// The maximum number of alarm times in a human-readable line.
-const NAMED: usize = 5;
+const MAX_LISTED_ALARMS: usize = 5;
 
 /// The alarms that one detector would have raised at one sensitivity.
 #[derive(Debug, Serialize)]
@@ -32,8 +32,9 @@ impl fmt::Display for Suggestion {
         let Self { detector, sensitivity, alarms_at_ms, alarms_a_day } = self;
         let (sensitivity, alarms) = (<&str>::from(*sensitivity), alarms_at_ms.len());
         write!(f, "{detector:<12} {sensitivity:<12} {alarms:>6} {alarms_a_day:>9.1}  ")?;
-        let named: Vec<String> = alarms_at_ms.iter().take(NAMED).map(|at| Utc(*at).to_string()).collect();
-        let more = if alarms > NAMED { ", ..." } else { "" };
+        let named: Vec<String> =
+            alarms_at_ms.iter().take(MAX_LISTED_ALARMS).map(|at| Utc(*at).to_string()).collect();
+        let more = if alarms > MAX_LISTED_ALARMS { ", ..." } else { "" };
         write!(f, "{}{more}", named.join(", "))
     }
 }
@@ -42,32 +43,32 @@ impl fmt::Display for Suggestion {
 ///
 /// # Errors
 /// Returns a [`Failure`] if the recording is invalid.
-pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let bytes = table_file::read(&arguments.input).map_err(Failure::failed)?;
-    let mut samples: Vec<Sample> = Vec::new();
-    recorded::read(&bytes, |_, sample| samples.extend(sample)).map_err(|error| {
+    let mut samples: Vec<SeriesSample> = Vec::new();
+    series_table::read(&bytes, |_, sample| samples.extend(sample)).map_err(|error| {
         Failure::failed(anyhow::Error::new(error).context(arguments.input.display().to_string()))
     })?;
-    output.say("detector     sensitivity  alarms     a day  since")?;
-    for method in [Method::Novelty, Method::Outlier, Method::LevelShift] {
+    output.human_line("detector     sensitivity  alarms     a day  since")?;
+    for method in [DetectionMethod::Novelty, DetectionMethod::Outlier, DetectionMethod::LevelShift] {
         for sensitivity in Sensitivity::VARIANTS {
-            if method == Method::LevelShift && *sensitivity != Sensitivity::Normal {
+            if method == DetectionMethod::LevelShift && *sensitivity != Sensitivity::Normal {
                 continue;
             }
-            let wanted = Arguments { detector: method, sensitivity: *sensitivity, ..arguments.clone() };
+            let wanted = AnalyzeArgs { detector: method, sensitivity: *sensitivity, ..arguments.clone() };
             output.event(&suggestion(&wanted, &samples)?)?;
         }
     }
-    output.say("Choose the line that finds the incidents you know of and little else.")?;
+    output.human_line("Choose the line that finds the incidents you know of and little else.")?;
     Ok(ExitCode::Done)
 }
 
-fn suggestion(wanted: &Arguments, samples: &[Sample]) -> Result<Suggestion, Failure> {
+fn suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<Suggestion, Failure> {
     const DAY_S: f64 = 86_400.0;
     let mut detector = detector(wanted)?;
     let (mut lasts, mut alarms_at_ms) = (false, Vec::new());
     for sample in samples {
-        let is_found = detector.look(*sample).finding.is_some();
+        let is_found = detector.observe(*sample).finding.is_some();
         if is_found && !lasts {
             alarms_at_ms.push(sample.at);
         }

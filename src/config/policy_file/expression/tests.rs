@@ -1,19 +1,21 @@
 //! Tests how expressions are parsed, which are rejected, and at which byte offset.
 
-use super::{Fault, Lowered, lower, place_in_string};
+use super::{ExpressionParseError, LoweredExpression, lower, offset_in_raw_string};
 use quorate_documents::policy::expression::Expression;
 
 const KNOWN: &[&str] = &["backlog", "done", "started"];
 
 /// Parses an expression and returns its canonical text.
-fn read(text: &str) -> Result<String, Fault> {
-    let Lowered { names, steps, places } = lower(text, KNOWN)?;
+fn read(text: &str) -> Result<String, ExpressionParseError> {
+    let LoweredExpression { names, steps, offsets } = lower(text, KNOWN)?;
     let expression = Expression::new(names, steps);
-    expression.map(|expression| expression.text()).map_err(|error| Fault::new(places[error.at], error.why))
+    expression
+        .map(|expression| expression.text())
+        .map_err(|error| ExpressionParseError::new(offsets[error.at], error.why))
 }
 
 #[test]
-fn what_is_read_is_written_the_same_and_without_needless_parentheses() {
+fn expressions_round_trip_without_redundant_parentheses() {
     let rows = [
         ("backlog > 20 && done / started < 0.5 && !found('silent')", ""),
         ("(backlog>20)&&((done/started)<.5e0||found(\"a/b:c\"))", "refused"),
@@ -44,7 +46,7 @@ fn what_is_read_is_written_the_same_and_without_needless_parentheses() {
 }
 
 #[test]
-fn what_is_wrong_is_said_at_its_byte() {
+fn errors_are_reported_at_their_byte_offset() {
     let deep = format!("{}backlog{} > 1", "(".repeat(17), ")".repeat(17));
     let long = format!("backlog > 1{}", " ".repeat(2000));
     let rows = [
@@ -109,7 +111,7 @@ fn no_text_is_too_deep_for_the_parser() {
 }
 
 #[test]
-fn a_place_in_a_string_counts_quotes_and_escapes() {
+fn an_offset_in_a_string_accounts_for_quotes_and_escapes() {
     let rows = [
         ("'ab'", 1, 2),
         ("\"ab\"", 0, 1),
@@ -121,6 +123,6 @@ fn a_place_in_a_string_counts_quotes_and_escapes() {
         ("'ab'", 9, 4),
     ];
     for (raw, at, place) in rows {
-        assert_eq!(place_in_string(raw, at), place, "{raw}");
+        assert_eq!(offset_in_raw_string(raw, at), place, "{raw}");
     }
 }

@@ -34,7 +34,7 @@ found('silent')
 "#;
 
 #[test]
-fn an_expression_has_its_series_by_name_and_one_over_findings_stands_on_the_first_that_it_asks() {
+fn an_expression_uses_its_named_inputs_or_the_indicator_of_the_first_referenced_policy() {
     let file = PolicyFile::parse("starved.toml", STARVED).expect("it is valid");
     let [silent, starved, both] = file.policies() else { panic!("three policies") };
     let Condition::Expression { expression, others, hold } = &starved.condition else {
@@ -46,19 +46,19 @@ fn an_expression_has_its_series_by_name_and_one_over_findings_stands_on_the_firs
         (&["backlog".to_owned()][..], 0, Millis::from_secs(30))
     );
     let indicator = &starved.indicator;
-    assert_eq!((indicator.selector.name.as_str(), indicator.combine), ("waiting", Combine::Max));
+    assert_eq!((indicator.selector.name.as_str(), indicator.combine), ("waiting", SeriesAggregation::Max));
     assert_eq!(both.indicator, silent.indicator);
     let controls = starved.action.as_ref().expect("the policy has an action").controls;
-    let fallback = Fallback { change: Change::SetSlots(4), after: Millis::from_secs(300) };
+    let fallback = Fallback { change: ActionKind::SetSlots(4), after: Millis::from_secs(300) };
     assert_eq!(controls.fallback, Some(fallback));
     assert_eq!(file.parameters().changing_milli, 250);
     let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
     let written = PolicyFile::parse("written", &policy_text(&genesis)).expect("it is valid");
-    assert_eq!(written.genesis(&Completion::default()), Ok(genesis));
+    assert_eq!(written.genesis(&GenesisDefaults::default()), Ok(genesis));
 }
 
 #[test]
-fn what_is_wrong_with_an_expression_is_said_at_its_place_in_the_file() {
+fn expression_errors_are_reported_at_their_location_in_the_file() {
     let rows: &[(&str, &str, (usize, usize), &str)] = &[
         ("backlog > 20", "backlgo > 20", (18, 18), "did you mean backlog?"),
         ("backlog > 20", "backlog > 20 > 1", (18, 26), "a number is needed here"),
@@ -103,7 +103,9 @@ fn what_is_wrong_with_an_expression_is_said_at_its_place_in_the_file() {
     for (part, instead, (line, column), words) in rows {
         assert!(STARVED.contains(part), "{part:?} is not in the file");
         let error = PolicyFile::parse("bad.toml", &STARVED.replacen(part, instead, 1)).expect_err(instead);
-        if error.place() != Some(Place { line: *line, column: *column }) || !error.message().contains(words) {
+        if error.position() != Some(FilePosition { line: *line, column: *column })
+            || !error.message().contains(words)
+        {
             wrong.push(format!("{instead:?}: {error}"));
         }
     }

@@ -1,11 +1,11 @@
 //! Tests the results and the error messages of templates, tables with `each` and limit formulas.
 
-use crate::{Completion, PolicyDiff, PolicyFile, coverage::Coverage, policy_text};
+use crate::{GenesisDefaults, PolicyDiff, PolicyFile, coverage::CoverageReport, policy_text};
 use quorate_documents::{
     fixtures::{operator_keys, operators},
     genesis::{Genesis, MAX_INSTANCES},
     policy::{Indicator, Policy, Target, TargetKind},
-    reading::Reading,
+    reading::IndicatorReading,
     rules::Rules,
 };
 use quorate_knowledge::operator_request::{
@@ -51,7 +51,7 @@ fn dags(count: usize) -> String {
 }
 
 #[test]
-fn rows_take_their_limits_from_rules_unless_they_have_their_own() {
+fn rows_take_their_limits_from_formulas_unless_they_override_them() {
     let genesis = read(POOLS);
     let kinds: Vec<_> = genesis.targets.iter().map(|target| target.kind.clone()).collect();
     let pool = |(initial, min, max)| TargetKind::Pool { initial, min, max, max_step: initial };
@@ -66,7 +66,7 @@ fn rows_take_their_limits_from_rules_unless_they_have_their_own() {
 }
 
 #[test]
-fn a_fleet_comes_back_from_its_text_and_its_bytes_and_only_under_rules_2() {
+fn a_fleet_round_trips_through_text_and_bytes_and_is_rejected_under_rules_1() {
     let plain = include_str!("../../../../examples/policies/scaling.toml");
     let numbers = POOLS.replace("pool = { min", "number = { unit = 'runs', min").replace("add_slots", "add");
     for text in [EXAMPLE.to_owned(), numbers, [plain, EXAMPLE, POOLS].concat(), dags(300) + EXAMPLE + POOLS] {
@@ -74,11 +74,11 @@ fn a_fleet_comes_back_from_its_text_and_its_bytes_and_only_under_rules_2() {
         let written = policy_text(&genesis);
         assert!(written.lines().count() < 450, "a DAG takes one line");
         let file = PolicyFile::parse("served", &written).expect(&written);
-        assert_eq!(file.genesis(&Completion::default()).as_ref(), Ok(&genesis));
+        assert_eq!(file.genesis(&GenesisDefaults::default()).as_ref(), Ok(&genesis));
         let bytes = borsh::to_vec(&genesis).expect("in memory");
         assert_eq!(borsh::from_slice::<Genesis>(&bytes).expect("it was written"), genesis);
         for (place, policy) in genesis.policies.iter().enumerate() {
-            assert_eq!(genesis.policy_place(&policy.name), Some(place));
+            assert_eq!(genesis.policy_index(&policy.name), Some(place));
         }
         let refused =
             Genesis { rules: Rules::One, ..genesis }.check().expect_err("rules 1 do not support fleets");
@@ -87,7 +87,7 @@ fn a_fleet_comes_back_from_its_text_and_its_bytes_and_only_under_rules_2() {
 }
 
 #[test]
-fn what_is_wrong_is_told_with_names_and_counts() {
+fn errors_include_target_names_and_counts() {
     let rows = [
         (
             "4 * initial",
@@ -141,7 +141,7 @@ fn instances_are_bounded() {
 }
 
 #[test]
-fn what_is_doubtful_is_told_with_names_and_counts() {
+fn warnings_include_target_names_and_counts() {
     let before = read(&(dags(10) + EXAMPLE));
     let with = |right, wrong| dags(10) + &EXAMPLE.replace(right, wrong);
     let rows = [
@@ -162,16 +162,16 @@ fn what_is_doubtful_is_told_with_names_and_counts() {
         (with("for_each", "#") + "target = 'airflow/dag/d1'", "nothing fills in its placeholders"),
     ];
     for (text, words) in rows {
-        let told = Coverage::of(&read(&text), Some(&before)).warnings;
+        let reported = CoverageReport::of(&read(&text), Some(&before)).warnings;
         assert!(
-            told.len() == usize::from(!words.is_empty()) && told.concat().contains(words),
-            "{words}: {told:?}"
+            reported.len() == usize::from(!words.is_empty()) && reported.concat().contains(words),
+            "{words}: {reported:?}"
         );
     }
 }
 
 #[test]
-fn a_difference_has_one_line_for_each_of_many_targets() {
+fn a_diff_of_many_targets_has_one_line_per_target() {
     let (few, many) = (read(&(dags(1) + EXAMPLE)), read(&(dags(3) + EXAMPLE)));
     assert_eq!(
         PolicyDiff::between(&many, &few).to_string(),
@@ -190,9 +190,9 @@ fn each_instance_finds_the_readings_of_its_own_series() {
         read(&[dags(3), stalls.clone(), POOLS.to_owned(), stalls.replace("keeps", "also")].concat());
     let of = |indicator: &Indicator| {
         let first = genesis.indicators().position(|other| other == indicator).expect("it is read");
-        Reading::NoSamples { since: None, learned_interval_ms: first as u64 }
+        IndicatorReading::NoSamples { since: None, learned_interval_ms: first as u64 }
     };
-    let readings: Vec<Reading> = genesis.indicators().map(of).collect();
+    let readings: Vec<IndicatorReading> = genesis.indicators().map(of).collect();
     for (place, policy) in genesis.policies.iter().enumerate() {
         let own = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
         assert_eq!(genesis.readings_of(place, &readings), own.map(of).collect::<Vec<_>>());

@@ -2,20 +2,20 @@
 
 use super::*;
 
-fn any_span(most: u64) -> impl Strategy<Value = Millis> {
+fn any_duration(most: u64) -> impl Strategy<Value = Millis> {
     (0..=most).prop_map(Millis::new)
 }
 
-fn any_controls() -> impl Strategy<Value = Controls> {
-    let mode = prop_oneof![Just(Mode::Act), Just(Mode::Shadow)];
+fn any_controls() -> impl Strategy<Value = PolicyControls> {
+    let mode = prop_oneof![Just(PolicyMode::Act), Just(PolicyMode::Shadow)];
     let if_worse = prop_oneof![Just(IfWorse::Rollback), Just(IfWorse::Keep)];
     let limits = (proptest::option::of(1u32..4), proptest::option::of(1u32..9));
-    let judged = prop_oneof![Just(Judged::BySymptom), Just(Judged::ByNothing)];
+    let judged = prop_oneof![Just(SuccessCriterion::BySymptom), Just(SuccessCriterion::ByNothing)];
     let effect = (judged, if_worse, proptest::option::of(1u32..=1000));
     (mode, limits, any_direction(), any_direction(), effect).prop_map(|(mode, limits, up, down, effect)| {
         let (max_step, plans_per_hour) = limits;
         let (judged, if_worse, changing_milli) = effect;
-        Controls {
+        PolicyControls {
             mode,
             max_step,
             plans_per_hour,
@@ -30,10 +30,10 @@ fn any_controls() -> impl Strategy<Value = Controls> {
     })
 }
 
-fn any_direction() -> impl Strategy<Value = Direction> {
-    let way = prop_oneof![Just(Way::Open), Just(Way::Paused)];
-    (way, proptest::option::of(1u32..100), any_span(3_600_000), 0u32..2).prop_map(
-        |(way, slots_per_hour, after_reversal, dead_band)| Direction {
+fn any_direction() -> impl Strategy<Value = DirectionLimits> {
+    let way = prop_oneof![Just(DirectionState::Open), Just(DirectionState::Paused)];
+    (way, proptest::option::of(1u32..100), any_duration(3_600_000), 0u32..2).prop_map(
+        |(way, slots_per_hour, after_reversal, dead_band)| DirectionLimits {
             way,
             slots_per_hour,
             after_reversal,
@@ -43,60 +43,71 @@ fn any_direction() -> impl Strategy<Value = Direction> {
 }
 
 /// Returns the subset of the controls that is valid with this change.
-fn fitting(controls: Controls, change: Change) -> Controls {
+fn controls_valid_for(controls: PolicyControls, change: ActionKind) -> PolicyControls {
     match change {
-        Change::AddSlots(slots) => {
+        ActionKind::AddSlots(slots) => {
             let max_step = controls.max_step.map(|most| most.max(slots.unsigned_abs()));
-            Controls { max_step, ..controls }
+            PolicyControls { max_step, ..controls }
         }
-        Change::SetSlots(_) | Change::Scale => controls,
-        Change::Pause
-        | Change::Resume
-        | Change::ResumeManualPause
-        | Change::Retry
-        | Change::Choose(_)
-        | Change::Notify => {
-            let Controls { mode, plans_per_hour, changing_milli, judged, if_worse, .. } = controls;
-            Controls { mode, plans_per_hour, changing_milli, judged, if_worse, ..Controls::ACTING }
+        ActionKind::SetSlots(_) | ActionKind::Scale => controls,
+        ActionKind::Pause
+        | ActionKind::Resume
+        | ActionKind::ResumeManualPause
+        | ActionKind::Retry
+        | ActionKind::Choose(_)
+        | ActionKind::Notify => {
+            let PolicyControls { mode, plans_per_hour, changing_milli, judged, if_worse, .. } = controls;
+            PolicyControls {
+                mode,
+                plans_per_hour,
+                changing_milli,
+                judged,
+                if_worse,
+                ..PolicyControls::ACTING
+            }
         }
     }
 }
 
-fn any_action() -> impl Strategy<Value = Action> {
+fn any_action() -> impl Strategy<Value = PolicyAction> {
     let change = prop_oneof![
-        prop_oneof![-3i32..0, 1i32..4].prop_map(Change::AddSlots),
-        (2u32..13).prop_map(Change::SetSlots),
-        Just(Change::Pause),
-        Just(Change::Resume),
-        Just(Change::Retry),
-        Just(Change::Choose(ShortName::new("v11").expect("a valid name"))),
-        Just(Change::Notify),
+        prop_oneof![-3i32..0, 1i32..4].prop_map(ActionKind::AddSlots),
+        (2u32..13).prop_map(ActionKind::SetSlots),
+        Just(ActionKind::Pause),
+        Just(ActionKind::Resume),
+        Just(ActionKind::Retry),
+        Just(ActionKind::Choose(ShortName::new("v11").expect("a valid name"))),
+        Just(ActionKind::Notify),
     ];
     let risk = prop_oneof![Just(Risk::Low), Just(Risk::Medium), Just(Risk::High)];
     let on_stale = prop_oneof![Just(OnStale::Hold), Just(OnStale::Rollback)];
     let risk = (risk, any_approvals());
-    (change, any_span(3_600_000), 20_000u64..80_000_000, risk, on_stale, 1u64..1 << 40, any_controls())
-        .prop_map(|(change, cooldown, expiry, (risk, approvals), on_stale, within, controls)| Action {
+    (change, any_duration(3_600_000), 20_000u64..80_000_000, risk, on_stale, 1u64..1 << 40, any_controls())
+        .prop_map(|(change, cooldown, expiry, (risk, approvals), on_stale, within, controls)| PolicyAction {
             target: TargetId::new(match change {
-                Change::AddSlots(_) | Change::SetSlots(_) | Change::Scale => "pool",
-                Change::Pause | Change::Resume | Change::ResumeManualPause => "switch",
-                Change::Retry => "tasks",
-                Change::Choose(_) => "version",
-                Change::Notify => "people",
+                ActionKind::AddSlots(_) | ActionKind::SetSlots(_) | ActionKind::Scale => "pool",
+                ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause => "switch",
+                ActionKind::Retry => "tasks",
+                ActionKind::Choose(_) => "version",
+                ActionKind::Notify => "people",
             })
             .expect("a valid name"),
             change,
             cooldown,
             expiry: Millis::new(expiry).plus(approvals.within),
             risk,
-            on_stale: if matches!(change, Change::Retry | Change::Notify) { OnStale::Hold } else { on_stale },
+            on_stale: if matches!(change, ActionKind::Retry | ActionKind::Notify) {
+                OnStale::Hold
+            } else {
+                on_stale
+            },
             verify_within: Millis::new(within),
-            controls: Controls {
+            controls: PolicyControls {
                 approvals: match risk {
                     Risk::Low if approvals.needed < 3 => Approvals::NONE,
                     Risk::Low | Risk::Medium | Risk::High => approvals,
                 },
-                ..fitting(controls, change)
+                ..controls_valid_for(controls, change)
             },
             witnesses: Vec::new(),
         })
@@ -114,9 +125,9 @@ fn any_approvals() -> impl Strategy<Value = Approvals> {
 fn any_condition() -> impl Strategy<Value = Condition> {
     let bound = -1_000_000_000_000_000_000i128..1_000_000_000_000_000_000;
     prop_oneof![
-        (any::<bool>(), bound, 1i128..1_000_000_000_000, any_span(1 << 40)).prop_map(
+        (any::<bool>(), bound, 1i128..1_000_000_000_000, any_duration(1 << 40)).prop_map(
             |(above, enter, apart, hold)| Condition::Threshold {
-                side: if above { Side::Above } else { Side::Below },
+                side: if above { ThresholdSide::Above } else { ThresholdSide::Below },
                 enter: Quantity::from_nanos(enter),
                 leave: Quantity::from_nanos(if above { enter - apart } else { enter + apart }),
                 hold,
@@ -134,30 +145,30 @@ fn any_detection() -> impl Strategy<Value = Condition> {
         "\\PC{1,40}".prop_map(move |name| Indicator {
             selector: Selector { source: None, name, attributes: Default::default() },
             statistic,
-            combine: Combine::Sum,
+            combine: SeriesAggregation::Sum,
         })
     };
     let unusual = [
-        Detection::Novelty,
-        Detection::Holt,
-        Detection::Range,
-        Detection::LevelShift,
-        Detection::Outlier,
-        Detection::Tuned { unusual: Tunable::Novelty, sensitivity: Sensitivity::Low },
-        Detection::Tuned { unusual: Tunable::Outlier, sensitivity: Sensitivity::High },
+        DetectorSpec::Novelty,
+        DetectorSpec::Holt,
+        DetectorSpec::Range,
+        DetectorSpec::LevelShift,
+        DetectorSpec::Outlier,
+        DetectorSpec::Tuned { unusual: TunableDetector::Novelty, sensitivity: Sensitivity::Low },
+        DetectorSpec::Tuned { unusual: TunableDetector::Outlier, sensitivity: Sensitivity::High },
     ];
     let lasting = prop_oneof![
         (1i128..1_000_000_000, beside(Statistic::Increase)).prop_map(|(objective, of)| {
-            Detection::BurnRate { objective: Quantity::from_nanos(objective), of }
+            DetectorSpec::BurnRate { objective: Quantity::from_nanos(objective), of }
         }),
         (any::<i64>(), 1u64..=2_592_000_000).prop_map(|(limit, within)| {
-            Detection::Limit { limit: Quantity::from_i64(limit), within: Millis::new(within) }
+            DetectorSpec::Limit { limit: Quantity::from_i64(limit), within: Millis::new(within) }
         }),
-        beside(Statistic::Last).prop_map(|backlog| Detection::Stall { backlog }),
+        beside(Statistic::Last).prop_map(|backlog| DetectorSpec::Stall { backlog }),
     ];
     prop_oneof![
         proptest::sample::select(unusual.to_vec()).prop_map(|detection| (detection, Millis::ZERO)),
-        (lasting, any_span(1 << 40)),
+        (lasting, any_duration(1 << 40)),
     ]
     .prop_map(|(detection, hold)| Condition::Detection { detection: Box::new(detection), hold })
 }
@@ -165,11 +176,11 @@ fn any_detection() -> impl Strategy<Value = Condition> {
 /// Generates expressions that refer to a policy named `other`.
 fn any_expression() -> impl Strategy<Value = Condition> {
     let expression = quorate_documents::policy::expression::testing::any_expression();
-    (expression, any_span(1 << 40), ["\\PC{1,40}", "\\PC{1,40}"]).prop_map(|(expression, hold, names)| {
+    (expression, any_duration(1 << 40), ["\\PC{1,40}", "\\PC{1,40}"]).prop_map(|(expression, hold, names)| {
         let other = |name| Indicator {
             selector: Selector { source: None, name, attributes: Default::default() },
             statistic: Statistic::P90,
-            combine: Combine::Max,
+            combine: SeriesAggregation::Max,
         };
         let others = names.map(other).to_vec();
         Condition::Expression { expression: Box::new(expression), others, hold }
@@ -177,15 +188,15 @@ fn any_expression() -> impl Strategy<Value = Condition> {
 }
 
 fn any_capacity() -> impl Strategy<Value = Condition> {
-    let spans = (1u64..=3_600_000, any_span(3_600_000), any_span(3_600_000), any_span(3_600_000));
+    let spans = (1u64..=3_600_000, any_duration(3_600_000), any_duration(3_600_000), any_duration(3_600_000));
     let names = ("\\PC{1,40}", "\\PC{1,40}", "\\PC{1,40}");
     (names, 1u32..=1000, spans).prop_map(|(names, utilization_milli, (drain, lead, smooth, keep))| {
         let indicator = |name, statistic| Indicator {
             selector: Selector { source: None, name, attributes: Default::default() },
             statistic,
-            combine: Combine::Sum,
+            combine: SeriesAggregation::Sum,
         };
-        Condition::Capacity(Box::new(Capacity {
+        Condition::Capacity(Box::new(CapacityModelSpec {
             work: indicator(names.0, Statistic::Increase),
             completions: indicator(names.1, Statistic::Increase),
             backlog: indicator(names.2, Statistic::Last),
@@ -211,7 +222,8 @@ fn any_policy() -> impl Strategy<Value = Policy> {
         Just(Statistic::Mean),
         Just(Statistic::Increase)
     ];
-    let combine = prop_oneof![Just(Combine::Sum), Just(Combine::Min), Just(Combine::Max)];
+    let combine =
+        prop_oneof![Just(SeriesAggregation::Sum), Just(SeriesAggregation::Min), Just(SeriesAggregation::Max)];
     let source =
         proptest::option::of("[a-z./:]{1,9}".prop_map(|name| SourceId::new(name).expect("a valid name")));
     let attributes = proptest::collection::btree_map(any::<String>(), value, 0..4);
@@ -225,14 +237,14 @@ fn any_policy() -> impl Strategy<Value = Policy> {
     (indicator, any_condition(), proptest::option::of(any_action())).prop_map(
         |(mut indicator, condition, mut action)| {
             if let Condition::Detection { detection, .. } = &condition
-                && detection.besides().is_some()
+                && detection.extra_indicator().is_some()
             {
                 indicator.statistic = Statistic::Increase;
             }
             if let Condition::Capacity(_) = condition {
                 indicator.statistic = Statistic::Increase;
                 if let Some(action) = &mut action {
-                    action.change = Change::Scale;
+                    action.change = ActionKind::Scale;
                     action.target = TargetId::new("pool").expect("a valid name");
                 }
             }
@@ -241,7 +253,7 @@ fn any_policy() -> impl Strategy<Value = Policy> {
     )
 }
 
-fn any_check() -> impl Strategy<Value = Policy> {
+fn any_conservation_check() -> impl Strategy<Value = Policy> {
     let source = "[a-z./:]{1,9}".prop_map(|name| SourceId::new(name).expect("a valid name"));
     let attributes = || {
         proptest::collection::btree_map(any::<String>(), any::<i64>().prop_map(AttributeValue::Integer), 0..3)
@@ -255,7 +267,11 @@ fn any_check() -> impl Strategy<Value = Policy> {
         let (tolerance, over) = (Quantity::from_nanos(tolerance), Millis::new(over));
         Policy {
             name: String::new(),
-            indicator: Indicator { selector, statistic: Statistic::Increase, combine: Combine::Sum },
+            indicator: Indicator {
+                selector,
+                statistic: Statistic::Increase,
+                combine: SeriesAggregation::Sum,
+            },
             condition: Condition::Conservation { outflow, stock, tolerance, over },
             action: None,
             for_each: None,
@@ -268,11 +284,11 @@ proptest! {
     #[test]
     fn a_genesis_is_read_as_it_was_written(
         policies in proptest::collection::vec(any_policy(), 0..5),
-        checks in proptest::collection::vec(any_check(), 0..3),
+        checks in proptest::collection::vec(any_conservation_check(), 0..3),
         sources in proptest::collection::btree_map(
             "[a-z./:]{1,9}".prop_map(|name| SourceId::new(name).expect("a valid name")), "\\PC{1,30}", 0..4),
     ) {
-        let file = PolicyFile::parse("good.toml", GOOD).expect("the file is valid");
+        let file = PolicyFile::parse("good.toml", VALID_FILE).expect("the file is valid");
         let mut genesis: Genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
         let pool = genesis.targets.iter_mut().find(|target| matches!(target.kind, TargetKind::Pool { .. }));
         pool.expect("there is a pool").seen = checks.iter().map(|check| check.indicator.selector.clone()).collect();
@@ -293,14 +309,14 @@ proptest! {
         let text = policy_text(&genesis);
         let read = PolicyFile::parse("written.toml", &text);
         let read = read.map_err(|error| TestCaseError::fail(format!("{error}\n{text}")))?;
-        prop_assert_eq!(read.genesis(&Completion::default()).expect("the text contains the agent keys"), genesis);
+        prop_assert_eq!(read.genesis(&GenesisDefaults::default()).expect("the text contains the agent keys"), genesis);
     }
 
     #[test]
     fn no_text_makes_the_reader_panic(
-        at in 0usize..GOOD.len(), cut in 0usize..12, instead in "[\\PC\n\"{}=\\[\\]]{0,8}",
+        at in 0usize..VALID_FILE.len(), cut in 0usize..12, instead in "[\\PC\n\"{}=\\[\\]]{0,8}",
     ) {
-        let mut text: Vec<char> = GOOD.chars().collect();
+        let mut text: Vec<char> = VALID_FILE.chars().collect();
         let end = (at + cut).min(text.len());
         text.splice(at..end, instead.chars());
         let text: String = text.into_iter().collect();

@@ -3,45 +3,45 @@
 
 use std::sync::Arc;
 
-use super::{Cluster, command, committee, config, key};
+use super::{InMemoryCoreCluster, command, committee, config, key};
 use crate::{
-    CLOSED, CertificateError, Config, Core, EpochEnd, Heirs, Input, Message, QuorumCertificate, Record,
-    Recovery, Rejected, Snapshot, StableCheckpoint, ViewTimes,
+    CLOSED, Config, ConsensusRecord, ConsensusVerifyError, ContinuingMembers, Core, CoreRecovery, EpochEnd,
+    Input, InputRejection, Message, QuorumCertificate, StableCheckpoint, StateSnapshot, ViewTimes,
 };
-use quorate_types::{Committee, Digest, Epoch, Height, Origin, ReplicaIndex};
+use quorate_types::{Committee, Digest, Epoch, EpochOrigin, Height, ReplicaIndex};
 
 fn core_of(committee: &Arc<Committee>, place: u16) -> Core {
     let (committee, me) = (Arc::clone(committee), ReplicaIndex::new(place));
     let config =
         Config { committee, me, key: key(place), times: ViewTimes::default(), checkpoint_interval: 2 };
-    Recovery::new(config).finish()
+    CoreRecovery::new(config).finish()
 }
 
-fn next_committee(replicas: u16, origin: Origin) -> Arc<Committee> {
+fn next_committee(replicas: u16, origin: EpochOrigin) -> Arc<Committee> {
     let members = (0..replicas).map(|place| key(place).public()).collect();
     let committee =
         Committee::new(Digest::of(b"test"), Epoch::new(2), members).expect("the keys are distinct");
-    Arc::new(committee.beginning_at(origin))
+    Arc::new(committee.with_origin(origin))
 }
 
 /// Returns four replicas whose epoch ended at height 3, which is not a regular checkpoint height, and the
 /// origin of the next epoch.
-fn ended(state: &Snapshot) -> (Cluster, Origin) {
-    let mut cluster = Cluster::new(4);
+fn cluster_at_epoch_end(state: &StateSnapshot) -> (InMemoryCoreCluster, EpochOrigin) {
+    let mut cluster = InMemoryCoreCluster::new(4);
     for number in 0..4 {
         cluster
-            .give(number, Input::Submit(command(&number.to_string())))
+            .handle_input(number, Input::Submit(command(&number.to_string())))
             .expect("the command queue has capacity");
-        cluster.settle();
+        cluster.deliver_all();
     }
     let last = Height::new(3);
     for place in 0..4 {
         let block = cluster.committed[usize::from(place)][2].clone();
         assert_eq!(block.block.height(), last);
         let (snapshot, installed) = (state.id(), Height::ZERO);
-        let end = EpochEnd { last: block, heirs: Heirs::of(&committee(4), &committee(4)) };
-        cluster.give(place, Input::Ends { end, snapshot, installed }).expect("the input is accepted");
-        cluster.settle();
+        let end = EpochEnd { last: block, heirs: ContinuingMembers::of(&committee(4), &committee(4)) };
+        cluster.handle_input(place, Input::Ends { end, snapshot, installed }).expect("the input is accepted");
+        cluster.deliver_all();
     }
     for stable in &cluster.stable {
         let [stable] = stable.as_slice() else { panic!("{stable:?}") };
@@ -51,24 +51,25 @@ fn ended(state: &Snapshot) -> (Cluster, Origin) {
 }
 
 #[test]
-fn an_epoch_ends_where_the_application_says_and_heights_go_on_with_another_committee() {
-    let state = Snapshot::cut(b"the state at the end", 5).expect("the size is within the limit");
-    let (_, origin) = ended(&state);
+fn the_application_ends_an_epoch_and_heights_continue_with_the_next_committee() {
+    let state = StateSnapshot::cut(b"the state at the end", 5).expect("the size is within the limit");
+    let (_, origin) = cluster_at_epoch_end(&state);
     let committee = next_committee(5, origin);
-    let mut cluster = Cluster::of((0..5).map(|place| core_of(&committee, place)).collect());
-    cluster.served = Some(state.clone());
+    let mut cluster =
+        InMemoryCoreCluster::from_cores((0..5).map(|place| core_of(&committee, place)).collect());
+    cluster.served_snapshot = Some(state.clone());
     for place in 0..4 {
-        cluster.give(place, Input::Begin(state.clone())).expect("the input is accepted");
+        cluster.handle_input(place, Input::Begin(state.clone())).expect("the input is accepted");
     }
-    cluster.settle();
+    cluster.deliver_all();
     assert!(cluster.installed[4].is_empty(), "the new replica has no state yet");
     cluster.run_timers();
     assert!(cluster.installed.iter().all(|installed| *installed == [origin.height]));
     for number in 0..3 {
         cluster
-            .give(number, Input::Submit(command(&format!("next {number}"))))
+            .handle_input(number, Input::Submit(command(&format!("next {number}"))))
             .expect("the command queue has capacity");
-        cluster.settle();
+        cluster.deliver_all();
     }
     assert!(cluster.cores.iter().all(|core| core.committed_height() >= Height::new(6)));
     assert!(cluster.commits.iter().all(|commits| *commits == cluster.commits[0]));
@@ -77,22 +78,26 @@ fn an_epoch_ends_where_the_application_says_and_heights_go_on_with_another_commi
 }
 
 #[test]
-fn nothing_of_one_epoch_means_anything_in_another() {
-    let state = Snapshot::of(b"state").expect("the size is within the limit");
-    let (old, origin) = ended(&state);
+fn certificates_of_one_epoch_are_invalid_in_another() {
+    let state = StateSnapshot::of(b"state").expect("the size is within the limit");
+    let (old, origin) = cluster_at_epoch_end(&state);
     let committee = next_committee(4, origin);
     let mut core = core_of(&committee, 0);
     let from = ReplicaIndex::new(1);
     let certificates = old.cores[1].high_qc().get().clone();
     let message = Message::Certificates(crate::Certificates { high_qc: certificates, high_tc: None });
     let refused = core.handle(old.now, Input::Message { from, message });
-    assert!(matches!(refused, Err(Rejected::Certificate(CertificateError::BadSignature(_)))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(InputRejection::Certificate(ConsensusVerifyError::BadSignature(_)))),
+        "{refused:?}"
+    );
 
     // A different state or height yields a different genesis.
     let genesis = QuorumCertificate::genesis(&committee);
-    for other in [Origin { height: origin.height.next(), ..origin }, Origin { bytes: 6, ..origin }] {
+    for other in [EpochOrigin { height: origin.height.next(), ..origin }, EpochOrigin { bytes: 6, ..origin }]
+    {
         let other = next_committee(4, other);
-        assert_eq!(genesis.clone().verify(&other), Err(CertificateError::NotGenesis));
+        assert_eq!(genesis.clone().verify(&other), Err(ConsensusVerifyError::NotGenesis));
         let checkpoint = StableCheckpoint::genesis(&committee)
             .expect("every epoch after the first has a genesis checkpoint");
         assert!(checkpoint.into_inner().verify(&other).is_err());
@@ -100,49 +105,52 @@ fn nothing_of_one_epoch_means_anything_in_another() {
 }
 
 #[test]
-fn a_replica_begins_with_no_other_state_than_the_certified_one() {
-    let state = Snapshot::of(b"state").expect("the size is within the limit");
-    let (_, origin) = ended(&state);
+fn a_replica_starts_an_epoch_only_from_the_certified_state() {
+    let state = StateSnapshot::of(b"state").expect("the size is within the limit");
+    let (_, origin) = cluster_at_epoch_end(&state);
     let mut core = core_of(&next_committee(4, origin), 0);
-    let other = Snapshot::of(b"other").expect("the size is within the limit");
+    let other = StateSnapshot::of(b"other").expect("the size is within the limit");
     core.handle(quorate_types::Millis::ZERO, Input::Begin(other)).expect("a wrong initial state is ignored");
     assert_eq!(core.installed(), Height::ZERO);
     assert!(core.transfer().is_some(), "the replica requests the state from its peers");
 }
 
 #[test]
-fn a_replica_that_has_closed_an_epoch_says_how_far_it_came_and_nothing_more() {
-    let mut cluster = Cluster::new(4);
-    cluster.give(0, Input::Submit(command("one"))).expect("the command queue has capacity");
-    cluster.settle();
-    let state = Snapshot::of(b"state").expect("the size is within the limit").id();
+fn a_replica_that_closes_an_epoch_signs_its_last_height_and_nothing_more() {
+    let mut cluster = InMemoryCoreCluster::new(4);
+    cluster.handle_input(0, Input::Submit(command("one"))).expect("the command queue has capacity");
+    cluster.deliver_all();
+    let state = StateSnapshot::of(b"state").expect("the size is within the limit").id();
     let committee = committee(4);
     let close = |core: &mut Core| core.close(state).expect("the replica's journal is intact");
     let closing = close(&mut cluster.cores[3]);
-    let said =
+    let output =
         closing.clone().verify(&committee).expect("the closing has a valid signature").into_inner().vote;
     assert_eq!(
-        (said.voter, said.checkpoint.height, said.checkpoint.state),
+        (output.voter, output.checkpoint.height, output.checkpoint.state),
         (ReplicaIndex::new(3), Height::new(1), state)
     );
     assert_eq!(close(&mut cluster.cores[3]), closing, "closing again returns the same result");
 
     // The closing marker is persisted before the checkpoint vote.
-    let mut kept = Recovery::new(config(4, 3));
-    cluster.collect(3);
-    let records: Vec<Record> = cluster.journals[3].drain(..).rev().take(2).rev().collect();
+    let mut kept = CoreRecovery::new(config(4, 3));
+    cluster.drain_outputs(3);
+    let records: Vec<ConsensusRecord> = cluster.journals[3].drain(..).rev().take(2).rev().collect();
     assert!(
-        matches!(records.as_slice(), [Record::Forgotten(CLOSED), Record::CheckpointVote(_)]),
+        matches!(
+            records.as_slice(),
+            [ConsensusRecord::Forgotten(CLOSED), ConsensusRecord::CheckpointVote(_)]
+        ),
         "{records:?}"
     );
     records
         .into_iter()
         .for_each(|record| drop(kept.record(record).expect("the replica's own record replays")));
-    assert!(kept.finish().is_silent());
+    assert!(kept.finish().is_signing_disabled());
 
     // The other three replicas still form a quorum and continue.
-    cluster.give(0, Input::Submit(command("two"))).expect("the command queue has capacity");
-    cluster.settle();
+    cluster.handle_input(0, Input::Submit(command("two"))).expect("the command queue has capacity");
+    cluster.deliver_all();
     cluster.run_timers();
     let voted =
         |qc: &QuorumCertificate| qc.signatures.iter().any(|(signer, _)| *signer == ReplicaIndex::new(3));
@@ -160,22 +168,24 @@ fn a_replica_that_has_closed_an_epoch_says_how_far_it_came_and_nothing_more() {
 }
 
 #[test]
-fn an_epoch_ends_only_once_somebody_who_stays_has_the_state() {
-    let mut cluster = Cluster::new(4);
-    cluster.give(0, Input::Submit(command("last"))).expect("the command queue has capacity");
-    cluster.settle();
+fn an_epoch_ends_only_after_a_remaining_replica_has_the_state() {
+    let mut cluster = InMemoryCoreCluster::new(4);
+    cluster.handle_input(0, Input::Submit(command("last"))).expect("the command queue has capacity");
+    cluster.deliver_all();
     // Only r3 remains in the next committee, and it signs last.
     let members = [3, 7, 8].map(|place| key(place).public()).to_vec();
     let next = Committee::new(Digest::of(b"test"), Epoch::new(2), members).expect("the keys are distinct");
-    let (state, last) =
-        (Snapshot::of(b"state").expect("the size is within the limit").id(), cluster.committed[0][0].clone());
+    let (state, last) = (
+        StateSnapshot::of(b"state").expect("the size is within the limit").id(),
+        cluster.committed[0][0].clone(),
+    );
     for place in 0..4 {
         assert!(cluster.stable.iter().all(Vec::is_empty), "r{place} has not signed yet");
-        let end = EpochEnd { last: last.clone(), heirs: Heirs::of(&committee(4), &next) };
+        let end = EpochEnd { last: last.clone(), heirs: ContinuingMembers::of(&committee(4), &next) };
         cluster
-            .give(place, Input::Ends { end, snapshot: state, installed: Height::ZERO })
+            .handle_input(place, Input::Ends { end, snapshot: state, installed: Height::ZERO })
             .expect("the input is accepted");
-        cluster.settle();
+        cluster.deliver_all();
     }
     assert!(cluster.stable.iter().all(|stable| stable.len() == 1), "{:?}", cluster.stable);
 }

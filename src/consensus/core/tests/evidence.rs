@@ -1,7 +1,8 @@
 //! Tests of which messages count as evidence of misbehaviour, and which do not (rules CONS-Y1 to CONS-Y4).
 
 use super::{
-    Cluster, Input, Rejected, certificate, certificates_bytes, command, committee, key, proposal_bytes,
+    InMemoryCoreCluster, Input, InputRejection, certificate, certificates_bytes, command, committee, key,
+    proposal_bytes,
 };
 use crate::{
     Block, Certificates, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView, Timeout,
@@ -40,169 +41,170 @@ fn timeout(sender: u16, view: u64, high_qc: &QuorumCertificate) -> Timeout {
 }
 
 /// Delivers a peer's message to replica 0, and ignores whether it is accepted.
-fn hear(cluster: &mut Cluster, from: u16, message: Message) {
-    let _ = cluster.give(0, Input::Message { from: ReplicaIndex::new(from), message });
+fn deliver(cluster: &mut InMemoryCoreCluster, from: u16, message: Message) {
+    let _ = cluster.handle_input(0, Input::Message { from: ReplicaIndex::new(from), message });
 }
 
 /// Verifies the evidence that replica 0 emitted, and returns the offender and kind of each item.
-fn proven(cluster: &Cluster) -> Vec<(u16, EvidenceKind)> {
+fn verified_offences(cluster: &InMemoryCoreCluster) -> Vec<(u16, EvidenceKind)> {
     let verified = cluster.evidence.iter().map(|(_, evidence)| {
         let verified =
             VerifiedEvidence::verify(evidence.clone(), &committee(4)).expect("the evidence verifies");
-        (verified.offender().place(), verified.kind())
+        (verified.offender().as_u16(), verified.kind())
     });
     verified.collect()
 }
 
 #[test]
-fn a_second_vote_in_a_view_is_evidence_once_and_a_copy_never() {
-    let mut cluster = Cluster::new(4);
+fn a_conflicting_vote_is_reported_once_and_a_duplicate_is_not_evidence() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let (first, second) = (vote(2, 1, 1, b"a"), vote(2, 1, 1, b"b"));
     for vote in [&first, &first] {
-        hear(&mut cluster, 2, Message::Vote(vote.clone()));
+        deliver(&mut cluster, 2, Message::Vote(vote.clone()));
     }
-    assert_eq!(proven(&cluster), []);
+    assert_eq!(verified_offences(&cluster), []);
     for vote in [second.clone(), second, vote(2, 1, 2, b"a")] {
-        hear(&mut cluster, 2, Message::Vote(vote));
+        deliver(&mut cluster, 2, Message::Vote(vote));
     }
-    assert_eq!(proven(&cluster), [(2, EvidenceKind::DoubleVote)]);
+    assert_eq!(verified_offences(&cluster), [(2, EvidenceKind::DoubleVote)]);
 }
 
 #[test]
-fn a_vote_that_was_not_signed_incriminates_nobody() {
-    let mut cluster = Cluster::new(4);
-    hear(&mut cluster, 2, Message::Vote(vote(2, 1, 1, b"a")));
+fn a_forged_vote_is_not_evidence() {
+    let mut cluster = InMemoryCoreCluster::new(4);
+    deliver(&mut cluster, 2, Message::Vote(vote(2, 1, 1, b"a")));
     let forged = Vote { voter: ReplicaIndex::new(2), ..vote(3, 1, 1, b"b") };
-    hear(&mut cluster, 3, Message::Vote(forged));
-    assert_eq!(proven(&cluster), []);
+    deliver(&mut cluster, 3, Message::Vote(forged));
+    assert_eq!(verified_offences(&cluster), []);
 }
 
 #[test]
-fn a_vote_meets_the_other_one_inside_a_certificate() {
-    let mut cluster = Cluster::new(4);
+fn a_conflicting_vote_is_detected_inside_a_certificate() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let block = proposal("a", QuorumCertificate::genesis(&committee(4)), None).block;
-    hear(&mut cluster, 2, Message::Vote(vote(2, 1, 1, b"other")));
+    deliver(&mut cluster, 2, Message::Vote(vote(2, 1, 1, b"other")));
     let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };
-    hear(&mut cluster, 3, Message::Certificates(certificates));
-    assert_eq!(proven(&cluster), [(2, EvidenceKind::DoubleVote)]);
+    deliver(&mut cluster, 3, Message::Certificates(certificates));
+    assert_eq!(verified_offences(&cluster), [(2, EvidenceKind::DoubleVote)]);
     // A conflicting vote is also detected if it arrives after the certificate, for a past view.
-    hear(&mut cluster, 1, Message::Vote(vote(1, 1, 1, b"late")));
-    assert_eq!(proven(&cluster), [(2, EvidenceKind::DoubleVote), (1, EvidenceKind::DoubleVote)]);
+    deliver(&mut cluster, 1, Message::Vote(vote(1, 1, 1, b"late")));
+    assert_eq!(verified_offences(&cluster), [(2, EvidenceKind::DoubleVote), (1, EvidenceKind::DoubleVote)]);
 }
 
 #[test]
-fn of_a_known_certificate_no_more_signatures_are_looked_at_than_a_certificate_has() {
-    let mut cluster = Cluster::new(4);
+fn a_known_certificate_is_searched_for_evidence_only_if_its_signer_list_is_valid() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let block = proposal("a", QuorumCertificate::genesis(&committee(4)), None).block;
     let known = certificate(4, &block);
     let says = |high_qc: QuorumCertificate| Message::Timeout(timeout(2, 2, &high_qc));
-    hear(&mut cluster, 3, Message::Vote(vote(3, 1, 1, b"other")));
-    hear(&mut cluster, 2, says(known.clone()));
+    deliver(&mut cluster, 3, Message::Vote(vote(3, 1, 1, b"other")));
+    deliver(&mut cluster, 2, says(known.clone()));
     let statement = vote_statement(&committee(4), known.view, known.height, known.block);
     let offender = (ReplicaIndex::new(3), key(3).sign(&statement));
     for signatures in [vec![offender], vec![offender; 1_000]] {
-        hear(&mut cluster, 2, says(QuorumCertificate { signatures, ..known.clone() }));
-        assert!(proven(&cluster).is_empty());
+        deliver(&mut cluster, 2, says(QuorumCertificate { signatures, ..known.clone() }));
+        assert!(verified_offences(&cluster).is_empty());
     }
-    let mut signatures: Vec<_> = known.signatures.iter().copied().filter(|(by, _)| by.place() != 3).collect();
+    let mut signatures: Vec<_> =
+        known.signatures.iter().copied().filter(|(by, _)| by.as_u16() != 3).collect();
     signatures.push(offender);
-    hear(&mut cluster, 2, says(QuorumCertificate { signatures, ..known }));
-    assert_eq!(proven(&cluster), [(3, EvidenceKind::DoubleVote)]);
+    deliver(&mut cluster, 2, says(QuorumCertificate { signatures, ..known }));
+    assert_eq!(verified_offences(&cluster), [(3, EvidenceKind::DoubleVote)]);
 }
 
 #[test]
 fn a_second_proposal_for_a_view_is_evidence() {
-    let mut cluster = Cluster::new(4);
+    let mut cluster = InMemoryCoreCluster::new(4);
     let genesis = QuorumCertificate::genesis(&committee(4));
     for text in ["a", "a", "b", "c"] {
-        hear(&mut cluster, 1, Message::Proposal(proposal(text, genesis.clone(), None)));
+        deliver(&mut cluster, 1, Message::Proposal(proposal(text, genesis.clone(), None)));
     }
-    assert_eq!(proven(&cluster), [(1, EvidenceKind::DoubleProposal)]);
+    assert_eq!(verified_offences(&cluster), [(1, EvidenceKind::DoubleProposal)]);
 }
 
 #[test]
 fn a_second_timeout_with_another_certificate_is_evidence() {
-    let mut cluster = Cluster::new(4);
+    let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
     let block = proposal("a", genesis.clone(), None).block;
     let high_qc = certificate(4, &block);
     for high_qc in [&genesis, &genesis, &high_qc] {
-        hear(&mut cluster, 3, Message::Timeout(timeout(3, 2, high_qc)));
+        deliver(&mut cluster, 3, Message::Timeout(timeout(3, 2, high_qc)));
     }
     // Replica 0 was in view 1 when the first timeouts arrived, so view 2 was the next view.
-    assert_eq!(proven(&cluster), [(3, EvidenceKind::DoubleTimeout)]);
+    assert_eq!(verified_offences(&cluster), [(3, EvidenceKind::DoubleTimeout)]);
 }
 
 #[test]
-fn one_replicas_offences_are_told_a_few_times() {
-    let mut cluster = Cluster::new(4);
+fn only_a_few_offences_per_replica_are_reported() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let mut block = proposal("a", QuorumCertificate::genesis(&committee(4)), None).block;
     for view in 1..20 {
-        hear(&mut cluster, 2, Message::Vote(vote(2, view, 1, b"a")));
-        hear(&mut cluster, 2, Message::Vote(vote(2, view, 1, b"b")));
+        deliver(&mut cluster, 2, Message::Vote(vote(2, view, 1, b"a")));
+        deliver(&mut cluster, 2, Message::Vote(vote(2, view, 1, b"b")));
         let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };
-        hear(&mut cluster, 3, Message::Certificates(certificates));
+        deliver(&mut cluster, 3, Message::Certificates(certificates));
         let justify = certificate(4, &block);
         block = Arc::new(Block::new(View::new(view + 1), ReplicaIndex::new(1), justify, Payload::default()));
     }
-    assert_eq!(cluster.evidence.len(), crate::conduct::misbehaviour::MAX_TOLD);
+    assert_eq!(cluster.evidence.len(), crate::conduct::misbehaviour::MAX_REPORTED_OFFENCES);
     assert!(cluster.cores[0].buffered().statements <= 10 * 3 * 4);
 }
 
 #[test]
-fn honest_replicas_that_restart_and_say_everything_again_give_no_evidence() {
-    let mut cluster = Cluster::new(4);
+fn honest_replicas_that_restart_and_resend_their_messages_produce_no_evidence() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     for number in 0..4 {
         cluster
-            .give(number, Input::Submit(command(&number.to_string())))
+            .handle_input(number, Input::Submit(command(&number.to_string())))
             .expect("the command queue has capacity");
-        cluster.settle();
-        cluster.cut = vec![number];
+        cluster.deliver_all();
+        cluster.disconnected = vec![number];
         cluster
-            .give((number + 1) % 4, Input::Submit(command("more")))
+            .handle_input((number + 1) % 4, Input::Submit(command("more")))
             .expect("the command queue has capacity");
-        cluster.settle();
+        cluster.deliver_all();
         let waits = |peer: &u16| cluster.cores[usize::from(*peer)].next_timeout().is_some();
         if (0..4).filter(|peer| *peer != number).any(|peer| waits(&peer)) {
             cluster.run_timers();
-            cluster.settle();
+            cluster.deliver_all();
         }
         cluster.restart(number);
-        cluster.cut = Vec::new();
+        cluster.disconnected = Vec::new();
         for peer in (0..4).filter(|peer| *peer != number) {
             let connected = Input::PeerConnected(ReplicaIndex::new(number));
-            cluster.give(peer, connected).expect("the input is accepted");
+            cluster.handle_input(peer, connected).expect("the input is accepted");
             let connected = Input::PeerConnected(ReplicaIndex::new(peer));
-            cluster.give(number, connected).expect("the input is accepted");
+            cluster.handle_input(number, connected).expect("the input is accepted");
         }
-        cluster.settle();
+        cluster.deliver_all();
     }
     assert!(
         cluster.commits.iter().all(|commits| commits.len() > 4),
         "every replica committed more than four blocks"
     );
-    assert_eq!(proven(&cluster), []);
+    assert_eq!(verified_offences(&cluster), []);
 }
 
 #[test]
-fn a_leader_that_proposes_on_a_false_certificate_has_signed_it_and_who_swaps_one_proves_nothing() {
-    let mut cluster = Cluster::new(4);
+fn an_invalid_certificate_in_a_proposal_is_evidence_only_if_the_leader_signed_it() {
+    let mut cluster = InMemoryCoreCluster::new(4);
     let genesis = QuorumCertificate::genesis(&committee(4));
     let honest = proposal("a", genesis.clone(), None);
     let false_entry = TimeoutCertificate { view: View::ZERO, timeouts: Vec::new(), high_qc: genesis.clone() };
     let swapped = Proposal { entry: Some(false_entry), ..honest };
-    let refused =
-        cluster.give(0, Input::Message { from: ReplicaIndex::new(2), message: Message::Proposal(swapped) });
-    assert!(matches!(refused, Err(Rejected::Certificate(_))), "{refused:?}");
-    assert_eq!(proven(&cluster), []);
+    let refused = cluster
+        .handle_input(0, Input::Message { from: ReplicaIndex::new(2), message: Message::Proposal(swapped) });
+    assert!(matches!(refused, Err(InputRejection::Certificate(_))), "{refused:?}");
+    assert_eq!(verified_offences(&cluster), []);
 
     let mut few = certificate(4, &proposal("a", genesis, None).block);
     few.signatures.pop();
     let justified = proposal("b", few, None);
-    hear(&mut cluster, 2, Message::Proposal(justified.clone()));
-    hear(&mut cluster, 1, Message::Proposal(justified));
-    assert_eq!(proven(&cluster), [(1, EvidenceKind::InvalidCertificate)]);
+    deliver(&mut cluster, 2, Message::Proposal(justified.clone()));
+    deliver(&mut cluster, 1, Message::Proposal(justified));
+    assert_eq!(verified_offences(&cluster), [(1, EvidenceKind::InvalidCertificate)]);
 }
 
 /// Returns evidence that accuses replica 1 of proposing with these certificates, whether or not they are
@@ -218,7 +220,7 @@ fn accusation(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -
 
 /// Returns whether consensus accepts the certificates, and whether the evidence verifier does. The two checks
 /// share no code.
-fn judgements(
+fn check_with_both_verifiers(
     committee: &Committee,
     justify: &QuorumCertificate,
     entry: Option<&TimeoutCertificate>,
@@ -234,7 +236,7 @@ fn judgements(
 }
 
 #[test]
-fn what_consensus_takes_is_never_evidence_and_what_it_refuses_always_is() {
+fn a_certificate_is_evidence_exactly_when_consensus_rejects_it() {
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
     let block = proposal("a", genesis.clone(), None).block;
@@ -268,7 +270,7 @@ fn what_consensus_takes_is_never_evidence_and_what_it_refuses_always_is() {
         changed(&|certificate| certificate.block = Digest::ZERO),
     ];
     for justify in &quorums {
-        let (verifies, is_cleared) = judgements(&committee, justify, None);
+        let (verifies, is_cleared) = check_with_both_verifiers(&committee, justify, None);
         assert_eq!(verifies, is_cleared, "{justify:?}");
     }
     let entries: [&dyn Fn(&mut TimeoutCertificate); 9] = [
@@ -285,7 +287,7 @@ fn what_consensus_takes_is_never_evidence_and_what_it_refuses_always_is() {
     for (number, change) in entries.iter().enumerate() {
         let mut entry = entry.clone();
         change(&mut entry);
-        let (verifies, is_cleared) = judgements(&committee, &sound, Some(&entry));
+        let (verifies, is_cleared) = check_with_both_verifiers(&committee, &sound, Some(&entry));
         assert_eq!((verifies, is_cleared), (number == 0, number == 0), "entry {number}");
     }
     // The fixture's proposal bytes match the bytes that replicas sign.

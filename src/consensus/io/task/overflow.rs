@@ -1,7 +1,7 @@
 //! A retry buffer for a replica's own commands that did not fit in the mempool. Only the newest are kept.
 //!
 //! This is not a second mempool: it stays empty while the replica is within its own quota. Invariant: it
-//! holds at most [`MAX_TRIED_AGAIN`] commands and retries the oldest first.
+//! holds at most [`MAX_RETRY_COMMANDS`] commands and retries the oldest first.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use quorate_consensus::Command;
 
 /// The maximum number of commands kept for retry. A replica submits only a few per window, and commands for
 /// old windows are useless.
-const MAX_TRIED_AGAIN: usize = 64;
+const MAX_RETRY_COMMANDS: usize = 64;
 
 /// The commands waiting to be retried, oldest first.
 #[derive(Debug, Default)]
@@ -17,17 +17,17 @@ pub(crate) struct Overflow(VecDeque<Command>);
 
 impl Overflow {
     /// Adds a command, dropping the oldest if the buffer is full.
-    pub(crate) fn keep(&mut self, command: Command) {
-        if self.0.len() == MAX_TRIED_AGAIN {
+    pub(crate) fn push(&mut self, command: Command) {
+        if self.0.len() == MAX_RETRY_COMMANDS {
             self.0.pop_front();
         }
         self.0.push_back(command);
     }
 
     /// Resubmits the commands, oldest first, until one is rejected again.
-    pub(crate) fn try_again(&mut self, mut found_room: impl FnMut(Command) -> bool) {
+    pub(crate) fn retry(&mut self, mut found_capacity: impl FnMut(Command) -> bool) {
         while let Some(command) = self.0.front().cloned()
-            && found_room(command)
+            && found_capacity(command)
         {
             self.0.pop_front();
         }
@@ -36,25 +36,25 @@ impl Overflow {
 
 #[cfg(test)]
 mod tests {
-    use super::{Command, MAX_TRIED_AGAIN, Overflow};
+    use super::{Command, MAX_RETRY_COMMANDS, Overflow};
 
     #[test]
-    fn the_newest_commands_are_tried_again_oldest_first_until_one_finds_no_room() {
+    fn the_newest_commands_are_retried_in_order_until_one_is_rejected() {
         let command =
             |number: usize| Command::new(number.to_le_bytes().to_vec(), Vec::new()).expect("it is small");
         let mut overflow = Overflow::default();
-        (0..MAX_TRIED_AGAIN + 2).for_each(|number| overflow.keep(command(number)));
-        let tried = |overflow: &mut Overflow, room: usize| {
+        (0..MAX_RETRY_COMMANDS + 2).for_each(|number| overflow.push(command(number)));
+        let tried = |overflow: &mut Overflow, capacity: usize| {
             let mut tried = Vec::new();
-            overflow.try_again(|command| {
+            overflow.retry(|command| {
                 tried.push(command);
-                tried.len() <= room
+                tried.len() <= capacity
             });
             tried
         };
         assert_eq!(tried(&mut overflow, 0), [command(2)], "the two oldest are gone");
         assert_eq!(tried(&mut overflow, 1), [command(2), command(3)]);
-        let rest: Vec<_> = (3..MAX_TRIED_AGAIN + 2).map(command).collect();
+        let rest: Vec<_> = (3..MAX_RETRY_COMMANDS + 2).map(command).collect();
         assert_eq!(tried(&mut overflow, usize::MAX), rest);
         assert_eq!(tried(&mut overflow, usize::MAX), []);
     }

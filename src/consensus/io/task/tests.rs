@@ -7,12 +7,14 @@ use tokio::{
 };
 
 use super::{
-    ConsensusRequest, Core, Event, Frame, History, Opened, Task, backlog::Waiting, batch_in, open, passes,
+    ConsensusEvent, ConsensusHistory, ConsensusRequest, ConsensusTask, Core, OpenedConsensus, PeerPayload,
+    backlog::QueuedBlockTotals, decode_batch, is_priority_frame, open,
 };
-use crate::transport::{BUFFER_BYTES, Inbox, Links, LinksConfig, Past};
+use crate::transport::{BUFFER_BYTES, LinkInbox, LinksConfig, PastEpochs, PeerLinks};
 use quorate_consensus::{
-    Command, Config, Message, Restated, RestatedSafety, Share, Snapshot, StableCheckpoint, ViewTimes,
-    certify::{Endorsement, Subject, SubjectKind},
+    Command, CommandClass, Config, Message, ProtocolSafetyState, SavedConsensusState, StableCheckpoint,
+    StateSnapshot, ViewTimes,
+    certify::{Endorsement, EndorsementSubject, SubjectKind},
     journal::{Identity, JournalConfig},
     limits::{MAX_GOSSIP_COMMANDS, MAX_PENDING_COMMANDS, MAX_WAITING_BLOCKS, MAX_WAITING_BYTES},
 };
@@ -35,18 +37,21 @@ fn config() -> Config {
     }
 }
 
-async fn task(folder: &Path) -> (Task<FileDisk>, Links, Inbox) {
-    let opened = open(config(), folder, Salt::new([7; SALT_BYTES])).expect("the directory is empty");
-    let (Opened { core, history, .. }, _) = opened;
-    driven(core, history).await
+async fn task(directory: &Path) -> (ConsensusTask<FileDisk>, PeerLinks, LinkInbox) {
+    let opened = open(config(), directory, Salt::new([7; SALT_BYTES])).expect("the directory is empty");
+    let (OpenedConsensus { core, history, .. }, _) = opened;
+    task_from_parts(core, history).await
 }
 
-async fn driven<D: Disk>(core: Core, history: History<D>) -> (Task<D>, Links, Inbox) {
+async fn task_from_parts<D: Disk>(
+    core: Core,
+    history: ConsensusHistory<D>,
+) -> (ConsensusTask<D>, PeerLinks, LinkInbox) {
     let Config { committee, key, .. } = config();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let peers = vec![listener.local_addr().expect("it is bound").to_string()];
     let links = LinksConfig {
-        past: Past::default(),
+        past: PastEpochs::default(),
         committee: (*committee).clone(),
         me: ME,
         secret: key,
@@ -54,77 +59,78 @@ async fn driven<D: Disk>(core: Core, history: History<D>) -> (Task<D>, Links, In
         peers,
         now: || UnixMillis::ZERO,
     };
-    let (links, inbox) = Links::start(links).expect("the configuration is valid");
-    let opened = Opened { core, history, one_honest: 1, me: ME, peers: Vec::new(), keeps_formats_1: false };
+    let (links, inbox) = PeerLinks::start(links).expect("the configuration is valid");
+    let opened =
+        OpenedConsensus { core, history, one_honest: 1, me: ME, peers: Vec::new(), keeps_formats_1: false };
     // The event receiver is dropped, so events stay in the backlog.
-    let task = Task::new(opened, links.sender(), mpsc::channel(1).0);
+    let task = ConsensusTask::new(opened, links.sender(), mpsc::channel(1).0);
     (task, links, inbox)
 }
 
-impl<D: Disk> Task<D> {
+impl<D: Disk> ConsensusTask<D> {
     /// Commits `commands` commands, one per block, and returns the events for the application.
     fn order(&mut self, commands: u64) -> Vec<String> {
         for number in 0..commands {
             let head = (self.core.committed_height().number(), number);
             let command = Command::new(borsh::to_vec(&head).expect("in memory"), Vec::new()).expect("small");
-            self.submit(Share::Own, command).expect("the mempool has capacity");
-            self.carry_out().expect("the disk works");
+            self.submit(CommandClass::Own, command).expect("the mempool has capacity");
+            self.flush_outputs().expect("the disk works");
         }
-        self.told()
+        self.drain_events()
     }
 
-    fn name(&mut self, height: Height, state: &[u8], installed: Height) -> Vec<String> {
-        let snapshot = Snapshot::of(state).expect("small");
+    fn report_snapshot(&mut self, height: Height, state: &[u8], installed: Height) -> Vec<String> {
+        let snapshot = StateSnapshot::of(state).expect("small");
         let request =
             ConsensusRequest::Checkpoint { height, snapshot, notes: Vec::new(), installed, ends: None };
         self.serve(request).expect("the disk works");
-        self.carry_out().expect("the disk works");
-        self.told()
+        self.flush_outputs().expect("the disk works");
+        self.drain_events()
     }
 
-    fn told(&mut self) -> Vec<String> {
+    fn drain_events(&mut self) -> Vec<String> {
         let events: Vec<_> = std::iter::from_fn(|| self.backlog.pop()).collect();
-        let told = events.into_iter().map(|event| match event {
-            Event::Committed(committed) => format!("committed {}", committed.block.height()),
-            Event::Stable(stable) => format!("stable {}", stable.height()),
-            Event::Installed { checkpoint, snapshot } => {
+        let reported = events.into_iter().map(|event| match event {
+            ConsensusEvent::Committed(committed) => format!("committed {}", committed.block.height()),
+            ConsensusEvent::Stable(stable) => format!("stable {}", stable.height()),
+            ConsensusEvent::Installed { checkpoint, snapshot } => {
                 assert_eq!(snapshot.id(), checkpoint.checkpoint().state);
                 format!("installed {}", checkpoint.height())
             }
-            other @ (Event::Diverged { .. }
-            | Event::Endorsement { .. }
-            | Event::PeerConnected(_)
-            | Event::Evidence(_)) => panic!("unexpected event {other:?}"),
+            other @ (ConsensusEvent::Diverged { .. }
+            | ConsensusEvent::Endorsement { .. }
+            | ConsensusEvent::PeerConnected(_)
+            | ConsensusEvent::Evidence(_)) => panic!("unexpected event {other:?}"),
         });
-        told.collect()
+        reported.collect()
     }
 
-    fn stable_here(&self) -> StableCheckpoint {
+    fn latest_stable_checkpoint(&self) -> StableCheckpoint {
         self.core.stable_checkpoint().cloned().expect("a checkpoint is stable")
     }
 }
 
-/// Returns an empty `Restated`. Its contents do not matter, because the checkpoint record is already written.
-fn restated<D>(task: &Task<D>) -> Restated {
+/// Returns an empty `SavedConsensusState`. Its contents do not matter, because the checkpoint record is already written.
+fn empty_restated<D>(task: &ConsensusTask<D>) -> SavedConsensusState {
     let safety = quorate_consensus::testing::empty_safety(task.core.high_qc().get().clone());
-    Restated { safety: RestatedSafety::HotStuff(Box::new(safety)), uncommitted: Vec::new() }
+    SavedConsensusState { safety: ProtocolSafetyState::HotStuff(Box::new(safety)), uncommitted: Vec::new() }
 }
 
 #[tokio::test]
-async fn an_application_that_must_begin_anew_gets_the_state_of_the_base_and_the_blocks_above_it_again() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(folder.path()).await;
+async fn a_reload_redelivers_the_checkpoint_snapshot_and_the_blocks_above_it() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (mut task, _links, _inbox) = task(directory.path()).await;
     task.order(INTERVAL + 1);
     let height = Height::new(INTERVAL);
-    assert_eq!(task.name(height, b"state", Height::ZERO), [format!("stable {height}")]);
+    assert_eq!(task.report_snapshot(height, b"state", Height::ZERO), [format!("stable {height}")]);
     task.order(2);
-    let (checkpoint, restated) = (task.stable_here(), restated(&task));
-    task.stable(checkpoint, &restated, true).expect("the disk works");
-    task.carry_out().expect("the disk works");
+    let (checkpoint, restated) = (task.latest_stable_checkpoint(), empty_restated(&task));
+    task.handle_stable_checkpoint(checkpoint, &restated, true).expect("the disk works");
+    task.flush_outputs().expect("the disk works");
     let newest = task.core.committed_height().number();
     let above = (INTERVAL + 1..=newest).map(|height| format!("committed {height}"));
     let expected = [format!("stable {height}"), format!("installed {height}")].into_iter().chain(above);
-    assert_eq!(task.told(), expected.collect::<Vec<_>>());
+    assert_eq!(task.drain_events(), expected.collect::<Vec<_>>());
     assert_eq!(task.core.installed(), height);
 
     // Before it processes the reload, the application reports one more snapshot, of its old state.
@@ -132,61 +138,67 @@ async fn an_application_that_must_begin_anew_gets_the_state_of_the_base_and_the_
     while task.core.committed_height() < next {
         task.order(1);
     }
-    assert_eq!(task.name(next, b"stale", Height::ZERO), [""; 0]);
-    assert_eq!(task.stable_here().height(), height, "the stale snapshot was not signed");
-    assert_eq!(task.name(next, b"right", height), [format!("stable {next}")]);
-    let stable = task.stable_here();
-    assert_eq!(stable.checkpoint().state, Snapshot::of(b"right").expect("small").id());
-    let base = task.history.base_for(next).expect("the disk works").expect("a checkpoint record exists");
+    assert_eq!(task.report_snapshot(next, b"stale", Height::ZERO), [""; 0]);
+    assert_eq!(task.latest_stable_checkpoint().height(), height, "the stale snapshot was not signed");
+    assert_eq!(task.report_snapshot(next, b"right", height), [format!("stable {next}")]);
+    let stable = task.latest_stable_checkpoint();
+    assert_eq!(stable.checkpoint().state, StateSnapshot::of(b"right").expect("small").id());
+    let base = task
+        .history
+        .checkpoint_record_for(next)
+        .expect("the disk works")
+        .expect("a checkpoint record exists");
     assert_eq!((base.checkpoint, base.snapshot.to_bytes()), (stable, b"right".to_vec()));
 }
 
 #[tokio::test]
-async fn nothing_leaves_when_the_disk_does_not_take_what_must_be_durable_before() {
+async fn no_output_is_released_if_the_journal_sync_fails() {
     let disk = MemoryDisk::default();
-    let (history, core, _) = History::open(disk.clone(), journal(1 << 20), config()).expect("an empty disk");
-    let (mut task, _links, _inbox) = driven(core, history).await;
+    let (history, core, _) =
+        ConsensusHistory::open(disk.clone(), journal(1 << 20), config()).expect("an empty disk");
+    let (mut task, _links, _inbox) = task_from_parts(core, history).await;
     let command = Command::new(b"one".to_vec(), Vec::new()).expect("small");
-    task.submit(Share::Own, command).expect("the mempool has capacity");
-    task.collect().expect("the append succeeds");
+    task.submit(CommandClass::Own, command).expect("the mempool has capacity");
+    task.collect_outputs().expect("the append succeeds");
     disk.fail_after(0);
-    assert!(task.carry_out().is_err(), "syncing the vote fails");
+    assert!(task.flush_outputs().is_err(), "syncing the vote fails");
     assert!(task.backlog.is_empty(), "no event that depends on the vote is released");
 }
 
 #[tokio::test]
-async fn what_may_be_sent_once_notes_are_durable_waits_for_them() {
+async fn the_durability_signal_waits_for_the_notes_to_be_synced() {
     let disk = MemoryDisk::default();
-    let (history, core, _) = History::open(disk.clone(), journal(1 << 20), config()).expect("an empty disk");
-    let (mut task, _links, _inbox) = driven(core, history).await;
-    let (told, mut durable) = oneshot::channel();
+    let (history, core, _) =
+        ConsensusHistory::open(disk.clone(), journal(1 << 20), config()).expect("an empty disk");
+    let (mut task, _links, _inbox) = task_from_parts(core, history).await;
+    let (reported, mut durable) = oneshot::channel();
     let notes = vec![b"a seal".to_vec()];
     let request =
-        ConsensusRequest::Endorse { notes, then: Vec::new(), submit: Vec::new(), durable: Some(told) };
+        ConsensusRequest::Endorse { notes, then: Vec::new(), submit: Vec::new(), durable: Some(reported) };
     task.serve(request).expect("the append succeeds");
     disk.fail_after(0);
-    assert!(task.carry_out().is_err(), "syncing the note fails");
+    assert!(task.flush_outputs().is_err(), "syncing the note fails");
     assert!(durable.try_recv().is_err(), "the note is not reported as durable");
 }
 
 /// Tests rule CONS-R3.
 #[tokio::test]
-async fn the_word_of_fewer_peers_than_include_an_honest_one_silences_nobody() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(folder.path()).await;
+async fn signing_stops_only_when_f_plus_one_peers_report_a_duplicate_key() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (mut task, _links, _inbox) = task(directory.path()).await;
     task.one_honest = 2;
     let [one, other] = [1, 2].map(ReplicaIndex::new);
-    task.hear_of_own_key(vec![one]);
+    task.handle_key_in_use_reports(vec![one]);
     assert_eq!((task.order(1).len(), task.status.key_in_use.len()), (1, 0));
-    task.hear_of_own_key(vec![one, other]);
+    task.handle_key_in_use_reports(vec![one, other]);
     assert_eq!((task.order(1).len(), task.status.key_in_use.len()), (0, 2));
 }
 
 /// Tests rule CONS-L1.
 #[tokio::test]
-async fn peers_wait_while_the_application_has_more_than_its_bound_of_blocks_or_bytes_to_take() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(folder.path()).await;
+async fn reading_from_peers_pauses_while_the_backlog_is_at_its_block_or_byte_limit() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (mut task, _links, _inbox) = task(directory.path()).await;
     let large =
         |number: u8| Command::new(vec![number], vec![number; MAX_WAITING_BYTES / 12]).expect("allowed");
     for (bytes, most) in [(false, MAX_WAITING_BLOCKS), (true, 13)] {
@@ -197,35 +209,36 @@ async fn peers_wait_while_the_application_has_more_than_its_bound_of_blocks_or_b
             } else {
                 Command::new(vec![ordered; 2], Vec::new()).expect("small")
             };
-            task.submit(Share::Own, command).expect("the mempool has capacity");
-            task.carry_out().expect("the disk works");
+            task.submit(CommandClass::Own, command).expect("the mempool has capacity");
+            task.flush_outputs().expect("the disk works");
             ordered += 1;
             assert!(usize::from(ordered) <= most, "{:?}", task.backlog.waiting());
         }
         assert!(ordered > 5);
         task.backlog.pop().expect("a block is queued");
         while task.backlog.pop().is_some() {}
-        assert_eq!((task.is_behind(), task.backlog.waiting()), (false, Waiting::default()));
+        assert_eq!((task.is_behind(), task.backlog.waiting()), (false, QueuedBlockTotals::default()));
     }
 }
 
 #[test]
-fn endorsements_pass_the_other_frames_and_nothing_else_does() {
-    let subject = Subject { kind: SubjectKind::Plan, number: 1, of: "pool".to_owned() };
+fn only_endorsements_overtake_other_frames() {
+    let subject = EndorsementSubject { kind: SubjectKind::Plan, number: 1, of: "pool".to_owned() };
     let (key, me) = (config().key, ReplicaIndex::new(0));
     let endorsement = Endorsement::sign(subject, "text/plain", b"a plan", &config().committee, (me, &key));
     for (frame, expected) in [
-        (Frame::Endorsement(endorsement), true),
-        (Frame::Consensus(Message::Commands(Vec::new())), false),
-        (Frame::Consensus(Message::Committed(Vec::new())), false),
+        (PeerPayload::Endorsement(endorsement), true),
+        (PeerPayload::Consensus(Message::Commands(Vec::new())), false),
+        (PeerPayload::Consensus(Message::Committed(Vec::new())), false),
     ] {
-        assert_eq!(passes(&borsh::to_vec(&frame).expect("in memory")), expected, "{frame:?}");
+        assert_eq!(is_priority_frame(&borsh::to_vec(&frame).expect("in memory")), expected, "{frame:?}");
     }
 }
 
 #[test]
-fn batches_of_any_size_are_read_where_they_arrive_and_nothing_else_is() {
-    let read = |message| batch_in(&borsh::to_vec(&Frame::Consensus(message)).expect("in memory").into());
+fn only_valid_batches_are_decoded_on_arrival_regardless_of_size() {
+    let read =
+        |message| decode_batch(&borsh::to_vec(&PeerPayload::Consensus(message)).expect("in memory").into());
     for bytes in [0, 2 * BUFFER_BYTES] {
         let commands = vec![Command::new([1], vec![2; bytes]).expect("small")];
         assert_eq!(read(Message::Commands(commands.clone())), Some(commands));
@@ -236,17 +249,17 @@ fn batches_of_any_size_are_read_where_they_arrive_and_nothing_else_is() {
 }
 
 #[tokio::test]
-async fn of_many_own_commands_those_without_room_wait_outside() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(folder.path()).await;
+async fn own_commands_that_do_not_fit_in_the_mempool_are_kept_for_retry() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (mut task, _links, _inbox) = task(directory.path()).await;
     let parts: Vec<_> = (0..MAX_PENDING_COMMANDS + 2).map(|number| (number.to_le_bytes(), [])).collect();
     task.serve(ConsensusRequest::SubmitAll(Command::many(&parts).expect("small")))
         .expect("nothing is written");
     assert_eq!((task.core.pending_commands(), task.status.without_room), (MAX_PENDING_COMMANDS, 2));
-    task.carry_out().expect("the disk works");
+    task.flush_outputs().expect("the disk works");
     assert_eq!(task.core.pending_commands(), 0);
     let mut outside = Vec::new();
-    task.overflow.try_again(|command| {
+    task.overflow.retry(|command| {
         outside.push(command.head().to_vec());
         true
     });
@@ -254,16 +267,17 @@ async fn of_many_own_commands_those_without_room_wait_outside() {
 }
 
 #[tokio::test]
-async fn what_came_before_a_record_does_not_wait_for_its_sync_unless_an_earlier_one_does() {
+async fn outputs_before_a_record_wait_for_a_sync_only_if_an_earlier_record_is_unsynced() {
     for (notes, leaves) in [(Vec::new(), true), (vec![b"a seal".to_vec()], false)] {
         let disk = MemoryDisk::default();
-        let (history, core, _) = History::open(disk, journal(1 << 20), config()).expect("an empty disk");
-        let (mut task, _links, _inbox) = driven(core, history).await;
-        let (told, mut durable) = oneshot::channel();
+        let (history, core, _) =
+            ConsensusHistory::open(disk, journal(1 << 20), config()).expect("an empty disk");
+        let (mut task, _links, _inbox) = task_from_parts(core, history).await;
+        let (reported, mut durable) = oneshot::channel();
         let submit = vec![Command::new(b"one".to_vec(), Vec::new()).expect("small")];
-        let request = ConsensusRequest::Endorse { notes, then: Vec::new(), submit, durable: Some(told) };
+        let request = ConsensusRequest::Endorse { notes, then: Vec::new(), submit, durable: Some(reported) };
         task.serve(request).expect("the disk works");
-        task.collect().expect("the disk works");
+        task.collect_outputs().expect("the disk works");
         assert_eq!((durable.try_recv().is_ok(), task.status.syncs), (leaves, 0));
         assert!(task.backlog.is_empty(), "the commit event waits until the vote is synced");
     }

@@ -25,9 +25,9 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use super::{
     HANDSHAKE_TIMEOUT,
     error::{FrameError, LinkError},
-    frame::{Frame, FrameReader, HEADER_BYTES, control},
+    frame::{FrameReader, HEADER_BYTES, LinkFrame, encode_frame},
     inbox::ReaderGone,
-    shared::{Peer, Shared, lock},
+    shared::{PeerLinkState, SharedLinkState, lock},
     tls,
 };
 use quorate_types::ReplicaIndex;
@@ -35,10 +35,10 @@ use quorate_types::ReplicaIndex;
 /// The maximum number of unauthenticated connections. When another one arrives, the oldest connection from
 /// the IP address with the most connections is closed. A real peer authenticates within milliseconds, so an
 /// attacker that only holds connections open cannot lock peers out, no matter how fast it opens new ones.
-const HANDSHAKES: usize = 256;
+const MAX_PENDING_HANDSHAKES: usize = 256;
 
 /// The backoff after `accept` fails because no file descriptor is available.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A connection that has not been authenticated yet.
 struct Handshake {
@@ -49,7 +49,7 @@ struct Handshake {
 
 /// Accepts connections until it is cancelled. Cancelling it also closes all accepted connections.
 pub(super) async fn accept_all(
-    shared: Arc<Shared>,
+    shared: Arc<SharedLinkState>,
     listener: TcpListener,
     acceptor: TlsAcceptor,
 ) -> Infallible {
@@ -59,19 +59,19 @@ pub(super) async fn accept_all(
         let (tcp, from) = match listener.accept().await {
             Ok((tcp, from)) => (tcp, from.ip()),
             Err(error) => {
-                shared.refuse(&LinkError::Io(error));
-                sleep(ACCEPT_PAUSE).await;
+                shared.record_refusal(&LinkError::Io(error));
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
         while connections.try_join_next().is_some() {}
         handshakes.retain(|handshake| !handshake.done.load(Ordering::Relaxed));
-        if handshakes.len() >= HANDSHAKES
-            && let Some(oldest) = oldest_of_the_most(handshakes.iter().map(|handshake| handshake.from))
+        if handshakes.len() >= MAX_PENDING_HANDSHAKES
+            && let Some(oldest) = eviction_index(handshakes.iter().map(|handshake| handshake.from))
                 .and_then(|place| handshakes.remove(place))
         {
             oldest.task.abort();
-            shared.refuse(&LinkError::HandshakeTimeout);
+            shared.record_refusal(&LinkError::HandshakeTimeout);
         }
         let done = Arc::new(AtomicBool::new(false));
         let task = connections.spawn(receive(Arc::clone(&shared), acceptor.clone(), tcp, Arc::clone(&done)));
@@ -81,7 +81,7 @@ pub(super) async fn accept_all(
 
 /// Returns the index of the oldest connection from the address with the most connections. On a tie, the
 /// address that connected first is chosen.
-fn oldest_of_the_most(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
+fn eviction_index(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
     let mut seen: BTreeMap<IpAddr, (usize, Reverse<usize>)> = BTreeMap::new();
     for (place, address) in from.enumerate() {
         seen.entry(address).or_insert((0, Reverse(place))).0 += 1;
@@ -90,33 +90,33 @@ fn oldest_of_the_most(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
 }
 
 /// Handles one accepted connection from the handshake until it closes.
-async fn receive(shared: Arc<Shared>, acceptor: TlsAcceptor, tcp: TcpStream, done: Arc<AtomicBool>) {
-    let opened = timeout(HANDSHAKE_TIMEOUT, Connection::open(&shared, &acceptor, tcp)).await;
+async fn receive(shared: Arc<SharedLinkState>, acceptor: TlsAcceptor, tcp: TcpStream, done: Arc<AtomicBool>) {
+    let opened = timeout(HANDSHAKE_TIMEOUT, InboundConnection::open(&shared, &acceptor, tcp)).await;
     done.store(true, Ordering::Relaxed);
     let (mut connection, greeted) = match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {
         Ok(Some(opened)) => opened,
         Ok(None) => return,
-        Err(error) => return shared.refuse(&error),
+        Err(error) => return shared.record_refusal(&error),
     };
     let Some(peer) = shared.peer(connection.from) else { return };
     if let Err(error) = greeted {
-        return peer.record(&error);
+        return peer.record_error(&error);
     }
     let error = connection.serve_until_replaced(&shared, peer).await;
-    peer.record(&error);
+    peer.record_error(&error);
 }
 
-struct Connection {
+struct InboundConnection {
     from: ReplicaIndex,
     stream: TlsStream<TcpStream>,
-    arriving: FrameReader,
+    reader: FrameReader,
 }
 
-impl Connection {
+impl InboundConnection {
     /// Performs the TLS handshake and the hello exchange. Returns the connection and the result of checking
     /// the peer's hello, or `None` for a probe.
     async fn open(
-        shared: &Shared,
+        shared: &SharedLinkState,
         acceptor: &TlsAcceptor,
         tcp: TcpStream,
     ) -> Result<Option<(Self, Result<(), LinkError>)>, LinkError> {
@@ -124,34 +124,34 @@ impl Connection {
         let mut stream = acceptor.accept(tcp).await.map_err(LinkError::Handshake)?;
         let key = tls::peer_key(stream.get_ref().1.peer_certificates()).ok_or(LinkError::Closed)?;
         // A key that is not in the committee belongs to a member of an earlier epoch.
-        let from = shared.committee.place_of(&key);
-        let mut arriving = FrameReader::default();
-        let greeted = match arriving.greeting(&mut stream).await {
+        let from = shared.committee.index_of(&key);
+        let mut reader = FrameReader::default();
+        let greeted = match reader.read_greeting(&mut stream).await {
             Ok(theirs) => Ok(theirs),
             Err(wrong @ LinkError::Frame(_)) => Err(wrong),
             Err(gone) => return Err(gone),
         };
         let process = greeted.as_ref().ok().filter(|theirs| theirs.hello == shared.hello);
-        let met = process.and_then(|theirs| shared.peer(from?)?.meet(theirs.process));
+        let met = process.and_then(|theirs| shared.peer(from?)?.record_process(theirs.process));
         // Always reply, so that the remote side can see what differs.
-        stream.write_all(&control(&Frame::Hello(shared.greeting(met)))).await?;
+        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.greeting(met)))).await?;
         stream.flush().await?;
         let is_probe = greeted.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
         let greeted = match greeted {
             Ok(theirs) if theirs.hello == shared.hello => Ok(()),
-            Ok(theirs) => Err(shared.bridge(theirs.hello, &mut stream, &mut arriving).await),
+            Ok(theirs) => Err(shared.handle_hello_mismatch(theirs.hello, &mut stream, &mut reader).await),
             Err(wrong) => Err(wrong),
         };
         if is_probe {
             return Ok(None);
         }
         let from = from.ok_or(LinkError::Closed)?;
-        Ok(Some((Self { from, stream, arriving }, greeted)))
+        Ok(Some((Self { from, stream, reader }, greeted)))
     }
 
     /// Serves this connection as the peer's current one until it closes or a newer one replaces it. Returns
     /// the reason it ended.
-    async fn serve_until_replaced(&mut self, shared: &Shared, peer: &Peer) -> LinkError {
+    async fn serve_until_replaced(&mut self, shared: &SharedLinkState, peer: &PeerLinkState) -> LinkError {
         let mut newest = {
             let mut status = lock(&peer.status);
             status.receiving_since = Some((shared.now)());
@@ -170,28 +170,30 @@ impl Connection {
         }
     }
 
-    async fn serve(&mut self, shared: &Shared, peer: &Peer) -> LinkError {
+    async fn serve(&mut self, shared: &SharedLinkState, peer: &PeerLinkState) -> LinkError {
         loop {
             // The timeout applies to each read, so a large frame on a slow network does not time out while
             // bytes keep arriving.
-            let frame = match timeout(shared.times.silence, self.arriving.read(&mut self.stream)).await {
+            let frame = match timeout(shared.timings.silence, self.reader.read(&mut self.stream)).await {
                 Ok(Ok(Some(frame))) => frame,
                 Ok(Ok(None)) => continue,
                 Ok(Err(error)) => return error,
                 Err(_) => return LinkError::Silent,
             };
             let step = match frame {
-                Frame::Data(frame) => {
+                LinkFrame::Data(frame) => {
                     {
                         let mut status = lock(&peer.status);
                         status.received_frames += 1;
                         status.received_bytes += (HEADER_BYTES + frame.len()) as u64;
                     }
-                    let pushed = shared.mailroom.push(self.from, frame).await;
+                    let pushed = shared.inbox_sender.push(self.from, frame).await;
                     pushed.map_err(|ReaderGone| LinkError::ShutDown)
                 }
-                Frame::Ping { number } => self.answer(number, shared).await,
-                Frame::Hello(_) | Frame::Pong { .. } | Frame::Ended(_) => Err(FrameError::Unexpected.into()),
+                LinkFrame::Ping { number } => self.send_pong(number, shared).await,
+                LinkFrame::Hello(_) | LinkFrame::Pong { .. } | LinkFrame::Ended(_) => {
+                    Err(FrameError::Unexpected.into())
+                }
             };
             if let Err(error) = step {
                 return error;
@@ -199,25 +201,24 @@ impl Connection {
         }
     }
 
-    async fn answer(&mut self, number: u64, shared: &Shared) -> Result<(), LinkError> {
-        let pong = control(&Frame::Pong { number, time: (shared.now)() });
+    async fn send_pong(&mut self, number: u64, shared: &SharedLinkState) -> Result<(), LinkError> {
+        let pong = encode_frame(&LinkFrame::Pong { number, time: (shared.now)() });
         let answering = async {
             self.stream.write_all(&pong).await?;
             self.stream.flush().await
         };
-        Ok(timeout(shared.times.silence, answering).await.map_err(|_| LinkError::Silent)??)
+        Ok(timeout(shared.timings.silence, answering).await.map_err(|_| LinkError::Silent)??)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::oldest_of_the_most;
+    use super::eviction_index;
     use std::net::IpAddr;
 
     #[test]
-    fn the_oldest_connection_of_the_address_with_most_gives_way() {
-        let place =
-            |last: &[u8]| oldest_of_the_most(last.iter().map(|last| IpAddr::from([127, 0, 0, *last])));
+    fn the_oldest_connection_of_the_busiest_address_is_evicted() {
+        let place = |last: &[u8]| eviction_index(last.iter().map(|last| IpAddr::from([127, 0, 0, *last])));
         assert_eq!(place(&[]), None);
         assert_eq!(place(&[1, 2, 3]), Some(0), "on a tie the oldest connection is evicted");
         assert_eq!(place(&[1, 2, 2, 3, 2]), Some(1), "an older connection from another address is kept");

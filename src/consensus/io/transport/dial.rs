@@ -16,49 +16,54 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use super::{
     BUFFER_BYTES, HANDSHAKE_TIMEOUT,
     error::{FrameError, LinkError},
-    frame::{Frame, FrameReader, HEADER_BYTES, Process, control, data_header},
-    shared::{Peer, Shared, lock},
+    frame::{FrameReader, HEADER_BYTES, LinkFrame, ProcessId, data_header, encode_frame},
+    shared::{PeerLinkState, SharedLinkState, lock},
     status::Pings,
     tls,
 };
 use quorate_types::{ReplicaIndex, UnixMillis};
 
 /// The initial reconnect backoff. It is short because a restarting peer is soon back up.
-const FIRST_DELAY: Duration = Duration::from_millis(50);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The maximum reconnect backoff, so that a peer that was down for hours is reconnected within seconds.
-const LONGEST_DELAY: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The number of bytes dequeued per batch: several TLS records, but far too few to delay a ping noticeably.
 const BATCH_BYTES: usize = 256 * 1024;
 
 /// The peer to dial.
-pub(super) struct Target {
+pub(super) struct DialTarget {
     pub(super) place: ReplicaIndex,
     pub(super) address: String,
     pub(super) connector: TlsConnector,
 }
 
 /// Keeps a connection to one peer open, redialling after each failure, until the links shut down.
-pub(super) async fn keep_connected(shared: Arc<Shared>, target: Target, mut closing: watch::Receiver<bool>) {
+pub(super) async fn keep_connected(
+    shared: Arc<SharedLinkState>,
+    target: DialTarget,
+    mut closing: watch::Receiver<bool>,
+) {
     let Some(peer) = shared.peer(target.place) else { return };
-    let mut delay = FIRST_DELAY;
+    let mut delay = INITIAL_BACKOFF;
     loop {
-        let connecting = timeout(HANDSHAKE_TIMEOUT, Connection::open(&shared, &target));
+        let connecting = timeout(HANDSHAKE_TIMEOUT, OutboundConnection::open(&shared, &target));
         let connected = tokio::select! {
             connected = connecting => connected.unwrap_or(Err(LinkError::HandshakeTimeout)),
             () = closed(&mut closing) => return,
         };
         let error = match connected {
             Ok(mut connection) => {
-                let other = connection.met.filter(|met| *met != shared.process && !met.is_probe());
-                peer.connected((shared.now)(), other.is_some());
+                let other =
+                    connection.previous_process.filter(|met| *met != shared.process && !met.is_probe());
+                peer.mark_connected((shared.now)(), other.is_some());
                 let began = Instant::now();
                 let ended = connection.serve(&shared, peer, &mut closing).await;
                 // Reset the backoff only after a lasting connection, so that a peer that accepts and closes
                 // immediately is not redialled in a tight loop.
-                if began.elapsed() >= LONGEST_DELAY {
-                    delay = FIRST_DELAY;
+                if began.elapsed() >= MAX_BACKOFF {
+                    delay = INITIAL_BACKOFF;
                 }
                 ended
             }
@@ -68,12 +73,12 @@ pub(super) async fn keep_connected(shared: Arc<Shared>, target: Target, mut clos
         if matches!(error, LinkError::ShutDown) {
             return;
         }
-        peer.record(&error);
+        peer.record_error(&error);
         tokio::select! {
             () = sleep(jittered(delay)) => {}
             () = closed(&mut closing) => return,
         }
-        delay = (delay * 2).min(LONGEST_DELAY);
+        delay = (delay * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -90,12 +95,12 @@ fn jittered(delay: Duration) -> Duration {
     delay / 2 + (delay / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
 }
 
-struct Connection {
+struct OutboundConnection {
     /// The previous process that connected with this replica's key, as reported by the peer.
-    met: Option<Process>,
+    previous_process: Option<ProcessId>,
     stream: BufWriter<TlsStream<TcpStream>>,
-    arriving: FrameReader,
-    silence: Duration,
+    reader: FrameReader,
+    idle_timeout: Duration,
     ticks: Interval,
     pings: Pings,
     ping: Option<SentPing>,
@@ -108,33 +113,42 @@ struct SentPing {
     sent_at: Instant,
 }
 
-impl Connection {
-    async fn open(shared: &Shared, target: &Target) -> Result<Self, LinkError> {
+impl OutboundConnection {
+    async fn open(shared: &SharedLinkState, target: &DialTarget) -> Result<Self, LinkError> {
         let tcp = TcpStream::connect(&target.address)
             .await
             .map_err(|error| LinkError::Connect { address: target.address.clone(), error })?;
         tcp.set_nodelay(true)?;
         let tls = target.connector.connect(tls::server_name(), tcp).await.map_err(LinkError::Handshake)?;
         let mut stream = BufWriter::with_capacity(BUFFER_BYTES, tls);
-        stream.write_all(&control(&Frame::Hello(shared.greeting(None)))).await?;
+        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.greeting(None)))).await?;
         stream.flush().await?;
-        let mut arriving = FrameReader::default();
-        let theirs = arriving.greeting(&mut stream).await?;
+        let mut reader = FrameReader::default();
+        let theirs = reader.read_greeting(&mut stream).await?;
         if theirs.hello != shared.hello {
-            return Err(shared.bridge(theirs.hello, &mut stream, &mut arriving).await);
+            return Err(shared.handle_hello_mismatch(theirs.hello, &mut stream, &mut reader).await);
         }
-        let mut ticks = interval(shared.times.ping);
+        let mut ticks = interval(shared.timings.ping);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let pings = Pings::default();
-        let silence = shared.times.silence;
-        Ok(Self { met: theirs.met, stream, arriving, silence, ticks, pings, ping: None, next_ping: 1 })
+        let idle_timeout = shared.timings.silence;
+        Ok(Self {
+            previous_process: theirs.met,
+            stream,
+            reader,
+            idle_timeout,
+            ticks,
+            pings,
+            ping: None,
+            next_ping: 1,
+        })
     }
 
     /// Sends queued frames until the connection ends, and returns the reason it ended.
     async fn serve(
         &mut self,
-        shared: &Shared,
-        peer: &Peer,
+        shared: &SharedLinkState,
+        peer: &PeerLinkState,
         closing: &mut watch::Receiver<bool>,
     ) -> LinkError {
         // The previous connection may have consumed the notification for frames that are still queued.
@@ -144,13 +158,13 @@ impl Connection {
             // its ping is checked for a timeout, and queued writes must not starve the other branches.
             let step = tokio::select! {
                 biased;
-                frame = self.arriving.next(&mut self.stream) => match frame {
+                frame = self.reader.next(&mut self.stream) => match frame {
                     Ok(frame) => self.on_frame(peer, &frame),
                     Err(error) => Err(error),
                 },
                 () = closed(closing) => {
                     // Best effort: frames that cannot be sent in time are dropped.
-                    let _ended = timeout(shared.times.flush, self.finish(peer)).await;
+                    let _ended = timeout(shared.timings.flush, self.finish(peer)).await;
                     Err(LinkError::ShutDown)
                 }
                 _ = self.ticks.tick() => self.on_tick(shared.now).await,
@@ -162,9 +176,9 @@ impl Connection {
         }
     }
 
-    fn on_frame(&mut self, peer: &Peer, frame: &Frame) -> Result<(), LinkError> {
+    fn on_frame(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
         match (frame, self.ping.take()) {
-            (Frame::Pong { number, time }, Some(ping)) if *number == ping.number => {
+            (LinkFrame::Pong { number, time }, Some(ping)) if *number == ping.number => {
                 self.pings.add(ping.sent, *time, ping.sent_at.elapsed());
                 if let Some((round_trip, clock_ahead_ms)) = self.pings.best() {
                     let mut status = lock(&peer.status);
@@ -173,7 +187,11 @@ impl Connection {
                 Ok(())
             }
             (
-                Frame::Pong { .. } | Frame::Data(_) | Frame::Hello(_) | Frame::Ping { .. } | Frame::Ended(_),
+                LinkFrame::Pong { .. }
+                | LinkFrame::Data(_)
+                | LinkFrame::Hello(_)
+                | LinkFrame::Ping { .. }
+                | LinkFrame::Ended(_),
                 _,
             ) => Err(FrameError::Unexpected.into()),
         }
@@ -181,11 +199,11 @@ impl Connection {
 
     async fn on_tick(&mut self, now: fn() -> UnixMillis) -> Result<(), LinkError> {
         match &self.ping {
-            Some(ping) if ping.sent_at.elapsed() > self.silence => Err(LinkError::Silent),
+            Some(ping) if ping.sent_at.elapsed() > self.idle_timeout => Err(LinkError::Silent),
             Some(_) => Ok(()),
             None => {
                 let number = self.next_ping;
-                self.write(&control(&Frame::Ping { number })).await?;
+                self.write(&encode_frame(&LinkFrame::Ping { number })).await?;
                 self.flush().await?;
                 self.next_ping += 1;
                 self.ping = Some(SentPing { number, sent: now(), sent_at: Instant::now() });
@@ -194,10 +212,10 @@ impl Connection {
         }
     }
 
-    async fn write_batch(&mut self, peer: &Peer) -> Result<(), LinkError> {
+    async fn write_batch(&mut self, peer: &PeerLinkState) -> Result<(), LinkError> {
         let (batch, more) = {
             let mut outbox = lock(&peer.outbox);
-            (outbox.take(BATCH_BYTES), !outbox.is_empty())
+            (outbox.take_batch(BATCH_BYTES), !outbox.is_empty())
         };
         for frame in &batch {
             self.write(&data_header(frame)).await?;
@@ -218,23 +236,25 @@ impl Connection {
     /// write.
     async fn write(&mut self, bytes: &[u8]) -> Result<(), LinkError> {
         for piece in bytes.chunks(BUFFER_BYTES) {
-            timeout(self.silence, self.stream.write_all(piece)).await.map_err(|_| LinkError::Silent)??;
+            timeout(self.idle_timeout, self.stream.write_all(piece))
+                .await
+                .map_err(|_| LinkError::Silent)??;
         }
         Ok(())
     }
 
     async fn flush(&mut self) -> Result<(), LinkError> {
-        Ok(timeout(self.silence, self.stream.flush()).await.map_err(|_| LinkError::Silent)??)
+        Ok(timeout(self.idle_timeout, self.stream.flush()).await.map_err(|_| LinkError::Silent)??)
     }
 
-    async fn finish(&mut self, peer: &Peer) -> Result<(), LinkError> {
+    async fn finish(&mut self, peer: &PeerLinkState) -> Result<(), LinkError> {
         while !lock(&peer.outbox).is_empty() {
             self.write_batch(peer).await?;
         }
         self.stream.shutdown().await?;
         // Closing a socket with unread data resets the connection, and the peer loses any data that it has
         // not read yet. So wait for the peer to close first.
-        while self.arriving.next(&mut self.stream).await.is_ok() {}
+        while self.reader.next(&mut self.stream).await.is_ok() {}
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ pub(super) const HEADER_BYTES: usize = 5;
 
 /// The maximum buffer space reserved for the rest of a frame, as a multiple of the bytes received so far.
 /// Receiving one TLS record is enough to reserve space for a full batch.
-const GROWTH: usize = 16;
+const MAX_BUFFER_GROWTH_FACTOR: usize = 16;
 
 /// The version of this link protocol.
 const VERSION: u32 = 2;
@@ -47,7 +47,7 @@ const PONG_BYTES: usize = 8 + 8;
 
 /// A frame on a connection between two replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Frame {
+pub enum LinkFrame {
     /// An opaque payload from the consensus task.
     Data(Bytes),
     /// The first frame that each side sends.
@@ -68,7 +68,7 @@ pub enum Frame {
     Ended(Bytes),
 }
 
-impl Frame {
+impl LinkFrame {
     /// Removes the first frame from `arrived` and decodes it. Returns `None` if the frame is still
     /// incomplete.
     ///
@@ -76,16 +76,16 @@ impl Frame {
     /// Returns [`FrameError`] if the buffer does not start with a valid frame. The rest of the stream is then
     /// unreadable too.
     pub fn take(arrived: &mut BytesMut) -> Result<Option<Self>, FrameError> {
-        take(arrived).map(|taken| match taken {
-            Taken::Frame(frame) => Some(frame),
-            Taken::Missing(_) => None,
+        parse_frame(arrived).map(|taken| match taken {
+            FrameParseResult::Frame(frame) => Some(frame),
+            FrameParseResult::Missing(_) => None,
         })
     }
 
     /// Returns the frame's wire encoding.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        control(self)
+        encode_frame(self)
     }
 }
 
@@ -122,19 +122,19 @@ impl Hello {
 /// A random ID that a process generates when its links start. It distinguishes two processes but does not
 /// authenticate them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Process([u8; PROCESS_BYTES]);
+pub struct ProcessId([u8; PROCESS_BYTES]);
 
-impl Process {
+impl ProcessId {
     /// Generates a random process ID.
-    pub(super) fn draw() -> Result<Self, getrandom::Error> {
+    pub(super) fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; PROCESS_BYTES];
         getrandom::fill(&mut bytes).map(|()| Self(bytes))
     }
 
     /// Generates a process ID for a probe connection. Peers on earlier releases record it like any other ID,
     /// so it must be recognisable when they send it back.
-    pub(super) fn draw_probe() -> Result<Self, getrandom::Error> {
-        let mut process = Self::draw()?;
+    pub(super) fn random_probe() -> Result<Self, getrandom::Error> {
+        let mut process = Self::random()?;
         process.0[..PROBE_PREFIX.len()].copy_from_slice(PROBE_PREFIX);
         Ok(process)
     }
@@ -157,9 +157,9 @@ pub struct Greeting {
     /// The protocol version, cluster and epoch, which must match on both sides.
     pub hello: Hello,
     /// The sender's process ID.
-    pub process: Process,
+    pub process: ProcessId,
     /// The previous process that connected with the dialler's key. Only the acceptor's response sets it.
-    pub met: Option<Process>,
+    pub met: Option<ProcessId>,
 }
 
 impl fmt::Display for Hello {
@@ -174,15 +174,15 @@ pub(super) fn data_header(body: &Bytes) -> [u8; HEADER_BYTES] {
 }
 
 /// Encodes a whole frame, including its header. Intended for control frames, because it copies the body.
-pub(super) fn control(frame: &Frame) -> Vec<u8> {
+pub(super) fn encode_frame(frame: &LinkFrame) -> Vec<u8> {
     let (kind, body) = match frame {
-        Frame::Data(body) => (DATA, body.to_vec()),
-        Frame::Hello(hello) => (HELLO, borsh::to_vec(hello).expect("writing to memory does not fail")),
-        Frame::Ping { number } => (PING, number.to_le_bytes().to_vec()),
-        Frame::Pong { number, time } => {
+        LinkFrame::Data(body) => (DATA, body.to_vec()),
+        LinkFrame::Hello(hello) => (HELLO, borsh::to_vec(hello).expect("writing to memory does not fail")),
+        LinkFrame::Ping { number } => (PING, number.to_le_bytes().to_vec()),
+        LinkFrame::Pong { number, time } => {
             (PONG, [number.to_le_bytes(), time.as_millis().to_le_bytes()].concat())
         }
-        Frame::Ended(ending) => (ENDED, ending.to_vec()),
+        LinkFrame::Ended(ending) => (ENDED, ending.to_vec()),
     };
     [header(kind, body.len()).as_slice(), &body].concat()
 }
@@ -202,7 +202,7 @@ pub(super) struct FrameReader {
 impl FrameReader {
     /// Reads the first frame, which must be a hello. For any other kind only the header is read, so no memory
     /// is allocated for a peer that has not sent its hello.
-    pub(super) async fn greeting<R: AsyncRead + Unpin>(
+    pub(super) async fn read_greeting<R: AsyncRead + Unpin>(
         &mut self,
         stream: &mut R,
     ) -> Result<Greeting, LinkError> {
@@ -216,15 +216,18 @@ impl FrameReader {
             return Err(FrameError::Unexpected.into());
         }
         match self.next(stream).await? {
-            Frame::Hello(greeting) => Ok(greeting),
-            Frame::Data(_) | Frame::Ping { .. } | Frame::Pong { .. } | Frame::Ended(_) => {
+            LinkFrame::Hello(greeting) => Ok(greeting),
+            LinkFrame::Data(_) | LinkFrame::Ping { .. } | LinkFrame::Pong { .. } | LinkFrame::Ended(_) => {
                 Err(FrameError::Unexpected.into())
             }
         }
     }
 
     /// Reads the next frame. This is cancel safe: bytes already received stay in the buffer.
-    pub(super) async fn next<R: AsyncRead + Unpin>(&mut self, stream: &mut R) -> Result<Frame, LinkError> {
+    pub(super) async fn next<R: AsyncRead + Unpin>(
+        &mut self,
+        stream: &mut R,
+    ) -> Result<LinkFrame, LinkError> {
         loop {
             if let Some(frame) = self.read(stream).await? {
                 return Ok(frame);
@@ -237,15 +240,17 @@ impl FrameReader {
     pub(super) async fn read<R: AsyncRead + Unpin>(
         &mut self,
         stream: &mut R,
-    ) -> Result<Option<Frame>, LinkError> {
-        let missing = match take(&mut self.buffer)? {
-            Taken::Frame(frame) => return Ok(Some(frame)),
-            Taken::Missing(bytes) => bytes,
+    ) -> Result<Option<LinkFrame>, LinkError> {
+        let missing = match parse_frame(&mut self.buffer)? {
+            FrameParseResult::Frame(frame) => return Ok(Some(frame)),
+            FrameParseResult::Missing(bytes) => bytes,
         };
         // Growing the buffer copies it, so grow rarely, and in proportion to the bytes received rather than
         // the declared length.
         if self.buffer.capacity() - self.buffer.len() < missing.min(BUFFER_BYTES) {
-            self.buffer.reserve(missing.clamp(BUFFER_BYTES, (GROWTH * self.buffer.len()).max(BUFFER_BYTES)));
+            self.buffer.reserve(
+                missing.clamp(BUFFER_BYTES, (MAX_BUFFER_GROWTH_FACTOR * self.buffer.len()).max(BUFFER_BYTES)),
+            );
         }
         if stream.read_buf(&mut self.buffer).await? == 0 {
             return Err(LinkError::Closed);
@@ -254,15 +259,15 @@ impl FrameReader {
     }
 }
 
-enum Taken {
-    Frame(Frame),
+enum FrameParseResult {
+    Frame(LinkFrame),
     /// The frame is incomplete and needs at least this many more bytes.
     Missing(usize),
 }
 
-fn take(buffer: &mut BytesMut) -> Result<Taken, FrameError> {
+fn parse_frame(buffer: &mut BytesMut) -> Result<FrameParseResult, FrameError> {
     let Some((&[a, b, c, d, kind], rest)) = buffer.split_first_chunk() else {
-        return Ok(Taken::Missing(HEADER_BYTES - buffer.len()));
+        return Ok(FrameParseResult::Missing(HEADER_BYTES - buffer.len()));
     };
     let bytes = u32::from_le_bytes([a, b, c, d]) as usize;
     let limit = match kind {
@@ -277,7 +282,7 @@ fn take(buffer: &mut BytesMut) -> Result<Taken, FrameError> {
         return Err(FrameError::TooLong { bytes, limit });
     }
     if rest.len() < bytes {
-        return Ok(Taken::Missing(bytes - rest.len()));
+        return Ok(FrameParseResult::Missing(bytes - rest.len()));
     }
     buffer.advance(HEADER_BYTES);
     let body = buffer.split_to(bytes).freeze();
@@ -287,37 +292,37 @@ fn take(buffer: &mut BytesMut) -> Result<Taken, FrameError> {
         *buffer = BytesMut::from(&buffer[..]);
     }
     let frame = match kind {
-        DATA => Some(Frame::Data(body)),
-        HELLO => borsh::from_slice(&body).ok().map(Frame::Hello),
-        PING => borsh::from_slice(&body).ok().map(|number| Frame::Ping { number }),
-        PONG => borsh::from_slice(&body).ok().map(|(number, time)| Frame::Pong { number, time }),
-        ENDED => Some(Frame::Ended(body)),
+        DATA => Some(LinkFrame::Data(body)),
+        HELLO => borsh::from_slice(&body).ok().map(LinkFrame::Hello),
+        PING => borsh::from_slice(&body).ok().map(|number| LinkFrame::Ping { number }),
+        PONG => borsh::from_slice(&body).ok().map(|(number, time)| LinkFrame::Pong { number, time }),
+        ENDED => Some(LinkFrame::Ended(body)),
         unknown => return Err(FrameError::Kind(unknown)),
     };
-    frame.map(Taken::Frame).ok_or(FrameError::Body)
+    frame.map(FrameParseResult::Frame).ok_or(FrameError::Body)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn frames() -> Vec<Frame> {
+    fn frames() -> Vec<LinkFrame> {
         let hello = Hello { version: 1, cluster: Digest::of(b"c"), epoch: Epoch::new(7) };
-        let (process, met) = (Process::numbered(1), Some(Process::numbered(2)));
+        let (process, met) = (ProcessId::numbered(1), Some(ProcessId::numbered(2)));
         vec![
-            Frame::Hello(Greeting { hello, process, met }),
-            Frame::Hello(Greeting { hello, process, met: None }),
-            Frame::Data(Bytes::from_static(b"vote")),
-            Frame::Ping { number: 3 },
-            Frame::Data(Bytes::new()),
-            Frame::Pong { number: 3, time: UnixMillis::new(9) },
-            Frame::Data(Bytes::from(vec![5; 300_000])),
+            LinkFrame::Hello(Greeting { hello, process, met }),
+            LinkFrame::Hello(Greeting { hello, process, met: None }),
+            LinkFrame::Data(Bytes::from_static(b"vote")),
+            LinkFrame::Ping { number: 3 },
+            LinkFrame::Data(Bytes::new()),
+            LinkFrame::Pong { number: 3, time: UnixMillis::new(9) },
+            LinkFrame::Data(Bytes::from(vec![5; 300_000])),
         ]
     }
 
     #[tokio::test]
-    async fn frames_arrive_as_they_were_sent_however_the_bytes_are_cut() {
-        let sent: Vec<u8> = frames().iter().flat_map(control).collect();
+    async fn frames_round_trip_regardless_of_how_the_stream_is_split() {
+        let sent: Vec<u8> = frames().iter().flat_map(encode_frame).collect();
         for piece in [1, 7, 1000, sent.len()] {
             let (mut writer, mut reader) = tokio::io::duplex(piece);
             let sent = sent.clone();
@@ -333,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_that_are_no_frame_are_refused_by_their_header() {
+    async fn invalid_frames_are_rejected() {
         let over = u32::try_from(MAX_FRAME_BYTES + 1).expect("it fits").to_le_bytes();
         let too_long = FrameError::TooLong { bytes: MAX_FRAME_BYTES + 1, limit: MAX_FRAME_BYTES };
         for (bytes, error) in [
@@ -349,15 +354,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_a_first_frame_that_is_no_hello_nothing_is_read_but_its_header() {
-        let data = control(&Frame::Data(Bytes::from(vec![5; 300_000])));
+    async fn only_the_header_is_read_if_the_first_frame_is_not_a_hello() {
+        let data = encode_frame(&LinkFrame::Data(Bytes::from(vec![5; 300_000])));
         let mut arriving = FrameReader::default();
-        let refused = arriving.greeting(&mut data.as_slice()).await;
+        let refused = arriving.read_greeting(&mut data.as_slice()).await;
         assert!(matches!(refused, Err(LinkError::Frame(FrameError::Unexpected))), "{refused:?}");
         assert_eq!(arriving.buffer.len(), HEADER_BYTES);
         let hello = frames().remove(0);
-        let greeted = FrameReader::default().greeting(&mut control(&hello).as_slice()).await;
-        assert_eq!(greeted.map(Frame::Hello).expect("a hello"), hello);
+        let greeted = FrameReader::default().read_greeting(&mut encode_frame(&hello).as_slice()).await;
+        assert_eq!(greeted.map(LinkFrame::Hello).expect("a hello"), hello);
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 //! Starting, using and shutting down a replica's links.
 //!
 //! The connections themselves are implemented in `dial` and `accept`. Invariant: all link tasks stop when
-//! [`Links`] is shut down or dropped.
+//! [`PeerLinks`] is shut down or dropped.
 
 use bytes::Bytes;
 use std::{
@@ -13,11 +13,11 @@ use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 use tokio_rustls::rustls;
 
 use super::{
-    Times, accept, dial,
-    frame::{Hello, MAX_FRAME_BYTES, Process},
-    inbox::Inbox,
-    outbox::Class,
-    shared::{Past, Peer, Shared, lock},
+    LinkTimings, accept, dial,
+    frame::{Hello, MAX_FRAME_BYTES, ProcessId},
+    inbox::LinkInbox,
+    outbox::SendPriority,
+    shared::{PastEpochs, PeerLinkState, SharedLinkState, lock},
     status::LinksStatus,
     tls,
 };
@@ -38,7 +38,7 @@ pub struct LinksConfig {
     /// This replica's own entry is unused.
     pub peers: Vec<String>,
     /// The data on earlier epochs, for peers that are still in one of them.
-    pub past: Past,
+    pub past: PastEpochs,
     /// The wall clock, used to measure clock offsets to peers and for timestamps in the status.
     pub now: fn() -> UnixMillis,
 }
@@ -84,7 +84,7 @@ pub enum SendError {
 
 /// The running links of a replica. Dropping this value closes all connections immediately.
 #[derive(Debug)]
-pub struct Links {
+pub struct PeerLinks {
     sender: LinkSender,
     closing: watch::Sender<bool>,
     accepting: JoinSet<Infallible>,
@@ -93,18 +93,21 @@ pub struct Links {
 
 /// A handle for sending frames and reading the link status. Clones share the same links.
 #[derive(Clone, Debug)]
-pub struct LinkSender(Arc<Shared>);
+pub struct LinkSender(Arc<SharedLinkState>);
 
-impl Links {
+impl PeerLinks {
     /// Starts dialling all peers and accepting their connections. Must be called within a tokio runtime.
     ///
     /// # Errors
     /// Returns [`LinksError`] if the configuration is inconsistent.
-    pub fn start(config: LinksConfig) -> Result<(Self, Inbox), LinksError> {
-        Self::start_with(config, Times::USUAL)
+    pub fn start(config: LinksConfig) -> Result<(Self, LinkInbox), LinksError> {
+        Self::start_with(config, LinkTimings::DEFAULT)
     }
 
-    pub(super) fn start_with(config: LinksConfig, times: Times) -> Result<(Self, Inbox), LinksError> {
+    pub(super) fn start_with(
+        config: LinksConfig,
+        timings: LinkTimings,
+    ) -> Result<(Self, LinkInbox), LinksError> {
         let LinksConfig { committee, me, secret, listener, peers: addresses, past, now } = config;
         let size = committee.size();
         if committee.key(me) != Some(&secret.public()) {
@@ -117,26 +120,26 @@ impl Links {
             committee.iter().filter(|(place, _)| *place != me).map(|(place, key)| (place, *key)).collect();
         let admitted = others.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
         let acceptor = tls::acceptor(&secret, admitted.collect())?;
-        let (inbox, mailroom) = Inbox::new(size);
-        let shared = Arc::new(Shared {
+        let (inbox, inbox_sender) = LinkInbox::new(size);
+        let shared = Arc::new(SharedLinkState {
             hello: Hello::of(&committee),
-            process: Process::draw().map_err(|error| LinksError::Random(error.to_string()))?,
+            process: ProcessId::random().map_err(|error| LinksError::Random(error.to_string()))?,
             now,
-            times,
-            mailroom,
+            timings,
+            inbox_sender,
             peers: others
                 .iter()
-                .map(|(place, _)| (*place, Peer::new(*place, &addresses[place.as_usize()])))
+                .map(|(place, _)| (*place, PeerLinkState::new(*place, &addresses[place.as_usize()])))
                 .collect(),
             refused: Mutex::default(),
             past,
-            later: watch::Sender::new(None),
+            epoch_ending: watch::Sender::new(None),
             committee,
         });
         let (closing, closed) = watch::channel(false);
         let mut dialling = JoinSet::new();
         for (place, key) in others {
-            let target = dial::Target {
+            let target = dial::DialTarget {
                 place,
                 address: addresses[place.as_usize()].clone(),
                 connector: tls::connector(&secret, key)?,
@@ -158,8 +161,8 @@ impl Links {
     /// Returns the channel that holds the ending of this replica's epoch, once one is reported. A peer in a
     /// later epoch can set it, and so can any holder of the returned sender. The value is not verified.
     #[must_use]
-    pub fn later(&self) -> watch::Sender<Option<Bytes>> {
-        self.sender.0.later.clone()
+    pub fn epoch_ending_channel(&self) -> watch::Sender<Option<Bytes>> {
+        self.sender.0.epoch_ending.clone()
     }
 
     /// Shuts the links down: stops accepting connections and briefly tries to send the queued frames.
@@ -168,7 +171,7 @@ impl Links {
         self.closing.send_replace(true);
         let all_ended = async { while self.dialling.join_next().await.is_some() {} };
         // Frames that are still unsent after the timeout are dropped.
-        let _late = timeout(self.sender.0.times.flush, all_ended).await;
+        let _late = timeout(self.sender.0.timings.flush, all_ended).await;
         self.dialling.shutdown().await;
     }
 }
@@ -179,34 +182,34 @@ pub async fn serve_endings(
     committee: Committee,
     secret: &SecretKey,
     listener: TcpListener,
-    past: Past,
+    past: PastEpochs,
 ) -> LinksError {
     let admitted = committee.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
-    let (_, mailroom) = Inbox::new(committee.size());
-    let (acceptor, process) = match (tls::acceptor(secret, admitted.collect()), Process::draw()) {
+    let (_, inbox_sender) = LinkInbox::new(committee.size());
+    let (acceptor, process) = match (tls::acceptor(secret, admitted.collect()), ProcessId::random()) {
         (Ok(acceptor), Ok(process)) => (acceptor, process),
         (Err(error), _) => return error.into(),
         (_, Err(error)) => return LinksError::Random(error.to_string()),
     };
     // There are no peers, so every connection closes after its handshake.
-    let shared = Shared {
+    let shared = SharedLinkState {
         hello: Hello::of(&committee),
         process,
         now: UnixMillis::default,
-        times: Times::USUAL,
-        mailroom,
+        timings: LinkTimings::DEFAULT,
+        inbox_sender,
         peers: BTreeMap::new(),
         refused: Mutex::default(),
         past,
-        later: watch::Sender::new(None),
+        epoch_ending: watch::Sender::new(None),
         committee,
     };
     match accept::accept_all(Arc::new(shared), listener, acceptor).await {}
 }
 
-impl Drop for Links {
+impl Drop for PeerLinks {
     fn drop(&mut self) {
-        self.sender.0.mailroom.close();
+        self.sender.0.inbox_sender.close();
     }
 }
 
@@ -215,7 +218,7 @@ impl LinkSender {
     ///
     /// # Errors
     /// Returns [`SendError`] if the frame is too large or `to` is not a peer.
-    pub fn send(&self, to: ReplicaIndex, frame: Bytes, class: Class) -> Result<(), SendError> {
+    pub fn send(&self, to: ReplicaIndex, frame: Bytes, class: SendPriority) -> Result<(), SendError> {
         check_length(&frame)?;
         self.0.peer(to).ok_or(SendError::NoSuchPeer(to))?.queue(frame, class);
         Ok(())
@@ -225,7 +228,7 @@ impl LinkSender {
     ///
     /// # Errors
     /// Returns [`SendError::TooLong`] if the frame is too large.
-    pub fn broadcast(&self, frame: &Bytes, class: Class) -> Result<(), SendError> {
+    pub fn broadcast(&self, frame: &Bytes, class: SendPriority) -> Result<(), SendError> {
         check_length(frame)?;
         self.0.peers.values().for_each(|peer| peer.queue(frame.clone(), class));
         Ok(())
@@ -239,7 +242,7 @@ impl LinkSender {
             let mut status = lock(&peer.status).clone();
             let outbox = lock(&peer.outbox);
             (status.queued_frames, status.queued_bytes) = (outbox.frames(), outbox.bytes());
-            status.waiting_frames = self.0.mailroom.waiting(status.peer);
+            status.waiting_frames = self.0.inbox_sender.waiting(status.peer);
             status
         });
         LinksStatus { peers: peers.collect(), refused, last_refusal }
@@ -248,4 +251,13 @@ impl LinkSender {
 
 const fn check_length(frame: &Bytes) -> Result<(), SendError> {
     if frame.len() > MAX_FRAME_BYTES { Err(SendError::TooLong { bytes: frame.len() }) } else { Ok(()) }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PeerLinks {
+    #[must_use]
+    pub fn later(&self) -> watch::Sender<Option<Bytes>> {
+        self.epoch_ending_channel()
+    }
 }

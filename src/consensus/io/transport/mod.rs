@@ -21,12 +21,12 @@
 //! - **TRANSPORT-4** *Frames* have a length and a kind; see `frame`. The declared length is checked against a
 //!   limit, and memory is allocated only as bytes arrive. A malformed frame closes the connection and is
 //!   counted.
-//! - **TRANSPORT-5** *Outgoing queues.* Each peer has one queue per [`Class`], bounded in frames and bytes.
+//! - **TRANSPORT-5** *Outgoing queues.* Each peer has one queue per [`SendPriority`], bounded in frames and bytes.
 //!   When a queue is full, its oldest frame is dropped and counted, because the newest consensus messages
 //!   matter most. Class priorities are applied again for each batch, and a batch ends after its first large
 //!   frame. A small, high-priority frame therefore waits for at most one block: the one being written.
 //! - **TRANSPORT-6** *Incoming queues.* Each peer has one queue, bounded in frames and bytes. While it is
-//!   full, that peer's connection is not read. [`Inbox::recv`] serves peers round-robin, so a flooding peer
+//!   full, that peer's connection is not read. [`LinkInbox::recv`] serves peers round-robin, so a flooding peer
 //!   delays only itself. The consumer chooses which frames may overtake others from the same peer, and which
 //!   frames are batches. Batches are decoded by the task that receives them.
 //! - **TRANSPORT-7** *Liveness.* The dialler sends pings, and the pongs give the round-trip time and the
@@ -46,7 +46,7 @@ mod frame;
 mod inbox;
 mod links;
 mod outbox;
-mod past;
+mod past_epochs;
 mod shared;
 mod status;
 #[cfg(test)]
@@ -54,12 +54,12 @@ mod tests;
 mod tls;
 
 pub use error::FrameError;
-pub use frame::{Frame, Greeting, Hello, MAX_ENDING_BYTES, MAX_FRAME_BYTES, Process};
-pub use inbox::{INCOMING_BYTES, INCOMING_FRAMES, Inbound, Inbox};
-pub use links::{LinkSender, Links, LinksConfig, LinksError, SendError, serve_endings};
-pub use outbox::{Class, OUTGOING_BYTES, OUTGOING_FRAMES};
-pub use past::{AskError, ask_how_it_ended, ask_whether_it_ran};
-pub use shared::Past;
+pub use frame::{Greeting, Hello, LinkFrame, MAX_ENDING_BYTES, MAX_FRAME_BYTES, ProcessId};
+pub use inbox::{INCOMING_BYTES, INCOMING_FRAMES, Inbound, LinkInbox};
+pub use links::{LinkSender, LinksConfig, LinksError, PeerLinks, SendError, serve_endings};
+pub use outbox::{OUTGOING_BYTES, OUTGOING_FRAMES, SendPriority};
+pub use past_epochs::{ProbeError, ask_how_it_ended, peer_has_seen_key};
+pub use shared::PastEpochs;
 pub use status::{LinkStatus, LinksStatus};
 
 use std::time::Duration;
@@ -84,14 +84,14 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The link timings that tests override, so that they neither wait for the real idle timeout nor fail on a
 /// slow machine.
 #[derive(Clone, Copy, Debug)]
-struct Times {
+struct LinkTimings {
     ping: Duration,
     silence: Duration,
     flush: Duration,
 }
 
-impl Times {
-    const USUAL: Self = Self { ping: PING_INTERVAL, silence: SILENCE, flush: FLUSH_TIMEOUT };
+impl LinkTimings {
+    const DEFAULT: Self = Self { ping: PING_INTERVAL, silence: SILENCE, flush: FLUSH_TIMEOUT };
 }
 
 /// The buffer size for reads and for coalescing small writes: four TLS records.

@@ -18,7 +18,7 @@ pub const OUTGOING_BYTES: usize = 64 * 1024 * 1024;
 
 /// The send priority of a frame, from highest to lowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Class {
+pub enum SendPriority {
     /// Endorsements, which are small and which plan certificates depend on. They wait only for a block that
     /// is already being written.
     Expedited,
@@ -31,32 +31,32 @@ pub enum Class {
 /// The outgoing queues for one peer, one per priority class.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    expedited: Lane,
-    urgent: Lane,
-    bulk: Lane,
+    expedited: FrameQueue,
+    urgent: FrameQueue,
+    bulk: FrameQueue,
     /// Whether the previous batch filled up before any queued bulk frame could be added.
     bulk_is_next: bool,
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct FrameQueue {
     frames: VecDeque<Bytes>,
     bytes: usize,
 }
 
 impl Outbox {
     /// Queues a frame and returns the number of older frames dropped to make space for it.
-    pub(super) fn push(&mut self, frame: Bytes, class: Class) -> u64 {
-        let lane = match class {
-            Class::Expedited => &mut self.expedited,
-            Class::Urgent => &mut self.urgent,
-            Class::Bulk => &mut self.bulk,
+    pub(super) fn push(&mut self, frame: Bytes, class: SendPriority) -> u64 {
+        let sender = match class {
+            SendPriority::Expedited => &mut self.expedited,
+            SendPriority::Urgent => &mut self.urgent,
+            SendPriority::Bulk => &mut self.bulk,
         };
-        lane.bytes += frame.len();
-        lane.frames.push_back(frame);
+        sender.bytes += frame.len();
+        sender.frames.push_back(frame);
         let mut dropped = 0;
-        while lane.frames.len() > OUTGOING_FRAMES || lane.bytes > OUTGOING_BYTES {
-            lane.pop();
+        while sender.frames.len() > OUTGOING_FRAMES || sender.bytes > OUTGOING_BYTES {
+            sender.pop();
             dropped += 1;
         }
         dropped
@@ -68,18 +68,18 @@ impl Outbox {
     /// The size limit means that a newly queued expedited frame waits for at most one large frame. To prevent
     /// starvation, expedited frames use only half of the batch, and a bulk frame goes ahead of the urgent
     /// frames if none fit in the previous batch.
-    pub(super) fn take(&mut self, bytes: usize) -> Vec<Bytes> {
+    pub(super) fn take_batch(&mut self, bytes: usize) -> Vec<Bytes> {
         let mut batch = Vec::new();
-        let mut room = bytes / 2;
-        self.expedited.fill(&mut batch, &mut room);
-        room += bytes - bytes / 2;
+        let mut capacity = bytes / 2;
+        self.expedited.fill(&mut batch, &mut capacity);
+        capacity += bytes - bytes / 2;
         let begins_with_bulk = std::mem::take(&mut self.bulk_is_next);
         if begins_with_bulk {
-            self.bulk.move_one(&mut batch, &mut room);
+            self.bulk.move_one(&mut batch, &mut capacity);
         }
-        self.urgent.fill(&mut batch, &mut room);
-        self.bulk_is_next = room == 0 && !begins_with_bulk && !self.bulk.frames.is_empty();
-        self.bulk.fill(&mut batch, &mut room);
+        self.urgent.fill(&mut batch, &mut capacity);
+        self.bulk_is_next = capacity == 0 && !begins_with_bulk && !self.bulk.frames.is_empty();
+        self.bulk.fill(&mut batch, &mut capacity);
         batch
     }
 
@@ -96,7 +96,7 @@ impl Outbox {
     }
 }
 
-impl Lane {
+impl FrameQueue {
     fn pop(&mut self) -> Option<Bytes> {
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.len();
@@ -105,15 +105,15 @@ impl Lane {
 
     /// Moves the oldest frame to `batch` and returns whether there was one. The frame may be larger than the
     /// remaining capacity.
-    fn move_one(&mut self, batch: &mut Vec<Bytes>, room: &mut usize) -> bool {
+    fn move_one(&mut self, batch: &mut Vec<Bytes>, capacity: &mut usize) -> bool {
         let Some(frame) = self.pop() else { return false };
-        *room = room.saturating_sub(HEADER_BYTES + frame.len());
+        *capacity = capacity.saturating_sub(HEADER_BYTES + frame.len());
         batch.push(frame);
         true
     }
 
-    fn fill(&mut self, batch: &mut Vec<Bytes>, room: &mut usize) {
-        while *room > 0 && self.move_one(batch, room) {}
+    fn fill(&mut self, batch: &mut Vec<Bytes>, capacity: &mut usize) {
+        while *capacity > 0 && self.move_one(batch, capacity) {}
     }
 }
 
@@ -126,65 +126,65 @@ mod tests {
     fn a_full_queue_drops_its_oldest_frames_and_counts_them() {
         let mut outbox = Outbox::default();
         for index in 0..OUTGOING_FRAMES {
-            assert_eq!(outbox.push(Bytes::from(index.to_string()), Class::Urgent), 0);
+            assert_eq!(outbox.push(Bytes::from(index.to_string()), SendPriority::Urgent), 0);
         }
-        assert_eq!(outbox.push(Bytes::from_static(b"new"), Class::Urgent), 1);
+        assert_eq!(outbox.push(Bytes::from_static(b"new"), SendPriority::Urgent), 1);
         assert_eq!(
-            outbox.push(Bytes::from_static(b"bulk"), Class::Bulk),
+            outbox.push(Bytes::from_static(b"bulk"), SendPriority::Bulk),
             0,
             "each class has a separate limit"
         );
         assert_eq!(outbox.frames(), OUTGOING_FRAMES + 1);
-        assert_eq!(outbox.take(1), [Bytes::from_static(b"1")]);
-        assert_eq!(outbox.take(1), [Bytes::from_static(b"bulk")]);
+        assert_eq!(outbox.take_batch(1), [Bytes::from_static(b"1")]);
+        assert_eq!(outbox.take_batch(1), [Bytes::from_static(b"bulk")]);
     }
 
     #[test]
-    fn the_bound_in_bytes_holds_too() {
+    fn the_byte_limit_is_enforced() {
         let mut outbox = Outbox::default();
         let large = Bytes::from(vec![0; MAX_FRAME_BYTES]);
-        let dropped: u64 = (0..6).map(|_| outbox.push(large.clone(), Class::Bulk)).sum();
+        let dropped: u64 = (0..6).map(|_| outbox.push(large.clone(), SendPriority::Bulk)).sum();
         assert_eq!((dropped, outbox.bytes()), (2, OUTGOING_BYTES));
         while !outbox.is_empty() {
-            assert_eq!(outbox.take(1).len(), 1);
+            assert_eq!(outbox.take_batch(1).len(), 1);
         }
         assert_eq!(outbox.bytes(), 0);
     }
 
     /// Returns the classes of the frames in each batch when no queue ever runs empty. `frame_bytes`
     /// determines whether one frame fills a batch.
-    fn taken(frame_bytes: usize, batches: usize) -> Vec<Vec<u8>> {
+    fn batch_classes(frame_bytes: usize, batches: usize) -> Vec<Vec<u8>> {
         let mut outbox = Outbox::default();
-        let classes = [Class::Bulk, Class::Urgent, Class::Expedited];
+        let classes = [SendPriority::Bulk, SendPriority::Urgent, SendPriority::Expedited];
         let batch = |_| {
             for (number, class) in (0_u8..).zip(classes) {
                 for _ in 0..10 {
                     assert_eq!(outbox.push(Bytes::from(vec![number; frame_bytes]), class), 0);
                 }
             }
-            outbox.take(1_000).iter().map(|frame| frame[0]).collect()
+            outbox.take_batch(1_000).iter().map(|frame| frame[0]).collect()
         };
         (0..batches).map(batch).collect()
     }
 
     #[test]
     fn urgent_frames_go_first_and_others_are_not_starved() {
-        let small = taken(195, 3);
+        let small = batch_classes(195, 3);
         assert_eq!(small, [vec![2, 2, 2, 1, 1, 1], vec![2, 2, 2, 0, 1, 1], vec![2, 2, 2, 1, 1, 1]]);
-        assert_eq!(taken(5_000, 4), [[2, 1], [2, 0], [2, 1], [2, 0]]);
+        assert_eq!(batch_classes(5_000, 4), [[2, 1], [2, 0], [2, 1], [2, 0]]);
     }
 
     #[test]
-    fn what_is_expedited_waits_for_one_block_at_most() {
+    fn an_expedited_frame_waits_for_at_most_one_block() {
         let mut outbox = Outbox::default();
-        for class in [Class::Urgent, Class::Bulk, Class::Urgent] {
+        for class in [SendPriority::Urgent, SendPriority::Bulk, SendPriority::Urgent] {
             outbox.push(Bytes::from(vec![1; MAX_FRAME_BYTES]), class);
         }
-        assert_eq!(outbox.take(1_000).len(), 1, "one large frame fills the batch");
-        outbox.push(Bytes::from_static(b"endorsement"), Class::Expedited);
-        assert_eq!(outbox.take(1_000).first().map(Bytes::len), Some(11));
+        assert_eq!(outbox.take_batch(1_000).len(), 1, "one large frame fills the batch");
+        outbox.push(Bytes::from_static(b"endorsement"), SendPriority::Expedited);
+        assert_eq!(outbox.take_batch(1_000).first().map(Bytes::len), Some(11));
         while !outbox.is_empty() {
-            assert!(!outbox.take(1_000).is_empty());
+            assert!(!outbox.take_batch(1_000).is_empty());
         }
     }
 }

@@ -14,11 +14,11 @@ use tokio::{
 };
 
 use super::{
-    LOG_INTERVAL, Times,
+    LOG_INTERVAL, LinkTimings,
     error::LinkError,
-    frame::{Greeting, Hello, Process},
-    inbox::Mailroom,
-    outbox::{Class, Outbox},
+    frame::{Greeting, Hello, ProcessId},
+    inbox::InboxSender,
+    outbox::{Outbox, SendPriority},
     status::LinkStatus,
 };
 use quorate_types::{Committee, Epoch, PublicKey, ReplicaIndex, UnixMillis};
@@ -27,7 +27,7 @@ const LOG_TARGET: &str = "quorate::consensus::transport::shared";
 
 /// The endings and former members of earlier epochs.
 #[derive(Clone, Debug, Default)]
-pub struct Past {
+pub struct PastEpochs {
     /// The encoded ending of each earlier epoch.
     pub endings: BTreeMap<Epoch, Bytes>,
     /// The keys of replicas that were members in an earlier epoch but are not in the current one.
@@ -36,25 +36,25 @@ pub struct Past {
 
 /// The state shared by all link tasks.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct SharedLinkState {
     pub(super) committee: Committee,
     pub(super) hello: Hello,
     /// This process's random ID.
-    pub(super) process: Process,
+    pub(super) process: ProcessId,
     pub(super) now: fn() -> UnixMillis,
-    pub(super) times: Times,
-    pub(super) mailroom: Arc<Mailroom>,
-    pub(super) peers: BTreeMap<ReplicaIndex, Peer>,
+    pub(super) timings: LinkTimings,
+    pub(super) inbox_sender: Arc<InboxSender>,
+    pub(super) peers: BTreeMap<ReplicaIndex, PeerLinkState>,
     /// The number of rejected connections, and the reason for the last rejection.
     pub(super) refused: Mutex<(u64, Option<String>)>,
-    pub(super) past: Past,
+    pub(super) past: PastEpochs,
     /// The ending of this replica's epoch, as reported by a peer. It is not verified.
-    pub(super) later: watch::Sender<Option<Bytes>>,
+    pub(super) epoch_ending: watch::Sender<Option<Bytes>>,
 }
 
 /// The state of the link to one peer.
 #[derive(Debug)]
-pub(super) struct Peer {
+pub(super) struct PeerLinkState {
     pub(super) outbox: Mutex<Outbox>,
     /// Notified when the outbox has frames to send.
     pub(super) waiting: Notify,
@@ -62,45 +62,45 @@ pub(super) struct Peer {
     /// The number of connections accepted from the peer. Only the newest one is read.
     pub(super) receiving: watch::Sender<u64>,
     /// The last failure that was logged, and when. Reset to `None` when a connection is established.
-    told: Mutex<Option<(String, Instant)>>,
+    last_logged_error: Mutex<Option<(String, Instant)>>,
     /// The IDs of the processes that connected with the peer's key, newest last.
-    met: Mutex<VecDeque<Process>>,
+    seen_processes: Mutex<VecDeque<ProcessId>>,
 }
 
 /// The number of process IDs stored per peer. Two are enough to detect a duplicate key.
-const MET_PROCESSES: usize = 4;
+const MAX_SEEN_PROCESSES: usize = 4;
 
-impl Shared {
-    pub(super) fn peer(&self, place: ReplicaIndex) -> Option<&Peer> {
+impl SharedLinkState {
+    pub(super) fn peer(&self, place: ReplicaIndex) -> Option<&PeerLinkState> {
         self.peers.get(&place)
     }
 
     /// Returns this process's greeting. In a response, `met` is the previous process that connected with the
     /// dialler's key.
-    pub(super) const fn greeting(&self, met: Option<Process>) -> Greeting {
+    pub(super) const fn greeting(&self, met: Option<ProcessId>) -> Greeting {
         Greeting { hello: self.hello, process: self.process, met }
     }
 
-    pub(super) fn refuse(&self, error: &LinkError) {
+    pub(super) fn record_refusal(&self, error: &LinkError) {
         let mut refused = lock(&self.refused);
         refused.0 += 1;
         refused.1 = Some(error.to_string());
     }
 }
 
-impl Peer {
+impl PeerLinkState {
     pub(super) fn new(place: ReplicaIndex, address: &str) -> Self {
         Self {
             outbox: Mutex::default(),
             waiting: Notify::new(),
             status: Mutex::new(LinkStatus::new(place, address)),
             receiving: watch::Sender::new(0),
-            told: Mutex::default(),
-            met: Mutex::default(),
+            last_logged_error: Mutex::default(),
+            seen_processes: Mutex::default(),
         }
     }
 
-    pub(super) fn queue(&self, frame: Bytes, class: Class) {
+    pub(super) fn queue(&self, frame: Bytes, class: SendPriority) {
         let dropped = lock(&self.outbox).push(frame, class);
         if dropped > 0 {
             lock(&self.status).dropped_frames += dropped;
@@ -109,9 +109,9 @@ impl Peer {
     }
 
     /// Records that a process connected with the peer's key, and returns the previous one (TRANSPORT-3).
-    pub(super) fn meet(&self, process: Process) -> Option<Process> {
+    pub(super) fn record_process(&self, process: ProcessId) -> Option<ProcessId> {
         let (before, is_back) = {
-            let mut met = lock(&self.met);
+            let mut met = lock(&self.seen_processes);
             let before = met.back().copied();
             if process.is_probe() {
                 return before;
@@ -120,7 +120,7 @@ impl Peer {
             let is_back = place.is_some() && before != Some(process);
             place.map(|place| met.remove(place));
             met.push_back(process);
-            if met.len() > MET_PROCESSES {
+            if met.len() > MAX_SEEN_PROCESSES {
                 met.pop_front();
             }
             (before, is_back)
@@ -144,19 +144,19 @@ impl Peer {
     /// Marks the outbound connection as established. `met_another` is true if the peer last saw a different
     /// process with this replica's key. That counts as a duplicate key only if this process has connected
     /// before.
-    pub(super) fn connected(&self, since: UnixMillis, met_another: bool) {
+    pub(super) fn mark_connected(&self, since: UnixMillis, met_another: bool) {
         let place = {
             let mut status = lock(&self.status);
             status.says_key_in_use |= met_another && status.connects > 0;
             (status.sending_since, status.connects) = (Some(since), status.connects + 1);
             status.peer
         };
-        *lock(&self.told) = None;
+        *lock(&self.last_logged_error) = None;
         tracing::info!(target: LOG_TARGET, peer = %place, "link: connected");
     }
 
     /// Records why a connection ended. A repeated error is logged once, not on every retry.
-    pub(super) fn record(&self, error: &LinkError) {
+    pub(super) fn record_error(&self, error: &LinkError) {
         let text = error.to_string();
         let place = {
             let mut status = lock(&self.status);
@@ -166,11 +166,12 @@ impl Peer {
             status.last_error = Some(text.clone());
             status.peer
         };
-        let mut told = lock(&self.told);
-        let is_news = told.as_ref().is_none_or(|(old, when)| *old != text && when.elapsed() > LOG_INTERVAL);
+        let mut reported = lock(&self.last_logged_error);
+        let is_news =
+            reported.as_ref().is_none_or(|(old, when)| *old != text && when.elapsed() > LOG_INTERVAL);
         if is_news {
             tracing::warn!(target: LOG_TARGET, peer = %place, "link: {text}");
-            *told = Some((text, Instant::now()));
+            *reported = Some((text, Instant::now()));
         }
     }
 }

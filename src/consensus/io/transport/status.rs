@@ -8,7 +8,7 @@ use quorate_types::{ReplicaIndex, UnixMillis};
 
 /// The number of recent pings used to estimate the round-trip time and the clock offset. The fastest one is
 /// used, because it had the least delay and gives the best estimate.
-const SAMPLES: usize = 8;
+const PING_SAMPLES: usize = 8;
 
 /// The status of all links of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,10 +97,10 @@ impl LinkStatus {
 
 /// The most recent ping measurements of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Pings(VecDeque<Sample>);
+pub(super) struct Pings(VecDeque<PingSample>);
 
 #[derive(Clone, Copy, Debug)]
-struct Sample {
+struct PingSample {
     round_trip: Duration,
     clock_ahead_ms: i64,
 }
@@ -112,10 +112,10 @@ impl Pings {
         let ahead = i128::from(answered.as_millis()) - i128::from(sent.as_millis());
         let bounded = ahead.saturating_sub(half).clamp(i64::MIN.into(), i64::MAX.into());
         let clock_ahead_ms = i64::try_from(bounded).expect("it was clamped");
-        if self.0.len() == SAMPLES {
+        if self.0.len() == PING_SAMPLES {
             self.0.pop_front();
         }
-        self.0.push_back(Sample { round_trip, clock_ahead_ms });
+        self.0.push_back(PingSample { round_trip, clock_ahead_ms });
     }
 
     /// Returns the round-trip time and clock offset of the fastest ping.
@@ -130,14 +130,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_difference_of_clocks_comes_from_the_quickest_of_the_newest_pings() {
+    fn the_clock_offset_comes_from_the_fastest_recent_ping() {
         let mut pings = Pings::default();
         assert_eq!(pings.best(), None);
         let (sent, peers) = (UnixMillis::new(10_000), UnixMillis::new(9_510));
         pings.add(sent, peers, Duration::from_millis(20));
         pings.add(sent, UnixMillis::new(9_900), Duration::from_millis(800));
         assert_eq!(pings.best(), Some((Duration::from_millis(20), -500)));
-        for _ in 0..SAMPLES {
+        for _ in 0..PING_SAMPLES {
             pings.add(sent, UnixMillis::new(10_100), Duration::from_millis(100));
         }
         assert_eq!(pings.best(), Some((Duration::from_millis(100), 50)));

@@ -10,9 +10,9 @@ use tokio::{
 use tokio_rustls::client::TlsStream;
 
 use super::{
-    Class, INCOMING_FRAMES, Inbound, Inbox, LinkSender, Links, LinksConfig, LinksError, MAX_FRAME_BYTES,
-    OUTGOING_FRAMES, SendError, Times, ask_how_it_ended,
-    frame::{Frame, FrameReader, Greeting, Hello, Process, control},
+    INCOMING_FRAMES, Inbound, LinkInbox, LinkSender, LinkTimings, LinksConfig, LinksError, MAX_FRAME_BYTES,
+    OUTGOING_FRAMES, PeerLinks, SendError, SendPriority, ask_how_it_ended,
+    frame::{FrameReader, Greeting, Hello, LinkFrame, ProcessId, encode_frame},
     tls,
 };
 use quorate_types::{Committee, Digest, Epoch, PublicKey, ReplicaIndex, SecretKey, UnixMillis};
@@ -23,11 +23,11 @@ fn now() -> UnixMillis {
 }
 
 /// Returns a fixed time 5 s ahead of `now`.
-fn ahead() -> UnixMillis {
+fn now_plus_5s() -> UnixMillis {
     UnixMillis::new(1_005_000)
 }
 
-fn place(number: u16) -> ReplicaIndex {
+fn replica_index(number: u16) -> ReplicaIndex {
     ReplicaIndex::new(number)
 }
 
@@ -41,9 +41,9 @@ fn committee(cluster: &str, epoch: u64, replicas: u16) -> Committee {
 }
 
 /// Returns the hello frame of a process in a two-replica committee.
-fn hello(process: u8) -> Frame {
-    let (hello, process) = (Hello::of(&committee("c", 1, 2)), Process::numbered(process));
-    Frame::Hello(Greeting { hello, process, met: None })
+fn hello(process: u8) -> LinkFrame {
+    let (hello, process) = (Hello::of(&committee("c", 1, 2)), ProcessId::numbered(process));
+    LinkFrame::Hello(Greeting { hello, process, met: None })
 }
 
 /// Binds `count` listeners on free ports and returns them with their addresses.
@@ -58,28 +58,28 @@ async fn listeners(count: u16) -> (Vec<Option<TcpListener>>, Vec<String>) {
     (listeners, addresses)
 }
 
-struct Cluster {
+struct LinkTestCluster {
     addresses: Vec<String>,
-    replicas: Vec<Option<Replica>>,
+    replicas: Vec<Option<LinkTestReplica>>,
 }
 
-struct Replica {
-    links: Links,
-    inbox: Inbox,
+struct LinkTestReplica {
+    links: PeerLinks,
+    inbox: LinkInbox,
 }
 
-impl Replica {
+impl LinkTestReplica {
     fn start(committee: Committee, me: u16, listener: TcpListener, peers: Vec<String>) -> Self {
         let config = LinksConfig {
-            past: super::Past::default(),
+            past: super::PastEpochs::default(),
             committee,
-            me: place(me),
+            me: replica_index(me),
             secret: secret(me),
             listener,
             peers,
             now,
         };
-        let (links, inbox) = Links::start(config).expect("the configuration is valid");
+        let (links, inbox) = PeerLinks::start(config).expect("the configuration is valid");
         Self { links, inbox }
     }
 
@@ -88,22 +88,22 @@ impl Replica {
     }
 
     async fn recv(&mut self) -> Inbound {
-        soon(self.inbox.recv()).await.expect("the links are running")
+        with_deadline(self.inbox.recv()).await.expect("the links are running")
     }
 }
 
-impl Cluster {
+impl LinkTestCluster {
     async fn of(replicas: u16) -> Self {
         let (mut listeners, addresses) = listeners(replicas).await;
         let start = |me| {
             let listener = listeners[usize::from(me)].take().expect("each is taken once");
-            Some(Replica::start(committee("c", 1, replicas), me, listener, addresses.clone()))
+            Some(LinkTestReplica::start(committee("c", 1, replicas), me, listener, addresses.clone()))
         };
         let replicas = (0..replicas).map(start).collect();
         Self { addresses, replicas }
     }
 
-    fn at(&mut self, number: usize) -> &mut Replica {
+    fn at(&mut self, number: usize) -> &mut LinkTestReplica {
         self.replicas[number].as_mut().expect("it was started")
     }
 
@@ -113,17 +113,17 @@ impl Cluster {
         let listener = TcpListener::bind(address.as_str()).await.expect("its port is free again");
         let addresses = self.addresses.clone();
         self.replicas[usize::from(number)] =
-            Some(Replica::start(committee("c", 1, replicas), number, listener, addresses));
+            Some(LinkTestReplica::start(committee("c", 1, replicas), number, listener, addresses));
     }
 }
 
 /// Awaits a future and panics if it takes longer than 30 s.
-async fn soon<T>(waiting: impl Future<Output = T>) -> T {
+async fn with_deadline<T>(waiting: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(30), waiting).await.expect("it happens within the deadline")
 }
 
-async fn until(condition: impl Fn() -> bool) {
-    soon(async {
+async fn wait_until(condition: impl Fn() -> bool) {
+    with_deadline(async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -139,26 +139,26 @@ async fn connect(address: &str, as_secret: &SecretKey, to: u16) -> TlsStream<Tcp
 }
 
 /// Reads until the remote side closes the connection.
-async fn closed(stream: &mut TlsStream<TcpStream>) {
+async fn wait_for_close(stream: &mut TlsStream<TcpStream>) {
     let mut rest = Vec::new();
     // A clean close and an error both count as closed.
-    let _end = soon(stream.read_to_end(&mut rest)).await;
+    let _end = with_deadline(stream.read_to_end(&mut rest)).await;
 }
 
 #[tokio::test]
 async fn four_replicas_reach_each_other_and_measure_their_clocks() {
-    let mut cluster = Cluster::of(4).await;
+    let mut cluster = LinkTestCluster::of(4).await;
     for from in 0..4_u8 {
         let sender = cluster.at(from.into()).sender();
-        sender.broadcast(&Bytes::from(vec![from; 1000]), Class::Urgent).expect("it is short");
-        sender.broadcast(&Bytes::from(vec![from; 200_000]), Class::Bulk).expect("it is short");
+        sender.broadcast(&Bytes::from(vec![from; 1000]), SendPriority::Urgent).expect("it is short");
+        sender.broadcast(&Bytes::from(vec![from; 200_000]), SendPriority::Bulk).expect("it is short");
     }
     for to in 0..4 {
         let mut received = Vec::new();
         for _ in 0..6 {
             let Inbound { from, frame, .. } = cluster.at(to).recv().await;
-            assert!(frame.iter().all(|byte| u16::from(*byte) == from.place()), "sent by {from}");
-            received.push((from.place(), frame.len()));
+            assert!(frame.iter().all(|byte| u16::from(*byte) == from.as_u16()), "sent by {from}");
+            received.push((from.as_u16(), frame.len()));
         }
         received.sort_unstable();
         let expected: Vec<_> = (0..4_u16)
@@ -169,7 +169,7 @@ async fn four_replicas_reach_each_other_and_measure_their_clocks() {
     }
     for number in 0..4 {
         let sender = cluster.at(number).sender();
-        until(|| sender.status().peers.iter().all(|peer| peer.round_trip.is_some())).await;
+        wait_until(|| sender.status().peers.iter().all(|peer| peer.round_trip.is_some())).await;
         let status = sender.status();
         assert_eq!(status.peers.len(), 3);
         for peer in status.peers {
@@ -188,10 +188,10 @@ async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
     let mut start = |me: u16, now| {
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
         let (committee, peers) = (committee("c", 1, 2), addresses.clone());
-        Links::start(LinksConfig {
-            past: super::Past::default(),
+        PeerLinks::start(LinksConfig {
+            past: super::PastEpochs::default(),
             committee,
-            me: place(me),
+            me: replica_index(me),
             secret: secret(me),
             listener,
             peers,
@@ -200,10 +200,10 @@ async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
         .expect("the configuration is valid")
     };
     let (right, _right_inbox) = start(0, now);
-    let (wrong, _wrong_inbox) = start(1, ahead);
+    let (wrong, _wrong_inbox) = start(1, now_plus_5s);
     for (links, expected) in [(&right, 5000_i64), (&wrong, -5000)] {
         let sender = links.sender();
-        until(|| sender.status().peers[0].clock_ahead_ms.is_some()).await;
+        wait_until(|| sender.status().peers[0].clock_ahead_ms.is_some()).await;
         let peer = &sender.status().peers[0];
         let half = peer.round_trip.expect("it was measured").as_millis() / 2;
         let difference = peer.clock_ahead_ms.expect("it was measured") - expected;
@@ -212,46 +212,48 @@ async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_refused_in_the_handshake() {
-    let mut cluster = Cluster::of(2).await;
+async fn an_unknown_key_is_rejected_in_the_handshake() {
+    let mut cluster = LinkTestCluster::of(2).await;
     let stranger = SecretKey::from_seed(&[99; 32]);
     let mut stream = connect(&cluster.addresses[0], &stranger, 0).await;
     // The write may succeed, because the hello can be sent before the rejection arrives.
-    let _sent = stream.write_all(&control(&hello(9))).await;
-    closed(&mut stream).await;
+    let _sent = stream.write_all(&encode_frame(&hello(9))).await;
+    wait_for_close(&mut stream).await;
     let sender = cluster.at(0).sender();
-    until(|| sender.status().refused == 1).await;
+    wait_until(|| sender.status().refused == 1).await;
     let refusal = sender.status().last_refusal.expect("there was one");
     assert!(refusal.contains(&stranger.public().id().to_string()), "{refusal}");
 }
 
 #[tokio::test]
-async fn a_replica_at_another_ones_address_is_not_taken_for_it() {
+async fn a_replica_at_the_address_of_another_replica_is_rejected() {
     let (mut listeners, mut addresses) = listeners(3).await;
     addresses.swap(1, 2);
     let listener = listeners[0].take().expect("it is there");
-    let asking = Replica::start(committee("c", 1, 3), 0, listener, addresses.clone());
+    let asking = LinkTestReplica::start(committee("c", 1, 3), 0, listener, addresses.clone());
     let listener = listeners[1].take().expect("it is there");
-    let _answering = Replica::start(committee("c", 1, 3), 1, listener, addresses);
+    let _answering = LinkTestReplica::start(committee("c", 1, 3), 1, listener, addresses);
     let sender = asking.sender();
-    until(|| sender.status().peers[1].last_error.is_some()).await;
+    wait_until(|| sender.status().peers[1].last_error.is_some()).await;
     let error = sender.status().peers[1].last_error.clone().expect("there is one");
     assert!(error.contains(&secret(1).public().id().to_string()), "{error}");
     assert_eq!(sender.status().peers[1].sending_since, None);
 }
 
 #[tokio::test]
-async fn another_cluster_or_epoch_is_refused_and_named_on_both_sides() {
+async fn a_cluster_or_epoch_mismatch_is_reported_on_both_sides() {
     for (cluster, epoch) in [("other", 1), ("c", 2)] {
         let (mut listeners, addresses) = listeners(2).await;
         let listener = listeners[0].take().expect("it is there");
-        let one = Replica::start(committee("c", 1, 2), 0, listener, addresses.clone());
+        let one = LinkTestReplica::start(committee("c", 1, 2), 0, listener, addresses.clone());
         let listener = listeners[1].take().expect("it is there");
-        let other = Replica::start(committee(cluster, epoch, 2), 1, listener, addresses);
-        one.sender().send(place(1), Bytes::from_static(b"x"), Class::Urgent).expect("there is a peer");
+        let other = LinkTestReplica::start(committee(cluster, epoch, 2), 1, listener, addresses);
+        one.sender()
+            .send(replica_index(1), Bytes::from_static(b"x"), SendPriority::Urgent)
+            .expect("there is a peer");
         for replica in [&one, &other] {
             let sender = replica.sender();
-            until(|| sender.status().peers[0].last_error.is_some()).await;
+            wait_until(|| sender.status().peers[0].last_error.is_some()).await;
             let peer = sender.status().peers[0].clone();
             let error = peer.last_error.expect("there is one");
             assert!(error.contains("the peer is on") && error.contains("this replica is"), "{error}");
@@ -267,27 +269,28 @@ async fn another_cluster_or_epoch_is_refused_and_named_on_both_sides() {
 }
 
 #[tokio::test]
-async fn whoever_is_ahead_tells_how_the_others_epoch_ended_also_those_who_left() {
+async fn a_replica_in_a_later_epoch_sends_the_ending_to_peers_and_former_members() {
     let (mut listeners, addresses) = listeners(3).await;
     let mut start = |me: u16, epoch, replicas: u16, past| {
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
         let (committee, peers) = (committee("c", epoch, replicas), addresses[..replicas.into()].to_vec());
-        let config = LinksConfig { past, committee, me: place(me), secret: secret(me), listener, peers, now };
-        Links::start(config).expect("the configuration is valid").0
+        let config =
+            LinksConfig { past, committee, me: replica_index(me), secret: secret(me), listener, peers, now };
+        PeerLinks::start(config).expect("the configuration is valid").0
     };
     let ended = Bytes::from_static(b"so it ended");
-    let past = super::Past {
+    let past = super::PastEpochs {
         endings: BTreeMap::from([(Epoch::new(1), ended.clone())]),
         members: vec![secret(2).public()],
     };
     let ahead = start(0, 2, 2, past);
-    let behind = start(1, 1, 3, super::Past::default());
-    let told = soon(behind.later().subscribe().wait_for(Option::is_some))
+    let behind = start(1, 1, 3, super::PastEpochs::default());
+    let reported = with_deadline(behind.epoch_ending_channel().subscribe().wait_for(Option::is_some))
         .await
         .expect("the links are running")
         .clone();
-    assert_eq!(told, Some(ended.clone()));
-    assert_eq!(*ahead.later().borrow(), None, "its own epoch has not ended");
+    assert_eq!(reported, Some(ended.clone()));
+    assert_eq!(*ahead.epoch_ending_channel().borrow(), None, "its own epoch has not ended");
 
     // The third replica is not a member of epoch 2, but still receives the ending.
     let cluster = Digest::of(b"c");
@@ -301,14 +304,18 @@ async fn whoever_is_ahead_tells_how_the_others_epoch_ended_also_those_who_left()
 }
 
 #[tokio::test]
-async fn a_peer_that_returns_is_met_again_and_gets_what_waited() {
-    let mut cluster = Cluster::of(3).await;
+async fn a_restarted_peer_is_reconnected_and_receives_the_queued_frames() {
+    let mut cluster = LinkTestCluster::of(3).await;
     let sender = cluster.at(0).sender();
-    sender.send(place(1), Bytes::from_static(b"before"), Class::Urgent).expect("there is a peer");
+    sender
+        .send(replica_index(1), Bytes::from_static(b"before"), SendPriority::Urgent)
+        .expect("there is a peer");
     assert_eq!(cluster.at(1).recv().await.frame, "before");
     cluster.replicas[1] = None;
-    until(|| sender.status().peers[0].sending_since.is_none()).await;
-    sender.send(place(1), Bytes::from_static(b"while away"), Class::Urgent).expect("there is a peer");
+    wait_until(|| sender.status().peers[0].sending_since.is_none()).await;
+    sender
+        .send(replica_index(1), Bytes::from_static(b"while away"), SendPriority::Urgent)
+        .expect("there is a peer");
     cluster.restart(1).await;
     assert_eq!(cluster.at(1).recv().await.frame, "while away");
     let status = sender.status();
@@ -320,110 +327,118 @@ async fn a_peer_that_returns_is_met_again_and_gets_what_waited() {
         "a restart is not reported as a duplicate key"
     );
     let back = cluster.at(1).sender();
-    back.send(place(0), Bytes::from_static(b"back"), Class::Urgent).expect("there is a peer");
+    back.send(replica_index(0), Bytes::from_static(b"back"), SendPriority::Urgent).expect("there is a peer");
     assert_eq!(cluster.at(0).recv().await.frame, "back");
-    until(|| sender.status().peers[0].receiving_since.is_some()).await;
+    wait_until(|| sender.status().peers[0].receiving_since.is_some()).await;
 }
 
 #[tokio::test]
-async fn a_frame_that_is_refused_closes_the_connection_and_is_counted() {
-    let mut cluster = Cluster::of(2).await;
+async fn an_invalid_frame_closes_the_connection_and_is_counted() {
+    let mut cluster = LinkTestCluster::of(2).await;
     cluster.replicas[1] = None;
-    let hello = control(&hello(9));
+    let hello = encode_frame(&hello(9));
     let too_long = u32::try_from(MAX_FRAME_BYTES + 1).expect("it fits").to_le_bytes();
     let bad = [
         [too_long.as_slice(), &[0]].concat(),
         vec![0, 0, 0, 0, 77],
         hello.clone(),
-        control(&Frame::Pong { number: 1, time: now() }),
+        encode_frame(&LinkFrame::Pong { number: 1, time: now() }),
     ];
     let sender = cluster.at(0).sender();
     for (count, frame) in (1..).zip(bad) {
         let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
         stream.write_all(&hello).await.expect("it is read");
-        let good = control(&Frame::Data(Bytes::from_static(b"good")));
+        let good = encode_frame(&LinkFrame::Data(Bytes::from_static(b"good")));
         stream.write_all(&[good, frame].concat()).await.expect("it is read");
-        closed(&mut stream).await;
-        until(|| sender.status().peers[0].bad_frames == count).await;
+        wait_for_close(&mut stream).await;
+        wait_until(|| sender.status().peers[0].bad_frames == count).await;
         assert_eq!(cluster.at(0).recv().await.frame, "good");
     }
     let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
-    stream.write_all(&control(&Frame::Data(Bytes::from_static(b"no hello")))).await.expect("it is read");
-    closed(&mut stream).await;
-    until(|| sender.status().peers[0].bad_frames == 5).await;
+    stream
+        .write_all(&encode_frame(&LinkFrame::Data(Bytes::from_static(b"no hello"))))
+        .await
+        .expect("it is read");
+    wait_for_close(&mut stream).await;
+    wait_until(|| sender.status().peers[0].bad_frames == 5).await;
     assert_eq!(cluster.at(0).inbox.try_recv(), None);
 }
 
 #[tokio::test]
 async fn a_newer_connection_of_a_peer_replaces_the_older() {
-    let mut cluster = Cluster::of(2).await;
+    let mut cluster = LinkTestCluster::of(2).await;
     cluster.replicas[1] = None;
-    let hello = control(&hello(9));
+    let hello = encode_frame(&hello(9));
     let mut streams = Vec::new();
     for _ in 0..2 {
         let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
         stream.write_all(&hello).await.expect("it is read");
-        let answer = soon(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
-        let Frame::Hello(answer) = answer else { panic!("{answer:?}") };
+        let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
+        let LinkFrame::Hello(answer) = answer else { panic!("{answer:?}") };
         assert_eq!(answer.hello, Hello::of(&committee("c", 1, 2)));
         // A pong shows that the connection is being served.
-        stream.write_all(&control(&Frame::Ping { number: 5 })).await.expect("it is read");
-        let answer = soon(FrameReader::default().next(&mut stream)).await.expect("a pong comes");
-        assert_eq!(answer, Frame::Pong { number: 5, time: now() });
+        stream.write_all(&encode_frame(&LinkFrame::Ping { number: 5 })).await.expect("it is read");
+        let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a pong comes");
+        assert_eq!(answer, LinkFrame::Pong { number: 5, time: now() });
         streams.push(stream);
     }
-    closed(&mut streams[0]).await;
-    streams[1].write_all(&control(&Frame::Data(Bytes::from_static(b"x")))).await.expect("it is read");
-    assert_eq!(cluster.at(0).recv().await.from, place(1));
+    wait_for_close(&mut streams[0]).await;
+    streams[1]
+        .write_all(&encode_frame(&LinkFrame::Data(Bytes::from_static(b"x"))))
+        .await
+        .expect("it is read");
+    assert_eq!(cluster.at(0).recv().await.from, replica_index(1));
     assert!(cluster.at(0).sender().status().peers[0].receiving_since.is_some());
 }
 
 #[tokio::test]
-async fn a_process_that_comes_back_after_another_one_shows_that_two_hold_the_key() {
-    let mut cluster = Cluster::of(2).await;
+async fn a_process_id_that_reappears_after_another_reveals_a_duplicate_key() {
+    let mut cluster = LinkTestCluster::of(2).await;
     cluster.replicas[1] = None;
     let sender = cluster.at(0).sender();
     // Reconnects and a restart (7, then 8) are normal. When 7 connects again after 8, both must be running.
     let mut before = None;
     for (process, returned) in [(7, 0), (7, 0), (8, 0), (8, 0), (7, 1), (7, 1), (8, 2)] {
         let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
-        stream.write_all(&control(&hello(process))).await.expect("it is read");
-        let answer = soon(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
-        let Frame::Hello(answer) = answer else { panic!("{answer:?}") };
+        stream.write_all(&encode_frame(&hello(process))).await.expect("it is read");
+        let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
+        let LinkFrame::Hello(answer) = answer else { panic!("{answer:?}") };
         if before.is_some() {
             assert_eq!(answer.met, before, "the response names the previous process");
         }
-        before = Some(Process::numbered(process));
+        before = Some(ProcessId::numbered(process));
         assert_eq!(sender.status().peers[0].returned_processes, returned, "process {process}");
     }
 }
 
 #[tokio::test]
-async fn a_second_process_with_the_same_key_is_told_of_to_both() {
-    let mut cluster = Cluster::of(2).await;
+async fn a_duplicate_key_is_reported_to_both_processes() {
+    let mut cluster = LinkTestCluster::of(2).await;
     let (peer, first) = (cluster.at(0).sender(), cluster.at(1).sender());
-    until(|| first.status().peers[0].connects > 0).await;
+    wait_until(|| first.status().peers[0].connects > 0).await;
     // Start a second process with the same key. No peer dials it, but it dials out like the first.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-    let copy = Replica::start(committee("c", 1, 2), 1, listener, cluster.addresses.clone());
+    let copy = LinkTestReplica::start(committee("c", 1, 2), 1, listener, cluster.addresses.clone());
     let second = copy.sender();
     for sender in [&first, &second] {
-        until(|| sender.status().peers[0].says_key_in_use).await;
+        wait_until(|| sender.status().peers[0].says_key_in_use).await;
     }
-    until(|| peer.status().peers[0].returned_processes > 0).await;
+    wait_until(|| peer.status().peers[0].returned_processes > 0).await;
     assert!(!peer.status().peers[0].says_key_in_use, "the peer's own key is not duplicated");
 }
 
 #[tokio::test]
-async fn a_replica_that_does_not_read_delays_nobody_else() {
-    let mut cluster = Cluster::of(3).await;
+async fn a_replica_that_does_not_read_does_not_delay_other_peers() {
+    let mut cluster = LinkTestCluster::of(3).await;
     let sender = cluster.at(0).sender();
     let large = Bytes::from(vec![1; 1_000_000]);
     for _ in 0..200 {
-        sender.send(place(1), large.clone(), Class::Urgent).expect("there is a peer");
+        sender.send(replica_index(1), large.clone(), SendPriority::Urgent).expect("there is a peer");
     }
     for index in 0..50_u8 {
-        sender.send(place(2), Bytes::from(vec![index]), Class::Urgent).expect("there is a peer");
+        sender
+            .send(replica_index(2), Bytes::from(vec![index]), SendPriority::Urgent)
+            .expect("there is a peer");
         assert_eq!(cluster.at(2).recv().await.frame[..], [index]);
     }
     let peer = sender.status().peers[0].clone();
@@ -431,172 +446,194 @@ async fn a_replica_that_does_not_read_delays_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_flood_of_one_peer_does_not_hide_another_ones_vote() {
-    let mut cluster = Cluster::of(3).await;
+async fn a_flood_from_one_peer_does_not_delay_a_vote_from_another() {
+    let mut cluster = LinkTestCluster::of(3).await;
     let (flooding, voting) = (cluster.at(1).sender(), cluster.at(2).sender());
     for _ in 0..OUTGOING_FRAMES {
-        flooding.send(place(0), Bytes::from_static(b"flood"), Class::Urgent).expect("there is a peer");
+        flooding
+            .send(replica_index(0), Bytes::from_static(b"flood"), SendPriority::Urgent)
+            .expect("there is a peer");
     }
     let reading = cluster.at(0).sender();
-    until(|| reading.status().peers[0].waiting_frames == INCOMING_FRAMES).await;
-    voting.send(place(0), Bytes::from_static(b"vote"), Class::Urgent).expect("there is a peer");
-    until(|| reading.status().peers[1].waiting_frames == 1).await;
+    wait_until(|| reading.status().peers[0].waiting_frames == INCOMING_FRAMES).await;
+    voting
+        .send(replica_index(0), Bytes::from_static(b"vote"), SendPriority::Urgent)
+        .expect("there is a peer");
+    wait_until(|| reading.status().peers[1].waiting_frames == 1).await;
     let first = [cluster.at(0).recv().await, cluster.at(0).recv().await];
     assert!(first.iter().any(|inbound| inbound.frame == "vote"), "{first:?}");
 }
 
 /// Timings with a short idle timeout.
-const SHORT: Times =
-    Times { ping: Duration::from_millis(20), silence: Duration::from_millis(200), ..Times::USUAL };
+const SHORT_TIMEOUTS: LinkTimings = LinkTimings {
+    ping: Duration::from_millis(20),
+    silence: Duration::from_millis(200),
+    ..LinkTimings::DEFAULT
+};
 
 /// Timings that give a shutdown ample time on a slow machine, with pongs constantly in flight.
-const PATIENT: Times =
-    Times { ping: Duration::from_millis(1), flush: Duration::from_secs(30), ..Times::USUAL };
+const LONG_FLUSH_TIMEOUT: LinkTimings =
+    LinkTimings { ping: Duration::from_millis(1), flush: Duration::from_secs(30), ..LinkTimings::DEFAULT };
 
 #[tokio::test]
-async fn a_peer_that_falls_silent_is_noticed_and_dialled_anew() {
+async fn an_unresponsive_peer_is_detected_and_redialled() {
     for waiting in [0, 40] {
         let (mut listeners, addresses) = listeners(2).await;
         let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
         let config = LinksConfig {
-            past: super::Past::default(),
+            past: super::PastEpochs::default(),
             committee,
-            me: place(0),
+            me: replica_index(0),
             secret: secret(0),
             listener,
             peers: addresses,
             now,
         };
-        let (links, _inbox) = Links::start_with(config, SHORT).expect("the configuration is valid");
+        let (links, _inbox) =
+            PeerLinks::start_with(config, SHORT_TIMEOUTS).expect("the configuration is valid");
         let sender = links.sender();
         for _ in 0..waiting {
-            sender.send(place(1), Bytes::from(vec![0; 1_000_000]), Class::Bulk).expect("there is a peer");
+            sender
+                .send(replica_index(1), Bytes::from(vec![0; 1_000_000]), SendPriority::Bulk)
+                .expect("there is a peer");
         }
         let acceptor = tls::acceptor(&secret(1), vec![secret(0).public()]).expect("TLS is set up");
         let mut silent = Vec::new();
         for connects in 1..=2 {
-            let (tcp, _) =
-                soon(listeners[1].as_ref().expect("it is there").accept()).await.expect("the replica dials");
-            let mut stream = soon(acceptor.accept(tcp)).await.expect("it has its key");
-            soon(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
-            let hello = control(&hello(9));
+            let (tcp, _) = with_deadline(listeners[1].as_ref().expect("it is there").accept())
+                .await
+                .expect("the replica dials");
+            let mut stream = with_deadline(acceptor.accept(tcp)).await.expect("it has its key");
+            with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
+            let hello = encode_frame(&hello(9));
             stream.write_all(&hello).await.expect("it is read");
             silent.push(stream);
-            until(|| sender.status().peers[0].connects == connects).await;
-            until(|| sender.status().peers[0].sending_since.is_none()).await;
+            wait_until(|| sender.status().peers[0].connects == connects).await;
+            wait_until(|| sender.status().peers[0].sending_since.is_none()).await;
         }
         assert_eq!(sender.status().peers[0].last_error.as_deref(), Some("timed out waiting for the peer"));
     }
 }
 
 #[tokio::test]
-async fn an_accepted_connection_without_a_sign_of_life_is_closed() {
+async fn an_idle_inbound_connection_is_closed() {
     let (mut listeners, addresses) = listeners(2).await;
     let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
     let peers = addresses.clone();
     let config = LinksConfig {
-        past: super::Past::default(),
+        past: super::PastEpochs::default(),
         committee,
-        me: place(0),
+        me: replica_index(0),
         secret: secret(0),
         listener,
         peers,
         now,
     };
-    let (links, _inbox) = Links::start_with(config, SHORT).expect("the configuration is valid");
+    let (links, _inbox) = PeerLinks::start_with(config, SHORT_TIMEOUTS).expect("the configuration is valid");
     let mut stream = connect(&addresses[0], &secret(1), 0).await;
-    let hello = control(&hello(9));
+    let hello = encode_frame(&hello(9));
     stream.write_all(&hello).await.expect("it is read");
     let sender = links.sender();
-    until(|| sender.status().peers[0].receiving_since.is_some()).await;
-    closed(&mut stream).await;
-    until(|| sender.status().peers[0].receiving_since.is_none()).await;
+    wait_until(|| sender.status().peers[0].receiving_since.is_some()).await;
+    wait_for_close(&mut stream).await;
+    wait_until(|| sender.status().peers[0].receiving_since.is_none()).await;
 }
 
 #[tokio::test]
-async fn a_frame_may_take_longer_than_a_silence_while_something_of_it_comes() {
+async fn a_slow_frame_does_not_time_out_while_bytes_keep_arriving() {
     let (mut listeners, addresses) = listeners(2).await;
     let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
     let peers = addresses.clone();
     let config = LinksConfig {
-        past: super::Past::default(),
+        past: super::PastEpochs::default(),
         committee,
-        me: place(0),
+        me: replica_index(0),
         secret: secret(0),
         listener,
         peers,
         now,
     };
-    let (_links, mut inbox) = Links::start_with(config, SHORT).expect("the configuration is valid");
+    let (_links, mut inbox) =
+        PeerLinks::start_with(config, SHORT_TIMEOUTS).expect("the configuration is valid");
     let mut stream = connect(&addresses[0], &secret(1), 0).await;
-    stream.write_all(&control(&hello(9))).await.expect("it is read");
+    stream.write_all(&encode_frame(&hello(9))).await.expect("it is read");
     let body = Bytes::from(vec![7; 8_000]);
-    for piece in control(&Frame::Data(body.clone())).chunks(1_000) {
+    for piece in encode_frame(&LinkFrame::Data(body.clone())).chunks(1_000) {
         stream.write_all(piece).await.expect("the connection is open");
         stream.flush().await.expect("the connection is open");
-        tokio::time::sleep(SHORT.silence / 4).await;
+        tokio::time::sleep(SHORT_TIMEOUTS.silence / 4).await;
     }
-    assert_eq!(soon(inbox.recv()).await, Some(Inbound { from: place(1), frame: body, batch: None }));
+    assert_eq!(
+        with_deadline(inbox.recv()).await,
+        Some(Inbound { from: replica_index(1), frame: body, batch: None })
+    );
 }
 
 #[tokio::test]
-async fn a_queue_that_is_full_has_dropped_its_oldest_frames() {
+async fn a_full_queue_drops_its_oldest_frames() {
     let (mut listeners, addresses) = listeners(2).await;
     let listener = listeners[0].take().expect("it is there");
     drop(listeners);
-    let sending = Replica::start(committee("c", 1, 2), 0, listener, addresses.clone());
+    let sending = LinkTestReplica::start(committee("c", 1, 2), 0, listener, addresses.clone());
     let sender = sending.sender();
     for index in 0..OUTGOING_FRAMES + 10 {
-        sender.send(place(1), Bytes::from(index.to_string()), Class::Urgent).expect("there is a peer");
+        sender
+            .send(replica_index(1), Bytes::from(index.to_string()), SendPriority::Urgent)
+            .expect("there is a peer");
     }
     let peer = sender.status().peers[0].clone();
     assert_eq!((peer.dropped_frames, peer.queued_frames), (10, OUTGOING_FRAMES));
     let listener = TcpListener::bind(&addresses[1]).await.expect("the port is free again");
-    let mut receiving = Replica::start(committee("c", 1, 2), 1, listener, addresses);
+    let mut receiving = LinkTestReplica::start(committee("c", 1, 2), 1, listener, addresses);
     for index in 10..OUTGOING_FRAMES + 10 {
         assert_eq!(receiving.recv().await.frame, index.to_string());
     }
 }
 
 #[tokio::test]
-async fn a_frame_that_nobody_can_get_is_refused_at_once() {
-    let mut cluster = Cluster::of(2).await;
+async fn an_undeliverable_frame_is_rejected_immediately() {
+    let mut cluster = LinkTestCluster::of(2).await;
     let sender = cluster.at(0).sender();
     for to in [0, 2] {
-        let refused = sender.send(place(to), Bytes::new(), Class::Urgent);
-        assert_eq!(refused, Err(SendError::NoSuchPeer(place(to))));
+        let refused = sender.send(replica_index(to), Bytes::new(), SendPriority::Urgent);
+        assert_eq!(refused, Err(SendError::NoSuchPeer(replica_index(to))));
     }
     let bytes = MAX_FRAME_BYTES + 1;
-    let refused = sender.broadcast(&Bytes::from(vec![0; bytes]), Class::Bulk);
+    let refused = sender.broadcast(&Bytes::from(vec![0; bytes]), SendPriority::Bulk);
     assert_eq!(refused, Err(SendError::TooLong { bytes }));
-    sender.broadcast(&Bytes::from(vec![0; bytes - 1]), Class::Bulk).expect("the limit itself is allowed");
+    sender
+        .broadcast(&Bytes::from(vec![0; bytes - 1]), SendPriority::Bulk)
+        .expect("the limit itself is allowed");
     assert_eq!(cluster.at(1).recv().await.frame.len(), bytes - 1);
 }
 
 #[tokio::test]
-async fn a_shutdown_sends_what_is_queued_and_ends_the_inbox() {
+async fn a_shutdown_flushes_queued_frames_and_closes_the_inbox() {
     let (mut listeners, addresses) = listeners(2).await;
     let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
     let peers = addresses.clone();
     let config = LinksConfig {
-        past: super::Past::default(),
+        past: super::PastEpochs::default(),
         committee: committee.clone(),
-        me: place(0),
+        me: replica_index(0),
         secret: secret(0),
         listener,
         peers,
         now,
     };
-    let (ending, mut inbox) = Links::start_with(config, PATIENT).expect("the configuration is valid");
+    let (ending, mut inbox) =
+        PeerLinks::start_with(config, LONG_FLUSH_TIMEOUT).expect("the configuration is valid");
     let listener = listeners[1].take().expect("it is there");
-    let mut receiving = Replica::start(committee, 1, listener, addresses.clone());
+    let mut receiving = LinkTestReplica::start(committee, 1, listener, addresses.clone());
     let sender = ending.sender();
-    until(|| sender.status().peers[0].round_trip.is_some()).await;
+    wait_until(|| sender.status().peers[0].round_trip.is_some()).await;
     for _ in 0..100 {
-        sender.send(place(1), Bytes::from(vec![7; 10_000]), Class::Bulk).expect("there is a peer");
+        sender
+            .send(replica_index(1), Bytes::from(vec![7; 10_000]), SendPriority::Bulk)
+            .expect("there is a peer");
     }
-    soon(ending.shutdown()).await;
-    assert_eq!(soon(inbox.recv()).await, None);
+    with_deadline(ending.shutdown()).await;
+    assert_eq!(with_deadline(inbox.recv()).await, None);
     for _ in 0..100 {
         assert_eq!(receiving.recv().await.frame.len(), 10_000);
     }
@@ -604,37 +641,39 @@ async fn a_shutdown_sends_what_is_queued_and_ends_the_inbox() {
 }
 
 #[tokio::test]
-async fn a_configuration_that_contradicts_itself_is_refused() {
+async fn an_inconsistent_configuration_is_rejected() {
     let (mut listeners, addresses) = listeners(2).await;
     let mut config = |me: u16, key: u16, peers: &[String]| LinksConfig {
-        past: super::Past::default(),
+        past: super::PastEpochs::default(),
         committee: committee("c", 1, 2),
-        me: place(me),
+        me: replica_index(me),
         secret: secret(key),
         listener: listeners.pop().flatten().expect("there is another"),
         peers: peers.to_vec(),
         now,
     };
-    let swapped = Links::start(config(0, 1, &addresses)).map(|_| ());
-    assert!(matches!(swapped, Err(LinksError::NotMyPlace { me }) if me == place(0)));
-    let short = Links::start(config(0, 0, &addresses[..1])).map(|_| ());
+    let swapped = PeerLinks::start(config(0, 1, &addresses)).map(|_| ());
+    assert!(matches!(swapped, Err(LinksError::NotMyPlace { me }) if me == replica_index(0)));
+    let short = PeerLinks::start(config(0, 0, &addresses[..1])).map(|_| ());
     assert!(matches!(short, Err(LinksError::Addresses { replicas: 2, got: 1 })));
 }
 
 #[tokio::test]
-async fn connections_that_never_speak_keep_no_peer_out() {
+async fn idle_unauthenticated_connections_do_not_lock_out_peers() {
     let (mut listeners, addresses) = listeners(2).await;
     let listener = listeners[0].take().expect("it is there");
-    let mut replica = Replica::start(committee("c", 1, 2), 0, listener, addresses.clone());
+    let mut replica = LinkTestReplica::start(committee("c", 1, 2), 0, listener, addresses.clone());
     let mut idle = Vec::new();
     for _ in 0..300 {
         idle.push(TcpStream::connect(&addresses[0]).await.expect("the replica is listening"));
     }
     let sender = replica.sender();
-    until(|| sender.status().refused >= 44).await;
+    wait_until(|| sender.status().refused >= 44).await;
     let listener = listeners[1].take().expect("it is there");
-    let peer = Replica::start(committee("c", 1, 2), 1, listener, addresses);
-    peer.sender().send(place(0), Bytes::from_static(b"x"), Class::Urgent).expect("there is a peer");
+    let peer = LinkTestReplica::start(committee("c", 1, 2), 1, listener, addresses);
+    peer.sender()
+        .send(replica_index(0), Bytes::from_static(b"x"), SendPriority::Urgent)
+        .expect("there is a peer");
     assert_eq!(replica.recv().await.frame, "x");
     assert_eq!(idle.len(), 300);
 }
@@ -644,6 +683,6 @@ async fn connections_that_never_speak_keep_no_peer_out() {
 fn handles_can_be_sent_between_threads() {
     fn check<T: Send + Sync>() {}
     check::<LinkSender>();
-    check::<Inbox>();
-    check::<Arc<Links>>();
+    check::<LinkInbox>();
+    check::<Arc<PeerLinks>>();
 }

@@ -35,7 +35,7 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0
 pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsAcceptor, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(Pinned(peers)))
+        .with_client_cert_verifier(Arc::new(PinnedKeys(peers)))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified(secret))));
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -47,7 +47,7 @@ pub(super) fn connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnec
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Pinned(vec![peer])))
+        .with_custom_certificate_verifier(Arc::new(PinnedKeys(vec![peer])))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified(secret))));
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
@@ -69,7 +69,7 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn certified(secret: &SecretKey) -> Arc<CertifiedKey> {
-    let key = Key(secret.clone());
+    let key = TlsSigningKey(secret.clone());
     let shown = CertificateDer::from(spki(&secret.public()));
     Arc::new(CertifiedKey::new(vec![shown], Arc::new(key)))
 }
@@ -87,9 +87,9 @@ fn key_of(shown: &CertificateDer<'_>) -> Result<PublicKey, rustls::Error> {
 
 /// A replica's secret key, adapted to the signing traits of rustls.
 #[derive(Clone, Debug)]
-struct Key(SecretKey);
+struct TlsSigningKey(SecretKey);
 
-impl SigningKey for Key {
+impl SigningKey for TlsSigningKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         offered.contains(&SignatureScheme::ED25519).then(|| Box::new(self.clone()) as Box<dyn Signer>)
     }
@@ -103,7 +103,7 @@ impl SigningKey for Key {
     }
 }
 
-impl Signer for Key {
+impl Signer for TlsSigningKey {
     /// Signs a handshake message. TLS 1.3 prefixes the transcript hash with 64 spaces and a context string,
     /// so the signed bytes can never be mistaken for a consensus statement or a document.
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
@@ -117,9 +117,9 @@ impl Signer for Key {
 
 /// A certificate verifier that accepts only the listed keys.
 #[derive(Debug)]
-struct Pinned(Vec<PublicKey>);
+struct PinnedKeys(Vec<PublicKey>);
 
-impl Pinned {
+impl PinnedKeys {
     fn check_key(&self, shown: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let key = key_of(shown)?;
         if self.0.contains(&key) {
@@ -152,7 +152,7 @@ fn no_tls12() -> rustls::Error {
     PeerIncompatible::Tls12NotOfferedOrEnabled.into()
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedKeys {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,
@@ -191,7 +191,7 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-impl ClientCertVerifier for Pinned {
+impl ClientCertVerifier for PinnedKeys {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -1,13 +1,13 @@
 //! Tests of the journal on a disk that crashes, corrupts data and runs out of space.
 
-use super::{Entries, config, entry, open};
+use super::{JournalContents, config, entry, open};
 use crate::journal::{
-    BEGUN_FILE, Damage, Identity, Journal, JournalConfig, JournalError, MAX_ENTRY_BYTES, OpenError,
-    SEGMENT_BYTES,
+    Identity, JOURNAL_MARKER_FILE, Journal, JournalConfig, JournalDamage, JournalError, JournalOpenError,
+    MAX_ENTRY_BYTES, SEGMENT_BYTES,
 };
 use quorate_disk::{
     DiskError, Salt,
-    testing::{MemoryDisk, Unsynced},
+    testing::{MemoryDisk, UnsyncedDataLoss},
 };
 use quorate_types::Digest;
 
@@ -16,7 +16,7 @@ const SECOND: &str = "0000000000000002.journal";
 
 /// Writes a journal with `entries` entries and syncs after every `batch` entries. The remainder stays
 /// unsynced.
-fn written(entries: usize, batch: usize, config: JournalConfig) -> (MemoryDisk, Entries) {
+fn write_journal(entries: usize, batch: usize, config: JournalConfig) -> (MemoryDisk, JournalContents) {
     let disk = MemoryDisk::default();
     let (mut journal, found, _) =
         open(disk.clone(), config).expect("an empty directory opens as a new journal");
@@ -33,7 +33,7 @@ fn written(entries: usize, batch: usize, config: JournalConfig) -> (MemoryDisk, 
 
 #[test]
 fn entries_come_back_in_order_over_many_segments() {
-    let (disk, entries) = written(100, 3, config(1000));
+    let (disk, entries) = write_journal(100, 3, config(1000));
     let segments = disk.segments().len();
     assert!(segments > 5, "{segments} segments");
     let (mut journal, found, recovery) = open(disk.clone(), config(1000)).expect("the journal is intact");
@@ -47,7 +47,7 @@ fn entries_come_back_in_order_over_many_segments() {
 }
 
 #[test]
-fn large_entries_have_checksums_only_on_request_and_damage_shows_either_way() {
+fn the_fast_hash_is_opt_in_and_both_checksum_modes_detect_corruption() {
     for sealing in [1, 2] {
         let disk = MemoryDisk::default();
         let (mut journal, ..) = open(disk.clone(), config(SEGMENT_BYTES)).expect("a new journal opens");
@@ -69,7 +69,7 @@ fn large_entries_have_checksums_only_on_request_and_damage_shows_either_way() {
 }
 
 #[test]
-fn an_entry_is_read_back_from_where_it_lies() {
+fn an_entry_is_read_back_by_its_location() {
     let disk = MemoryDisk::default();
     let (mut journal, ..) =
         open(disk.clone(), config(1000)).expect("an empty directory opens as a new journal");
@@ -96,14 +96,14 @@ fn an_entry_is_read_back_from_where_it_lies() {
 }
 
 #[test]
-fn what_was_synced_survives_every_torn_write() {
+fn synced_entries_survive_every_torn_write() {
     for (entries, segment_bytes) in [(11, SEGMENT_BYTES), (11, 700), (1, SEGMENT_BYTES), (3, 200)] {
-        let (disk, all) = written(entries, 4, config(segment_bytes));
+        let (disk, all) = write_journal(entries, 4, config(segment_bytes));
         let last = disk.segments().pop().expect("there is a segment");
         let unsynced = disk.unsynced(&last);
-        let prefixes = (0..=unsynced).map(Unsynced::Prefix);
+        let prefixes = (0..=unsynced).map(UnsyncedDataLoss::Prefix);
         let zeroed = (0..unsynced).flat_map(|from| {
-            (from..unsynced).step_by(13).map(move |to| Unsynced::Zeroed { from, to: to + 1 })
+            (from..unsynced).step_by(13).map(move |to| UnsyncedDataLoss::Zeroed { from, to: to + 1 })
         });
         for torn in prefixes.chain(zeroed) {
             let disk = disk.copy();
@@ -114,7 +114,7 @@ fn what_was_synced_survives_every_torn_write() {
             assert_eq!(found, all[..found.len()], "{torn:?}");
             journal.append(200, b"after").expect("the disk works");
             journal.sync().expect("the disk works");
-            disk.crash(Unsynced::Prefix(0));
+            disk.crash(UnsyncedDataLoss::Prefix(0));
             let (_, again, recovery) = open(disk, config(segment_bytes)).expect("the journal is intact");
             assert_eq!(again.len(), found.len() + 1);
             assert_eq!(recovery.torn, None);
@@ -123,12 +123,12 @@ fn what_was_synced_survives_every_torn_write() {
 }
 
 #[test]
-fn what_opening_showed_stays_even_if_its_writer_never_synced_it() {
-    let (disk, all) = written(7, 100, config(SEGMENT_BYTES));
+fn opening_makes_unsynced_entries_durable() {
+    let (disk, all) = write_journal(7, 100, config(SEGMENT_BYTES));
     let (journal, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is intact");
     assert_eq!(found, all);
     drop(journal);
-    disk.crash(Unsynced::Prefix(0));
+    disk.crash(UnsyncedDataLoss::Prefix(0));
     let (_, found, _) = open(disk, config(SEGMENT_BYTES)).expect("the journal is intact");
     assert_eq!(found, all);
 }
@@ -149,11 +149,11 @@ fn a_crash_between_any_two_operations_loses_nothing_that_was_synced() {
                     durable = index;
                 }
             }
-            disk.crash(Unsynced::Prefix(torn));
+            disk.crash(UnsyncedDataLoss::Prefix(torn));
             let (_, found, _) = open(disk, config(500))
                 .unwrap_or_else(|error| panic!("after {fails_after} operations, {torn} kept: {error}"));
             assert!(found.len() >= durable, "after {fails_after} operations");
-            assert_eq!(found, (1..=found.len()).map(entry).collect::<Entries>());
+            assert_eq!(found, (1..=found.len()).map(entry).collect::<JournalContents>());
         }
     }
 }
@@ -161,7 +161,7 @@ fn a_crash_between_any_two_operations_loses_nothing_that_was_synced() {
 #[test]
 fn a_flipped_bit_is_refused_or_shortens_the_last_batch_only() {
     for segment_bytes in [700, SEGMENT_BYTES] {
-        let (disk, all) = written(12, 4, config(segment_bytes));
+        let (disk, all) = write_journal(12, 4, config(segment_bytes));
         let names = disk.segments();
         for name in &names {
             let bytes = disk.bytes(name);
@@ -176,7 +176,7 @@ fn a_flipped_bit_is_refused_or_shortens_the_last_batch_only() {
                         assert!(found.len() >= 8, "bit {bit} of {name}: {} left", found.len());
                         assert_eq!(found, all[..found.len()]);
                     }
-                    Err(error) => assert!(matches!(error, OpenError::Damaged { .. }), "{error}"),
+                    Err(error) => assert!(matches!(error, JournalOpenError::Damaged { .. }), "{error}"),
                 }
             }
         }
@@ -184,8 +184,8 @@ fn a_flipped_bit_is_refused_or_shortens_the_last_batch_only() {
 }
 
 #[test]
-fn a_shortened_file_is_refused_or_gives_an_equal_beginning() {
-    let (disk, all) = written(12, 4, config(700));
+fn a_truncated_file_is_rejected_or_yields_a_prefix_of_the_entries() {
+    let (disk, all) = write_journal(12, 4, config(700));
     let names = disk.segments();
     for name in &names {
         let bytes = disk.bytes(name);
@@ -197,15 +197,15 @@ fn a_shortened_file_is_refused_or_gives_an_equal_beginning() {
                 let (_, found, _) = opened.expect("the end of the last segment may be torn");
                 assert_eq!(found, all[..found.len()]);
             } else {
-                assert!(matches!(opened, Err(OpenError::Damaged { .. })), "{length} bytes of {name}");
+                assert!(matches!(opened, Err(JournalOpenError::Damaged { .. })), "{length} bytes of {name}");
             }
         }
     }
 }
 
 #[test]
-fn a_record_cut_out_of_the_middle_is_seen() {
-    let (disk, _) = written(3, 1, config(SEGMENT_BYTES));
+fn a_record_removed_from_the_middle_is_detected() {
+    let (disk, _) = write_journal(3, 1, config(SEGMENT_BYTES));
     let mut locations = Vec::new();
     Journal::open(disk.copy(), config(SEGMENT_BYTES), |entry| locations.push(entry.location))
         .expect("the journal is intact");
@@ -214,21 +214,25 @@ fn a_record_cut_out_of_the_middle_is_seen() {
     bytes.drain(at(1)..at(2));
     disk.put(FIRST, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("record 3 proves that there was a record 2");
-    let damage = Damage::Record { sequence: 2 };
+    let damage = JournalDamage::Record { sequence: 2 };
     let offset = locations[1].offset;
-    assert_eq!(error, OpenError::Damaged { file: FIRST.to_owned(), offset, damage });
+    assert_eq!(error, JournalOpenError::Damaged { file: FIRST.to_owned(), offset, damage });
 }
 
 #[test]
-fn damage_before_a_later_batch_names_file_place_and_remedy() {
-    let (disk, _) = written(3, 1, config(SEGMENT_BYTES));
+fn a_corruption_error_includes_the_file_the_offset_and_the_remedy() {
+    let (disk, _) = write_journal(3, 1, config(SEGMENT_BYTES));
     let mut bytes = disk.bytes(FIRST);
     bytes[150] ^= 0x80;
     disk.put(FIRST, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("record 1 is damaged, 2 and 3 follow");
     assert_eq!(
         error,
-        OpenError::Damaged { file: FIRST.to_owned(), offset: 148, damage: Damage::Record { sequence: 1 } }
+        JournalOpenError::Damaged {
+            file: FIRST.to_owned(),
+            offset: 148,
+            damage: JournalDamage::Record { sequence: 1 }
+        }
     );
     let text = error.to_string();
     for part in [FIRST, "byte 148", "must not sign", "new key"] {
@@ -238,22 +242,22 @@ fn damage_before_a_later_batch_names_file_place_and_remedy() {
 
 #[test]
 fn a_missing_segment_is_refused() {
-    let (disk, _) = written(30, 1, config(500));
+    let (disk, _) = write_journal(30, 1, config(500));
     let gone = disk.copy();
     gone.delete(SECOND);
-    let damage = Damage::MissingSegment { segment: 2 };
+    let damage = JournalDamage::MissingSegment { segment: 2 };
     let error = open(gone, config(500)).expect_err("a segment is missing");
-    assert_eq!(error, OpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
+    assert_eq!(error, JournalOpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
     let swapped = disk.copy();
     swapped.put(SECOND, disk.bytes(FIRST));
     let error = open(swapped, config(500)).expect_err("segment 2 was replaced with a copy of segment 1");
-    let damage = Damage::Discontinuous;
-    assert_eq!(error, OpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
+    let damage = JournalDamage::Discontinuous;
+    assert_eq!(error, JournalOpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
 }
 
 /// Appends entries, and removes old segments before every eighth. Returns the number of durable entries and
 /// the lowest entry that must still exist.
-fn appended_and_removed(disk: &MemoryDisk) -> (usize, usize) {
+fn append_and_remove_segments(disk: &MemoryDisk) -> (usize, usize) {
     let (mut durable, mut kept) = (0, 1);
     let Ok((mut journal, ..)) = open(disk.clone(), config(400)) else { return (durable, kept) };
     let mut began = Vec::new();
@@ -284,8 +288,8 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
         for torn in [0, 60, usize::MAX] {
             let disk = MemoryDisk::default();
             disk.fail_after(fails_after);
-            let (durable, kept) = appended_and_removed(&disk);
-            disk.crash(Unsynced::Prefix(torn));
+            let (durable, kept) = append_and_remove_segments(&disk);
+            disk.crash(UnsyncedDataLoss::Prefix(torn));
             let (journal, found, recovery) = open(disk.clone(), config(400))
                 .unwrap_or_else(|error| panic!("after {fails_after} operations, {torn} kept: {error}"));
             let all: Vec<_> = (1..60).map(entry).collect();
@@ -301,7 +305,7 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
                 "a new journal has one segment after opening"
             );
             drop(journal);
-            disk.crash(Unsynced::Prefix(0));
+            disk.crash(UnsyncedDataLoss::Prefix(0));
             let (_, again, _) = open(disk, config(400)).expect("the journal is intact");
             assert_eq!(again, found, "after {fails_after} operations");
         }
@@ -310,7 +314,7 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
 
 #[test]
 fn removal_keeps_the_current_segment_and_the_entries_that_are_left() {
-    let (disk, entries) = written(30, 1, config(500));
+    let (disk, entries) = write_journal(30, 1, config(500));
     let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let kept = journal.append(9, b"kept").expect("the disk works");
     let segments = journal.segments();
@@ -327,10 +331,10 @@ fn removal_keeps_the_current_segment_and_the_entries_that_are_left() {
 }
 
 #[test]
-fn a_removal_that_fails_is_tried_again_and_the_journal_works_on() {
+fn a_failed_removal_is_retried_and_the_journal_remains_usable() {
     // The file cannot be removed, or its removal cannot be made durable.
     for fails_after in [0, 1] {
-        let (disk, _) = written(30, 1, config(500));
+        let (disk, _) = write_journal(30, 1, config(500));
         let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
         let segments = journal.segments();
         disk.fail_after(fails_after);
@@ -340,21 +344,21 @@ fn a_removal_that_fails_is_tried_again_and_the_journal_works_on() {
         journal.append(9, b"after").expect("the disk works");
         journal.sync().expect("the disk works");
         let interrupted = disk.copy();
-        interrupted.crash(Unsynced::Prefix(0));
+        interrupted.crash(UnsyncedDataLoss::Prefix(0));
         let (_, found, _) = open(interrupted, config(500)).expect("there is no gap");
         assert_eq!(found.last(), Some(&(9, b"after".to_vec())));
         journal.remove_before(4).expect("the disk works again");
         assert_eq!(journal.segments(), segments - 3);
         drop(journal);
-        disk.crash(Unsynced::Prefix(0));
+        disk.crash(UnsyncedDataLoss::Prefix(0));
         let (_, _, recovery) = open(disk, config(500)).expect("the journal is intact");
         assert_eq!(recovery.first_segment, 4);
     }
 }
 
 #[test]
-fn a_folder_that_was_used_and_holds_no_record_is_not_taken_for_a_first_start() {
-    let (disk, entries) = written(3, 3, config(SEGMENT_BYTES));
+fn a_used_directory_without_records_is_not_treated_as_a_new_journal() {
+    let (disk, entries) = write_journal(3, 3, config(SEGMENT_BYTES));
     let whole = disk.bytes(FIRST);
     let mut flipped = whole.clone();
     flipped[150] ^= 1;
@@ -371,22 +375,22 @@ fn a_folder_that_was_used_and_holds_no_record_is_not_taken_for_a_first_start() {
         }
         let before = disk.segments().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>();
         let refused = open(disk.clone(), config(SEGMENT_BYTES)).expect_err(what);
-        assert_eq!(refused, OpenError::Lost, "{what}");
+        assert_eq!(refused, JournalOpenError::Lost, "{what}");
         assert!(refused.to_string().contains("new key"), "{refused}");
         let after = disk.segments().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>();
         assert_eq!(before, after, "{what}: the directory must not be modified");
     }
     // A journal from an older release has no marker file. Opening creates it.
-    disk.delete(BEGUN_FILE);
+    disk.delete(JOURNAL_MARKER_FILE);
     let (_, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is intact");
     assert_eq!(found, entries);
-    disk.crash(Unsynced::Prefix(0));
-    assert!(disk.names().contains(&BEGUN_FILE.to_owned()));
+    disk.crash(UnsyncedDataLoss::Prefix(0));
+    assert!(disk.names().contains(&JOURNAL_MARKER_FILE.to_owned()));
 }
 
 #[test]
-fn a_lone_late_segment_without_records_is_refused_and_no_removal_leaves_one() {
-    let (disk, _) = written(30, 1, config(500));
+fn a_single_empty_later_segment_is_rejected_and_removal_never_leaves_one() {
+    let (disk, _) = write_journal(30, 1, config(500));
     let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let newest = journal.rotate().expect("the disk works");
     journal.remove_before(newest).expect("the disk works");
@@ -395,28 +399,31 @@ fn a_lone_late_segment_without_records_is_refused_and_no_removal_leaves_one() {
     let (_, found, _) = open(disk.copy(), config(500)).expect("the journal is intact");
     assert!(!found.is_empty());
     disk.delete(&disk.segments()[0]);
-    disk.delete(BEGUN_FILE);
-    assert_eq!(open(disk, config(500)).expect_err("the older segments are missing"), OpenError::Lost);
+    disk.delete(JOURNAL_MARKER_FILE);
+    assert_eq!(open(disk, config(500)).expect_err("the older segments are missing"), JournalOpenError::Lost);
 }
 
 #[test]
-fn a_journal_that_begins_late_is_refused_without_its_first_header_or_with_a_hole() {
-    let (disk, _) = written(30, 1, config(500));
+fn a_pruned_journal_is_rejected_if_it_has_a_gap_or_lacks_its_first_header() {
+    let (disk, _) = write_journal(30, 1, config(500));
     let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     journal.remove_before(3).expect("the disk works");
     let third = "0000000000000003.journal";
     let hole = disk.copy();
     hole.delete("0000000000000004.journal");
     let error = open(hole, config(500)).expect_err("a segment is missing");
-    assert!(matches!(error, OpenError::Damaged { damage: Damage::MissingSegment { segment: 4 }, .. }));
+    assert!(matches!(
+        error,
+        JournalOpenError::Damaged { damage: JournalDamage::MissingSegment { segment: 4 }, .. }
+    ));
     for bytes in [disk.bytes(third)[..100].to_vec(), Vec::new()] {
         let cut = disk.copy();
         cut.put(third, bytes.clone());
-        assert!(matches!(open(cut, config(500)), Err(OpenError::Damaged { .. })));
+        assert!(matches!(open(cut, config(500)), Err(JournalOpenError::Damaged { .. })));
         let alone = MemoryDisk::default();
         alone.put(third, bytes);
         assert!(
-            matches!(open(alone, config(500)), Err(OpenError::Damaged { .. })),
+            matches!(open(alone, config(500)), Err(JournalOpenError::Damaged { .. })),
             "the older segments are missing"
         );
     }
@@ -424,7 +431,7 @@ fn a_journal_that_begins_late_is_refused_without_its_first_header_or_with_a_hole
 
 #[test]
 fn another_replicas_journal_is_refused() {
-    let (disk, _) = written(2, 1, config(SEGMENT_BYTES));
+    let (disk, _) = write_journal(2, 1, config(SEGMENT_BYTES));
     let own = config(SEGMENT_BYTES);
     for identity in [
         Identity { key: Digest::of(b"other"), ..own.identity },
@@ -432,20 +439,20 @@ fn another_replicas_journal_is_refused() {
     ] {
         let error = open(disk.copy(), JournalConfig { identity, ..own })
             .expect_err("the journal belongs to another replica or cluster");
-        assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
+        assert!(matches!(error, JournalOpenError::Foreign { .. }), "{error}");
     }
 }
 
 #[test]
-fn an_unknown_version_is_refused_by_its_number() {
-    let (disk, _) = written(2, 1, config(SEGMENT_BYTES));
+fn an_unknown_format_version_is_rejected_and_reported() {
+    let (disk, _) = write_journal(2, 1, config(SEGMENT_BYTES));
     let mut bytes = disk.bytes(FIRST);
     bytes[16] = 2;
     let check = Digest::of(&bytes[..132]);
     bytes[132..148].copy_from_slice(&check.as_bytes()[..16]);
     disk.put(FIRST, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("version 2 is unknown");
-    assert_eq!(error, OpenError::Version { file: FIRST.to_owned(), version: 2 });
+    assert_eq!(error, JournalOpenError::Version { file: FIRST.to_owned(), version: 2 });
 }
 
 #[test]
@@ -466,7 +473,7 @@ fn after_a_failed_write_or_sync_nothing_succeeds() {
 }
 
 #[test]
-fn an_entry_over_the_limit_is_refused_and_harms_nothing() {
+fn an_oversized_entry_is_rejected_and_the_journal_remains_usable() {
     let (mut journal, ..) = open(MemoryDisk::default(), config(SEGMENT_BYTES)).expect("a new journal");
     let bytes = MAX_ENTRY_BYTES + 1;
     let refused = journal.append(1, &vec![0; bytes]);
@@ -476,11 +483,11 @@ fn an_entry_over_the_limit_is_refused_and_harms_nothing() {
 }
 
 #[test]
-fn stored_bytes_that_look_like_records_prove_nothing() {
+fn forged_records_inside_a_payload_are_ignored() {
     // A peer has everything except the salt. It makes us store a later record from a similar journal, whose
     // header claims that everything was durable. Then our write is torn.
     let forger = JournalConfig { salt: Salt::new([0; 16]), ..config(SEGMENT_BYTES) };
-    let (forged, _) = written(9, 1, forger);
+    let (forged, _) = write_journal(9, 1, forger);
     let forged = forged.bytes(FIRST);
     let disk = MemoryDisk::default();
     let (mut journal, ..) = open(disk.clone(), config(SEGMENT_BYTES)).expect("a new journal");
@@ -488,14 +495,14 @@ fn stored_bytes_that_look_like_records_prove_nothing() {
     journal.sync().expect("the disk works");
     journal.append(2, &forged).expect("the disk works");
     drop(journal);
-    disk.crash(Unsynced::Zeroed { from: 0, to: 20 });
+    disk.crash(UnsyncedDataLoss::Zeroed { from: 0, to: 20 });
     let (_, found, recovery) = open(disk, config(SEGMENT_BYTES)).expect("the tail is torn, not damaged");
     assert_eq!(found.len(), 1);
     assert!(recovery.torn.is_some());
 }
 
 #[test]
-fn files_that_are_not_the_journals_are_left_alone() {
+fn unrelated_files_are_left_alone() {
     let disk = MemoryDisk::default();
     for name in ["lock", "notes.txt", "1.journal", "x.journal"] {
         disk.put(name, b"anything".to_vec());

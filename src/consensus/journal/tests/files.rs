@@ -3,13 +3,13 @@
 use std::fs;
 
 use super::{config, entry, open};
-use crate::journal::{OpenError, SEGMENT_BYTES};
+use crate::journal::{JournalOpenError, SEGMENT_BYTES};
 use quorate_disk::{Disk as _, FileDisk, FileDiskError};
 
 #[test]
-fn a_journal_in_files_is_there_after_its_owner_was_killed() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = folder.path().join("a").join("journal");
+fn a_file_journal_survives_a_killed_process() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().join("a").join("journal");
     let disk = FileDisk::open(&path).expect("the directory is created");
     let (mut journal, ..) = open(disk, config(1000)).expect("a new journal");
     for index in 1..=20 {
@@ -45,9 +45,9 @@ fn a_journal_in_files_is_there_after_its_owner_was_killed() {
 }
 
 #[test]
-fn large_entries_between_small_ones_are_read_back_at_once_and_after_a_restart() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let opened = || open(FileDisk::open(folder.path()).expect("the lock is free"), config(1 << 20));
+fn mixed_size_entries_are_read_back_immediately_and_after_a_restart() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let opened = || open(FileDisk::open(directory.path()).expect("the lock is free"), config(1 << 20));
     let (mut journal, ..) = opened().expect("a new journal");
     let lengths = [400_000, 70, 300_001, 262_144, 3, 200_000, 150_000];
     let entries: Vec<_> =
@@ -62,18 +62,18 @@ fn large_entries_between_small_ones_are_read_back_at_once_and_after_a_restart() 
 }
 
 #[test]
-fn a_folder_is_not_opened_twice() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let first = FileDisk::open(folder.path()).expect("the directory is not locked");
-    let error = FileDisk::open(folder.path()).expect_err("the directory is already open");
-    assert!(matches!(&error, FileDiskError::InUse { path } if path == folder.path()), "{error}");
+fn a_directory_cannot_be_opened_twice() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let first = FileDisk::open(directory.path()).expect("the directory is not locked");
+    let error = FileDisk::open(directory.path()).expect_err("the directory is already open");
+    assert!(matches!(&error, FileDiskError::InUse { path } if path == directory.path()), "{error}");
     assert!(error.to_string().contains("in use by another process"), "{error}");
     drop(first);
-    FileDisk::open(folder.path()).expect("the lock was released");
+    FileDisk::open(directory.path()).expect("the lock was released");
 }
 
 #[test]
-fn a_folder_that_cannot_be_used_is_named() {
+fn the_error_for_an_unusable_directory_includes_its_path() {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     let path = file.path().join("journal");
     let error = FileDisk::open(&path).expect_err("a file is not a directory");
@@ -81,9 +81,9 @@ fn a_folder_that_cannot_be_used_is_named() {
 }
 
 #[test]
-fn disk_operations_on_files_that_do_not_fit_are_errors() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let mut disk = FileDisk::open(folder.path()).expect("the directory is not locked");
+fn invalid_disk_operations_return_errors() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut disk = FileDisk::open(directory.path()).expect("the directory is not locked");
     assert!(disk.append("absent", b"x").is_err());
     disk.create("present").expect("the name is free");
     assert!(disk.create("present").is_err());
@@ -100,11 +100,12 @@ fn disk_operations_on_files_that_do_not_fit_are_errors() {
 }
 
 #[test]
-fn a_file_longer_than_any_segment_is_refused_unread() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = fs::File::create(folder.path().join("0000000000000001.journal")).expect("the file is created");
+fn an_oversized_segment_file_is_rejected_without_being_read() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file =
+        fs::File::create(directory.path().join("0000000000000001.journal")).expect("the file is created");
     file.set_len(SEGMENT_BYTES + 1).expect("a sparse file");
-    let disk = FileDisk::open(folder.path()).expect("the directory is not locked");
+    let disk = FileDisk::open(directory.path()).expect("the directory is not locked");
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("the file exceeds the maximum segment size");
-    assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+    assert!(matches!(error, JournalOpenError::Damaged { .. }), "{error}");
 }

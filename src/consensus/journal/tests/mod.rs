@@ -4,11 +4,11 @@
 mod crash;
 mod files;
 
-use super::{Entry, Identity, Journal, JournalConfig, OpenError, Recovery};
+use super::{Identity, Journal, JournalConfig, JournalEntry, JournalOpenError, JournalRecovery};
 use quorate_disk::{Disk, Salt};
 use quorate_types::Digest;
 
-pub(super) type Entries = Vec<(u8, Vec<u8>)>;
+pub(super) type JournalContents = Vec<(u8, Vec<u8>)>;
 
 pub(crate) fn config(segment_bytes: u64) -> JournalConfig {
     let identity = Identity { cluster: Digest::of(b"cluster"), key: Digest::of(b"key") };
@@ -19,10 +19,11 @@ pub(crate) fn config(segment_bytes: u64) -> JournalConfig {
 pub(super) fn open<D: Disk>(
     disk: D,
     config: JournalConfig,
-) -> Result<(Journal<D>, Entries, Recovery), OpenError> {
-    let mut entries = Entries::new();
-    let (journal, recovery) =
-        Journal::open(disk, config, |entry: Entry<'_>| entries.push((entry.kind, entry.payload.to_vec())))?;
+) -> Result<(Journal<D>, JournalContents, JournalRecovery), JournalOpenError> {
+    let mut entries = JournalContents::new();
+    let (journal, recovery) = Journal::open(disk, config, |entry: JournalEntry<'_>| {
+        entries.push((entry.kind, entry.payload.to_vec()))
+    })?;
     Ok((journal, entries, recovery))
 }
 

@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use super::{History, HistoryError, Kept, PeerAnswer, Recovered};
+use super::{ConsensusHistory, HistoryOpenError, HistoryStats, PeerAnswer, RecoveredHistory};
 use crate::{
-    ArchiveError, Asked, Base, Block, BlockId, BlockRequest, ChunkRequest, Command, Config, Core,
-    HotStuffSafety, Input, Message, Output, Record, Restated, RestatedSafety, Snapshot, SnapshotId,
-    ViewTimes,
+    ArchiveError, Block, BlockId, BlockRequest, CatchUpRequest, CheckpointRecord, ChunkRequest, Command,
+    Config, ConsensusRecord, Core, HotStuffSafety, Input, Message, Output, ProtocolSafetyState,
+    SavedConsensusState, SnapshotId, StateSnapshot, ViewTimes,
     journal::tests::config as journal,
     limits::{MAX_CHECKPOINTS_WHILE_SENT, MAX_KEPT_CHECKPOINTS},
 };
-use quorate_disk::testing::{MemoryDisk, Unsynced};
+use quorate_disk::testing::{MemoryDisk, UnsyncedDataLoss};
 use quorate_types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, SecretKey, View};
 
 const INTERVAL: u64 = 4;
@@ -19,7 +19,7 @@ const INTERVAL: u64 = 4;
 const SEGMENT_BYTES: u64 = 2_000;
 
 /// How many of its newest notes the application keeps at a checkpoint.
-const RESTATED: usize = 3;
+const NOTES_PER_CHECKPOINT: usize = 3;
 
 fn config() -> Config {
     let key = SecretKey::from_seed(&[1; 32]);
@@ -35,33 +35,34 @@ fn config() -> Config {
 
 /// The replica's externally visible behaviour, accumulated across restarts.
 #[derive(Debug, Default)]
-struct Seen {
+struct ObservedHistory {
     votes: BTreeMap<View, BlockId>,
     chain: BTreeMap<Height, BlockId>,
     states: BTreeMap<Height, SnapshotId>,
     /// The ranges of disk operations that wrote a checkpoint record and removed older ones.
-    bases: Vec<Range<usize>>,
+    checkpoint_writes: Vec<Range<usize>>,
 }
 
-struct Replica {
+struct SoloReplica {
     disk: MemoryDisk,
     core: Core,
-    history: History<MemoryDisk>,
+    history: ConsensusHistory<MemoryDisk>,
     height: Height,
     /// The application state, which is the concatenation of all commands so far.
     state: Vec<u8>,
     notes: Vec<Vec<u8>>,
-    owes_sync: bool,
+    needs_sync: bool,
 }
 
 /// The disk failed.
 #[derive(Debug)]
-struct Failed;
+struct SimulatedDiskFailure;
 
-impl Replica {
-    fn open(disk: &MemoryDisk, seen: &mut Seen) -> Result<Self, HistoryError> {
-        let (history, core, recovered) = History::open(disk.clone(), journal(SEGMENT_BYTES), config())?;
-        let Recovered { notes, base, blocks, torn: _ } = recovered;
+impl SoloReplica {
+    fn open(disk: &MemoryDisk, seen: &mut ObservedHistory) -> Result<Self, HistoryOpenError> {
+        let (history, core, recovered) =
+            ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config())?;
+        let RecoveredHistory { notes, base, blocks, torn: _ } = recovered;
         let mut replica = Self {
             disk: disk.clone(),
             core,
@@ -69,7 +70,7 @@ impl Replica {
             height: Height::ZERO,
             state: Vec::new(),
             notes,
-            owes_sync: false,
+            needs_sync: false,
         };
         if let Some(base) = base {
             let height = base.checkpoint.height();
@@ -86,13 +87,13 @@ impl Replica {
             replica.apply(&committed.block, seen);
         }
         let newest = replica.height.number();
-        for height in newest.saturating_sub(RESTATED as u64 - 1).max(1)..newest {
+        for height in newest.saturating_sub(NOTES_PER_CHECKPOINT as u64 - 1).max(1)..newest {
             assert!(replica.notes.contains(&note(height)), "the note of height {height} is needed");
         }
         Ok(replica)
     }
 
-    fn apply(&mut self, block: &Block, seen: &mut Seen) {
+    fn apply(&mut self, block: &Block, seen: &mut ObservedHistory) {
         assert_eq!(block.height(), self.height.next(), "heights rise by one");
         let known = seen.chain.insert(block.height(), block.id());
         assert!(known.is_none_or(|known| known == block.id()), "height {}", block.height());
@@ -102,20 +103,20 @@ impl Replica {
         }
     }
 
-    fn submit(&mut self, number: u64, seen: &mut Seen) -> Result<(), Failed> {
+    fn submit(&mut self, number: u64, seen: &mut ObservedHistory) -> Result<(), SimulatedDiskFailure> {
         let command = Command::new(number.to_le_bytes().to_vec(), Vec::new()).expect("small");
         self.core.handle(Millis::ZERO, Input::Submit(command)).expect("the mempool has capacity");
-        self.carry_out(seen)
+        self.process_outputs(seen)
     }
 
-    fn carry_out(&mut self, seen: &mut Seen) -> Result<(), Failed> {
+    fn process_outputs(&mut self, seen: &mut ObservedHistory) -> Result<(), SimulatedDiskFailure> {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Persist(record) => {
-                    self.history.append(&record).map_err(|_| Failed)?;
-                    self.owes_sync = true;
+                    self.history.append(&record).map_err(|_| SimulatedDiskFailure)?;
+                    self.needs_sync = true;
                 }
-                Output::Append(record) => self.history.append(&record).map_err(|_| Failed)?,
+                Output::Append(record) => self.history.append(&record).map_err(|_| SimulatedDiskFailure)?,
                 Output::Send { message, .. } | Output::Broadcast(message) => {
                     self.sync()?;
                     if let Message::Vote(vote) = message {
@@ -128,18 +129,18 @@ impl Replica {
                     self.apply(&committed.block, seen);
                     let note = note(self.height.number());
                     self.notes.push(note.clone());
-                    self.history.note(&note).map_err(|_| Failed)?;
-                    self.owes_sync = true;
+                    self.history.note(&note).map_err(|_| SimulatedDiskFailure)?;
+                    self.needs_sync = true;
                     self.sync()?;
                     if self.height.number().is_multiple_of(INTERVAL) {
-                        self.name_state(seen);
+                        self.take_snapshot(seen);
                     }
                 }
                 Output::Stable { checkpoint, restated, reload } => {
                     assert!(!reload, "the local state matches the certified state");
                     let began = self.disk.operations();
-                    self.history.stable(checkpoint, &restated).map_err(|_| Failed)?;
-                    seen.bases.push(began..self.disk.operations());
+                    self.history.stable(checkpoint, &restated).map_err(|_| SimulatedDiskFailure)?;
+                    seen.checkpoint_writes.push(began..self.disk.operations());
                 }
                 Output::Evidence(_)
                 | Output::Diverged { .. }
@@ -151,20 +152,20 @@ impl Replica {
         Ok(())
     }
 
-    fn name_state(&mut self, seen: &mut Seen) {
-        let snapshot = Snapshot::cut(&self.state, 16).expect("small");
+    fn take_snapshot(&mut self, seen: &mut ObservedHistory) {
+        let snapshot = StateSnapshot::cut(&self.state, 16).expect("small");
         seen.states.insert(self.height, snapshot.id());
-        let first = self.notes.len().saturating_sub(RESTATED);
+        let first = self.notes.len().saturating_sub(NOTES_PER_CHECKPOINT);
         self.notes.drain(..first);
         let installed = Height::ZERO;
         let state = Input::StateAt { height: self.height, snapshot: snapshot.id(), installed };
-        self.history.name_state(self.height, snapshot, self.notes.clone());
+        self.history.stage_snapshot(self.height, snapshot, self.notes.clone());
         self.core.handle(Millis::ZERO, state).expect("the input is valid");
     }
 
-    fn sync(&mut self) -> Result<(), Failed> {
-        if std::mem::take(&mut self.owes_sync) {
-            self.history.sync().map_err(|_| Failed)?;
+    fn sync(&mut self) -> Result<(), SimulatedDiskFailure> {
+        if std::mem::take(&mut self.needs_sync) {
+            self.history.sync().map_err(|_| SimulatedDiskFailure)?;
         }
         Ok(())
     }
@@ -175,9 +176,13 @@ fn note(height: u64) -> Vec<u8> {
 }
 
 /// Runs a replica on the disk until it has committed the given commands or the disk fails.
-fn run(disk: &MemoryDisk, seen: &mut Seen, commands: Range<u64>) -> Result<Replica, Failed> {
-    let mut replica = Replica::open(disk, seen).map_err(|_| Failed)?;
-    replica.carry_out(seen)?;
+fn run(
+    disk: &MemoryDisk,
+    seen: &mut ObservedHistory,
+    commands: Range<u64>,
+) -> Result<SoloReplica, SimulatedDiskFailure> {
+    let mut replica = SoloReplica::open(disk, seen).map_err(|_| SimulatedDiskFailure)?;
+    replica.process_outputs(seen)?;
     for number in commands {
         replica.submit(number, seen)?;
     }
@@ -185,29 +190,34 @@ fn run(disk: &MemoryDisk, seen: &mut Seen, commands: Range<u64>) -> Result<Repli
 }
 
 #[test]
-fn a_crash_at_any_point_of_writing_a_base_and_removing_older_ones_loses_nothing() {
-    let mut whole = Seen::default();
+fn a_crash_while_writing_or_pruning_checkpoint_records_loses_nothing() {
+    let mut whole = ObservedHistory::default();
     let replica = run(&MemoryDisk::default(), &mut whole, 0..24).expect("the disk works");
-    assert!(replica.height >= Height::new(24) && whole.bases.len() >= 6, "{:?}", whole.bases);
+    assert!(
+        replica.height >= Height::new(24) && whole.checkpoint_writes.len() >= 6,
+        "{:?}",
+        whole.checkpoint_writes
+    );
     assert_eq!(replica.history.kept().bases, 2);
     // The first checkpoint record removes nothing, the second removes the start of the journal, and the third
     // removes an older checkpoint record.
-    let points = whole.bases[..3].iter().flat_map(|base| base.start.saturating_sub(1)..base.end + 2);
+    let points =
+        whole.checkpoint_writes[..3].iter().flat_map(|base| base.start.saturating_sub(1)..base.end + 2);
     let mut refused_between = 0;
     for fails_after in points {
         for torn in [0, 70, usize::MAX] {
-            let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+            let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
             disk.fail_after(fails_after);
             refused_between += usize::from(run(&disk, &mut seen, 0..24).is_err());
-            disk.crash(Unsynced::Prefix(torn));
+            disk.crash(UnsyncedDataLoss::Prefix(torn));
             let newest = seen.chain.last_key_value().map_or(Height::ZERO, |(height, _)| *height);
             let replica = run(&disk, &mut seen, 24..30)
                 .unwrap_or_else(|_| panic!("after {fails_after} operations, {torn} kept"));
             assert!(replica.height >= newest.next(), "after {fails_after} operations");
             assert!(replica.history.kept().bases <= 2);
             drop(replica);
-            disk.crash(Unsynced::Prefix(0));
-            let again = Replica::open(&disk, &mut seen);
+            disk.crash(UnsyncedDataLoss::Prefix(0));
+            let again = SoloReplica::open(&disk, &mut seen);
             assert!(again.is_ok(), "after {fails_after} operations: {:?}", again.err());
         }
     }
@@ -215,14 +225,17 @@ fn a_crash_at_any_point_of_writing_a_base_and_removing_older_ones_loses_nothing(
 }
 
 #[test]
-fn a_record_that_names_a_removed_block_is_refused_unless_a_base_follows() {
+fn a_reference_to_a_removed_block_is_rejected_unless_a_checkpoint_record_follows() {
     for (later_commands, opens) in [(0, false), (INTERVAL, true)] {
-        let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+        let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
         let mut replica = run(&disk, &mut seen, 0..24).expect("the disk works");
         replica.history.keep_above = Some(Height::ZERO);
         let certificate = crate::QuorumCertificate::genesis(&config().committee);
-        let record =
-            Record::Committed { height: Height::new(1), block: seen.chain[&Height::new(1)], certificate };
+        let record = ConsensusRecord::Committed {
+            height: Height::new(1),
+            block: seen.chain[&Height::new(1)],
+            certificate,
+        };
         replica.history.append(&record).expect("the disk works");
         (24..24 + later_commands)
             .try_for_each(|number| replica.submit(number, &mut seen))
@@ -230,8 +243,8 @@ fn a_record_that_names_a_removed_block_is_refused_unless_a_base_follows() {
         replica.history.sync().expect("the disk works");
         let height = replica.height;
         drop(replica);
-        disk.crash(Unsynced::Prefix(0));
-        match Replica::open(&disk, &mut seen) {
+        disk.crash(UnsyncedDataLoss::Prefix(0));
+        match SoloReplica::open(&disk, &mut seen) {
             Ok(again) => assert!(opens && again.height == height),
             Err(error) => assert!(!opens && error.to_string().contains("does not hold it"), "{error}"),
         }
@@ -239,35 +252,35 @@ fn a_record_that_names_a_removed_block_is_refused_unless_a_base_follows() {
 }
 
 #[test]
-fn what_is_kept_does_not_grow_with_the_number_of_blocks() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn retained_data_does_not_grow_with_the_number_of_blocks() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..40).expect("the disk works");
     let early = replica.history.kept();
     for number in 40..400 {
         replica.submit(number, &mut seen).expect("the disk works");
     }
-    let Kept { blocks, bases, held: _, notes, segments } = replica.history.kept();
+    let HistoryStats { blocks, bases, held: _, notes, segments } = replica.history.kept();
     let interval = usize::try_from(INTERVAL).expect("small");
     assert!(blocks <= 3 * interval && bases == 2, "{blocks} blocks, {bases} checkpoint records");
-    assert!(notes <= RESTATED + 2 * interval, "{notes} notes");
+    assert!(notes <= NOTES_PER_CHECKPOINT + 2 * interval, "{notes} notes");
     // The state itself grows, so its chunks need a few more segments.
     assert!(segments <= early.segments + 400 * 8 * 8 / 2_000 * 2, "{segments} after {}", early.segments);
     drop(replica);
-    let mut replica = Replica::open(&disk, &mut seen).expect("the journal is intact");
+    let mut replica = SoloReplica::open(&disk, &mut seen).expect("the journal is intact");
     let (_, _, recovered) = {
         replica.sync().expect("the disk works");
         drop(replica);
-        History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact")
+        ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact")
     };
     assert!(recovered.blocks.len() <= 2 * interval, "{} blocks are read back", recovered.blocks.len());
 }
 
 #[test]
-fn blocks_that_the_application_needs_stay_within_the_bound() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn blocks_that_the_application_needs_are_retained_up_to_the_limit() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..1).expect("the disk works");
     replica.history.keep_above(Height::new(5));
-    let readable = |replica: &Replica, above| match replica.history.blocks_above(Height::new(above)) {
+    let readable = |replica: &SoloReplica, above| match replica.history.blocks_above(Height::new(above)) {
         Ok(blocks) => Ok(blocks.first().map(|block| block.height().number())),
         Err(ArchiveError::Pruned { through }) => Err(through.number()),
         Err(error) => panic!("{error}"),
@@ -292,8 +305,8 @@ fn blocks_that_the_application_needs_stay_within_the_bound() {
 }
 
 #[test]
-fn who_asks_for_what_is_gone_is_told_where_to_begin() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn a_request_for_pruned_blocks_is_answered_with_a_checkpoint() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let replica = run(&disk, &mut seen, 0..30).expect("the disk works");
     let newest = *seen.states.keys().next_back().expect("a checkpoint");
     let older = Height::new(newest.number() - INTERVAL);
@@ -302,20 +315,23 @@ fn who_asks_for_what_is_gone_is_told_where_to_begin() {
         panic!("the first blocks should have been pruned")
     };
     assert_eq!(gone.checkpoint.height(), newest);
-    assert_eq!(gone.asked, Asked::Blocks(request(Height::ZERO)));
+    assert_eq!(gone.asked, CatchUpRequest::Blocks(request(Height::ZERO)));
     assert!(matches!(replica.history.answer(&request(older)), Ok(PeerAnswer::Blocks(_))));
     for (asked, given) in [(newest, newest), (replica.height, newest), (older, older), (Height::ZERO, older)]
     {
-        let base =
-            replica.history.base_for(asked).expect("the disk works").expect("a checkpoint record exists");
+        let base = replica
+            .history
+            .checkpoint_record_for(asked)
+            .expect("the disk works")
+            .expect("a checkpoint record exists");
         assert_eq!(base.checkpoint.height(), given, "asked for {asked}");
         assert_eq!(base.snapshot.id(), seen.states[&given]);
     }
 }
 
 #[test]
-fn the_state_of_a_base_is_given_again_and_what_was_named_above_it_is_forgotten() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn reloading_a_checkpoint_returns_its_state_and_discards_staged_snapshots() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..20).expect("the disk works");
     let (height, state) = seen
         .states
@@ -324,42 +340,46 @@ fn the_state_of_a_base_is_given_again_and_what_was_named_above_it_is_forgotten()
         .expect("a checkpoint was taken");
     // Stage a later checkpoint that has no certificate yet.
     let above = Height::new(height.number() + INTERVAL);
-    let named = Snapshot::of(b"named before").expect("small");
-    replica.history.name_state(above, named, Vec::new());
+    let named = StateSnapshot::of(b"named before").expect("small");
+    replica.history.stage_snapshot(above, named, Vec::new());
     assert_eq!(
         replica.history.reload(above).expect("the disk works"),
         None,
         "there is no checkpoint record at that height"
     );
-    assert_eq!(replica.history.named.len(), 1);
+    assert_eq!(replica.history.pending_snapshots.len(), 1);
     let again = replica.history.reload(height).expect("the disk works").expect("a checkpoint record exists");
-    assert_eq!((again.id(), replica.history.named.len()), (state, 0));
+    assert_eq!((again.id(), replica.history.pending_snapshots.len()), (state, 0));
 }
 
 #[test]
-fn no_base_holds_another_state_than_the_certified_one() {
-    let (base, restated) = given();
+fn a_checkpoint_record_is_only_written_for_the_certified_state() {
+    let (base, restated) = checkpoint_from_peer();
     let disk = MemoryDisk::default();
-    let (mut history, ..) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("a new journal");
+    let (mut history, ..) =
+        ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).expect("a new journal");
     let height = base.checkpoint.height();
-    history.name_state(height, Snapshot::of(b"another").expect("small"), Vec::new());
+    history.stage_snapshot(height, StateSnapshot::of(b"another").expect("small"), Vec::new());
     assert!(!history.stable(base.checkpoint.clone(), &restated).expect("the disk works"));
-    history.name_state(height, base.snapshot.clone(), Vec::new());
+    history.stage_snapshot(height, base.snapshot.clone(), Vec::new());
     assert!(history.stable(base.checkpoint, &restated).expect("the disk works"));
 }
 
 #[test]
-fn a_state_that_a_peer_takes_stays_while_it_takes_it_up_to_the_bound() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn a_snapshot_is_retained_up_to_a_limit_while_a_peer_downloads_it() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..20).expect("the disk works");
-    let taken =
-        replica.history.base_for(Height::ZERO).expect("the disk works").expect("a checkpoint record exists");
+    let taken = replica
+        .history
+        .checkpoint_record_for(Height::ZERO)
+        .expect("the disk works")
+        .expect("a checkpoint record exists");
     let (height, root) = (taken.checkpoint.height(), taken.checkpoint.checkpoint().state.root());
-    let ask = |replica: &mut Replica| {
+    let ask = |replica: &mut SoloReplica| {
         replica.history.chunks(&ChunkRequest { height, root, first: 0 }).expect("the disk works")
     };
     let mut number = 20;
-    let mut next_checkpoint = |replica: &mut Replica| {
+    let mut next_checkpoint = |replica: &mut SoloReplica| {
         let checkpoints = seen.states.len();
         while seen.states.len() == checkpoints {
             replica.submit(number, &mut seen).expect("the disk works");
@@ -380,68 +400,69 @@ fn a_state_that_a_peer_takes_stays_while_it_takes_it_up_to_the_bound() {
         "the snapshot is pruned at the limit, along with the later ones that no peer requested"
     );
     let PeerAnswer::Gone(gone) = ask(&mut replica) else { panic!("the snapshot should have been pruned") };
-    assert_eq!(gone.asked, Asked::Chunks(ChunkRequest { height, root, first: 0 }));
+    assert_eq!(gone.asked, CatchUpRequest::Chunks(ChunkRequest { height, root, first: 0 }));
     assert!(gone.checkpoint.height() > height);
     next_checkpoint(&mut replica);
     assert_eq!(replica.history.kept().bases, 2, "a snapshot that no peer downloads is pruned immediately");
 }
 
 #[test]
-fn a_journal_that_lost_its_first_segments_is_taken_only_with_a_whole_base() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn a_journal_without_its_first_segments_needs_a_complete_checkpoint_record() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     drop(run(&disk, &mut seen, 0..30).expect("the disk works"));
     let names = disk.segments();
     let mut is_whole = true;
     for name in &names[..names.len() - 1] {
         disk.delete(name);
-        match Replica::open(&disk.copy(), &mut seen) {
+        match SoloReplica::open(&disk.copy(), &mut seen) {
             Ok(_) => {
-                assert!(is_whole, "the journal opened although its newest checkpoint record is incomplete")
+                assert!(is_whole, "the journal opened although its newest checkpoint record is incomplete");
             }
-            Err(HistoryError::NoBeginning) => is_whole = false,
+            Err(HistoryOpenError::NoBeginning) => is_whole = false,
             Err(error) => panic!("{error}"),
         }
     }
     assert!(!is_whole, "the newest checkpoint record spans several segments");
     let disk = MemoryDisk::default();
-    let (mut history, ..) = History::open(disk.clone(), journal(300), config()).expect("a new journal");
+    let (mut history, ..) =
+        ConsensusHistory::open(disk.clone(), journal(300), config()).expect("a new journal");
     for height in 1..20 {
         history.note(&note(height)).expect("the disk works");
     }
     drop(history);
     disk.delete(&disk.segments()[0]);
-    let opened = History::open(disk, journal(300), config());
-    assert!(matches!(opened, Err(HistoryError::NoBeginning)));
+    let opened = ConsensusHistory::open(disk, journal(300), config());
+    assert!(matches!(opened, Err(HistoryOpenError::NoBeginning)));
 }
 
 #[test]
-fn a_replica_whose_old_segments_cannot_be_removed_goes_on_and_removes_them_later() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
-    disk.keep_all(true);
+fn a_replica_keeps_running_if_segment_removal_fails_and_retries_later() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
+    disk.set_removals_fail(true);
     let mut replica = run(&disk, &mut seen, 0..30).expect("the disk works except for removals");
     let (times, error) = replica.history.failed_removals().expect("there was something to remove");
     assert!(*times > 3, "each checkpoint should retry the removal: {times}");
     assert!(error.to_string().contains("0000000000000001.journal"), "{error}");
     let kept = replica.history.kept();
     assert_eq!(kept.bases, 2);
-    disk.keep_all(false);
+    disk.set_removals_fail(false);
     for number in 30..40 {
         replica.submit(number, &mut seen).expect("the disk works");
     }
     assert!(replica.history.kept().segments < kept.segments, "{:?} after {kept:?}", replica.history.kept());
     assert!(!disk.names().contains(&"0000000000000001.journal".to_owned()));
     drop(replica);
-    assert!(Replica::open(&disk, &mut seen).is_ok());
+    assert!(SoloReplica::open(&disk, &mut seen).is_ok());
 }
 
 /// Returns a checkpoint record from another replica, and the consensus state of a replica that has signed
 /// nothing.
-fn given() -> (Base, Restated) {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn checkpoint_from_peer() -> (CheckpointRecord, SavedConsensusState) {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let replica = run(&disk, &mut seen, 0..30).expect("the disk works");
     let base = replica
         .history
-        .base_for(replica.height)
+        .checkpoint_record_for(replica.height)
         .expect("the disk works")
         .expect("a checkpoint record exists");
     let safety = HotStuffSafety {
@@ -454,19 +475,25 @@ fn given() -> (Base, Restated) {
         high_tc: None,
         forgotten: None,
     };
-    (base, Restated { safety: RestatedSafety::HotStuff(Box::new(safety)), uncommitted: Vec::new() })
+    (
+        base,
+        SavedConsensusState {
+            safety: ProtocolSafetyState::HotStuff(Box::new(safety)),
+            uncommitted: Vec::new(),
+        },
+    )
 }
 
 #[test]
-fn a_crash_while_a_state_from_peers_is_written_leaves_the_old_beginning_or_the_new_one_and_all_notes() {
-    let (base, restated) = given();
+fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_all_notes() {
+    let (base, restated) = checkpoint_from_peer();
     let height = base.checkpoint.height();
     let (mut before, mut after) = (0, 0);
     for fails_after in 0..80 {
         for torn in [0, 50, usize::MAX] {
             let disk = MemoryDisk::default();
-            let (mut history, ..) =
-                History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
+            let (mut history, ..) = ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config())
+                .expect("a new journal");
             for height in 1..=3 {
                 history.note(&note(height)).expect("the disk works");
             }
@@ -474,8 +501,8 @@ fn a_crash_while_a_state_from_peers_is_written_leaves_the_old_beginning_or_the_n
             disk.fail_after(fails_after);
             let installed = history.install(base.checkpoint.clone(), &base.snapshot, &restated);
             drop(history);
-            disk.crash(Unsynced::Prefix(torn));
-            let (history, core, recovered) = History::open(disk, journal(SEGMENT_BYTES), config())
+            disk.crash(UnsyncedDataLoss::Prefix(torn));
+            let (history, core, recovered) = ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config())
                 .unwrap_or_else(|error| panic!("after {fails_after} operations: {error}"));
             assert_eq!(recovered.notes, (1..=3).map(note).collect::<Vec<_>>());
             match recovered.base {
@@ -497,16 +524,16 @@ fn a_crash_while_a_state_from_peers_is_written_leaves_the_old_beginning_or_the_n
 }
 
 #[test]
-fn a_base_lowers_nothing_that_was_signed_and_a_later_record_stands_above_it() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn a_checkpoint_record_never_lowers_the_signed_view_and_later_records_override_it() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..10).expect("the disk works");
     let (signed, locked) = (replica.core.signed_view(), replica.core.high_qc().get().view);
-    let (base, restated) = given();
+    let (base, restated) = checkpoint_from_peer();
     assert!(base.checkpoint.height() > replica.height);
     replica.history.install(base.checkpoint.clone(), &base.snapshot, &restated).expect("the disk works");
     drop(replica);
-    let (mut history, core, _) =
-        History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("the journal is intact");
+    let (mut history, core, _) = ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config())
+        .expect("the journal is intact");
     assert_eq!(
         core.signed_view(),
         signed,
@@ -514,41 +541,43 @@ fn a_base_lowers_nothing_that_was_signed_and_a_later_record_stands_above_it() {
     );
     assert!(core.high_qc().get().view >= locked.max(base.checkpoint.qc.view));
     let later = View::new(1_000_000);
-    history.append(&Record::Forgotten(later)).expect("the disk works");
+    history.append(&ConsensusRecord::Forgotten(later)).expect("the disk works");
     history.sync().expect("the disk works");
     drop(history);
-    let (_, core, _) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
-    assert_eq!(core.forgotten(), Some(later), "the forgotten view survives a restart");
+    let (_, core, _) =
+        ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
+    assert_eq!(core.lost_journal_view(), Some(later), "the forgotten view survives a restart");
 }
 
 /// The `Forgotten` record is pruned with the old segments, so the checkpoint record must preserve it.
 #[test]
-fn a_base_keeps_that_the_journal_was_lost() {
+fn a_checkpoint_record_preserves_the_forgotten_view() {
     let disk = MemoryDisk::default();
     let (mut history, ..) =
-        History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
-    let (base, mut restated) = given();
-    let RestatedSafety::HotStuff(safety) = &mut restated.safety else {
+        ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
+    let (base, mut restated) = checkpoint_from_peer();
+    let ProtocolSafetyState::HotStuff(safety) = &mut restated.safety else {
         panic!("expected HotStuff safety state")
     };
     safety.forgotten = Some(View::new(7));
     history.install(base.checkpoint, &base.snapshot, &restated).expect("the disk works");
     drop(history);
-    let (_, core, _) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
-    assert_eq!(core.forgotten(), Some(View::new(7)));
+    let (_, core, _) =
+        ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
+    assert_eq!(core.lost_journal_view(), Some(View::new(7)));
 }
 
 #[test]
-fn after_a_gap_the_log_is_followed_from_a_base_whose_blocks_go_on_without_one() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn after_a_gap_replay_starts_from_a_checkpoint_above_the_gap() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..10).expect("the disk works");
-    let (base, restated) = given();
+    let (base, restated) = checkpoint_from_peer();
     replica.history.install(base.checkpoint.clone(), &base.snapshot, &restated).expect("the disk works");
     let height = base.checkpoint.height();
-    let follow = |history: &History<MemoryDisk>| {
+    let follow = |history: &ConsensusHistory<MemoryDisk>| {
         for stored in [Height::ZERO, Height::new(5), replica.height, height] {
             let begun = history
-                .base_for(stored)
+                .checkpoint_record_for(stored)
                 .expect("the disk works")
                 .expect("a checkpoint is needed because the first blocks are below the gap");
             assert_eq!(begun.checkpoint.height(), height, "stored {stored}");
@@ -557,47 +586,51 @@ fn after_a_gap_the_log_is_followed_from_a_base_whose_blocks_go_on_without_one() 
     };
     follow(&replica.history);
     drop(replica.history);
-    let (history, ..) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
+    let (history, ..) =
+        ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
     follow(&history);
 }
 
 #[test]
-fn a_note_that_came_after_two_states_were_named_stands_in_the_base_of_either() {
-    let (given, restated) = given();
+fn a_note_written_after_two_staged_snapshots_is_kept_in_either_checkpoint_record() {
+    let (given, restated) = checkpoint_from_peer();
     for second_follows in [false, true] {
         let disk = MemoryDisk::default();
         let (mut history, ..) =
-            History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
+            ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
         history.install(given.checkpoint.clone(), &given.snapshot, &restated).expect("the disk works");
         let (first, second) = (given.checkpoint.height(), given.checkpoint.height().next());
         history.note(&note(1)).expect("the disk works");
-        history.name_state(first, given.snapshot.clone(), vec![note(0), note(1)]);
+        history.stage_snapshot(first, given.snapshot.clone(), vec![note(0), note(1)]);
         history.note(&note(2)).expect("the disk works");
-        history.name_state(second, given.snapshot.clone(), vec![note(2)]);
+        history.stage_snapshot(second, given.snapshot.clone(), vec![note(2)]);
         history.note(&note(3)).expect("the disk works");
         assert_eq!(history.stable(given.checkpoint.clone(), &restated), Ok(true));
         history.note(&note(4)).expect("the disk works");
         let mut expected: Vec<_> = (0..=4).map(note).collect();
         if second_follows {
             // Do what `stable` does when a certificate for that height arrives.
-            let named = history.named.pop_front().expect("the second snapshot is still staged");
-            assert_eq!(history.write_base(given.checkpoint.clone(), &named, &restated), Ok(true));
+            let named = history.pending_snapshots.pop_front().expect("the second snapshot is still staged");
+            assert_eq!(
+                history.write_checkpoint_record(given.checkpoint.clone(), &named, &restated),
+                Ok(true)
+            );
             expected.drain(..2);
         }
         drop(history);
         let (_, _, recovered) =
-            History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
+            ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
         assert_eq!(recovered.notes, expected);
     }
 }
 
 #[test]
-fn an_entry_of_a_kind_that_this_program_does_not_know_is_not_passed_over() {
-    let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+fn an_entry_of_an_unknown_kind_is_an_error() {
+    let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..3).expect("the disk works");
     replica.history.journal.append(9, b"what a later program signs").expect("the disk works");
     replica.history.sync().expect("the disk works");
     drop(replica);
-    let refused = History::open(disk, journal(SEGMENT_BYTES), config()).err();
-    assert!(matches!(refused, Some(HistoryError::UnknownEntry)), "{refused:?}");
+    let refused = ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).err();
+    assert!(matches!(refused, Some(HistoryOpenError::UnknownEntry)), "{refused:?}");
 }

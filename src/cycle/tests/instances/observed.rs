@@ -1,7 +1,7 @@
 //! Tests of observed states, manual changes, unanswered plans and halts (FOLD-S1 to FOLD-S10), from the log
 //! through to the plans.
 
-use super::{EXAMPLE, Fleet, NONE, genesis};
+use super::{DagFleetFixture, EXAMPLE, NONE, genesis};
 use crate::tests::cycle_of;
 use quorate_documents::{
     fixtures::{agent_key, operator_keys, replica_keys},
@@ -9,19 +9,19 @@ use quorate_documents::{
     head::Mode,
     plan::{DesiredState, Plan},
     policy::TargetKind,
-    receipt::{Outcome, Refusal},
+    receipt::{ReceiptOutcome, Refusal},
     rules::Rules,
-    state_report::{Found, Observation, StateReport},
+    state_report::{StateReport, TargetObservation, TargetReadResult},
 };
 use quorate_knowledge::{
-    fold::{Permit, State},
-    log::{change::Change, command::ControlCommand},
-    operator_request::{OperatorAction, Selection},
+    fold::{ReplicatedState, TargetControls},
+    log::{change::FoldChange, command::ControlCommand},
+    operator_request::{OperatorAction, TargetSelection},
 };
 use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 
-const RUNNING: Found = Found::State(DesiredState::Running {});
-const PAUSED: Found = Found::State(DesiredState::Paused {});
+const RUNNING: TargetReadResult = TargetReadResult::State(DesiredState::Running {});
+const PAUSED: TargetReadResult = TargetReadResult::State(DesiredState::Paused {});
 
 fn id(dag: &str) -> TargetId {
     TargetId::new(format!("airflow/dag/{dag}")).expect("a valid name")
@@ -32,12 +32,12 @@ fn paused(dag: &str) -> [String; 1] {
 }
 
 /// Returns the example policy with a one-minute cooldown, and with `keys` appended to its action.
-fn quick(keys: &str) -> String {
+fn short_cooldown_policy(keys: &str) -> String {
     EXAMPLE.replace("\"10m\"", "\"1m\"") + keys + "\n"
 }
 
-impl Fleet {
-    fn state(&self) -> &State {
+impl DagFleetFixture {
+    fn state(&self) -> &ReplicatedState {
         self.cluster.cycles[0].state()
     }
 
@@ -46,24 +46,28 @@ impl Fleet {
         plans.find(|plan| plan.target == id(dag)).expect("the DAG has a plan").clone()
     }
 
-    fn observation(&mut self, dag: &str, found: Found) -> Observation {
+    fn observation(&mut self, dag: &str, found: TargetReadResult) -> TargetObservation {
         self.counter += 1;
-        Observation { seq: self.state().newest_seq(&id(dag)).expect("it exists"), at: self.now(), found }
+        TargetObservation {
+            seq: self.state().newest_seq(&id(dag)).expect("it exists"),
+            at: self.now(),
+            found,
+        }
     }
 
     /// Commits a state report and returns the names of the resulting facts.
-    fn report(&mut self, dag: &str, observation: Observation, key: &SecretKey) -> Vec<&'static str> {
-        let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.said[0].changes.len());
+    fn report(&mut self, dag: &str, observation: TargetObservation, key: &SecretKey) -> Vec<&'static str> {
+        let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.outputs[0].changes.len());
         let report =
             StateReport { v: 1, cluster, at: observation.at, targets: [(id(dag), observation)].into() };
         self.order(ControlCommand::StateReport { envelope: report.sign(key).to_json() });
-        let name = |change: &Change| {
-            if let Change::Target { fact, .. } = change { (&**fact).into() } else { "refused" }
+        let name = |change: &FoldChange| {
+            if let FoldChange::Target { fact, .. } = change { (&**fact).into() } else { "refused" }
         };
-        self.cluster.said[0].changes[known..].iter().map(name).collect()
+        self.cluster.outputs[0].changes[known..].iter().map(name).collect()
     }
 
-    fn observe(&mut self, dag: &str, found: Found) -> Vec<&'static str> {
+    fn observe(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {
         let observation = self.observation(dag, found);
         self.report(dag, observation, &agent_key())
     }
@@ -72,7 +76,7 @@ impl Fleet {
         let seen = [(operator_keys()[operator].public().id(), 0)].into();
         self.request(
             &[operator],
-            OperatorAction::Resume { targets: Selection::These([id(dag)].into()), seen },
+            OperatorAction::Resume { targets: TargetSelection::These([id(dag)].into()), seen },
         );
     }
 
@@ -83,9 +87,9 @@ impl Fleet {
         (0..windows).map(|_| self.fail(&failures)).find(|plans| !plans.is_empty()).unwrap_or_default()
     }
 
-    fn restart(&mut self, founded: &Genesis) {
+    fn restart(&mut self, created: &Genesis) {
         for place in 0..4 {
-            let mut restarted = cycle_of(founded, &self.cluster.committee, place);
+            let mut restarted = cycle_of(created, &self.cluster.committee, place);
             restarted.install(&self.cluster.cycles[3].snapshot()).expect("it is this cluster's");
             self.cluster.cycles[usize::from(place)] = restarted;
         }
@@ -94,7 +98,7 @@ impl Fleet {
 
 #[test]
 fn planning_starts_from_the_observed_state_and_only_a_later_change_starts_the_cooldown() {
-    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a b"));
+    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a b"));
     assert_eq!([fleet.observe("a", PAUSED), fleet.observe("b", RUNNING)], [["observed"], ["observed"]]);
     assert_eq!(fleet.observe("b", RUNNING), NONE);
     assert_eq!(fleet.fail(&[("a", 3), ("b", 3)]), paused("b"));
@@ -105,25 +109,26 @@ fn planning_starts_from_the_observed_state_and_only_a_later_change_starts_the_co
 
 #[test]
 fn an_observation_counts_only_if_it_is_fresh_signed_by_a_bound_key_and_newer_than_the_receipt() {
-    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
+    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
     let before_the_plan = fleet.observation("a", RUNNING);
     assert_eq!(fleet.report("a", before_the_plan, &replica_keys()[0]), ["refused"]);
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
     let fresh = fleet.observation("a", RUNNING);
-    for old in
-        [Observation { seq: CycleNumber::ZERO, ..fresh }, Observation { at: before_the_plan.at, ..fresh }]
-    {
+    for old in [
+        TargetObservation { seq: CycleNumber::ZERO, ..fresh },
+        TargetObservation { at: before_the_plan.at, ..fresh },
+    ] {
         assert_eq!(fleet.report("a", old, &agent_key()), NONE);
     }
-    fleet.rest(13);
+    fleet.run_idle_windows(13);
     assert_eq!(fleet.report("a", fresh, &agent_key()), ["refused"]);
-    let mut earlier_rules = Fleet::of(&Genesis { rules: Rules::Two, ..genesis(EXAMPLE, "a") });
+    let mut earlier_rules = DagFleetFixture::of(&Genesis { rules: Rules::Two, ..genesis(EXAMPLE, "a") });
     assert_eq!(earlier_rules.observe("a", PAUSED), ["refused"]);
 }
 
 #[test]
-fn the_state_that_an_unanswered_plan_asks_for_is_no_manual_change() {
-    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
+fn reaching_the_desired_state_of_an_unanswered_plan_is_not_a_manual_change() {
+    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
     fleet.observe("a", RUNNING);
     fleet.is_agent_down = true;
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
@@ -132,7 +137,7 @@ fn the_state_that_an_unanswered_plan_asks_for_is_no_manual_change() {
 
 #[test]
 fn a_dag_that_a_person_has_resumed_is_paused_again_only_for_new_failures() {
-    let mut fleet = Fleet::of(&genesis(&quick(""), "a"));
+    let mut fleet = DagFleetFixture::of(&genesis(&short_cooldown_policy(""), "a"));
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
     assert_eq!(
         fleet.fail(&[("tasks that were already running still fail", 4)]),
@@ -140,26 +145,28 @@ fn a_dag_that_a_person_has_resumed_is_paused_again_only_for_new_failures() {
         "tasks that were running still fail"
     );
     fleet.observe("a", RUNNING);
-    fleet.rest(9);
+    fleet.run_idle_windows(9);
     assert_eq!(fleet.fail(&[("a", 2)]), NONE);
     assert_eq!(fleet.fail(&[("a", 1)]), paused("a"));
 }
 
 #[test]
 fn a_pause_stays_although_more_tasks_fail_after_it() {
-    let policy = quick("").replace("\"30m\"", "\"1m\"");
+    let policy = short_cooldown_policy("").replace("\"30m\"", "\"1m\"");
     for (rules, expected) in [(Rules::Two, &["airflow/dag/a running"][..]), (Rules::Three, &[])] {
-        let mut fleet = Fleet::of(&Genesis { rules, ..genesis(&policy, "a") });
+        let mut fleet = DagFleetFixture::of(&Genesis { rules, ..genesis(&policy, "a") });
         assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
         assert_eq!(fleet.keep_failing(&["a"], 15), expected, "{rules}");
     }
 }
 
 #[test]
-fn only_a_policy_that_says_so_undoes_a_manual_pause() {
+fn only_a_policy_that_opts_in_undoes_a_manual_pause() {
     for (keys, expected) in [("", &[][..]), ("undo_manual_pause = true", &["airflow/dag/a running"])] {
-        let mut fleet =
-            Fleet::of(&genesis(&quick(keys).replace("pause = true\ncool", "resume = true\ncool"), "a"));
+        let mut fleet = DagFleetFixture::of(&genesis(
+            &short_cooldown_policy(keys).replace("pause = true\ncool", "resume = true\ncool"),
+            "a",
+        ));
         fleet.observe("a", RUNNING);
         fleet.observe("a", PAUSED);
         assert_eq!(fleet.keep_failing(&["a"], 9), expected);
@@ -168,9 +175,10 @@ fn only_a_policy_that_says_so_undoes_a_manual_pause() {
 
 #[test]
 fn a_target_that_was_paused_before_it_was_added_stays_paused() {
-    let mut founded = genesis(&quick("").replace("pause = true\ncool", "resume = true\ncool"), "a");
-    founded.targets[0].kind = TargetKind::Switch { initially_paused: true };
-    let mut fleet = Fleet::of(&founded);
+    let mut created =
+        genesis(&short_cooldown_policy("").replace("pause = true\ncool", "resume = true\ncool"), "a");
+    created.targets[0].kind = TargetKind::Switch { initially_paused: true };
+    let mut fleet = DagFleetFixture::of(&created);
     assert_eq!(fleet.keep_failing(&["a"], 2), NONE);
     fleet.observe("a", PAUSED);
     assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
@@ -178,13 +186,13 @@ fn a_target_that_was_paused_before_it_was_added_stays_paused() {
 
 #[test]
 fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
-    let founded = genesis(&quick(""), "a");
-    let mut fleet = Fleet::of(&founded);
+    let created = genesis(&short_cooldown_policy(""), "a");
+    let mut fleet = DagFleetFixture::of(&created);
     for _ in 0..3 {
         assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
         fleet.observe("a", RUNNING);
     }
-    fleet.restart(&founded);
+    fleet.restart(&created);
     fleet.resume(1, "a");
     assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
     fleet.resume(0, "a");
@@ -193,13 +201,13 @@ fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
 
 #[test]
 fn a_plan_between_two_resets_does_not_restart_their_count() {
-    let mut fleet = Fleet::of(&genesis(&quick(""), "a"));
+    let mut fleet = DagFleetFixture::of(&genesis(&short_cooldown_policy(""), "a"));
     for resets in 1..=2 {
         assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
         fleet.observe("a", RUNNING);
         fleet.is_agent_down = true;
         assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
-        fleet.answer(&fleet.newest_plan("a"), Outcome::Refused { why: Refusal::Precondition });
+        fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::Precondition });
         fleet.is_agent_down = false;
         assert_eq!(fleet.state().belief(0).map(|belief| belief.restraints.resets), Some(resets));
     }
@@ -207,15 +215,15 @@ fn a_plan_between_two_resets_does_not_restart_their_count() {
 
 #[test]
 fn a_template_halts_when_people_undo_three_of_its_plans() {
-    let founded = genesis(EXAMPLE, "a b c d e");
-    let mut fleet = Fleet::of(&founded);
+    let created = genesis(EXAMPLE, "a b c d e");
+    let mut fleet = DagFleetFixture::of(&created);
     assert_eq!(fleet.keep_failing(&["a", "b", "c"], 1).len(), 3);
     fleet.observe("a", RUNNING);
     fleet.observe("b", RUNNING);
     assert_eq!(fleet.keep_failing(&["d"], 1), paused("d"));
     fleet.observe("c", RUNNING);
     assert_eq!(fleet.keep_failing(&["e"], 2), NONE);
-    fleet.restart(&founded);
+    fleet.restart(&created);
     assert_eq!(Vec::from_iter(fleet.state().halts().keys()), ["keeps-failing"]);
     fleet.resume(0, "b");
     assert_eq!(fleet.keep_failing(&["e"], 1), paused("e"));
@@ -223,8 +231,9 @@ fn a_template_halts_when_people_undo_three_of_its_plans() {
 
 #[test]
 fn an_unanswered_plan_keeps_its_slot_until_a_head_has_put_it_on_hold() {
-    let policy = quick("changing_at_once = 0.1\nverify_within = '1m'").replace("\"30m\"", "\"1m\"");
-    let mut fleet = Fleet::of(&genesis(&policy, "a b c"));
+    let policy =
+        short_cooldown_policy("changing_at_once = 0.1\nverify_within = '1m'").replace("\"30m\"", "\"1m\"");
+    let mut fleet = DagFleetFixture::of(&genesis(&policy, "a b c"));
     fleet.is_agent_down = true;
     let mut planned = Vec::new();
     for _ in 0..30 {
@@ -241,39 +250,39 @@ fn an_unanswered_plan_keeps_its_slot_until_a_head_has_put_it_on_hold() {
 }
 
 #[test]
-fn a_withdrawn_plan_is_made_again_as_soon_as_its_agent_is_back() {
-    let mut fleet = Fleet::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a"));
+fn a_withdrawn_plan_is_reissued_as_soon_as_its_agent_is_back() {
+    let mut fleet = DagFleetFixture::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a"));
     fleet.is_agent_down = true;
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
-    fleet.rest(15);
-    assert_eq!(fleet.state().operations().target(0).map(Permit::mode), Some(Mode::Hold));
+    fleet.run_idle_windows(15);
+    assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Hold));
     fleet.observe("a", RUNNING);
     assert_eq!(fleet.fail(&[]), paused("a"));
 }
 
 #[test]
 fn a_withdrawn_plan_that_had_been_applied_keeps_its_slot_and_its_receipt_makes_it_valid() {
-    let mut fleet = Fleet::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a b"));
+    let mut fleet = DagFleetFixture::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a b"));
     fleet.is_agent_down = true;
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
-    fleet.rest(15);
+    fleet.run_idle_windows(15);
     let logged = fleet.newest_plan("a").issued_at;
     assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
     let counts_from = fleet.state().target(0).map(|target| target.recent_plans[0].at);
     assert!(counts_from >= Some(logged.plus(Millis::from_secs(150))));
     assert!(fleet.observe("a", PAUSED).is_empty());
     assert_eq!(fleet.fail(&[("b", 3)]), NONE);
-    fleet.answer(&fleet.newest_plan("a"), Outcome::Applied {});
-    assert_eq!(fleet.state().operations().target(0).map(Permit::mode), Some(Mode::Act));
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
+    assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Act));
 }
 
 #[test]
 fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
-    let mut fleet = Fleet::of(&genesis(&quick(""), "a"));
+    let mut fleet = DagFleetFixture::of(&genesis(&short_cooldown_policy(""), "a"));
     fleet.is_agent_down = true;
     for seconds in [60, 120, 240] {
         assert_eq!(fleet.keep_failing(&["a"], 14), paused("a"));
-        fleet.answer(&fleet.newest_plan("a"), Outcome::Refused { why: Refusal::TargetFailed });
+        fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::TargetFailed });
         let until = fleet.state().belief(0).and_then(|belief| belief.restraints.backoff_until);
         assert_eq!(until, fleet.state().now().map(|now| now.plus(Millis::from_secs(seconds))));
     }
@@ -282,12 +291,13 @@ fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
 
 #[test]
 fn the_cooldown_of_a_plan_that_is_applied_late_starts_when_it_is_applied() {
-    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
+    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
     fleet.is_agent_down = true;
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
-    fleet.rest(4);
-    let counts_from = |fleet: &Fleet| fleet.state().target(0).map(|target| target.recent_plans[0].at);
+    fleet.run_idle_windows(4);
+    let counts_from =
+        |fleet: &DagFleetFixture| fleet.state().target(0).map(|target| target.recent_plans[0].at);
     let logged = counts_from(&fleet).expect("the target exists");
-    fleet.answer(&fleet.newest_plan("a"), Outcome::Applied {});
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
     assert!(counts_from(&fleet) >= Some(logged.plus(Millis::from_secs(40))));
 }

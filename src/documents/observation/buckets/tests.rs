@@ -9,7 +9,7 @@ fn positive(scale: i64, offset: i64, counts: &[u64]) -> Result<Buckets, BucketsE
     Buckets::of_counts(scale, 0, (0, &[]), (offset, counts))
 }
 
-fn near(value: Option<Quantity>, expected: f64, share: f64) {
+fn assert_near(value: Option<Quantity>, expected: f64, share: f64) {
     let value = value.expect("there are values").to_f64();
     assert!((value - expected).abs() <= expected.abs() * share + 1e-9, "{value} is not about {expected}");
 }
@@ -31,12 +31,12 @@ fn of_values(scale: i8, values: &[f64]) -> Buckets {
 #[test]
 fn one_value_at_the_finest_scale_reads_as_itself() {
     let buckets = positive(20, 5_654_254, &[1]).expect("SDKs send this for one value of 42");
-    near(buckets.quantile(500), 42.0, 1e-5);
-    near(buckets.at_most(0).quantile(1_000), 2.0_f64.powi(97), 0.5);
+    assert_near(buckets.quantile(500), 42.0, 1e-5);
+    assert_near(buckets.at_most(0).quantile(1_000), 2.0_f64.powi(97), 0.5);
 }
 
 #[test]
-fn what_no_double_can_be_is_refused_and_nothing_overflows() {
+fn out_of_range_buckets_are_rejected_without_overflow() {
     let table = [
         (positive(20, i64::MAX, &[1, 1]), BucketsError::Index),
         (positive(-10, i64::MIN, &[0, 1]), BucketsError::Index),
@@ -55,13 +55,13 @@ fn what_no_double_can_be_is_refused_and_nothing_overflows() {
     // The index of an empty bucket is ignored, even if it is out of range.
     assert_eq!(positive(20, i64::MAX, &[0, 0]), Ok(Buckets::default()));
     let full = positive(-10, 0, &[u64::MAX]).expect("it is a bucket");
-    near(full.plus(&full).quantile(999), 1e29, 1e-9);
+    assert_near(full.plus(&full).quantile(999), 1e29, 1e-9);
     let tiny = positive(20, -1_100 << 20, &[3]).expect("it is a bucket");
     assert_eq!(tiny.quantile(500), Some(Quantity::ZERO));
 }
 
 #[test]
-fn explicit_bounds_read_as_the_bound_above_and_past_the_last_as_that() {
+fn a_quantile_of_explicit_buckets_is_the_upper_bound_capped_at_the_last_bound() {
     let bounds = [-4.0, 0.0, 0.1, 50.0, 1_000.0];
     let counts = [1, 1, 2, 4, 1, 1];
     let buckets = Buckets::of_bounds(&bounds, &counts).expect("the bounds rise");
@@ -69,13 +69,13 @@ fn explicit_bounds_read_as_the_bound_above_and_past_the_last_as_that() {
     for (thousandths, expected) in
         [(100, -4.0), (200, 0.0), (400, 0.1), (500, 50.0), (800, 50.0), (900, 1_000.0), (1_000, 1_000.0)]
     {
-        near(buckets.quantile(thousandths), expected, width);
+        assert_near(buckets.quantile(thousandths), expected, width);
     }
     // A power of two is the upper bound of a bucket, not the start of the next one.
     let exact = Buckets::of_bounds(&[64.0], &[1, 0]).expect("the bounds rise");
     assert_eq!(exact.quantile(500), Some(Quantity::from_i64(64)));
     let huge = Buckets::of_bounds(&[1e30, 1.5e300], &[1, 1, 1]).expect("the bounds rise");
-    near(huge.quantile(500), 1e29, 1e-9);
+    assert_near(huge.quantile(500), 1e29, 1e-9);
     assert!(Buckets::of_bounds(&[], &[5]).is_ok_and(|buckets| buckets.is_empty()));
     assert_eq!(Buckets::default().quantile(500), None);
 }
@@ -84,7 +84,7 @@ fn explicit_bounds_read_as_the_bound_above_and_past_the_last_as_that() {
 fn too_many_buckets_become_wider_and_lose_no_value() {
     let buckets = positive(5, -2_000, &[1; 4_000]).expect("they are buckets");
     assert!(buckets.bucket_count() <= MAX_BUCKETS);
-    near(buckets.quantile(1_000), 2.0_f64.powi(2_000 / 32), 1.0);
+    assert_near(buckets.quantile(1_000), 2.0_f64.powi(2_000 / 32), 1.0);
     let reported = buckets.at_most(MAX_REPORTED_BUCKETS);
     assert!(reported.bucket_count() <= MAX_REPORTED_BUCKETS);
     let count: u64 = reported.positive.iter().map(|(_, count)| count).sum();
@@ -147,7 +147,7 @@ proptest! {
     }
 
     #[test]
-    fn what_came_since_is_what_was_added(
+    fn the_difference_of_two_histograms_counts_the_added_values(
         before in any_values(),
         after in any_values(),
         scales in (0_i8..=6, 0_i8..=6),
@@ -198,13 +198,13 @@ mod exact {
     }
 
     #[test]
-    fn values_that_no_bucket_holds_may_lie_anywhere() {
+    fn values_missing_from_the_buckets_widen_the_quantile_range() {
         assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[7.0; 9], false), 10), "5..10");
         assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[7.0; 5], false), 10), "more than 5");
     }
 
     #[test]
-    fn a_cumulative_histogram_whose_bounds_changed_locates_nothing() {
+    fn changed_bounds_make_the_difference_of_cumulative_histograms_empty() {
         let (before, after) = (histogram(&[5.0], &[1.0], false), histogram(&[5.0], &[1.0, 7.0], false));
         assert_eq!(p90(&after.risen_since(&before), 1), "more than 5");
         assert!(histogram(&[6.0], &[1.0, 7.0], false).risen_since(&before).is_empty());

@@ -4,7 +4,7 @@
 //! Invariant: the results "all" and "none" are always correct. The result "some" is conservative, so the
 //! condition may in fact be true for all values.
 
-use super::{Comparison, Expression, Range, Step};
+use super::{Comparison, Expression, ExpressionStep, ValueRange};
 use crate::finding::{Certainty, Finding};
 
 /// A three-valued result: whether a condition is true for all, some or none of the values in the input
@@ -21,9 +21,9 @@ pub enum Truth {
 
 /// The result of evaluating one step of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum StepValue {
     /// A numeric result, as an interval.
-    Number(Range),
+    Number(ValueRange),
     /// The result of a condition.
     Condition(Truth),
     /// The result is unknown, because the step at this index has no value. That step lacks samples or
@@ -67,33 +67,41 @@ impl Expression {
     /// `inputs` holds the series' values in the order of their names. `found` returns whether another policy
     /// has a finding.
     #[must_use]
-    pub fn evaluate(&self, inputs: &[Option<Range>], found: impl Fn(&str) -> Option<Truth>) -> Vec<Value> {
-        let mut values: Vec<Value> = Vec::with_capacity(self.steps.len());
-        let mut operands: Vec<Value> = Vec::new();
+    pub fn evaluate(
+        &self,
+        inputs: &[Option<ValueRange>],
+        found: impl Fn(&str) -> Option<Truth>,
+    ) -> Vec<StepValue> {
+        let mut values: Vec<StepValue> = Vec::with_capacity(self.steps.len());
+        let mut operands: Vec<StepValue> = Vec::new();
         for (at, step) in self.steps.iter().enumerate() {
             let taken = operands.split_off(operands.len().saturating_sub(step.operands()));
             let value = match step {
-                Step::Number(number) => Some(Value::Number(Range::exactly(*number))),
-                Step::Input(input) => inputs.get(usize::from(*input)).copied().flatten().map(Value::Number),
-                Step::Found(policy) => found(policy).map(Value::Condition),
-                Step::All(_) => Some(joined(&taken, Truth::None)),
-                Step::Any(_) => Some(joined(&taken, Truth::Every)),
-                Step::Choose => Some(chosen(&taken)),
-                Step::Not => match taken[..] {
-                    [Value::Condition(truth)] => Some(Value::Condition(truth.not())),
-                    _ => unknown_of(&taken),
+                ExpressionStep::Number(number) => Some(StepValue::Number(ValueRange::exactly(*number))),
+                ExpressionStep::Input(input) => {
+                    inputs.get(usize::from(*input)).copied().flatten().map(StepValue::Number)
+                }
+                ExpressionStep::Found(policy) => found(policy).map(StepValue::Condition),
+                ExpressionStep::All(_) => Some(evaluate_logical(&taken, Truth::None)),
+                ExpressionStep::Any(_) => Some(evaluate_logical(&taken, Truth::Every)),
+                ExpressionStep::Choose => Some(evaluate_conditional(&taken)),
+                ExpressionStep::Not => match taken[..] {
+                    [StepValue::Condition(truth)] => Some(StepValue::Condition(truth.not())),
+                    _ => first_unknown(&taken),
                 },
-                Step::Negate
-                | Step::Absolute
-                | Step::Add
-                | Step::Subtract
-                | Step::Multiply
-                | Step::Divide
-                | Step::Min(_)
-                | Step::Max(_)
-                | Step::Compare(_) => unknown_of(&taken).or_else(|| computed(step, &numbers(&taken))),
+                ExpressionStep::Negate
+                | ExpressionStep::Absolute
+                | ExpressionStep::Add
+                | ExpressionStep::Subtract
+                | ExpressionStep::Multiply
+                | ExpressionStep::Divide
+                | ExpressionStep::Min(_)
+                | ExpressionStep::Max(_)
+                | ExpressionStep::Compare(_) => {
+                    first_unknown(&taken).or_else(|| evaluate_numeric(step, &numbers(&taken)))
+                }
             };
-            let value = value.unwrap_or(Value::Unknown(at));
+            let value = value.unwrap_or(StepValue::Unknown(at));
             values.push(value);
             operands.push(value);
         }
@@ -102,71 +110,75 @@ impl Expression {
 
     /// Evaluates the expression and returns only its final result.
     #[must_use]
-    pub fn value(&self, inputs: &[Option<Range>], found: impl Fn(&str) -> Option<Truth>) -> Value {
-        self.evaluate(inputs, found).pop().unwrap_or(Value::Unknown(0))
+    pub fn value(&self, inputs: &[Option<ValueRange>], found: impl Fn(&str) -> Option<Truth>) -> StepValue {
+        self.evaluate(inputs, found).pop().unwrap_or(StepValue::Unknown(0))
     }
 }
 
-fn unknown_of(operands: &[Value]) -> Option<Value> {
-    operands.iter().copied().find(|operand| matches!(operand, Value::Unknown(_)))
+fn first_unknown(operands: &[StepValue]) -> Option<StepValue> {
+    operands.iter().copied().find(|operand| matches!(operand, StepValue::Unknown(_)))
 }
 
-fn numbers(operands: &[Value]) -> Vec<Range> {
-    let number = |operand: &Value| match operand {
-        Value::Number(number) => Some(*number),
-        Value::Condition(_) | Value::Unknown(_) => None,
+fn numbers(operands: &[StepValue]) -> Vec<ValueRange> {
+    let number = |operand: &StepValue| match operand {
+        StepValue::Number(number) => Some(*number),
+        StepValue::Condition(_) | StepValue::Unknown(_) => None,
     };
     operands.iter().filter_map(number).collect()
 }
 
 /// Evaluates `&&` or `||`. `decides` is the operand value that short-circuits it: `Truth::None` for `&&`, and
 /// `Truth::Every` for `||`.
-fn joined(operands: &[Value], decides: Truth) -> Value {
-    let decision = Value::Condition(decides);
+fn evaluate_logical(operands: &[StepValue], decides: Truth) -> StepValue {
+    let decision = StepValue::Condition(decides);
     if operands.contains(&decision) {
         return decision;
     }
-    let all_else = operands.iter().all(|operand| *operand == Value::Condition(decides.not()));
+    let all_else = operands.iter().all(|operand| *operand == StepValue::Condition(decides.not()));
     let joined = if all_else { decides.not() } else { Truth::Some };
-    unknown_of(operands).unwrap_or(Value::Condition(joined))
+    first_unknown(operands).unwrap_or(StepValue::Condition(joined))
 }
 
-fn chosen(operands: &[Value]) -> Value {
-    let [condition, then, otherwise] = operands else { return Value::Unknown(0) };
+fn evaluate_conditional(operands: &[StepValue]) -> StepValue {
+    let [condition, then, otherwise] = operands else { return StepValue::Unknown(0) };
     match (condition, then, otherwise) {
-        (Value::Condition(Truth::Every), _, _) => *then,
-        (Value::Condition(Truth::None), _, _) => *otherwise,
-        (unknown @ Value::Unknown(_), _, _)
-        | (_, unknown @ Value::Unknown(_), _)
-        | (_, _, unknown @ Value::Unknown(_)) => *unknown,
-        (_, Value::Number(then), Value::Number(otherwise)) => Value::Number(then.joined(*otherwise)),
+        (StepValue::Condition(Truth::Every), _, _) => *then,
+        (StepValue::Condition(Truth::None), _, _) => *otherwise,
+        (unknown @ StepValue::Unknown(_), _, _)
+        | (_, unknown @ StepValue::Unknown(_), _)
+        | (_, _, unknown @ StepValue::Unknown(_)) => *unknown,
+        (_, StepValue::Number(then), StepValue::Number(otherwise)) => {
+            StepValue::Number(then.hull(*otherwise))
+        }
         (_, then, otherwise) if then == otherwise => *then,
-        (_, _, _) => Value::Condition(Truth::Some),
+        (_, _, _) => StepValue::Condition(Truth::Some),
     }
 }
 
 /// Evaluates an arithmetic or comparison step. Returns `None` if it has no result.
-fn computed(step: &Step, numbers: &[Range]) -> Option<Value> {
+fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<StepValue> {
     let number = match (step, numbers) {
-        (Step::Negate, [number]) => number.negated(),
-        (Step::Absolute, [number]) => number.absolute(),
-        (Step::Add, [one, other]) => one.plus(*other),
-        (Step::Subtract, [one, other]) => one.minus(*other),
-        (Step::Multiply, [one, other]) => one.times(*other),
-        (Step::Divide, [one, other]) => one.divided_by(*other),
-        (Step::Min(_), numbers) => numbers.iter().copied().reduce(Range::smaller),
-        (Step::Max(_), numbers) => numbers.iter().copied().reduce(Range::larger),
-        (Step::Compare(comparison), [one, other]) => {
-            return Some(Value::Condition(compared(*comparison, *one, *other)));
+        (ExpressionStep::Negate, [number]) => number.negated(),
+        (ExpressionStep::Absolute, [number]) => number.absolute(),
+        (ExpressionStep::Add, [one, other]) => one.plus(*other),
+        (ExpressionStep::Subtract, [one, other]) => one.minus(*other),
+        (ExpressionStep::Multiply, [one, other]) => one.times(*other),
+        (ExpressionStep::Divide, [one, other]) => one.divided_by(*other),
+        (ExpressionStep::Min(_), numbers) => numbers.iter().copied().reduce(ValueRange::smaller),
+        (ExpressionStep::Max(_), numbers) => numbers.iter().copied().reduce(ValueRange::larger),
+        (ExpressionStep::Compare(comparison), [one, other]) => {
+            return Some(StepValue::Condition(compare(*comparison, *one, *other)));
         }
         (_, _) => None,
     };
-    number.map(Value::Number)
+    number.map(StepValue::Number)
 }
 
-fn compared(comparison: Comparison, one: Range, other: Range) -> Truth {
-    let less = |one: Range, other: Range| Truth::proven(one.high() < other.low(), one.low() >= other.high());
-    let equal = |one: Range, other: Range| {
+fn compare(comparison: Comparison, one: ValueRange, other: ValueRange) -> Truth {
+    let less = |one: ValueRange, other: ValueRange| {
+        Truth::proven(one.high() < other.low(), one.low() >= other.high())
+    };
+    let equal = |one: ValueRange, other: ValueRange| {
         let is_point = one.low() == one.high() && one == other;
         Truth::proven(is_point, one.high() < other.low() || other.high() < one.low())
     };

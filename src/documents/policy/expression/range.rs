@@ -10,18 +10,18 @@ use quorate_types::Quantity;
 
 /// A closed interval that contains an unknown number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Range {
+pub struct ValueRange {
     low: Quantity,
     high: Quantity,
 }
 
-impl fmt::Display for Range {
+impl fmt::Display for ValueRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Interval::between(self.low, self.high).fmt(f)
     }
 }
 
-impl From<Interval> for Range {
+impl From<Interval> for ValueRange {
     fn from(interval: Interval) -> Self {
         Self::between(interval.low, interval.high)
     }
@@ -29,7 +29,7 @@ impl From<Interval> for Range {
 
 const UNIT: i128 = Quantity::ONE.as_nanos();
 
-impl Range {
+impl ValueRange {
     /// Returns the range that contains only `number`.
     #[must_use]
     pub const fn exactly(number: Quantity) -> Self {
@@ -54,7 +54,7 @@ impl Range {
         self.high
     }
 
-    const fn of(low: i128, high: i128) -> Self {
+    const fn from_nanos(low: i128, high: i128) -> Self {
         Self { low: Quantity::from_nanos(low), high: Quantity::from_nanos(high) }
     }
 
@@ -64,19 +64,19 @@ impl Range {
 
     pub(super) fn negated(self) -> Option<Self> {
         let (low, high) = self.ends();
-        Some(Self::of(high.checked_neg()?, low.checked_neg()?))
+        Some(Self::from_nanos(high.checked_neg()?, low.checked_neg()?))
     }
 
     pub(super) fn absolute(self) -> Option<Self> {
         let (low, high) = self.ends();
         let (one, other) = (low.checked_abs()?, high.checked_abs()?);
         let nearest = if low <= 0 && high >= 0 { 0 } else { one.min(other) };
-        Some(Self::of(nearest, one.max(other)))
+        Some(Self::from_nanos(nearest, one.max(other)))
     }
 
     pub(super) fn plus(self, other: Self) -> Option<Self> {
         let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
-        Some(Self::of(low.checked_add(other_low)?, high.checked_add(other_high)?))
+        Some(Self::from_nanos(low.checked_add(other_low)?, high.checked_add(other_high)?))
     }
 
     pub(super) fn minus(self, other: Self) -> Option<Self> {
@@ -84,7 +84,7 @@ impl Range {
     }
 
     pub(super) fn times(self, other: Self) -> Option<Self> {
-        self.corners(other, |one, other| {
+        self.apply_at_corners(other, |one, other| {
             // Multiplying by the integer part of one factor is exact. Only the product with the fractional
             // part is rounded.
             let (whole, rest) = (one / UNIT, one % UNIT);
@@ -100,7 +100,7 @@ impl Range {
         if low <= 0 && high >= 0 {
             return None;
         }
-        self.corners(other, |one, other| {
+        self.apply_at_corners(other, |one, other| {
             let whole = one.checked_div(other)?.checked_mul(UNIT)?;
             let rest = one.checked_rem(other)?.checked_mul(UNIT)?;
             Some((whole.checked_add(floor(rest, other)?)?, whole.checked_add(ceiling(rest, other)?)?))
@@ -116,20 +116,20 @@ impl Range {
     }
 
     /// Returns the smallest range that contains both ranges.
-    pub(super) fn joined(self, other: Self) -> Self {
+    pub(super) fn hull(self, other: Self) -> Self {
         Self { low: self.low.min(other.low), high: self.high.max(other.high) }
     }
 
     /// Applies an operation whose extremes occur at the ends of its operands. `of` returns the result for one
     /// pair of ends, rounded down and up.
-    fn corners(self, other: Self, of: impl Fn(i128, i128) -> Option<(i128, i128)>) -> Option<Self> {
+    fn apply_at_corners(self, other: Self, of: impl Fn(i128, i128) -> Option<(i128, i128)>) -> Option<Self> {
         let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
         let mut range: Option<(i128, i128)> = None;
         for (one, other) in [(low, other_low), (low, other_high), (high, other_low), (high, other_high)] {
             let (down, up) = of(one, other)?;
             range = Some(range.map_or((down, up), |(low, high)| (low.min(down), high.max(up))));
         }
-        range.map(|(low, high)| Self::of(low, high))
+        range.map(|(low, high)| Self::from_nanos(low, high))
     }
 }
 

@@ -1,19 +1,22 @@
 //! Tests for each rule and the result of breaking it, followed by a test of the order of the rules.
 
 use super::{
-    DocumentRefusal, Freshness, HeadRefusal, Idle, Situation, Step, Trust, admit_head, judge, newest_head,
+    AgentStep, DecisionInputs, DocumentRefusal, Freshness, HeadRefusal, IdleReason, TrustConfig, admit_head,
+    judge, newest_head,
 };
-use crate::agent::state::{Account, AgentState, Aim, Equivocation, HeadMark, Progress};
+use crate::agent::state::{
+    AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanProgress, ReceiptDetails,
+};
 use quorate_documents::{
     certified::{CertificateError, Certified},
     fixtures::{
         agent_key, certified_head, certified_plan, head, head_of, next_root, owner_keys, plan, replica_keys,
-        roots, seal, target,
+        roots, signed_envelope, target,
     },
     head::{HEAD_TYPE, Head, Mode},
     plan::{DesiredState, Limits, OnStale, PLAN_TYPE, Plan, Preconditions},
-    receipt::{Outcome, Refusal},
-    root::{ROOT_TYPE, Recovery, Root},
+    receipt::{ReceiptOutcome, Refusal},
+    root::{ROOT_TYPE, RecoveryPoint, Root},
 };
 use quorate_types::{
     CycleNumber, Digest, EnvelopeError, Epoch, HeadNumber, Height, Millis, Shard, ShortName, TargetId,
@@ -27,8 +30,8 @@ fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
-fn trust() -> Trust {
-    Trust {
+fn trust() -> TrustConfig {
+    TrustConfig {
         roots: roots(),
         target: target(),
         shard: Shard::new(0),
@@ -42,36 +45,40 @@ fn fresh_state() -> AgentState {
 }
 
 /// Returns a state in which the agent has accepted `plan` and reached `progress`.
-fn state_with(plan: &Plan, progress: Progress) -> AgentState {
+fn state_with(plan: &Plan, progress: PlanProgress) -> AgentState {
     let mut state = fresh_state();
     state.raise_head(&certified_head(&head_of(6, Mode::Act, plan)));
-    let account =
-        Account { outcome: Outcome::Applied {}, before: slots(3), after: slots(6), at: UnixMillis::ZERO };
+    let account = ReceiptDetails {
+        outcome: ReceiptOutcome::Applied {},
+        before: slots(3),
+        after: slots(6),
+        at: UnixMillis::ZERO,
+    };
     state.conclude(certified_plan(plan), progress, account, &agent_key());
     state
 }
 
-fn applied() -> Progress {
-    Progress::Done { outcome: Outcome::Applied {} }
+fn applied() -> PlanProgress {
+    PlanProgress::Done { outcome: ReceiptOutcome::Applied {} }
 }
 
 fn envelope_of(plan: &Plan) -> Vec<u8> {
     certified_plan(plan).envelope().to_json()
 }
 
-struct Case {
+struct DecisionCase {
     state: AgentState,
     head: Option<Head>,
     plan: Option<Vec<u8>>,
     observed: Option<DesiredState>,
     monotonic: Millis,
     wall: UnixMillis,
-    trust: Trust,
+    trust: TrustConfig,
 }
 
 /// Returns a case that passes every rule: plan 37 grows the pool from 3 slots to 6.
-fn case() -> Case {
-    Case {
+fn case() -> DecisionCase {
+    DecisionCase {
         state: fresh_state(),
         head: Some(head(7, Mode::Act)),
         plan: Some(envelope_of(&plan())),
@@ -83,15 +90,15 @@ fn case() -> Case {
 }
 
 /// Returns a valid case like [`case`], whose head names `plan`.
-fn case_of(plan: &Plan) -> Case {
-    Case { head: Some(head_of(7, Mode::Act, plan)), plan: Some(envelope_of(plan)), ..case() }
+fn case_of(plan: &Plan) -> DecisionCase {
+    DecisionCase { head: Some(head_of(7, Mode::Act, plan)), plan: Some(envelope_of(plan)), ..case() }
 }
 
-impl Case {
-    fn step(self) -> Step {
+impl DecisionCase {
+    fn step(self) -> AgentStep {
         let head = self.head.map(|head| certified_head(&head));
-        let freshness = Freshness { newest: None, rises: 1, risen_at: Millis::ZERO };
-        let now = Situation {
+        let freshness = Freshness { newest: None, advances: 1, advanced_at: Millis::ZERO };
+        let now = DecisionInputs {
             head: head.as_ref(),
             plan: self.plan.as_deref(),
             observed: self.observed,
@@ -103,35 +110,39 @@ impl Case {
     }
 }
 
-fn refused(plan: &Plan, why: Refusal) -> Step {
-    Step::Refuse { plan: Box::new(certified_plan(plan)), why }
+fn refused(plan: &Plan, why: Refusal) -> AgentStep {
+    AgentStep::Refuse { plan: Box::new(certified_plan(plan)), why }
 }
 
 #[test]
 fn a_plan_that_passes_every_rule_is_applied() {
-    let expected =
-        Step::Apply { plan: Box::new(certified_plan(&plan())), before: slots(3), aim: Aim::Desired };
+    let expected = AgentStep::Apply {
+        plan: Box::new(certified_plan(&plan())),
+        before: slots(3),
+        aim: ApplyGoal::Desired,
+    };
     assert_eq!(case().step(), expected);
 }
 
 #[test]
-fn what_is_missing_is_asked_for_one_by_one() {
-    let fetch = Step::Fetch { seq: CycleNumber::new(37), digest: Digest::of(&plan().to_bytes()) };
-    assert_eq!(Case { plan: None, observed: None, ..case() }.step(), fetch);
-    let read = Step::Read(Box::new(certified_plan(&plan())));
-    assert_eq!(Case { observed: None, ..case() }.step(), read);
+fn missing_inputs_are_requested_one_at_a_time() {
+    let fetch = AgentStep::Fetch { seq: CycleNumber::new(37), digest: Digest::of(&plan().to_bytes()) };
+    assert_eq!(DecisionCase { plan: None, observed: None, ..case() }.step(), fetch);
+    let read = AgentStep::Read(Box::new(certified_plan(&plan())));
+    assert_eq!(DecisionCase { observed: None, ..case() }.step(), read);
 }
 
 #[test]
-fn a_target_that_is_there_already_needs_only_the_receipt() {
-    let expected = Step::AlreadyThere { plan: Box::new(certified_plan(&plan())), state: slots(6) };
-    assert_eq!(Case { observed: Some(slots(6)), ..case() }.step(), expected);
+fn a_target_in_the_desired_state_needs_only_a_receipt() {
+    let expected = AgentStep::AlreadyThere { plan: Box::new(certified_plan(&plan())), state: slots(6) };
+    assert_eq!(DecisionCase { observed: Some(slots(6)), ..case() }.step(), expected);
 }
 
 #[test]
-fn rule_1_a_head_that_is_not_certified_for_here_is_not_admitted() {
+fn rule_1_a_head_that_is_not_certified_for_this_target_is_rejected() {
     let admit = |envelope: &[u8]| admit_head(&trust(), None, envelope);
-    let sealed = |head: &Head, signers: usize| seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[..signers]);
+    let sealed =
+        |head: &Head, signers: usize| signed_envelope(HEAD_TYPE, head.to_bytes(), &replica_keys()[..signers]);
     let good = head(7, Mode::Act);
     assert!(admit(&sealed(&good, 3)).is_ok());
     assert_eq!(
@@ -139,7 +150,7 @@ fn rule_1_a_head_that_is_not_certified_for_here_is_not_admitted() {
         Err(CertificateError::from(EnvelopeError::TooFewSignatures { got: 2, needed: 3 }).into())
     );
     assert!(matches!(admit(b"{"), Err(HeadRefusal::NotCertified(_))));
-    let as_plan = seal(PLAN_TYPE, good.to_bytes(), &replica_keys());
+    let as_plan = signed_envelope(PLAN_TYPE, good.to_bytes(), &replica_keys());
     assert!(matches!(admit(&as_plan), Err(HeadRefusal::NotCertified(_))));
     let other = Head { cluster: Digest::ZERO, epoch: Epoch::new(2), ..good.clone() };
     assert!(matches!(admit(&sealed(&other, 3)), Err(HeadRefusal::NotCertified(_))));
@@ -153,13 +164,16 @@ fn rule_1_a_head_that_is_not_certified_for_here_is_not_admitted() {
 }
 
 #[test]
-fn rule_10_a_head_of_another_epoch_is_told_from_one_that_nobody_signed() {
-    let refused = |trust: &Trust, head: &Head, signers: usize| {
-        let envelope = seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[..signers]);
+fn rule_10_a_head_of_another_epoch_is_distinguished_from_an_uncertified_one() {
+    let refused = |trust: &TrustConfig, head: &Head, signers: usize| {
+        let envelope = signed_envelope(HEAD_TYPE, head.to_bytes(), &replica_keys()[..signers]);
         admit_head(trust, None, &envelope).expect_err("it is of another epoch")
     };
     let (first, mut second) = (trust(), trust());
-    second.roots.follow(&seal(ROOT_TYPE, next_root().to_bytes(), &owner_keys())).expect("it follows");
+    second
+        .roots
+        .follow(&signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys()))
+        .expect("it follows");
     let old = head(7, Mode::Act);
     let [one, two] = [Epoch::new(1), Epoch::new(2)];
     let ahead = Head { epoch: two, ..old.clone() };
@@ -176,8 +190,8 @@ fn rule_10_a_head_of_another_epoch_is_told_from_one_that_nobody_signed() {
 }
 
 #[test]
-fn rule_2_heads_never_go_back_and_never_differ_under_one_number() {
-    let newest = HeadMark::of(&certified_head(&head(7, Mode::Act)));
+fn rule_2_older_heads_and_equivocating_heads_are_rejected() {
+    let newest = HeadHighWaterMark::of(&certified_head(&head(7, Mode::Act)));
     let admit = |head: &Head| admit_head(&trust(), Some(&newest), &certified_head(head).envelope().to_json());
     assert!(admit(&head(8, Mode::Act)).is_ok());
     assert!(admit(&head(7, Mode::Act)).is_ok());
@@ -203,63 +217,79 @@ fn the_newest_of_several_replicas_heads_is_taken() {
 }
 
 #[test]
-fn rule_3_stale_heads_bring_nothing_new() {
+fn rule_3_nothing_new_is_applied_while_heads_are_stale() {
     let late = Millis::new(30_001);
-    assert_eq!(Case { monotonic: late, ..case() }.step(), Step::Wait(Idle::Stale));
-    assert_eq!(Case { monotonic: late, head: None, ..case() }.step(), Step::Wait(Idle::Stale));
-    assert_eq!(Case { head: None, ..case() }.step(), Step::Wait(Idle::NoHead));
+    assert_eq!(DecisionCase { monotonic: late, ..case() }.step(), AgentStep::Wait(IdleReason::Stale));
+    assert_eq!(
+        DecisionCase { monotonic: late, head: None, ..case() }.step(),
+        AgentStep::Wait(IdleReason::Stale)
+    );
+    assert_eq!(DecisionCase { head: None, ..case() }.step(), AgentStep::Wait(IdleReason::NoHead));
 }
 
 #[test]
-fn rule_3_a_stale_head_takes_an_applied_plan_back_only_when_the_plan_says_so() {
+fn rule_3_stale_heads_roll_back_a_plan_only_if_its_on_stale_mode_is_rollback() {
     let holding = Plan { on_stale: OnStale::Hold, ..plan() };
-    let late = |state| Case { state, monotonic: Millis::new(30_001), observed: Some(slots(6)), ..case() };
-    assert_eq!(late(state_with(&holding, applied())).step(), Step::Wait(Idle::Stale));
-    let back = Step::Apply { plan: Box::new(certified_plan(&plan())), before: slots(6), aim: Aim::Rollback };
-    let noop = Progress::Done { outcome: Outcome::Noop {} };
+    let late =
+        |state| DecisionCase { state, monotonic: Millis::new(30_001), observed: Some(slots(6)), ..case() };
+    assert_eq!(late(state_with(&holding, applied())).step(), AgentStep::Wait(IdleReason::Stale));
+    let back = AgentStep::Apply {
+        plan: Box::new(certified_plan(&plan())),
+        before: slots(6),
+        aim: ApplyGoal::Rollback,
+    };
+    let noop = PlanProgress::Done { outcome: ReceiptOutcome::Noop {} };
     for progress in [applied(), noop] {
         assert_eq!(late(state_with(&plan(), progress.clone())).step(), back);
-        let unread = Case { observed: None, ..late(state_with(&plan(), progress)) };
-        assert_eq!(unread.step(), Step::Read(Box::new(certified_plan(&plan()))));
+        let unread = DecisionCase { observed: None, ..late(state_with(&plan(), progress)) };
+        assert_eq!(unread.step(), AgentStep::Read(Box::new(certified_plan(&plan()))));
     }
-    let found = |state| Case { observed: Some(state), ..late(state_with(&plan(), applied())) }.step();
-    let already = Step::AlreadyBack { plan: Box::new(certified_plan(&plan())), state: slots(3) };
+    let found = |state| DecisionCase { observed: Some(state), ..late(state_with(&plan(), applied())) }.step();
+    let already = AgentStep::AlreadyBack { plan: Box::new(certified_plan(&plan())), state: slots(3) };
     assert_eq!(found(slots(3)), already);
     assert_eq!(
         found(slots(9)),
         refused(&plan(), Refusal::Precondition),
         "something else has changed the target"
     );
-    let refused = Progress::Done { outcome: Outcome::Refused { why: Refusal::Expired } };
-    let reverted = Progress::Done { outcome: Outcome::Reverted {} };
-    for progress in [refused, reverted, Progress::Interrupted {}, Progress::RolledBack {}] {
-        assert_eq!(late(state_with(&plan(), progress)).step(), Step::Wait(Idle::Stale));
+    let refused = PlanProgress::Done { outcome: ReceiptOutcome::Refused { why: Refusal::Expired } };
+    let reverted = PlanProgress::Done { outcome: ReceiptOutcome::Reverted {} };
+    for progress in [refused, reverted, PlanProgress::Interrupted {}, PlanProgress::RolledBack {}] {
+        assert_eq!(late(state_with(&plan(), progress)).step(), AgentStep::Wait(IdleReason::Stale));
     }
 }
 
 #[test]
 fn stale_heads_undo_nothing_that_a_person_may_have_done_under_rules_3() {
     let step = |plan: &Plan, outcome, observed| {
-        let mut state = state_with(plan, Progress::Done { outcome });
+        let mut state = state_with(plan, PlanProgress::Done { outcome });
         state
             .raise_head(&certified_head(&Head { roster: Some(Digest::ZERO), ..head_of(7, Mode::Act, plan) }));
-        Case { state, monotonic: Millis::new(30_001), observed: Some(observed), ..case_of(plan) }.step()
+        DecisionCase { state, monotonic: Millis::new(30_001), observed: Some(observed), ..case_of(plan) }
+            .step()
     };
-    assert_eq!(step(&plan(), Outcome::Applied {}, slots(3)), refused(&plan(), Refusal::Precondition));
+    assert_eq!(step(&plan(), ReceiptOutcome::Applied {}, slots(3)), refused(&plan(), Refusal::Precondition));
     let (running, paused) = (DesiredState::Running {}, DesiredState::Paused {});
     let preconditions = Preconditions { state: running };
     let pause =
         Plan { desired: paused, rollback: running, preconditions, limits: Limits::Switch {}, ..plan() };
-    assert_eq!(step(&pause, Outcome::Noop {}, paused), Step::Wait(Idle::Stale));
-    assert!(matches!(step(&pause, Outcome::Applied {}, paused), Step::Apply { aim: Aim::Rollback, .. }));
+    assert_eq!(step(&pause, ReceiptOutcome::Noop {}, paused), AgentStep::Wait(IdleReason::Stale));
+    assert!(matches!(
+        step(&pause, ReceiptOutcome::Applied {}, paused),
+        AgentStep::Apply { aim: ApplyGoal::Rollback, .. }
+    ));
 }
 
 #[test]
-fn rule_3_a_target_that_the_newest_head_holds_is_left_as_it_is_while_heads_are_stale() {
-    let back = Step::Apply { plan: Box::new(certified_plan(&plan())), before: slots(6), aim: Aim::Rollback };
+fn rule_3_a_target_on_hold_is_left_unchanged_while_heads_are_stale() {
+    let back = AgentStep::Apply {
+        plan: Box::new(certified_plan(&plan())),
+        before: slots(6),
+        aim: ApplyGoal::Rollback,
+    };
     for (mode, expected) in [
-        (Mode::Hold, Step::Wait(Idle::StaleOnHold)),
-        (Mode::Revoked, Step::Wait(Idle::StaleOnHold)),
+        (Mode::Hold, AgentStep::Wait(IdleReason::StaleOnHold)),
+        (Mode::Revoked, AgentStep::Wait(IdleReason::StaleOnHold)),
         (Mode::Act, back),
     ] {
         let mut state = state_with(&plan(), applied());
@@ -267,45 +297,62 @@ fn rule_3_a_target_that_the_newest_head_holds_is_left_as_it_is_while_heads_are_s
         // `None` covers a restart, before any head has arrived.
         for head in [Some(head(8, mode)), None] {
             let (state, observed) = (state.clone(), Some(slots(6)));
-            let late = Case { state, head, observed, monotonic: Millis::new(30_001), ..case() };
+            let late = DecisionCase { state, head, observed, monotonic: Millis::new(30_001), ..case() };
             assert_eq!(late.step(), expected, "{mode:?}");
         }
     }
 }
 
 #[test]
-fn rule_3_a_fresh_head_puts_a_plan_in_force_again_that_was_taken_back() {
-    let taken_back = || state_with(&plan(), Progress::RolledBack {});
-    let again = Step::Apply { plan: Box::new(certified_plan(&plan())), before: slots(3), aim: Aim::Desired };
-    assert_eq!(Case { state: taken_back(), plan: None, ..case() }.step(), again);
+fn rule_3_a_fresh_head_reapplies_a_rolled_back_plan() {
+    let taken_back = || state_with(&plan(), PlanProgress::RolledBack {});
+    let again = AgentStep::Apply {
+        plan: Box::new(certified_plan(&plan())),
+        before: slots(3),
+        aim: ApplyGoal::Desired,
+    };
+    assert_eq!(DecisionCase { state: taken_back(), plan: None, ..case() }.step(), again);
     let expired = Plan { expires_at: UnixMillis::new(1_001_000), ..plan() };
-    let state = state_with(&expired, Progress::RolledBack {});
-    assert_eq!(Case { state, ..case_of(&expired) }.step(), Step::Wait(Idle::ExpiredSince));
-    for (mode, idle) in [(Mode::Hold, Idle::Hold), (Mode::Revoked, Idle::Revoked)] {
-        let held = Case { state: taken_back(), head: Some(head(8, mode)), ..case() };
-        assert_eq!(held.step(), Step::Wait(idle));
+    let state = state_with(&expired, PlanProgress::RolledBack {});
+    assert_eq!(DecisionCase { state, ..case_of(&expired) }.step(), AgentStep::Wait(IdleReason::ExpiredSince));
+    for (mode, idle) in [(Mode::Hold, IdleReason::Hold), (Mode::Revoked, IdleReason::Revoked)] {
+        let held = DecisionCase { state: taken_back(), head: Some(head(8, mode)), ..case() };
+        assert_eq!(held.step(), AgentStep::Wait(idle));
     }
-    let there = Case { state: taken_back(), observed: Some(slots(6)), ..case() };
-    assert_eq!(there.step(), Step::AlreadyThere { plan: Box::new(certified_plan(&plan())), state: slots(6) });
-    let moved = Case { state: taken_back(), observed: Some(slots(9)), ..case() };
+    let there = DecisionCase { state: taken_back(), observed: Some(slots(6)), ..case() };
+    assert_eq!(
+        there.step(),
+        AgentStep::AlreadyThere { plan: Box::new(certified_plan(&plan())), state: slots(6) }
+    );
+    let moved = DecisionCase { state: taken_back(), observed: Some(slots(9)), ..case() };
     assert_eq!(moved.step(), refused(&plan(), Refusal::Precondition));
     let newer = Plan { seq: CycleNumber::new(38), ..plan() };
-    let superseded = Case { state: taken_back(), ..case_of(&newer) };
-    let next = Step::Apply { plan: Box::new(certified_plan(&newer)), before: slots(3), aim: Aim::Desired };
+    let superseded = DecisionCase { state: taken_back(), ..case_of(&newer) };
+    let next = AgentStep::Apply {
+        plan: Box::new(certified_plan(&newer)),
+        before: slots(3),
+        aim: ApplyGoal::Desired,
+    };
     assert_eq!(superseded.step(), next);
 }
 
 #[test]
-fn rule_3_a_plan_that_holds_is_up_to_date_when_heads_are_fresh_again() {
+fn rule_3_a_plan_with_on_stale_hold_is_up_to_date_when_heads_are_fresh_again() {
     let holding = Plan { on_stale: OnStale::Hold, ..plan() };
-    let kept =
-        || Case { state: state_with(&holding, applied()), observed: Some(slots(6)), ..case_of(&holding) };
-    assert_eq!(Case { monotonic: Millis::new(30_001), ..kept() }.step(), Step::Wait(Idle::Stale));
-    assert_eq!(kept().step(), Step::Wait(Idle::UpToDate));
+    let kept = || DecisionCase {
+        state: state_with(&holding, applied()),
+        observed: Some(slots(6)),
+        ..case_of(&holding)
+    };
+    assert_eq!(
+        DecisionCase { monotonic: Millis::new(30_001), ..kept() }.step(),
+        AgentStep::Wait(IdleReason::Stale)
+    );
+    assert_eq!(kept().step(), AgentStep::Wait(IdleReason::UpToDate));
 }
 
 #[test]
-fn rule_4_a_clock_far_from_the_quorums_applies_nothing_new() {
+fn rule_4_nothing_new_is_applied_while_the_clock_is_skewed() {
     for (wall, expected) in [
         (1_031_000, None),
         (1_031_001, Some("no new head for 30 s: ")),
@@ -315,9 +362,12 @@ fn rule_4_a_clock_far_from_the_quorums_applies_nothing_new() {
         (0, Some("this machine's clock is 1001 s behind the quorum's: ")),
         (u64::MAX, Some("no new head for ")),
     ] {
-        let step = Case { wall: UnixMillis::new(wall), ..case() }.step();
+        let step = DecisionCase { wall: UnixMillis::new(wall), ..case() }.step();
         match (&step, expected) {
-            (Step::Wait(idle @ (Idle::HeadOld { .. } | Idle::ClockOff { .. })), Some(words)) => {
+            (
+                AgentStep::Wait(idle @ (IdleReason::HeadOld { .. } | IdleReason::ClockOff { .. })),
+                Some(words),
+            ) => {
                 assert!(idle.to_string().starts_with(words), "{idle}");
             }
             (other, expected) => assert!(expected.is_none(), "{wall}: {other:?}"),
@@ -325,24 +375,27 @@ fn rule_4_a_clock_far_from_the_quorums_applies_nothing_new() {
     }
     let mut late = head(7, Mode::Act);
     late.time = UnixMillis::new(4_000_000_000_001);
-    let expired = Case { head: Some(late), wall: UnixMillis::new(4_000_000_000_000), ..case() };
-    assert_eq!(expired.step(), Step::Wait(Idle::RootExpired));
+    let expired = DecisionCase { head: Some(late), wall: UnixMillis::new(4_000_000_000_000), ..case() };
+    assert_eq!(expired.step(), AgentStep::Wait(IdleReason::RootExpired));
 }
 
 #[test]
-fn rule_5_sequence_numbers_never_go_back_and_never_stand_for_two_plans() {
+fn rule_5_sequence_numbers_never_decrease_and_never_name_two_plans() {
     let newer = Plan { seq: CycleNumber::new(40), ..plan() };
-    let step = Case { state: state_with(&newer, applied()), ..case() }.step();
+    let step = DecisionCase { state: state_with(&newer, applied()), ..case() }.step();
     let (got, newest) = (CycleNumber::new(37), CycleNumber::new(40));
-    assert_eq!(step, Step::Discard(DocumentRefusal::SequenceGoneBack { got, newest }));
+    assert_eq!(step, AgentStep::Discard(DocumentRefusal::SequenceGoneBack { got, newest }));
 
     // After a lost quorum the newest plans may be lost, and the applied state is kept.
-    let recovery = Recovery { height: Height::new(9), state: Digest::ZERO, chunks: 1, bytes: 9 };
-    for (recovery, expected) in [(None, &step), (Some(recovery), &Step::Wait(Idle::PlanLost))] {
+    let recovery = RecoveryPoint { height: Height::new(9), state: Digest::ZERO, chunks: 1, bytes: 9 };
+    for (recovery, expected) in [(None, &step), (Some(recovery), &AgentStep::Wait(IdleReason::PlanLost))] {
         let mut trust = trust();
         let root = Root { recovery, ..next_root() };
-        trust.roots.follow(&seal(ROOT_TYPE, root.to_bytes(), &owner_keys())).expect("all owners have signed");
-        assert_eq!(Case { trust, state: state_with(&newer, applied()), ..case() }.step(), *expected);
+        trust
+            .roots
+            .follow(&signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()))
+            .expect("all owners have signed");
+        assert_eq!(DecisionCase { trust, state: state_with(&newer, applied()), ..case() }.step(), *expected);
     }
 
     let other = Plan { desired: slots(5), ..plan() };
@@ -350,18 +403,18 @@ fn rule_5_sequence_numbers_never_go_back_and_never_stand_for_two_plans() {
         kept: certified_plan(&other).envelope().clone(),
         other: certified_head(&head(7, Mode::Act)).envelope().clone(),
     };
-    let contradicted = Case { state: state_with(&other, applied()), ..case() };
-    assert_eq!(contradicted.step(), Step::Stop(Box::new(proof)));
-    let refused = Progress::Done { outcome: Outcome::Refused { why: Refusal::Precondition } };
+    let contradicted = DecisionCase { state: state_with(&other, applied()), ..case() };
+    assert_eq!(contradicted.step(), AgentStep::Stop(Box::new(proof)));
+    let refused = PlanProgress::Done { outcome: ReceiptOutcome::Refused { why: Refusal::Precondition } };
     for progress in [applied(), refused] {
-        let settled = Case { state: state_with(&plan(), progress), ..case() };
-        assert_eq!(settled.step(), Step::Wait(Idle::UpToDate));
+        let settled = DecisionCase { state: state_with(&plan(), progress), ..case() };
+        assert_eq!(settled.step(), AgentStep::Wait(IdleReason::UpToDate));
     }
     let older = Plan { seq: CycleNumber::new(36), desired: slots(4), ..plan() };
-    let next = Case { state: state_with(&older, applied()), ..case() };
-    assert!(matches!(next.step(), Step::Apply { .. }));
-    let interrupted = Case { state: state_with(&plan(), Progress::Interrupted {}), ..case() };
-    assert!(matches!(interrupted.step(), Step::Apply { .. }));
+    let next = DecisionCase { state: state_with(&older, applied()), ..case() };
+    assert!(matches!(next.step(), AgentStep::Apply { .. }));
+    let interrupted = DecisionCase { state: state_with(&plan(), PlanProgress::Interrupted {}), ..case() };
+    assert!(matches!(interrupted.step(), AgentStep::Apply { .. }));
 }
 
 #[test]
@@ -369,23 +422,29 @@ fn rule_5_a_target_without_a_plan_needs_nothing() {
     let mut empty = head(7, Mode::Act);
     empty.targets[0].seq = CycleNumber::ZERO;
     empty.targets[0].plan = Digest::ZERO;
-    assert_eq!(Case { head: Some(empty), ..case() }.step(), Step::Wait(Idle::NoPlan));
+    assert_eq!(DecisionCase { head: Some(empty), ..case() }.step(), AgentStep::Wait(IdleReason::NoPlan));
 }
 
 #[test]
 fn rule_6_hold_and_revoked_apply_nothing_new() {
-    assert_eq!(Case { head: Some(head(7, Mode::Hold)), ..case() }.step(), Step::Wait(Idle::Hold));
-    assert_eq!(Case { head: Some(head(7, Mode::Revoked)), ..case() }.step(), Step::Wait(Idle::Revoked));
+    assert_eq!(
+        DecisionCase { head: Some(head(7, Mode::Hold)), ..case() }.step(),
+        AgentStep::Wait(IdleReason::Hold)
+    );
+    assert_eq!(
+        DecisionCase { head: Some(head(7, Mode::Revoked)), ..case() }.step(),
+        AgentStep::Wait(IdleReason::Revoked)
+    );
 }
 
 #[test]
-fn rule_7_only_the_heads_own_plan_is_looked_at() {
+fn rule_7_only_the_plan_that_the_head_names_is_evaluated() {
     let other = Plan { desired: slots(5), ..plan() };
-    let step = Case { plan: Some(envelope_of(&other)), ..case() }.step();
-    assert!(matches!(step, Step::Discard(DocumentRefusal::OtherPlan { .. })), "{step:?}");
-    let unsigned = seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
-    let step = Case { plan: Some(unsigned), ..case() }.step();
-    assert!(matches!(step, Step::Discard(DocumentRefusal::NotCertified(_))), "{step:?}");
+    let step = DecisionCase { plan: Some(envelope_of(&other)), ..case() }.step();
+    assert!(matches!(step, AgentStep::Discard(DocumentRefusal::OtherPlan { .. })), "{step:?}");
+    let unsigned = signed_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
+    let step = DecisionCase { plan: Some(unsigned), ..case() }.step();
+    assert!(matches!(step, AgentStep::Discard(DocumentRefusal::NotCertified(_))), "{step:?}");
 }
 
 #[test]
@@ -394,24 +453,24 @@ fn rule_7_a_plan_that_contradicts_the_head_or_itself_is_discarded() {
     let elsewhere = Plan { target: other, ..plan() };
     let mut misled = head_of(7, Mode::Act, &elsewhere);
     misled.targets[0].target = target();
-    let step = Case { head: Some(misled), plan: Some(envelope_of(&elsewhere)), ..case() }.step();
-    assert_eq!(step, Step::Discard(DocumentRefusal::Fields("it is for another target")));
+    let step = DecisionCase { head: Some(misled), plan: Some(envelope_of(&elsewhere)), ..case() }.step();
+    assert_eq!(step, AgentStep::Discard(DocumentRefusal::Fields("it is for another target")));
 
     let mut misled = head(7, Mode::Act);
     misled.targets[0].seq = CycleNumber::new(38);
-    let step = Case { head: Some(misled), ..case() }.step();
-    assert_eq!(step, Step::Discard(DocumentRefusal::Fields("its sequence number is not the head's")));
+    let step = DecisionCase { head: Some(misled), ..case() }.step();
+    assert_eq!(step, AgentStep::Discard(DocumentRefusal::Fields("its sequence number is not the head's")));
 
     let early = Plan { not_before: UnixMillis::new(999_999), ..plan() };
     let backwards = Plan { expires_at: UnixMillis::new(999_999), ..plan() };
     for plan in [early, backwards] {
         let step = case_of(&plan).step();
-        assert!(matches!(step, Step::Discard(DocumentRefusal::Fields(_))), "{step:?}");
+        assert!(matches!(step, AgentStep::Discard(DocumentRefusal::Fields(_))), "{step:?}");
     }
 }
 
 #[test]
-fn rule_7_a_plan_keeps_the_limits_it_carries() {
+fn rule_7_a_plan_must_stay_within_its_limits() {
     let bounded = |min, max, max_step| Limits::Slots { min, max, max_step };
     let broken = [
         Plan { limits: bounded(1, 5, 4), ..plan() },
@@ -433,8 +492,8 @@ fn rule_7_a_plan_keeps_the_limits_it_carries() {
         rollback: DesiredState::Running {},
         ..plan()
     };
-    let step = Case { observed: Some(DesiredState::Running {}), ..case_of(&switch) }.step();
-    assert!(matches!(step, Step::Apply { .. }), "{step:?}");
+    let step = DecisionCase { observed: Some(DesiredState::Running {}), ..case_of(&switch) }.step();
+    assert!(matches!(step, AgentStep::Apply { .. }), "{step:?}");
     let span =
         |after, until| DesiredState::Retried { after: UnixMillis::new(after), until: UnixMillis::new(until) };
     let retry = |from, to| Plan {
@@ -444,8 +503,9 @@ fn rule_7_a_plan_keeps_the_limits_it_carries() {
         rollback: from,
         ..plan()
     };
-    let step = Case { observed: Some(span(0, 10)), ..case_of(&retry(span(0, 10), span(10, 110))) }.step();
-    assert!(matches!(step, Step::Apply { .. }), "{step:?}");
+    let step =
+        DecisionCase { observed: Some(span(0, 10)), ..case_of(&retry(span(0, 10), span(10, 110))) }.step();
+    assert!(matches!(step, AgentStep::Apply { .. }), "{step:?}");
     let broken = [
         retry(span(0, 10), span(9, 100)),
         retry(span(0, 10), span(10, 111)),
@@ -459,15 +519,15 @@ fn rule_7_a_plan_keeps_the_limits_it_carries() {
     }
     // A rollback may restore a pool size that was outside the limits before the plan.
     let from_outside = Plan { limits: bounded(4, 12, 4), ..plan() };
-    assert!(matches!(case_of(&from_outside).step(), Step::Apply { .. }));
+    assert!(matches!(case_of(&from_outside).step(), AgentStep::Apply { .. }));
 }
 
 #[test]
-fn rule_7_numbers_choices_and_notices_keep_their_limits() {
+fn rule_7_numbers_choices_and_notices_must_stay_within_their_limits() {
     let name = |name| ShortName::new(name).expect("a valid name");
     let number = |value| DesiredState::Number { value };
     let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
-    let told = |policy| DesiredState::Told { policy: name(policy), since: UnixMillis::new(7) };
+    let reported = |policy| DesiredState::Told { policy: name(policy), since: UnixMillis::new(7) };
     let runs = || Limits::Number { unit: "runs".to_owned(), min: 1, max: 12, max_step: 4 };
     let versions = || Limits::Choice { values: vec![name("v12"), name("v11")] };
     let untold = DesiredState::Untold {};
@@ -483,51 +543,51 @@ fn rule_7_numbers_choices_and_notices_keep_their_limits() {
         (versions(), chosen("v12"), chosen("v13"), chosen("v12"), false),
         (versions(), chosen("v12"), chosen("v11"), chosen("v13"), false),
         (versions(), slots(3), chosen("v11"), chosen("v12"), false),
-        (Limits::Notice {}, untold, told("silent"), untold, true),
-        (Limits::Notice {}, told("silent"), told("broken"), told("silent"), true),
-        (Limits::Notice {}, told("silent"), untold, told("silent"), false),
-        (Limits::Notice {}, untold, told("silent"), told("silent"), false),
+        (Limits::Notice {}, untold, reported("silent"), untold, true),
+        (Limits::Notice {}, reported("silent"), reported("broken"), reported("silent"), true),
+        (Limits::Notice {}, reported("silent"), untold, reported("silent"), false),
+        (Limits::Notice {}, untold, reported("silent"), reported("silent"), false),
     ];
     for (limits, from, to, back, is_kept) in rows {
         let preconditions = Preconditions { state: from };
         let plan = Plan { limits, preconditions, desired: to, rollback: back, ..plan() };
-        let step = Case { observed: Some(from), ..case_of(&plan) }.step();
-        assert_eq!(matches!(step, Step::Apply { .. }), is_kept, "{plan:?}: {step:?}");
+        let step = DecisionCase { observed: Some(from), ..case_of(&plan) }.step();
+        assert_eq!(matches!(step, AgentStep::Apply { .. }), is_kept, "{plan:?}: {step:?}");
     }
 }
 
 #[test]
-fn rule_7_a_plan_has_its_time_by_both_clocks() {
+fn rule_7_the_validity_period_is_checked_against_both_clocks() {
     let at = |not_before, expires_at| Plan {
         not_before: UnixMillis::new(not_before),
         expires_at: UnixMillis::new(expires_at),
         ..plan()
     };
     let early = at(1_001_001, 1_900_000);
-    assert_eq!(case_of(&early).step(), Step::Wait(Idle::TooEarly));
-    assert!(matches!(case_of(&at(1_001_000, 1_002_000)).step(), Step::Apply { .. }));
+    assert_eq!(case_of(&early).step(), AgentStep::Wait(IdleReason::TooEarly));
+    assert!(matches!(case_of(&at(1_001_000, 1_002_000)).step(), AgentStep::Apply { .. }));
     let by_the_wall = at(1_000_000, 1_001_999);
     assert_eq!(case_of(&by_the_wall).step(), refused(&by_the_wall, Refusal::Expired));
     let by_the_head = at(1_000_000, 1_000_999);
-    let slow = Case { wall: UnixMillis::new(1_000_000), ..case_of(&by_the_head) };
+    let slow = DecisionCase { wall: UnixMillis::new(1_000_000), ..case_of(&by_the_head) };
     assert_eq!(slow.step(), refused(&by_the_head, Refusal::Expired));
 }
 
 #[test]
-fn rule_8_a_target_in_another_state_than_the_plan_was_decided_on_is_left_alone() {
-    let step = Case { observed: Some(slots(4)), ..case() }.step();
+fn rule_8_a_target_that_fails_the_precondition_is_left_unchanged() {
+    let step = DecisionCase { observed: Some(slots(4)), ..case() }.step();
     assert_eq!(step, refused(&plan(), Refusal::Precondition));
 }
 
 #[test]
-fn an_unsettled_change_and_a_proven_contradiction_come_before_everything() {
+fn an_unconfirmed_change_and_an_equivocation_take_precedence_over_all_rules() {
     let mut state = fresh_state();
-    state.begin(certified_plan(&plan()), slots(3), Aim::Desired);
-    assert_eq!(Case { state, ..case() }.step(), Step::Wait(Idle::Unsettled));
+    state.start_applying(certified_plan(&plan()), slots(3), ApplyGoal::Desired);
+    assert_eq!(DecisionCase { state, ..case() }.step(), AgentStep::Wait(IdleReason::Unsettled));
     let mut state = fresh_state();
     let envelope = certified_plan(&plan()).envelope().clone();
     state.stop(Equivocation { kept: envelope.clone(), other: envelope });
-    assert_eq!(Case { state, ..case() }.step(), Step::Wait(Idle::Stopped));
+    assert_eq!(DecisionCase { state, ..case() }.step(), AgentStep::Wait(IdleReason::Stopped));
 }
 
 #[test]
@@ -540,7 +600,7 @@ fn the_rules_are_checked_in_their_order() {
         ..plan()
     };
     let sane = Plan { limits: plan().limits, ..expired.clone() };
-    let wrong = || Case {
+    let wrong = || DecisionCase {
         head: Some(head_of(7, Mode::Hold, &expired)),
         plan: Some(envelope_of(&plan())),
         observed: Some(slots(9)),
@@ -548,53 +608,59 @@ fn the_rules_are_checked_in_their_order() {
         wall: UnixMillis::new(5_000_000),
         ..case()
     };
-    let fresh = || Case { monotonic: Millis::ZERO, ..wrong() };
-    let on_time = || Case { wall: WALL, ..fresh() };
-    let acting = || Case { head: Some(head_of(7, Mode::Act, &expired)), ..on_time() };
-    let right_plan = || Case { plan: Some(envelope_of(&expired)), ..acting() };
-    let within_limits = || Case { head: None, ..right_plan() };
-    assert_eq!(wrong().step(), Step::Wait(Idle::Stale));
-    assert!(matches!(fresh().step(), Step::Wait(Idle::HeadOld { .. } | Idle::ClockOff { .. })));
-    assert_eq!(on_time().step(), Step::Wait(Idle::Hold));
-    assert!(matches!(acting().step(), Step::Discard(DocumentRefusal::OtherPlan { .. })));
+    let fresh = || DecisionCase { monotonic: Millis::ZERO, ..wrong() };
+    let on_time = || DecisionCase { wall: WALL, ..fresh() };
+    let acting = || DecisionCase { head: Some(head_of(7, Mode::Act, &expired)), ..on_time() };
+    let right_plan = || DecisionCase { plan: Some(envelope_of(&expired)), ..acting() };
+    let within_limits = || DecisionCase { head: None, ..right_plan() };
+    assert_eq!(wrong().step(), AgentStep::Wait(IdleReason::Stale));
+    assert!(matches!(
+        fresh().step(),
+        AgentStep::Wait(IdleReason::HeadOld { .. } | IdleReason::ClockOff { .. })
+    ));
+    assert_eq!(on_time().step(), AgentStep::Wait(IdleReason::Hold));
+    assert!(matches!(acting().step(), AgentStep::Discard(DocumentRefusal::OtherPlan { .. })));
     assert_eq!(right_plan().step(), refused(&expired, Refusal::Limits));
-    let named =
-        Case { head: Some(head_of(7, Mode::Act, &sane)), plan: Some(envelope_of(&sane)), ..within_limits() };
-    assert_eq!(named.step(), Step::Wait(Idle::TooEarly));
+    let named = DecisionCase {
+        head: Some(head_of(7, Mode::Act, &sane)),
+        plan: Some(envelope_of(&sane)),
+        ..within_limits()
+    };
+    assert_eq!(named.step(), AgentStep::Wait(IdleReason::TooEarly));
 }
 
 #[test]
 fn an_agent_keeps_observing_between_heads_that_are_further_apart_than_its_clock_tolerance() {
     let (head, trust) =
-        (certified_head(&head(7, Mode::Act)), Trust { stale_after: Millis::from_secs(180), ..trust() });
+        (certified_head(&head(7, Mode::Act)), TrustConfig { stale_after: Millis::from_secs(180), ..trust() });
     let step = |state: &AgentState, waited| {
-        let freshness = Freshness { newest: None, rises: 2, risen_at: Millis::ZERO };
+        let freshness = Freshness { newest: None, advances: 2, advanced_at: Millis::ZERO };
         let (monotonic, wall) = (Millis::from_secs(waited), head.document().time.plus(Millis::from_secs(55)));
         judge(
             &trust,
             state,
-            &Situation { head: Some(&head), plan: None, observed: None, freshness, monotonic, wall },
+            &DecisionInputs { head: Some(&head), plan: None, observed: None, freshness, monotonic, wall },
         )
     };
     let (done, by) = (state_with(&plan(), applied()), Millis::from_secs(55));
-    assert_eq!(step(&done, 50), Step::Wait(Idle::UpToDate));
-    assert_eq!(step(&fresh_state(), 50), Step::Wait(Idle::HeadOld { age: by }));
-    assert_eq!(step(&done, 1), Step::Wait(Idle::ClockOff { by, ahead: true }));
+    assert_eq!(step(&done, 50), AgentStep::Wait(IdleReason::UpToDate));
+    assert_eq!(step(&fresh_state(), 50), AgentStep::Wait(IdleReason::HeadOld { age: by }));
+    assert_eq!(step(&done, 1), AgentStep::Wait(IdleReason::ClockOff { by, ahead: true }));
 }
 
 #[test]
-fn freshness_follows_the_number_and_not_the_arrival() {
+fn only_a_higher_head_number_resets_the_staleness_timer() {
     let mut freshness = Freshness::start(None, Millis::ZERO);
     let limit = Millis::from_secs(30);
-    freshness.notice(&certified_head(&head(7, Mode::Act)), Millis::from_secs(10));
-    freshness.notice(&certified_head(&head(7, Mode::Act)), Millis::from_secs(39));
+    freshness.record_head(&certified_head(&head(7, Mode::Act)), Millis::from_secs(10));
+    freshness.record_head(&certified_head(&head(7, Mode::Act)), Millis::from_secs(39));
     assert!(!freshness.is_stale(limit, Millis::from_secs(40)));
     assert!(freshness.is_stale(limit, Millis::new(40_001)));
-    freshness.notice(&certified_head(&head(8, Mode::Act)), Millis::from_secs(50));
+    freshness.record_head(&certified_head(&head(8, Mode::Act)), Millis::from_secs(50));
     assert!(!freshness.is_stale(limit, Millis::from_secs(80)));
-    let mark = HeadMark::of(&certified_head(&head(9, Mode::Act)));
+    let mark = HeadHighWaterMark::of(&certified_head(&head(9, Mode::Act)));
     let mut restarted = Freshness::start(Some(&mark), Millis::ZERO);
-    restarted.notice(&certified_head(&head(9, Mode::Act)), Millis::from_secs(29));
+    restarted.record_head(&certified_head(&head(9, Mode::Act)), Millis::from_secs(29));
     assert!(
         restarted.is_stale(limit, Millis::new(30_001)),
         "a known head does not reset the timer after a restart"

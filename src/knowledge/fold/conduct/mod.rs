@@ -110,11 +110,11 @@
 //!   replicas are ignored. Evidence still counts.
 
 mod motions;
+mod observer_record;
 mod overview;
 mod patterns;
 mod record;
 mod standby;
-mod testimony;
 mod threat;
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -122,19 +122,19 @@ use std::collections::BTreeSet;
 
 use self::{
     motions::Motions,
-    patterns::Jury,
+    observer_record::{ObserverRecord, exempt_broken_links},
+    patterns::FreshObservers,
     record::ReplicaRecord,
     standby::StandbyRoots,
-    testimony::{Testimony, excuse_bad_links},
     threat::ThreatGauge,
 };
 use crate::{
     conduct::{
-        ConductSettings, ConductStatement, DrillEnd, DrillRecord, Fact, Motion, Response, Standby,
-        ThreatLevel,
+        ConductFact, ConductResponse, ConductSettings, ConductStatement, DrillEnd, DrillRecord, Motion,
+        StandbyRootSummary, ThreatLevel,
     },
     evidence::{EvidenceClaim, VerifiedEvidence},
-    fold::{next_root::judge_root, operations::Operations, parties::Parties},
+    fold::{epoch_context::EpochContext, next_root::judge_root, operations::OperatorState},
     log::refusal::{EvidenceRefusal, OperatorRefusal, ReportRefusal, RootRefusal},
     operator_request::VerifiedOperatorRequest,
 };
@@ -147,38 +147,38 @@ pub use standby::is_standby;
 
 /// The maximum distance, in windows, between a statement's window and agreed time. Reports are normally
 /// within the same distance.
-const NEAR_WINDOWS: u64 = 3;
+const MAX_STATEMENT_DISTANCE_WINDOWS: u64 = 3;
 
 /// The number of evaluations after a drill during which its replicas stay exempt, so that they can catch up.
-const EXCUSED_JUDGEMENTS: u8 = 3;
+const EXEMPT_EVALUATIONS_AFTER_DRILL: u8 = 3;
 
 /// The minimum number of evaluations between two drills. Without it, an owner could keep a replica in a drill
 /// forever to hide its patterns.
-const JUDGEMENTS_BETWEEN_DRILLS: u8 = 9;
+const EVALUATIONS_BETWEEN_DRILLS: u8 = 9;
 
 /// The agreed conduct state of the committee: each replica's record, the threat level, standby roots, motions
 /// and drills.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Conduct {
+pub struct ConductState {
     size: CommitteeSize,
     settings: ConductSettings,
     /// The counts that each replica has reported about its peers, indexed by observer.
-    testimonies: Vec<Testimony>,
+    observers: Vec<ObserverRecord>,
     /// The conduct record of each replica, indexed by replica.
     records: Vec<ReplicaRecord>,
     /// The agreed time of the latest evaluation.
-    judged: Option<UnixMillis>,
+    evaluated_at: Option<UnixMillis>,
     threat: ThreatGauge,
     standby: StandbyRoots,
     motions: Motions,
     /// The running drill, or the most recent one.
     drill: Option<DrillRecord>,
     /// The number of evaluations that must pass before the next drill may start.
-    drill_pause: u8,
+    drill_cooldown: u8,
 }
 
 /// The replicas that reported on a closing window, and those whose reports were outliers.
-pub(super) struct Attendance {
+pub(super) struct WindowParticipation {
     pub(super) now: UnixMillis,
     pub(super) window: Millis,
     pub(super) reported: BTreeSet<ReplicaIndex>,
@@ -192,25 +192,25 @@ pub(super) enum StatementRefusal {
     Contradicts(Box<Evidence>),
 }
 
-impl Conduct {
+impl ConductState {
     pub(super) fn new(size: CommitteeSize) -> Self {
         Self {
             size,
             settings: ConductSettings::default(),
-            testimonies: vec![Testimony::default(); size.replicas()],
+            observers: vec![ObserverRecord::default(); size.replicas()],
             records: vec![ReplicaRecord::default(); size.replicas()],
-            judged: None,
+            evaluated_at: None,
             threat: ThreatGauge::default(),
             standby: StandbyRoots::default(),
             motions: Motions::default(),
             drill: None,
-            drill_pause: 0,
+            drill_cooldown: 0,
         }
     }
 
     /// Returns whether the per-replica data matches a committee of this size.
-    pub(super) fn fits(&self, size: CommitteeSize) -> bool {
-        self.size == size && [self.testimonies.len(), self.records.len()] == [size.replicas(); 2]
+    pub(super) fn matches_size(&self, size: CommitteeSize) -> bool {
+        self.size == size && [self.observers.len(), self.records.len()] == [size.replicas(); 2]
     }
 
     /// Returns the current conduct settings.
@@ -227,9 +227,9 @@ impl Conduct {
 
     /// Returns the replicas on which this response is enforced (COND-R6).
     #[must_use]
-    pub fn in_force(&self, response: Response) -> BTreeSet<ReplicaIndex> {
+    pub fn in_force(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
         let counts = self.settings.respond || !response.needs_consent();
-        self.each()
+        self.indexed_records()
             .filter(|(_, record)| counts && record.responses.contains(&response))
             .map(|(replica, _)| replica)
             .collect()
@@ -242,35 +242,37 @@ impl Conduct {
     }
 
     /// Returns the queued standby roots, in order.
-    pub fn standby(&self) -> impl Iterator<Item = Standby> {
+    pub fn standby(&self) -> impl Iterator<Item = StandbyRootSummary> {
         self.standby.iter()
     }
 
-    fn each(&self) -> impl Iterator<Item = (ReplicaIndex, &ReplicaRecord)> {
-        self.size.places().zip(&self.records)
+    fn indexed_records(&self) -> impl Iterator<Item = (ReplicaIndex, &ReplicaRecord)> {
+        self.size.indices().zip(&self.records)
     }
 
     /// Returns the replicas that are exempt from evaluation because of a current or recent drill (COND-D3).
-    fn excused(&self) -> BTreeSet<ReplicaIndex> {
-        let drill =
-            self.drill.as_ref().filter(|_| self.drill_pause > JUDGEMENTS_BETWEEN_DRILLS - EXCUSED_JUDGEMENTS);
+    fn exempt_replicas(&self) -> BTreeSet<ReplicaIndex> {
+        let drill = self
+            .drill
+            .as_ref()
+            .filter(|_| self.drill_cooldown > EVALUATIONS_BETWEEN_DRILLS - EXEMPT_EVALUATIONS_AFTER_DRILL);
         drill.map(|record| record.drill.replicas.clone()).unwrap_or_default()
     }
 
     /// Validates and records a conduct statement (COND-S2 to COND-S5). Returns a fact for each link whose
     /// status changed.
-    pub(super) fn hear(
+    pub(super) fn apply_statement(
         &mut self,
         statement: &ConductStatement,
         committee: &Committee,
         now: Option<WindowIndex>,
-    ) -> Result<Vec<Fact>, StatementRefusal> {
-        let (signed, excused) = (statement.signed, self.excused());
+    ) -> Result<Vec<ConductFact>, StatementRefusal> {
+        let (signed, excused) = (statement.signed, self.exempt_replicas());
         let observer = signed.header.observer;
         if !signed.verifies(committee) {
             return Err(StatementRefusal::Refused(ReportRefusal::BadSignature)); // COND-S2
         }
-        let testimony = &mut self.testimonies[observer.as_usize()];
+        let testimony = &mut self.observers[observer.as_usize()];
         match testimony.newest() {
             Some(newest)
                 if newest.header.window == signed.header.window && newest.header != signed.header =>
@@ -286,80 +288,91 @@ impl Conduct {
             Some(_) | None => {}
         }
         // Without this bound, a faulty replica could produce facts as fast as commands are ordered.
-        if now.is_none_or(|now| now.index().abs_diff(signed.header.window.index()) > NEAR_WINDOWS) {
+        if now.is_none_or(|now| {
+            now.index().abs_diff(signed.header.window.index()) > MAX_STATEMENT_DISTANCE_WINDOWS
+        }) {
             return Err(StatementRefusal::Refused(ReportRefusal::OutsideOpenWindows)); // COND-S2
         }
         if Digest::of(&statement.totals) != signed.header.totals {
             return Err(StatementRefusal::Refused(ReportRefusal::BadBody)); // COND-S2
         }
-        testimony.take(signed, statement.read(self.size), self.size, &excused).ok_or_else(|| {
+        testimony.apply_statement(signed, statement.read(self.size), self.size, &excused).ok_or_else(|| {
             self.records[observer.as_usize()].count_false_statement(); // COND-S3
             StatementRefusal::Refused(ReportRefusal::BadBody)
         })
     }
 
     /// Checks that evidence with this claim would count against the offender (COND-G2).
-    pub(super) fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
-        self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.admits(claim))
+    pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+        self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.check_admissible(claim))
     }
 
     /// Records logged evidence against its offender, and updates the responses and the threat level (COND-G2,
     /// COND-R3).
-    pub(super) fn convict(&mut self, evidence: &VerifiedEvidence, now: Option<UnixMillis>) -> Vec<Fact> {
+    pub(super) fn record_offence(
+        &mut self,
+        evidence: &VerifiedEvidence,
+        now: Option<UnixMillis>,
+    ) -> Vec<ConductFact> {
         let (offender, now) = (evidence.offender(), now.unwrap_or_default());
         let mut facts = Vec::from_iter(self.end_drill(DrillEnd::Failure { replica: offender })); // COND-D2
-        self.records[offender.as_usize()].convict(evidence, now, &self.settings);
-        self.motions.void(&Motion::Lift { replica: offender }); // COND-M2
-        self.respond(&mut facts);
-        facts.extend(self.threat.alert(self.danger(), now, self.reasons())); // COND-T2
+        self.records[offender.as_usize()].record_offence(evidence, now, &self.settings);
+        self.motions.discard_signatures(&Motion::Lift { replica: offender }); // COND-M2
+        self.update_responses(&mut facts);
+        facts.extend(self.threat.raise_immediately(self.indicated_threat_level(), now, self.reasons())); // COND-T2
         facts
     }
 
     /// Evaluates the conduct of all replicas after a window has closed. Returns the resulting facts.
-    pub(super) fn judge(&mut self, attendance: &Attendance) -> Vec<Fact> {
-        let (now, excused, mut facts) = (attendance.now, self.excused(), Vec::new());
-        let elapsed = self.judged.replace(now).map_or(Millis::ZERO, |before| now.since(before));
-        excuse_bad_links(&mut self.testimonies, self.size);
-        let jury = Jury::new(&self.testimonies, self.size, &self.settings);
-        for (replica, record) in self.size.places().zip(&mut self.records) {
-            record.age(elapsed, now, &self.settings);
+    pub(super) fn evaluate(&mut self, attendance: &WindowParticipation) -> Vec<ConductFact> {
+        let (now, excused, mut facts) = (attendance.now, self.exempt_replicas(), Vec::new());
+        let elapsed = self.evaluated_at.replace(now).map_or(Millis::ZERO, |before| now.since(before));
+        exempt_broken_links(&mut self.observers, self.size);
+        let jury = FreshObservers::new(&self.observers, self.size, &self.settings);
+        for (replica, record) in self.size.indices().zip(&mut self.records) {
+            record.advance_time(elapsed, now, &self.settings);
             let Some(jury) = jury.as_ref().filter(|_| !excused.contains(&replica)) else { continue }; // COND-P5, COND-D3
-            record.attend(attendance.reported.contains(&replica), attendance.outlying.contains(&replica));
+            record.record_participation(
+                attendance.reported.contains(&replica),
+                attendance.outlying.contains(&replica),
+            );
             let found = jury.patterns(replica, &record.logged, &record.patterns, now);
-            facts.extend(record.note(replica, found));
-            record.settle(jury.has_seen_votes(replica), attendance.window);
+            facts.extend(record.set_patterns(replica, found));
+            record.update_standing(jury.has_seen_votes(replica), attendance.window);
         }
-        self.testimonies.iter_mut().for_each(Testimony::age); // COND-S4
+        self.observers.iter_mut().for_each(ObserverRecord::decay); // COND-S4
         self.motions.expire(now);
-        facts.extend(self.watch_drill(attendance));
-        self.respond(&mut facts);
-        facts.extend(self.threat.weigh(self.danger(), now, self.reasons()));
+        facts.extend(self.update_drill(attendance));
+        self.update_responses(&mut facts);
+        facts.extend(self.threat.update(self.indicated_threat_level(), now, self.reasons()));
         facts
     }
 
     /// Recomputes the responses to every replica, and appends a fact for each change (COND-R1 to COND-R5).
-    fn respond(&mut self, facts: &mut Vec<Fact>) {
+    fn update_responses(&mut self, facts: &mut Vec<ConductFact>) {
         let first = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {
-            let ranked: BTreeSet<_> =
-                self.each().filter_map(|(replica, record)| Some((rank(record)?, replica))).collect();
+            let ranked: BTreeSet<_> = self
+                .indexed_records()
+                .filter_map(|(replica, record)| Some((rank(record)?, replica)))
+                .collect();
             ranked.into_iter().take(self.size.faults()).map(|(_, replica)| replica).collect()
         };
         let distrusted = first(|record| record.is_distrusted().then(|| record.standing().into())); // COND-R2
         let quarantined = first(|record| record.quarantined_since().map(UnixMillis::as_millis)); // COND-R3
-        for (replica, record) in self.size.places().zip(&mut self.records) {
-            let mut responses = record.proposals();
-            responses.extend(distrusted.contains(&replica).then_some(Response::LessInfluence));
-            responses.extend(quarantined.contains(&replica).then_some(Response::Quarantine));
-            facts.extend(record.respond(replica, responses, self.settings.respond));
+        for (replica, record) in self.size.indices().zip(&mut self.records) {
+            let mut responses = record.independent_responses();
+            responses.extend(distrusted.contains(&replica).then_some(ConductResponse::LessInfluence));
+            responses.extend(quarantined.contains(&replica).then_some(ConductResponse::Quarantine));
+            facts.extend(record.set_responses(replica, responses, self.settings.respond));
         }
     }
 
     fn suspects(&self) -> impl Iterator<Item = (ReplicaIndex, &ReplicaRecord)> {
-        self.each().filter(|(_, record)| record.is_suspect())
+        self.indexed_records().filter(|(_, record)| record.is_suspect())
     }
 
     /// Returns the threat level that the current suspects indicate, before hysteresis is applied (COND-T1).
-    fn danger(&self) -> ThreatLevel {
+    fn indicated_threat_level(&self) -> ThreatLevel {
         match self.suspects().count() {
             0 => ThreatLevel::Low,
             suspects if suspects > self.size.faults() => ThreatLevel::Critical,
@@ -375,11 +388,11 @@ impl Conduct {
     }
 
     /// Checks that the motion could be applied in the current state.
-    pub(super) fn check(
+    pub(super) fn check_motion(
         &self,
         motion: &Motion,
         operator: &Operator,
-        parties: Parties<'_>,
+        parties: EpochContext<'_>,
     ) -> Result<(), OperatorRefusal> {
         let record = |replica: &ReplicaIndex| {
             self.records.get(replica.as_usize()).ok_or_else(|| format!("there is no replica {replica}"))
@@ -391,7 +404,7 @@ impl Conduct {
             }),
             Motion::Lift { replica } => record(replica).and_then(|record| {
                 require(
-                    !record.is_full(),
+                    !record.is_at_proof_limit(),
                     format!("{replica} has too many offences in this epoch: replace its key"),
                 )?;
                 require(
@@ -404,10 +417,10 @@ impl Conduct {
                     "no quarantine is proposed for {replica}: one is proposed only after a persistent \
                          pattern of misbehaviour"
                 );
-                require(record.responses.contains(&Response::QuarantineProposed), why) // COND-M3
+                require(record.responses.contains(&ConductResponse::QuarantineProposed), why) // COND-M3
             }),
             Motion::Drill { drill } => {
-                drill.check(self.size).and_then(|()| self.check_calm()).and_then(|()| {
+                drill.check(self.size).and_then(|()| self.check_drill_may_start()).and_then(|()| {
                     let Operator { name, owner, .. } = operator;
                     let runs =
                         |replica: &ReplicaIndex| parties.operators.owner_of(*replica) == Some(owner.as_str());
@@ -421,10 +434,10 @@ impl Conduct {
     }
 
     /// Checks that a drill may start: the drill cooldown has ended and all replicas are healthy (COND-D1).
-    fn check_calm(&self) -> Result<(), String> {
+    fn check_drill_may_start(&self) -> Result<(), String> {
         let is_faulty = |(_, record): &(_, &ReplicaRecord)| record.is_suspect() || !record.has_reported;
-        match self.each().find(is_faulty) {
-            _ if self.drill_pause > 0 => {
+        match self.indexed_records().find(is_faulty) {
+            _ if self.drill_cooldown > 0 => {
                 Err("another drill is running or ended recently; wait nine windows after it ends".to_owned())
             }
             Some((replica, _)) => Err(format!(
@@ -437,13 +450,13 @@ impl Conduct {
 
     /// Records an operator's signature for a motion that has passed [`Self::check`], and applies the motion
     /// if it now has enough signatures (COND-M1).
-    pub(super) fn second(
+    pub(super) fn sign_motion(
         &mut self,
         motion: &Motion,
         request: &VerifiedOperatorRequest,
-        parties: Parties<'_>,
+        parties: EpochContext<'_>,
         now: Option<UnixMillis>,
-    ) -> Vec<Fact> {
+    ) -> Vec<ConductFact> {
         let (now, mut facts) = (now.unwrap_or_default(), Vec::new());
         self.motions.expire(now);
         if !self.motions.sign(motion, request, parties.operators) {
@@ -452,7 +465,7 @@ impl Conduct {
         match motion {
             Motion::Settings { settings } => {
                 let before = std::mem::replace(&mut self.settings, *settings);
-                facts.push(Fact::Settings { settings: *settings });
+                facts.push(ConductFact::Settings { settings: *settings });
                 if before.respond != settings.respond {
                     // COND-R6: clear these responses, so that they are announced again as enforced or as not
                     // enforced.
@@ -468,22 +481,22 @@ impl Conduct {
             Motion::Drill { drill } => {
                 let record =
                     DrillRecord { request: request.digest(), drill: drill.clone(), began_ms: now, end: None };
-                (self.drill, self.drill_pause) = (Some(record), JUDGEMENTS_BETWEEN_DRILLS);
-                facts.push(Fact::DrillBegan { drill: drill.clone() });
+                (self.drill, self.drill_cooldown) = (Some(record), EVALUATIONS_BETWEEN_DRILLS);
+                facts.push(ConductFact::DrillBegan { drill: drill.clone() });
             }
             Motion::EndDrill {} => {
                 facts.extend(self.end_drill(DrillEnd::Aborted { operator: request.operator().name.clone() }));
             }
         }
-        self.respond(&mut facts);
+        self.update_responses(&mut facts);
         facts
     }
 
     /// Ends the running drill if it has failed or completed (COND-D2). If no drill is running, counts down
     /// the drill cooldown.
-    fn watch_drill(&mut self, attendance: &Attendance) -> Option<Fact> {
+    fn update_drill(&mut self, attendance: &WindowParticipation) -> Option<ConductFact> {
         let Some(DrillRecord { drill, began_ms, .. }) = self.drill() else {
-            self.drill_pause = self.drill_pause.saturating_sub(1);
+            self.drill_cooldown = self.drill_cooldown.saturating_sub(1);
             return None;
         };
         let has_failed = |(replica, record): &(ReplicaIndex, &ReplicaRecord)| {
@@ -492,13 +505,14 @@ impl Conduct {
         };
         // Allow one more window, because agreed time was up to one window behind when the drill started.
         let is_over = attendance.now >= began_ms.plus(drill.lasts_ms).plus(attendance.window);
-        let failure = self.each().find(has_failed).map(|(replica, _)| DrillEnd::Failure { replica });
+        let failure =
+            self.indexed_records().find(has_failed).map(|(replica, _)| DrillEnd::Failure { replica });
         self.end_drill(failure.or(is_over.then_some(DrillEnd::Completed))?)
     }
 
-    fn end_drill(&mut self, end: DrillEnd) -> Option<Fact> {
+    fn end_drill(&mut self, end: DrillEnd) -> Option<ConductFact> {
         self.drill.as_mut().filter(|drill| drill.end.is_none())?.end = Some(end.clone());
-        Some(Fact::DrillEnded { end })
+        Some(ConductFact::DrillEnded { end })
     }
 
     /// Checks that a standby root can be queued (COND-T3).
@@ -508,17 +522,17 @@ impl Conduct {
     pub fn check_standby(
         &self,
         envelope: &[u8],
-        (parties, operations): (Parties<'_>, &Operations),
-        founding: Digest,
+        (parties, operations): (EpochContext<'_>, &OperatorState),
+        bootstrap: Digest,
         now: Option<UnixMillis>,
-    ) -> Result<Standby, RootRefusal> {
-        self.standby.check(parties, |before| judge_root(envelope, before, founding, operations, now))
+    ) -> Result<StandbyRootSummary, RootRefusal> {
+        self.standby.check(parties, |before| judge_root(envelope, before, bootstrap, operations, now))
     }
 
     /// Adds a checked standby root to the queue (COND-T3).
-    pub(super) fn keep_standby(&mut self, root: Standby, envelope: &[u8]) -> Fact {
-        self.standby.keep(root, envelope);
-        Fact::Standby { root }
+    pub(super) fn queue_standby(&mut self, root: StandbyRootSummary, envelope: &[u8]) -> ConductFact {
+        self.standby.push(root, envelope);
+        ConductFact::Standby { root }
     }
 
     /// Returns the envelope of the standby root that should end the epoch now, if any (COND-T4).
@@ -526,7 +540,7 @@ impl Conduct {
         let has_offender = self
             .records
             .iter()
-            .any(|it| it.is_distrusted() || it.responses.contains(&Response::RemovalProposed));
+            .any(|it| it.is_distrusted() || it.responses.contains(&ConductResponse::RemovalProposed));
         let is_wise = !has_offender || self.threat.level().protocol() == ThreatLevel::High.protocol();
         let may_switch = self.settings.switch && self.drill().is_none() && is_wise;
         self.standby
@@ -535,42 +549,42 @@ impl Conduct {
     }
 
     /// Records that a standby root has ended the epoch. `next` is the committee of the next epoch (COND-T4).
-    pub(super) fn switch(&mut self, next: &Committee, now: UnixMillis) -> Fact {
-        self.standby.switched(now);
-        self.threat.switched((next.epoch(), next.protocol()), now, self.reasons())
+    pub(super) fn record_switch(&mut self, next: &Committee, now: UnixMillis) -> ConductFact {
+        self.standby.record_switch(now);
+        self.threat.record_switch((next.epoch(), next.protocol()), now, self.reasons())
     }
 
     /// Clears the queue of standby roots after the first one was refused (COND-T4).
-    pub(super) fn void_standby(&mut self) {
-        self.standby.void();
+    pub(super) fn clear_standby(&mut self) {
+        self.standby.clear();
     }
 
     /// Carries the conduct state over to the next epoch (COND-G5).
-    pub(super) fn succeed(&mut self, before: Parties<'_>, after: Parties<'_>) {
+    pub(super) fn start_next_epoch(&mut self, before: EpochContext<'_>, after: EpochContext<'_>) {
         let retires = |(place, key): &(ReplicaIndex, &PublicKey)| {
-            after.committee.place_of(key).is_none() && before.operators.owner_of(*place).is_some()
+            after.committee.index_of(key).is_none() && before.operators.owner_of(*place).is_some()
         };
         let mut retired: Vec<_> = before.committee.iter().filter(retires).map(|(place, _)| place).collect();
         retired.sort_by_key(|place| self.records[place.as_usize()].standing());
-        let record = |(place, key)| match before.committee.place_of(key) {
-            Some(former) => self.records[former.as_usize()].succeeded(),
+        let record = |(place, key)| match before.committee.index_of(key) {
+            Some(former) => self.records[former.as_usize()].for_next_epoch(),
             None => {
                 let owner = after.operators.owner_of(place);
                 let at = retired.iter().position(|former| before.operators.owner_of(*former) == owner);
                 at.map_or_else(ReplicaRecord::default, |at| {
-                    self.records[retired.remove(at).as_usize()].inherited()
+                    self.records[retired.remove(at).as_usize()].for_replacement_key()
                 })
             }
         };
         self.records = after.committee.iter().map(record).collect();
         self.size = after.committee.size();
-        self.testimonies = vec![Testimony::default(); self.size.replicas()];
-        if !self.standby.succeed(after.committee.root()) {
+        self.observers = vec![ObserverRecord::default(); self.size.replicas()];
+        if !self.standby.start_next_epoch(after.committee.root()) {
             self.motions = Motions::default(); // COND-M1
         }
         self.end_drill(DrillEnd::EpochEnded);
-        self.drill_pause = 0;
+        self.drill_cooldown = 0;
         // Recompute the responses, because the new committee may tolerate fewer faults.
-        self.respond(&mut Vec::new());
+        self.update_responses(&mut Vec::new());
     }
 }

@@ -28,12 +28,12 @@ impl Motions {
         self.0.insert(request.operator().key.id(), (motion.clone(), request.request().expires_at));
         let is_carried = self.tally(motion, operators).missing == 0;
         if is_carried {
-            self.void(motion);
+            self.discard_signatures(motion);
         }
         is_carried
     }
 
-    pub(super) fn void(&mut self, motion: &Motion) {
+    pub(super) fn discard_signatures(&mut self, motion: &Motion) {
         self.0.retain(|_, (signed, _)| signed != motion);
     }
 

@@ -6,25 +6,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use strum::VariantArray as _;
 
-use super::Conduct;
+use super::ConductState;
 use crate::{
-    conduct::{Case, Overview, Reach, ReplicaSummary},
+    conduct::{ConductCase, ConductOverview, Reachability, ReplicaSummary},
     evidence::VerifiedEvidence,
-    fold::offences::{EvidenceLog, Proven},
+    fold::offences::{EvidenceLog, ProvenOffence},
 };
 use quorate_documents::root::Operators;
 use quorate_types::{Committee, ConductCounter, ReplicaIndex};
 
-impl Conduct {
+impl ConductState {
     /// Returns a summary of the conduct of all replicas.
     #[must_use]
-    pub fn overview(&self, committee: &Committee, operators: &Operators) -> Overview {
-        Overview {
+    pub fn overview(&self, committee: &Committee, operators: &Operators) -> ConductOverview {
+        ConductOverview {
             epoch: committee.epoch(),
             protocol: committee.protocol(),
-            judged_ms: self.judged.unwrap_or_default(),
-            replicas: self.size.places().filter_map(|replica| self.summary(replica, operators)).collect(),
-            reach: self.reach(),
+            judged_ms: self.evaluated_at.unwrap_or_default(),
+            replicas: self.size.indices().filter_map(|replica| self.summary(replica, operators)).collect(),
+            reach: self.reachability(),
             threat: self.threat.threat.clone(),
             standby: self.standby().collect(),
             settings: self.settings,
@@ -41,9 +41,9 @@ impl Conduct {
         committee: &Committee,
         operators: &Operators,
         log: &EvidenceLog,
-    ) -> Option<Case> {
+    ) -> Option<ConductCase> {
         let mut observed: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for (observer, testimony) in self.size.places().zip(&self.testimonies) {
+        for (observer, testimony) in self.size.indices().zip(&self.observers) {
             for (_, counter, count) in testimony.totals.iter().filter(|(peer, ..)| *peer == replica) {
                 observed.entry(observer).or_default().insert(counter, count);
             }
@@ -56,30 +56,32 @@ impl Conduct {
         };
         let mut kinds = BTreeSet::new();
         let proofs = log.iter().filter(|proven| proven.offender == replica && kinds.insert(proven.kind));
-        let document = |proven: Proven<'_>| {
+        let document = |proven: ProvenOffence<'_>| {
             String::from_utf8(
                 VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?.to_json(),
             )
             .ok()
         };
-        Some(Case {
+        Some(ConductCase {
             v: 1,
             cluster: committee.cluster(),
             epoch: committee.epoch(),
-            judged_ms: self.judged.unwrap_or_default(),
+            judged_ms: self.evaluated_at.unwrap_or_default(),
             keyid: committee.key(replica)?.id(),
             summary: self.summary(replica, operators)?,
             respond: self.settings.respond,
             merged: ConductCounter::VARIANTS.iter().filter_map(merge).collect(),
             observed,
-            reach: self.reach(),
+            reach: self.reachability(),
             proofs: proofs.filter_map(document).collect(),
         })
     }
 
     /// Returns whether the offender's case still lists this evidence (COND-G6).
-    pub(in crate::fold) fn retains(&self, proven: &Proven<'_>) -> bool {
-        self.records.get(proven.offender.as_usize()).is_some_and(|record| record.lists(proven.proof.digest))
+    pub(in crate::fold) fn retains(&self, proven: &ProvenOffence<'_>) -> bool {
+        self.records
+            .get(proven.offender.as_usize())
+            .is_some_and(|record| record.lists_evidence(proven.proof.digest))
     }
 
     fn summary(&self, replica: ReplicaIndex, operators: &Operators) -> Option<ReplicaSummary> {
@@ -87,7 +89,9 @@ impl Conduct {
         Some(self.records.get(replica.as_usize())?.summary(replica, owner))
     }
 
-    fn reach(&self) -> Reach {
-        Reach(self.testimonies.iter().map(|it| it.is_fresh().then(|| it.unheard().collect())).collect())
+    fn reachability(&self) -> Reachability {
+        Reachability(
+            self.observers.iter().map(|it| it.is_fresh().then(|| it.silent_peers().collect())).collect(),
+        )
     }
 }

@@ -5,8 +5,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use super::testimony::{ONE, Testimony, faded};
-use crate::conduct::{ConductSettings, NotedPattern, Pattern};
+use super::observer_record::{ONE_INCIDENT, ObserverRecord, decayed};
+use crate::conduct::{ActivePattern, ConductPattern, ConductSettings};
 use quorate_types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, UnixMillis};
 
 /// A replica is flooding if it sends more than this multiple of the median peer's messages. A long-serving
@@ -14,55 +14,55 @@ use quorate_types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, Un
 const FLOOD_FACTOR: u64 = 4;
 
 /// The number of messages above the flooding threshold that count as one incident.
-const FLOOD_MESSAGES: u64 = 16;
+const FLOOD_MESSAGES_PER_INCIDENT: u64 = 16;
 
 /// A replica's active patterns, by kind.
-pub(super) type Patterns = BTreeMap<Pattern, NotedPattern>;
+pub(super) type Patterns = BTreeMap<ConductPattern, ActivePattern>;
 
-/// Decaying counts of the incidents that the log shows for one replica, in fixed point with unit [`ONE`]
+/// Decaying counts of the incidents that the log shows for one replica, in fixed point with unit [`ONE_INCIDENT`]
 /// (rule COND-P4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Logged {
+pub(super) struct LoggedIncidents {
     pub(super) windows: u64,
     pub(super) unreported: u64,
     pub(super) outlying: u64,
     pub(super) false_statements: u64,
 }
 
-impl Logged {
-    pub(super) const fn faded(self) -> Self {
+impl LoggedIncidents {
+    pub(super) const fn decayed(self) -> Self {
         Self {
-            windows: faded(self.windows),
-            unreported: faded(self.unreported),
-            outlying: faded(self.outlying),
-            false_statements: faded(self.false_statements),
+            windows: decayed(self.windows),
+            unreported: decayed(self.unreported),
+            outlying: decayed(self.outlying),
+            false_statements: decayed(self.false_statements),
         }
     }
 }
 
 /// The recent incidents of one pattern and the total number of opportunities, in fixed point with unit
-/// [`ONE`].
+/// [`ONE_INCIDENT`].
 #[derive(Clone, Copy)]
-enum Showing {
+enum IncidentCount {
     /// Incidents and total. Both the count and the percentage must reach a threshold, because honest replicas
     /// cause some of these incidents too.
-    Share(u64, u64),
+    Ratio(u64, u64),
     /// Incidents and total. Only the count must reach a threshold.
-    Number(u64, u64),
+    Absolute(u64, u64),
 }
 
-impl Showing {
+impl IncidentCount {
     /// Returns the incidents as a percentage of the total if they reach the thresholds (COND-P1). The
     /// thresholds are halved if `lasts` is set, which means that the pattern is already active.
     fn percent(self, sensitivity: Sensitivity, lasts: bool) -> Option<u8> {
         let (least, least_percent) = match sensitivity {
-            Sensitivity::Low => (3 * ONE, 75),
-            Sensitivity::Normal => (2 * ONE, 50),
-            Sensitivity::High => (3 * ONE / 2, 30),
+            Sensitivity::Low => (3 * ONE_INCIDENT, 75),
+            Sensitivity::Normal => (2 * ONE_INCIDENT, 50),
+            Sensitivity::High => (3 * ONE_INCIDENT / 2, 30),
         };
         let (shown, of, least_percent) = match self {
-            Self::Share(shown, of) => (shown, of, least_percent),
-            Self::Number(shown, of) => (shown, of, 0),
+            Self::Ratio(shown, of) => (shown, of, least_percent),
+            Self::Absolute(shown, of) => (shown, of, 0),
         };
         let percent =
             u8::try_from((u128::from(shown) * 100).div_ceil(u128::from(of.max(shown).max(1)))).ok()?;
@@ -72,21 +72,21 @@ impl Showing {
 }
 
 /// The observers whose statements are recent enough to count in one evaluation.
-pub(super) struct Jury<'a> {
+pub(super) struct FreshObservers<'a> {
     /// Each fresh observer, its counts, and the recent message count of its median peer.
-    fresh: Vec<(ReplicaIndex, &'a Testimony, u64)>,
+    fresh: Vec<(ReplicaIndex, &'a ObserverRecord, u64)>,
     size: CommitteeSize,
     settings: &'a ConductSettings,
 }
 
-impl<'a> Jury<'a> {
+impl<'a> FreshObservers<'a> {
     /// Collects the fresh observers. Returns `None` if there are fewer than f + 1 (rule COND-P5).
     pub(super) fn new(
-        testimonies: &'a [Testimony],
+        testimonies: &'a [ObserverRecord],
         size: CommitteeSize,
         settings: &'a ConductSettings,
     ) -> Option<Self> {
-        let fresh = size.places().zip(testimonies).filter(|(_, testimony)| testimony.is_fresh());
+        let fresh = size.indices().zip(testimonies).filter(|(_, testimony)| testimony.is_fresh());
         let fresh: Vec<_> =
             fresh.map(|(observer, testimony)| (observer, testimony, median_messages(testimony))).collect();
         (fresh.len() >= size.one_honest()).then_some(Self { fresh, size, settings })
@@ -96,48 +96,52 @@ impl<'a> Jury<'a> {
     pub(super) fn patterns(
         &self,
         replica: ReplicaIndex,
-        logged: &Logged,
+        logged: &LoggedIncidents,
         before: &Patterns,
         now: UnixMillis,
     ) -> Patterns {
         let (needed, sensitivity) = (self.settings.witnesses_in(self.size), self.settings.sensitivity);
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
-        let mut said: BTreeMap<Pattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
-        let hearers = peers().filter(|(_, testimony, _)| testimony.hears_steadily(replica)).count();
+        let mut output: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
+        let hearers = peers().filter(|(_, testimony, _)| testimony.receives_steadily_from(replica)).count();
         // COND-P3: f receivers include an honest one, because the replica itself is one of the f faulty
         // replicas.
-        let unheard = if hearers >= self.size.faults().max(1) { Pattern::Selective } else { Pattern::Absent };
+        let unheard = if hearers >= self.size.faults().max(1) {
+            ConductPattern::Selective
+        } else {
+            ConductPattern::Absent
+        };
         for (observer, testimony, median) in peers() {
-            if testimony.unheard().any(|peer| peer == replica) {
-                said.entry(unheard).or_default().push((100, *observer));
+            if testimony.silent_peers().any(|peer| peer == replica) {
+                output.entry(unheard).or_default().push((100, *observer));
             }
-            for (pattern, showing) in testified(testimony, replica, *median) {
+            for (pattern, showing) in observed_incidents(testimony, replica, *median) {
                 let percent = showing.percent(sensitivity, before.contains_key(&pattern));
-                said.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
+                output.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
             }
         }
         let noted = |pattern, percent, witnesses| {
             let since_ms = before.get(&pattern).map_or(now, |noted| noted.since_ms);
-            (pattern, NotedPattern { pattern, since_ms, witnesses, percent })
+            (pattern, ActivePattern { pattern, since_ms, witnesses, percent })
         };
-        let witnessed = said.into_iter().filter_map(|(pattern, mut said)| {
-            said.sort_unstable_by(|one, other| other.cmp(one));
-            let (percent, _) = *said.get(needed - 1)?; // COND-P2
-            Some(noted(pattern, percent, said.into_iter().map(|(_, observer)| observer).collect()))
+        let witnessed = output.into_iter().filter_map(|(pattern, mut output)| {
+            output.sort_unstable_by(|one, other| other.cmp(one));
+            let (percent, _) = *output.get(needed - 1)?; // COND-P2
+            Some(noted(pattern, percent, output.into_iter().map(|(_, observer)| observer).collect()))
         });
-        let shown = shown_by(logged).into_iter().filter_map(|(pattern, showing)| {
+        let shown = logged_incidents(logged).into_iter().filter_map(|(pattern, showing)| {
             Some(noted(pattern, showing.percent(sensitivity, before.contains_key(&pattern))?, [].into())) // COND-P4
         });
         let mut found: Patterns = witnessed.chain(shown).collect();
-        if found.contains_key(&Pattern::Absent) {
-            found.retain(|pattern, _| *pattern == Pattern::Absent); // COND-P3
+        if found.contains_key(&ConductPattern::Absent) {
+            found.retain(|pattern, _| *pattern == ConductPattern::Absent); // COND-P3
         }
         found
     }
 
     /// Returns whether f + 1 observers have recently seen the replica vote (COND-G4).
     pub(super) fn has_seen_votes(&self, replica: ReplicaIndex) -> bool {
-        let has_seen = |(_, testimony, _): &&(_, &Testimony, _)| {
+        let has_seen = |(_, testimony, _): &&(_, &ObserverRecord, _)| {
             let recent = |counter| testimony.recent.get(replica, counter);
             recent(ConductCounter::VotesAwaited) > recent(ConductCounter::VotesWithheld)
         };
@@ -147,7 +151,7 @@ impl<'a> Jury<'a> {
 
 /// Returns the median of the recent message counts of the peers from which the observer receives messages. Of
 /// two middle values it returns the lower, so that a flooding peer cannot be the median.
-fn median_messages(testimony: &Testimony) -> u64 {
+fn median_messages(testimony: &ObserverRecord) -> u64 {
     let messages = testimony.recent.iter().filter(|(_, counter, _)| *counter == ConductCounter::Messages);
     let mut messages: Vec<u64> = messages.map(|(.., recent)| recent).collect();
     messages.sort_unstable();
@@ -155,33 +159,46 @@ fn median_messages(testimony: &Testimony) -> u64 {
 }
 
 /// Returns the incident count of each pattern according to one observer's recent counts (COND-P1).
-fn testified(testimony: &Testimony, replica: ReplicaIndex, median: u64) -> [(Pattern, Showing); 7] {
+fn observed_incidents(
+    testimony: &ObserverRecord,
+    replica: ReplicaIndex,
+    median: u64,
+) -> [(ConductPattern, IncidentCount); 7] {
     use ConductCounter::{
         Messages, OtherEndorsements, ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited,
         VotesLate, VotesWithheld,
     };
     let recent = |counter| testimony.recent.get(replica, counter);
-    let share = |shown, of| Showing::Share(recent(shown), recent(of));
+    let share = |shown, of| IncidentCount::Ratio(recent(shown), recent(of));
     // Halve the vote counts: a replica votes several times for each turn as leader, and skips a vote whenever
     // the others were faster.
-    let of_votes = |shown| Showing::Share(recent(shown) / 2, recent(VotesAwaited) / 2);
+    let of_votes = |shown| IncidentCount::Ratio(recent(shown) / 2, recent(VotesAwaited) / 2);
     let unsound = ConductCounter::UNSOUND.into_iter().map(recent).fold(0, u64::saturating_add);
     let flood = recent(Messages).saturating_sub(median.saturating_mul(FLOOD_FACTOR));
     [
-        (Pattern::WithholdsVotes, of_votes(VotesWithheld)),
-        (Pattern::LateVotes, of_votes(VotesLate)),
-        (Pattern::WithholdsProposals, share(ProposalsWithheld, ProposalsAwaited)),
-        (Pattern::LateProposals, share(ProposalsLate, ProposalsAwaited)),
-        (Pattern::Flooding, Showing::Number(flood / FLOOD_MESSAGES, recent(Messages) / FLOOD_MESSAGES)),
-        (Pattern::UnsoundMessages, Showing::Number(unsound, recent(Messages))),
-        (Pattern::OtherEndorsements, Showing::Number(recent(OtherEndorsements), recent(Messages))),
+        (ConductPattern::WithholdsVotes, of_votes(VotesWithheld)),
+        (ConductPattern::LateVotes, of_votes(VotesLate)),
+        (ConductPattern::WithholdsProposals, share(ProposalsWithheld, ProposalsAwaited)),
+        (ConductPattern::LateProposals, share(ProposalsLate, ProposalsAwaited)),
+        (
+            ConductPattern::Flooding,
+            IncidentCount::Absolute(
+                flood / FLOOD_MESSAGES_PER_INCIDENT,
+                recent(Messages) / FLOOD_MESSAGES_PER_INCIDENT,
+            ),
+        ),
+        (ConductPattern::UnsoundMessages, IncidentCount::Absolute(unsound, recent(Messages))),
+        (
+            ConductPattern::OtherEndorsements,
+            IncidentCount::Absolute(recent(OtherEndorsements), recent(Messages)),
+        ),
     ]
 }
 
-fn shown_by(logged: &Logged) -> [(Pattern, Showing); 3] {
+fn logged_incidents(logged: &LoggedIncidents) -> [(ConductPattern, IncidentCount); 3] {
     [
-        (Pattern::Lagging, Showing::Share(logged.unreported, logged.windows)),
-        (Pattern::OutlyingReports, Showing::Share(logged.outlying, logged.windows)),
-        (Pattern::FalseStatements, Showing::Number(logged.false_statements, logged.windows)),
+        (ConductPattern::Lagging, IncidentCount::Ratio(logged.unreported, logged.windows)),
+        (ConductPattern::OutlyingReports, IncidentCount::Ratio(logged.outlying, logged.windows)),
+        (ConductPattern::FalseStatements, IncidentCount::Absolute(logged.false_statements, logged.windows)),
     ]
 }

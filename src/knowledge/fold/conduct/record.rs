@@ -8,11 +8,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    patterns::{Logged, Patterns},
-    testimony::ONE,
+    observer_record::ONE_INCIDENT,
+    patterns::{LoggedIncidents, Patterns},
 };
 use crate::{
-    conduct::{ConductSettings, Fact, Offence, Pattern, ReplicaSummary, Response},
+    conduct::{ConductFact, ConductPattern, ConductResponse, ConductSettings, LoggedOffence, ReplicaSummary},
     evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, VerifiedEvidence},
     log::refusal::EvidenceRefusal,
 };
@@ -22,23 +22,23 @@ use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 /// 0.01% of a loss.
 const POINT: u64 = 1_000_000_000;
 
-const WHOLE: u8 = 100;
+const FULL_STANDING: u8 = 100;
 const OFFENCE_COST: u64 = 60 * POINT;
-const MOST_PATTERN_COST: u64 = 40 * POINT;
+const MAX_PATTERN_COST: u64 = 40 * POINT;
 
 /// The standing lost to patterns at which a quarantine is proposed.
-const LASTING_PATTERN_COST: u64 = 20 * POINT;
+const QUARANTINE_PROPOSAL_COST: u64 = 20 * POINT;
 
 /// The standing below which a replica has less influence. Patterns alone can lower the standing to exactly
 /// this value, but not below it.
-const TRUSTED: u8 = 60;
+const MIN_TRUSTED_STANDING: u8 = 60;
 
 /// The time constant for recovering standing: 24 hours divided by ln 2, in milliseconds. Each window recovers
 /// `window / RECOVERY_MS` of the loss, so the loss halves in a day.
 const RECOVERY_MS: u128 = 124_648_852;
 
 /// The number of quarantines after which the replica's removal is proposed.
-const MOST_QUARANTINES: u32 = 3;
+const QUARANTINES_BEFORE_REMOVAL: u32 = 3;
 
 /// The maximum number of offences that a case lists. The oldest are dropped first.
 const MAX_OFFENCES: usize = 32;
@@ -52,11 +52,11 @@ pub(super) struct ReplicaRecord {
     /// The standing lost to offences, in fixed point with unit [`POINT`].
     lost_to_offences: u64,
     lost_to_patterns: u64,
-    pub(super) logged: Logged,
+    pub(super) logged: LoggedIncidents,
     pub(super) has_reported: bool,
     pub(super) patterns: Patterns,
     /// The proven offences, oldest first.
-    offences: Vec<Offence>,
+    offences: Vec<LoggedOffence>,
     /// The number of entries in `offences` that precede the latest lift.
     lifted: u32,
     /// The remaining time during which further evidence counts as part of the newest offence. `proofs` counts
@@ -69,8 +69,8 @@ pub(super) struct ReplicaRecord {
     /// The start time and the remaining duration of the current quarantine.
     quarantine: Option<(UnixMillis, Millis)>,
     /// The responses that were last emitted as facts.
-    pub(super) responses: BTreeSet<Response>,
-    lost_as_told: u8,
+    pub(super) responses: BTreeSet<ConductResponse>,
+    last_emitted_loss: u8,
 }
 
 impl ReplicaRecord {
@@ -78,11 +78,11 @@ impl ReplicaRecord {
     pub(super) fn standing(&self) -> u8 {
         let lost =
             self.lost_to_offences.saturating_add(self.lost_to_patterns).saturating_add(POINT / 2) / POINT;
-        WHOLE.saturating_sub(u8::try_from(lost).unwrap_or(WHOLE))
+        FULL_STANDING.saturating_sub(u8::try_from(lost).unwrap_or(FULL_STANDING))
     }
 
     pub(super) fn is_distrusted(&self) -> bool {
-        self.standing() < TRUSTED
+        self.standing() < MIN_TRUSTED_STANDING
     }
 
     pub(super) fn quarantined_since(&self) -> Option<UnixMillis> {
@@ -96,38 +96,38 @@ impl ReplicaRecord {
     /// Returns whether the replica is quarantined with a proven offence, or shows a pattern that being down
     /// or slow does not explain (COND-T1).
     pub(super) fn is_hostile(&self) -> bool {
-        self.quarantine.is_some() && !self.kinds().is_empty()
+        self.quarantine.is_some() && !self.offence_kinds().is_empty()
             || self.patterns.keys().any(|pattern| !pattern.is_passive())
     }
 
     pub(super) fn has_anything_to_lift(&self) -> bool {
-        self.standing() < WHOLE || self.quarantines > 0 || !self.responses.is_empty()
+        self.standing() < FULL_STANDING || self.quarantines > 0 || !self.responses.is_empty()
     }
 
     /// Returns whether the proof limit for the epoch is reached, so that further offences would go unpunished
     /// (COND-R3).
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn is_at_proof_limit(&self) -> bool {
         self.counted.len() >= MAX_COUNTED_PROOFS
     }
 
     /// Returns the kinds of offence that were proven since the latest lift.
-    fn kinds(&self) -> BTreeSet<EvidenceKind> {
+    fn offence_kinds(&self) -> BTreeSet<EvidenceKind> {
         self.offences.iter().skip(self.lifted as usize).map(|offence| offence.kind).collect()
     }
 
     /// Checks that evidence with this claim is new and within the proof limits (COND-G2).
-    pub(super) fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+    pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         let has_enough = self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS);
-        match self.counted.contains(&name_of(claim)) {
+        match self.counted.contains(&claim_digest(claim)) {
             true => Err(EvidenceRefusal::Duplicate),
-            false if has_enough || self.is_full() => Err(EvidenceRefusal::Enough),
+            false if has_enough || self.is_at_proof_limit() => Err(EvidenceRefusal::Enough),
             false => Ok(()),
         }
     }
 
     /// Records verified evidence. If it starts a new offence, lowers the standing and starts a quarantine
     /// (COND-G2).
-    pub(super) fn convict(
+    pub(super) fn record_offence(
         &mut self,
         evidence: &VerifiedEvidence,
         now: UnixMillis,
@@ -136,13 +136,19 @@ impl ReplicaRecord {
         if self.offence_left == Millis::ZERO {
             self.offence_left = Millis::new(settings.quarantine_ms.as_millis() / 4);
             self.lost_to_offences =
-                self.lost_to_offences.saturating_add(OFFENCE_COST).min(u64::from(WHOLE) * POINT);
+                self.lost_to_offences.saturating_add(OFFENCE_COST).min(u64::from(FULL_STANDING) * POINT);
             self.quarantine(now, settings);
         }
         *self.proofs.entry(evidence.kind()).or_default() += 1;
-        self.counted.insert(name_of(&evidence.claim()));
+        self.counted.insert(claim_digest(&evidence.claim()));
         let (kind, epoch, digest) = (evidence.kind(), evidence.epoch(), evidence.digest());
-        self.offences.push(Offence { kind, epoch, about: evidence.slot().to_string(), digest, at_ms: now });
+        self.offences.push(LoggedOffence {
+            kind,
+            epoch,
+            about: evidence.slot().to_string(),
+            digest,
+            at_ms: now,
+        });
         self.forget_offences(self.offences.len().saturating_sub(MAX_OFFENCES));
     }
 
@@ -159,17 +165,17 @@ impl ReplicaRecord {
         self.quarantines = self.quarantines.saturating_add(1);
     }
 
-    fn serve(&mut self, span: Millis) {
-        let span = if self.is_full() { Millis::ZERO } else { span };
-        let left = self.quarantine.map(|(since, left)| (since, less(left, span)));
+    fn count_down_quarantine(&mut self, span: Millis) {
+        let span = if self.is_at_proof_limit() { Millis::ZERO } else { span };
+        let left = self.quarantine.map(|(since, left)| (since, saturating_sub(left, span)));
         self.quarantine = left.filter(|(_, left)| *left > Millis::ZERO);
     }
 
     /// Advances the record by the agreed time elapsed since the last evaluation: counts down the quarantine
     /// and the current offence, and drops expired evidence (rules COND-G2, COND-G6, COND-R3).
-    pub(super) fn age(&mut self, elapsed: Millis, now: UnixMillis, settings: &ConductSettings) {
-        self.serve(elapsed);
-        self.offence_left = less(self.offence_left, elapsed);
+    pub(super) fn advance_time(&mut self, elapsed: Millis, now: UnixMillis, settings: &ConductSettings) {
+        self.count_down_quarantine(elapsed);
+        self.offence_left = saturating_sub(self.offence_left, elapsed);
         if self.offence_left == Millis::ZERO {
             self.proofs.clear();
         }
@@ -179,92 +185,98 @@ impl ReplicaRecord {
     }
 
     /// Returns whether the replica's case lists the evidence with this digest.
-    pub(super) fn lists(&self, digest: Digest) -> bool {
+    pub(super) fn lists_evidence(&self, digest: Digest) -> bool {
         self.offences.iter().any(|offence| offence.digest == digest)
     }
 
     /// Counts a false statement, weighted so that one is enough for a pattern at every sensitivity (COND-S3).
     pub(super) const fn count_false_statement(&mut self) {
-        self.logged.false_statements = self.logged.false_statements.saturating_add(4 * ONE);
+        self.logged.false_statements = self.logged.false_statements.saturating_add(4 * ONE_INCIDENT);
     }
 
     /// Records whether the replica reported on a closed window, and whether its report was an outlier
     /// (COND-P4).
-    pub(super) fn attend(&mut self, has_reported: bool, is_outlying: bool) {
+    pub(super) fn record_participation(&mut self, has_reported: bool, is_outlying: bool) {
         self.has_reported = has_reported;
-        self.logged = self.logged.faded();
-        self.logged.windows += ONE;
-        self.logged.unreported += ONE * u64::from(!has_reported);
-        self.logged.outlying += ONE * u64::from(is_outlying);
+        self.logged = self.logged.decayed();
+        self.logged.windows += ONE_INCIDENT;
+        self.logged.unreported += ONE_INCIDENT * u64::from(!has_reported);
+        self.logged.outlying += ONE_INCIDENT * u64::from(is_outlying);
     }
 
     /// Replaces the replica's active patterns. Returns a fact for each pattern that started or ended.
-    pub(super) fn note(&mut self, replica: ReplicaIndex, found: Patterns) -> Vec<Fact> {
+    pub(super) fn set_patterns(&mut self, replica: ReplicaIndex, found: Patterns) -> Vec<ConductFact> {
         let before = std::mem::replace(&mut self.patterns, found);
-        if self.patterns.contains_key(&Pattern::Absent) {
+        if self.patterns.contains_key(&ConductPattern::Absent) {
             self.logged.unreported = 0; // Avoids a false lagging pattern when the replica is back up.
         }
         let ended = before.keys().filter(|pattern| !self.patterns.contains_key(pattern));
         let began = self.patterns.values().filter(|noted| !before.contains_key(&noted.pattern));
-        let ended = ended.map(|pattern| Fact::PatternEnded { replica, pattern: *pattern });
-        ended.chain(began.map(|noted| Fact::PatternBegan { replica, noted: noted.clone() })).collect()
+        let ended = ended.map(|pattern| ConductFact::PatternEnded { replica, pattern: *pattern });
+        ended.chain(began.map(|noted| ConductFact::PatternBegan { replica, noted: noted.clone() })).collect()
     }
 
     /// Updates the standing for one window: a pattern costs a point, and good votes recover part of the loss
     /// (COND-G3, COND-G4).
-    pub(super) fn settle(&mut self, has_voted: bool, window: Millis) {
+    pub(super) fn update_standing(&mut self, has_voted: bool, window: Millis) {
         if !self.patterns.is_empty() {
-            self.lost_to_patterns = self.lost_to_patterns.saturating_add(POINT).min(MOST_PATTERN_COST);
+            self.lost_to_patterns = self.lost_to_patterns.saturating_add(POINT).min(MAX_PATTERN_COST);
         } else if has_voted {
             for lost in [&mut self.lost_to_offences, &mut self.lost_to_patterns] {
                 let returned = (u128::from(*lost) * u128::from(window.as_millis())).div_ceil(RECOVERY_MS);
                 *lost = lost.saturating_sub(u64::try_from(returned).unwrap_or(u64::MAX));
             }
-            self.serve(window); // COND-R3
+            self.count_down_quarantine(window); // COND-R3
         }
     }
 
     /// Returns the responses that do not depend on other replicas (COND-R1, COND-R5).
-    pub(super) fn proposals(&self) -> BTreeSet<Response> {
+    pub(super) fn independent_responses(&self) -> BTreeSet<ConductResponse> {
         let is_noted = !self.patterns.is_empty();
         let is_lasting =
-            is_noted && self.lost_to_patterns >= LASTING_PATTERN_COST && self.quarantine.is_none();
-        let is_hopeless = self.kinds().len() >= 2 || self.quarantines >= MOST_QUARANTINES;
+            is_noted && self.lost_to_patterns >= QUARANTINE_PROPOSAL_COST && self.quarantine.is_none();
+        let is_hopeless = self.offence_kinds().len() >= 2 || self.quarantines >= QUARANTINES_BEFORE_REMOVAL;
         let responses = [
-            (is_noted, Response::Noted),
-            (is_lasting, Response::QuarantineProposed),
-            (is_hopeless, Response::RemovalProposed),
+            (is_noted, ConductResponse::Noted),
+            (is_lasting, ConductResponse::QuarantineProposed),
+            (is_hopeless, ConductResponse::RemovalProposed),
         ];
         responses.into_iter().filter_map(|(holds, response)| holds.then_some(response)).collect()
     }
 
     /// Replaces the responses to the replica. Returns a fact for each change to its responses or its
     /// standing.
-    pub(super) fn respond(
+    pub(super) fn set_responses(
         &mut self,
         replica: ReplicaIndex,
-        responses: BTreeSet<Response>,
+        responses: BTreeSet<ConductResponse>,
         is_on: bool,
-    ) -> Vec<Fact> {
+    ) -> Vec<ConductFact> {
         let standing = self.standing();
-        let is_new = std::mem::replace(&mut self.lost_as_told, WHOLE - standing) != WHOLE - standing;
+        let is_new = std::mem::replace(&mut self.last_emitted_loss, FULL_STANDING - standing)
+            != FULL_STANDING - standing;
         let before = std::mem::replace(&mut self.responses, responses);
         let ended = before
             .difference(&self.responses)
-            .map(|response| Fact::ResponseEnded { replica, response: *response });
-        let began = self.responses.difference(&before).map(|response| Fact::ResponseBegan {
+            .map(|response| ConductFact::ResponseEnded { replica, response: *response });
+        let began = self.responses.difference(&before).map(|response| ConductFact::ResponseBegan {
             replica,
             response: *response,
             in_force: is_on || !response.needs_consent(),
             reasons: self.reasons(),
         });
-        is_new.then_some(Fact::Standing { replica, standing }).into_iter().chain(ended).chain(began).collect()
+        is_new
+            .then_some(ConductFact::Standing { replica, standing })
+            .into_iter()
+            .chain(ended)
+            .chain(began)
+            .collect()
     }
 
     /// Returns human-readable reasons for the responses to the replica.
     pub(super) fn reasons(&self) -> Vec<String> {
-        let proven = self.kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
-        let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(Pattern::to_string)).collect();
+        let proven = self.offence_kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
+        let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(ConductPattern::to_string)).collect();
         reasons.extend((self.quarantines > 1).then(|| format!("{} quarantines", self.quarantines)));
         if reasons.is_empty() {
             reasons.push(format!("a standing of {}", self.standing()));
@@ -274,9 +286,9 @@ impl ReplicaRecord {
 
     /// Restores full standing, and clears the patterns and quarantines (COND-M2). Proven offences stay in the
     /// case, and do not count again.
-    pub(super) fn lift(&mut self, replica: ReplicaIndex) -> Vec<Fact> {
-        let ended = self.note(replica, Patterns::new());
-        (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, Logged::default());
+    pub(super) fn lift(&mut self, replica: ReplicaIndex) -> Vec<ConductFact> {
+        let ended = self.set_patterns(replica, Patterns::new());
+        (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, LoggedIncidents::default());
         (self.quarantine, self.quarantines, self.offence_left) = (None, 0, Millis::ZERO);
         self.proofs.clear();
         self.lifted = u32::try_from(self.offences.len()).unwrap_or(u32::MAX);
@@ -285,14 +297,14 @@ impl ReplicaRecord {
 
     /// Returns the record of the same key for the next epoch (COND-G5). The observers of its patterns are
     /// cleared, because replica indexes may change.
-    pub(super) fn succeeded(&self) -> Self {
+    pub(super) fn for_next_epoch(&self) -> Self {
         let mut next = Self { counted: BTreeSet::new(), has_reported: false, ..self.clone() };
         next.patterns.values_mut().for_each(|noted| noted.witnesses.clear());
         next
     }
 
     /// Returns the record for a new key that replaces this one. It inherits only the standing (COND-G5).
-    pub(super) fn inherited(&self) -> Self {
+    pub(super) fn for_replacement_key(&self) -> Self {
         let Self { lost_to_offences, lost_to_patterns, .. } = *self;
         Self { lost_to_offences, lost_to_patterns, ..Self::default() }
     }
@@ -311,11 +323,11 @@ impl ReplicaRecord {
     }
 }
 
-fn name_of(claim: &EvidenceClaim) -> Digest {
+fn claim_digest(claim: &EvidenceClaim) -> Digest {
     Digest::of_value(&(claim.kind, &claim.slot))
 }
 
-const fn less(span: Millis, by: Millis) -> Millis {
+const fn saturating_sub(span: Millis, by: Millis) -> Millis {
     Millis::new(span.as_millis().saturating_sub(by.as_millis()))
 }
 
@@ -326,20 +338,20 @@ mod tests {
 
     /// COND-R3.
     #[test]
-    fn who_has_used_up_its_proofs_stays_in_quarantine() {
+    fn a_replica_at_the_proof_limit_stays_in_quarantine() {
         for (proofs, stays) in [(MAX_COUNTED_PROOFS - 1, false), (MAX_COUNTED_PROOFS, true)] {
             let counted = (0..proofs as u64).map(|number| Digest::of_value(&number)).collect();
             let (mut record, settings) =
                 (ReplicaRecord { counted, ..ReplicaRecord::default() }, ConductSettings::default());
             record.quarantine(UnixMillis::ZERO, &settings);
-            record.age(ConductSettings::LONGEST_QUARANTINE, UnixMillis::ZERO, &settings);
+            record.advance_time(ConductSettings::LONGEST_QUARANTINE, UnixMillis::ZERO, &settings);
             assert_eq!(record.quarantined_since().is_some(), stays);
         }
     }
 
     /// COND-G4.
     #[test]
-    fn half_of_a_loss_returns_in_a_day_of_good_votes_point_by_point() {
+    fn a_day_of_good_votes_gradually_recovers_half_of_the_lost_standing() {
         for (seconds, has_voted, expected) in
             [(10, true, [70, 85]), (1, true, [70, 85]), (300, true, [70, 85]), (10, false, [40, 40])]
         {
@@ -347,7 +359,7 @@ mod tests {
             let after_each_day = [(); 2].map(|()| {
                 for _ in 0..86_400 / seconds {
                     let before = record.standing();
-                    record.settle(has_voted, Millis::from_secs(seconds));
+                    record.update_standing(has_voted, Millis::from_secs(seconds));
                     assert!(record.standing() - before <= 1);
                 }
                 record.standing()

@@ -6,7 +6,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::{conduct::Standby, fold::parties::Parties, log::refusal::RootRefusal};
+use crate::{conduct::StandbyRootSummary, fold::epoch_context::EpochContext, log::refusal::RootRefusal};
 use quorate_documents::root::{Root, RootError, VerifiedRoot};
 use quorate_types::{Committee, Digest, Envelope, Millis, Protocol, UnixMillis};
 
@@ -23,13 +23,13 @@ pub fn is_standby(envelope: &[u8]) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct StandbyRoots {
     /// The queued roots, each with its envelope.
-    waiting: Vec<(Standby, Vec<u8>)>,
+    waiting: Vec<(StandbyRootSummary, Vec<u8>)>,
     /// The time at which a standby root last ended an epoch.
-    switched: Option<UnixMillis>,
+    last_switch: Option<UnixMillis>,
 }
 
 impl StandbyRoots {
-    pub(super) fn iter(&self) -> impl Iterator<Item = Standby> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = StandbyRootSummary> {
         self.waiting.iter().map(|(root, _)| *root)
     }
 
@@ -37,9 +37,9 @@ impl StandbyRoots {
     /// the last queued root, or the current root if the queue is empty.
     pub(super) fn check(
         &self,
-        in_force: Parties<'_>,
-        judge: impl FnOnce(Parties<'_>) -> Result<VerifiedRoot, RootRefusal>,
-    ) -> Result<Standby, RootRefusal> {
+        in_force: EpochContext<'_>,
+        judge: impl FnOnce(EpochContext<'_>) -> Result<VerifiedRoot, RootRefusal>,
+    ) -> Result<StandbyRootSummary, RootRefusal> {
         if self.waiting.len() >= MAX_STANDBY_ROOTS {
             return Err(RootRefusal::Standby("the queue of standby roots is full"));
         }
@@ -50,7 +50,7 @@ impl StandbyRoots {
             .map(|(_, last)| VerifiedRoot::pinned(last))
             .transpose()
             .map_err(not_verified)?;
-        let before = last.as_ref().map_or(in_force, |last| Parties {
+        let before = last.as_ref().map_or(in_force, |last| EpochContext {
             operators: last.operators(),
             committee: last.committee(),
             ..in_force
@@ -72,30 +72,34 @@ impl StandbyRoots {
         if committee.protocol() == Protocol::ChainedHotStuff {
             return Err(RootRefusal::Standby("no threat level recommends its protocol"));
         }
-        Ok(Standby { epoch: committee.epoch(), protocol: committee.protocol(), digest: committee.root() })
+        Ok(StandbyRootSummary {
+            epoch: committee.epoch(),
+            protocol: committee.protocol(),
+            digest: committee.root(),
+        })
     }
 
-    pub(super) fn keep(&mut self, root: Standby, envelope: &[u8]) {
+    pub(super) fn push(&mut self, root: StandbyRootSummary, envelope: &[u8]) {
         self.waiting.push((root, envelope.to_vec()));
     }
 
     pub(super) fn due(&self, recommended: Protocol, now: UnixMillis, pause: Millis) -> Option<&[u8]> {
         let (root, envelope) = self.waiting.first()?;
-        let has_paused = self.switched.is_none_or(|switched| now.since(switched) >= pause);
+        let has_paused = self.last_switch.is_none_or(|switched| now.since(switched) >= pause);
         (root.protocol == recommended && has_paused).then_some(envelope)
     }
 
-    pub(super) const fn switched(&mut self, now: UnixMillis) {
-        self.switched = Some(now);
+    pub(super) const fn record_switch(&mut self, now: UnixMillis) {
+        self.last_switch = Some(now);
     }
 
-    pub(super) fn void(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.waiting.clear();
     }
 
     /// Updates the queue after the root with this digest has started the next epoch, and returns whether it
     /// was the first queued root. Any other root clears the queue.
-    pub(super) fn succeed(&mut self, begun: Digest) -> bool {
+    pub(super) fn start_next_epoch(&mut self, begun: Digest) -> bool {
         let is_first = self.waiting.first().is_some_and(|(root, _)| root.digest == begun);
         self.waiting.drain(..if is_first { 1 } else { self.waiting.len() });
         is_first

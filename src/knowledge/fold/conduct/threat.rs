@@ -5,7 +5,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::conduct::{Fact, Threat, ThreatChange, ThreatLevel};
+use crate::conduct::{ConductFact, Threat, ThreatChange, ThreatLevel};
 use quorate_types::{Epoch, Protocol, UnixMillis};
 
 /// The number of consecutive evaluations with a higher danger after which the threat level rises. A
@@ -23,7 +23,7 @@ const MAX_HISTORY: usize = 32;
 pub(super) struct ThreatGauge {
     pub(super) threat: Threat,
     /// The levels that the most recent evaluations indicated, oldest first.
-    dangers: Vec<ThreatLevel>,
+    indicated_levels: Vec<ThreatLevel>,
 }
 
 impl ThreatGauge {
@@ -32,49 +32,50 @@ impl ThreatGauge {
     }
 
     /// Records the level that an evaluation indicates. Returns a fact if the threat level changes.
-    pub(super) fn weigh(
+    pub(super) fn update(
         &mut self,
         danger: ThreatLevel,
         now: UnixMillis,
         reasons: Vec<String>,
-    ) -> Option<Fact> {
-        self.dangers.push(danger);
-        self.dangers.drain(..self.dangers.len().saturating_sub(FALLS_AFTER));
-        let newest =
-            |judgements| self.dangers.rchunks_exact(judgements).next().into_iter().flatten().copied();
+    ) -> Option<ConductFact> {
+        self.indicated_levels.push(danger);
+        self.indicated_levels.drain(..self.indicated_levels.len().saturating_sub(FALLS_AFTER));
+        let newest = |judgements| {
+            self.indicated_levels.rchunks_exact(judgements).next().into_iter().flatten().copied()
+        };
         let higher = newest(RISES_AFTER).min().filter(|level| *level > self.level());
         let lower = newest(FALLS_AFTER).max().filter(|level| *level < self.level());
         Some(self.record(ThreatChange { at_ms: now, level: higher.or(lower)?, reasons, switch: None }))
     }
 
     /// Raises the threat level immediately after an offence, if `danger` is higher than the current level.
-    pub(super) fn alert(
+    pub(super) fn raise_immediately(
         &mut self,
         danger: ThreatLevel,
         now: UnixMillis,
         reasons: Vec<String>,
-    ) -> Option<Fact> {
+    ) -> Option<ConductFact> {
         (danger > self.level()).then(|| {
-            self.dangers.clear();
+            self.indicated_levels.clear();
             self.record(ThreatChange { at_ms: now, level: danger, reasons, switch: None })
         })
     }
 
     /// Records in the history that a standby root has ended the epoch.
-    pub(super) fn switched(
+    pub(super) fn record_switch(
         &mut self,
         switch: (Epoch, Protocol),
         now: UnixMillis,
         reasons: Vec<String>,
-    ) -> Fact {
+    ) -> ConductFact {
         self.record(ThreatChange { at_ms: now, level: self.level(), reasons, switch: Some(switch) })
     }
 
-    fn record(&mut self, change: ThreatChange) -> Fact {
+    fn record(&mut self, change: ThreatChange) -> ConductFact {
         let Threat { level, history } = &mut self.threat;
         *level = change.level;
         history.push(change.clone());
         history.drain(..history.len().saturating_sub(MAX_HISTORY));
-        Fact::Threat { change }
+        ConductFact::Threat { change }
     }
 }

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{IndicatorMemory, State, places_of};
+use super::{IndicatorHistory, ReplicatedState, indexes_by_digest};
 use crate::{
     fold::{
-        permit::Permit,
-        policies::Wanted,
-        readings::{Meaning, meanings},
+        policies::ValidatedChange,
+        readings::{CounterSemantics, counter_semantics},
+        target_controls::TargetControls,
     },
-    log::change::{Change, PolicyChange},
+    log::change::{FoldChange, PolicyChange},
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -18,7 +18,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, KeyId, Millis, TargetId};
 
-impl State {
+impl ReplicatedState {
     /// Updates the per-target state after the targets have changed from `before` (FOLD-F5, FOLD-F6). Returns
     /// the IDs of the new or changed targets, and the indexes of those whose limits or mode changed.
     fn change_targets(&mut self, before: &[Target]) -> (Vec<TargetId>, Vec<usize>) {
@@ -42,24 +42,24 @@ impl State {
                 && !is_gone
                 && !self.genesis.rules.reuses_target_slots()
             {
-                let has_plan = self.targets.begin_again(place, target);
-                self.operations.begin_again(place, target, has_plan); // FOLD-F7
+                let has_plan = self.targets.reinstate(place, target);
+                self.operations.readd_target(place, target, has_plan); // FOLD-F7
             }
         }
         if self.genesis.rules.reuses_target_slots() {
-            self.admit_targets(before);
+            self.init_added_targets(before);
         }
         (names, limited)
     }
 
     /// Resets the slot of every target that was just added (FOLD-F9).
-    fn admit_targets(&mut self, before: &[Target]) {
+    fn init_added_targets(&mut self, before: &[Target]) {
         for (place, target) in self.genesis.present_targets() {
             let former = before.get(place);
             if former.is_none_or(|former| former.kind == TargetKind::Removed) {
                 let is_returning = former.is_some_and(|former| former.id == target.id);
                 self.targets.reset(place, target);
-                self.operations.admit(place, target, self.cycle, is_returning);
+                self.operations.init_added_target(place, target, self.cycle, is_returning);
             }
         }
     }
@@ -67,33 +67,33 @@ impl State {
     /// Puts the requested policies and targets into effect (FOLD-F1 to FOLD-F6).
     pub(super) fn change_policies(
         &mut self,
-        wanted: Wanted,
+        wanted: ValidatedChange,
         requests: &BTreeMap<KeyId, Digest>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<FoldChange>,
     ) {
         let old = std::mem::replace(&mut self.genesis, wanted.genesis);
         let (targets, limited) = self.change_targets(&old.targets);
-        let known: BTreeMap<_, IndicatorMemory> =
-            measures(&old).zip(std::mem::take(&mut self.memories)).collect();
+        let known: BTreeMap<_, IndicatorHistory> =
+            history_keys(&old).zip(std::mem::take(&mut self.histories)).collect();
         let memory = |measure| known.get(&measure).cloned().unwrap_or_default();
-        self.memories = measures(&self.genesis).map(memory).collect(); // FOLD-F1
+        self.histories = history_keys(&self.genesis).map(memory).collect(); // FOLD-F1
         let (before, after, ran) = (old.declared(), self.genesis.declared(), old.policies);
-        self.targets.follow_templates(&before, &self.genesis); // FOLD-S10
-        self.spans.change_policies(&ran, &self.genesis); // FOLD-F1
-        self.policies = places_of(&self.genesis.policies);
-        self.selections.follow(&self.genesis); // MERGE-12
+        self.targets.update_halts(&before, &self.genesis); // FOLD-S10
+        self.sliding_counts.change_policies(&ran, &self.genesis); // FOLD-F1
+        self.policies = indexes_by_digest(&self.genesis.policies);
+        self.selections.update(&self.genesis); // MERGE-12
         let settled = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4
         for change in &settled {
-            if let Change::EffectSettled { target, .. } = change
-                && let Some(place) = self.genesis.place(target)
+            if let FoldChange::EffectSettled { target, .. } = change
+                && let Some(place) = self.genesis.target_index(target)
             {
-                self.operations.policy_is_gone(place); // FOLD-G7
+                self.operations.mark_plan_outdated(place); // FOLD-G7
             }
         }
         let signer =
             |(key, request): (&KeyId, &Digest)| Some((self.operators.by_key(*key)?.name.clone(), *request));
         let signed_by = requests.iter().filter_map(signer).collect();
-        changes.push(Change::PoliciesChanged(Box::new(PolicyChange {
+        changes.push(FoldChange::PoliciesChanged(Box::new(PolicyChange {
             before,
             after,
             ran,
@@ -102,9 +102,9 @@ impl State {
         })));
         changes.extend(settled);
         for place in limited {
-            self.operations.policy_is_gone(place); // FOLD-F6
-            if self.operations.target(place).is_some_and(Permit::is_denied) {
-                changes.extend(self.targets.give_up(place, self.agreed.now(), &self.genesis)); // FOLD-F6
+            self.operations.mark_plan_outdated(place); // FOLD-F6
+            if self.operations.target(place).is_some_and(TargetControls::is_denied) {
+                changes.extend(self.targets.abandon_plan(place, self.agreed.now(), &self.genesis)); // FOLD-F6
             }
         }
     }
@@ -112,7 +112,7 @@ impl State {
 
 /// Returns the key that identifies each reading's history: the indicator, its `over` period, and how its
 /// counter is read.
-fn measures(genesis: &Genesis) -> impl Iterator<Item = (&Indicator, (Option<Millis>, Meaning))> {
+fn history_keys(genesis: &Genesis) -> impl Iterator<Item = (&Indicator, (Option<Millis>, CounterSemantics))> {
     let spans = genesis.policies.iter().map(|policy| policy.over);
-    genesis.indicators().zip(spans.chain(std::iter::repeat(None)).zip(meanings(genesis)))
+    genesis.indicators().zip(spans.chain(std::iter::repeat(None)).zip(counter_semantics(genesis)))
 }

@@ -7,8 +7,8 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeSet;
 
 use super::{
-    AgreedTime, Conduct, EvidenceLog, IndicatorMemory, OpenWindows, Operations, Selections, Spans, State,
-    Targets, places_of,
+    AgreedTime, ConductState, EvidenceLog, IndicatorHistory, OpenWindows, OperatorState, ReplicatedState,
+    Selections, SlidingCounts, TargetTable, indexes_by_digest,
 };
 use crate::fold::restore_error::RestoreError;
 use quorate_documents::{genesis::Genesis, rules::Rules};
@@ -23,7 +23,7 @@ pub(super) fn rules_of(bytes: &[u8]) -> Option<Rules> {
 /// The header of an encoded state. It identifies the format version, cluster, epoch, committee and genesis,
 /// all of which must match on restore.
 #[derive(PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-struct Founding {
+struct EncodedStateHeader {
     version: u32,
     cluster: Digest,
     epoch: Epoch,
@@ -31,7 +31,7 @@ struct Founding {
     genesis: Digest,
 }
 
-impl Founding {
+impl EncodedStateHeader {
     fn of(genesis: Digest, rules: Rules, committee: &Committee) -> Self {
         let keys: Vec<PublicKey> = committee.iter().map(|(_, key)| *key).collect();
         Self {
@@ -45,18 +45,19 @@ impl Founding {
 }
 
 /// Data that is derived from the genesis and the root is represented by its digest.
-impl BorshSerialize for State {
+impl BorshSerialize for ReplicatedState {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        Founding::of(self.founding, self.genesis.rules, &self.committee).serialize(writer)?;
+        EncodedStateHeader::of(self.initial_genesis_digest, self.genesis.rules, &self.committee)
+            .serialize(writer)?;
         if self.genesis.rules.reconfigures_within_an_epoch() {
             let Genesis { parameters, targets, sources, .. } = &self.genesis;
-            (parameters, targets, sources, &self.spans).serialize(writer)?;
+            (parameters, targets, sources, &self.sliding_counts).serialize(writer)?;
         }
         self.genesis.declared().serialize(writer)?;
         if self.genesis.rules.reports_carry_a_selection() {
             self.selections.serialize(writer)?;
         }
-        (&self.agreed, &self.windows, &self.memories, self.cycle).serialize(writer)?;
+        (&self.agreed, &self.windows, &self.histories, self.cycle).serialize(writer)?;
         (&self.operations, &self.targets, &self.evidence).serialize(writer)?;
         if self.genesis.rules.observes_targets() {
             self.targets.write_tracking(writer)?;
@@ -65,21 +66,32 @@ impl BorshSerialize for State {
     }
 }
 
-impl State {
+impl ReplicatedState {
     /// Decodes another state of the same cluster from its canonical bytes, and advances `bytes` past it.
     ///
     /// # Errors
     /// Returns a [`RestoreError`] if the bytes are malformed, inconsistent or from a different cluster.
     pub fn restored(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
-        let Self { founding, genesis, former, committee, operators, next: _, .. } = self;
+        let Self {
+            initial_genesis_digest,
+            genesis,
+            former_committees,
+            committee,
+            operators,
+            next_root: _,
+            ..
+        } = self;
         let written = *bytes;
-        if read::<Founding>(bytes)? != Founding::of(*founding, genesis.rules, committee) {
+        if read::<EncodedStateHeader>(bytes)?
+            != EncodedStateHeader::of(*initial_genesis_digest, genesis.rules, committee)
+        {
             return Err(RestoreError::Foreign);
         }
-        let founded =
-            || (genesis.parameters, genesis.targets.clone(), genesis.sources.clone(), Spans::default());
-        let (parameters, targets, sources, spans) =
-            if genesis.rules.reconfigures_within_an_epoch() { read(bytes)? } else { founded() };
+        let created = || {
+            (genesis.parameters, genesis.targets.clone(), genesis.sources.clone(), SlidingCounts::default())
+        };
+        let (parameters, targets, sources, sliding_counts) =
+            if genesis.rules.reconfigures_within_an_epoch() { read(bytes)? } else { created() };
         let policies: Vec<_> = read(bytes)?;
         let genesis = Genesis::new(genesis.rules, parameters, targets, sources).with_policies(&policies)?;
         genesis.check()?;
@@ -87,75 +99,83 @@ impl State {
         if genesis.rules.reports_carry_a_selection() {
             selections.restore(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
         }
-        let (agreed, windows, memories, cycle): (AgreedTime, OpenWindows, Vec<IndicatorMemory>, CycleNumber) =
-            read(bytes)?;
-        let mut operations: Operations = read(bytes)?;
-        let mut targets = Targets::restore(bytes, &genesis, || former.iter().chain([committee]).rev())?;
+        let (agreed, windows, histories, cycle): (
+            AgreedTime,
+            OpenWindows,
+            Vec<IndicatorHistory>,
+            CycleNumber,
+        ) = read(bytes)?;
+        let mut operations: OperatorState = read(bytes)?;
+        let mut targets =
+            TargetTable::restore(bytes, &genesis, || former_committees.iter().chain([committee]).rev())?;
         let evidence: EvidenceLog = read(bytes)?;
         if genesis.rules.observes_targets() {
             targets.read_tracking(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
             operations.resumable = targets.resumable(&genesis);
         }
         let size = committee.size();
-        let conduct = if genesis.rules.tracks_conduct() { read(bytes)? } else { Conduct::new(size) };
+        let conduct = if genesis.rules.tracks_conduct() { read(bytes)? } else { ConductState::new(size) };
         let checks = [
-            (agreed.fits(size), "its replica times do not match the committee"),
-            (windows.fits(size), "its open windows do not match the committee"),
-            (memories.len() == genesis.indicators().count(), "it does not have one history per indicator"),
-            (memories.iter().all(IndicatorMemory::is_sound), "an indicator's history exceeds its size limit"),
-            (spans.fits(&genesis), "its event counts do not match its policies"),
+            (agreed.matches_size(size), "its replica times do not match the committee"),
+            (windows.is_valid_for(size), "its open windows do not match the committee"),
+            (histories.len() == genesis.indicators().count(), "it does not have one history per indicator"),
             (
-                operations.fits(&genesis, operators),
+                histories.iter().all(IndicatorHistory::is_within_limits),
+                "an indicator's history exceeds its size limit",
+            ),
+            (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
+            (
+                operations.is_consistent_with(&genesis, operators),
                 "its operator state does not match the genesis or the root",
             ),
-            (conduct.fits(size), "its conduct state does not match the committee"),
-            (evidence.is_sound(committee), "its evidence does not prove the recorded offences"),
+            (conduct.matches_size(size), "its conduct state does not match the committee"),
+            (evidence.is_valid(committee), "its evidence does not prove the recorded offences"),
         ];
         if let Some((_, why)) = checks.into_iter().find(|(holds, _)| !holds) {
             return Err(RestoreError::Unsound(why));
         }
         let state = Self {
-            founding: *founding,
-            policies: places_of(&genesis.policies),
+            initial_genesis_digest: *initial_genesis_digest,
+            policies: indexes_by_digest(&genesis.policies),
             genesis,
-            former: former.clone(),
+            former_committees: former_committees.clone(),
             committee: committee.clone(),
             operators: operators.clone(),
-            next: None,
+            next_root: None,
             agreed,
             selections,
             windows,
-            memories,
-            spans,
+            histories,
+            sliding_counts,
             cycle,
             targets,
             operations,
             evidence,
             conduct,
-            owed_heads: BTreeSet::new(),
+            pending_heads: BTreeSet::new(),
         };
         let read_bytes = &written[..written.len() - bytes.len()];
-        if is_written_as(&state, read_bytes) { Ok(state) } else { Err(RestoreError::Unsound(UNORDERED)) }
+        if encodes_to(&state, read_bytes) { Ok(state) } else { Err(RestoreError::Unsound(NOT_CANONICAL)) }
     }
 }
 
-const UNORDERED: &str = "its encoding is not canonical";
+const NOT_CANONICAL: &str = "its encoding is not canonical";
 
 fn read<T: BorshDeserialize>(bytes: &mut &[u8]) -> Result<T, RestoreError> {
     T::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))
 }
 
 /// Returns whether the value's canonical encoding equals `bytes`, without allocating a copy.
-fn is_written_as<T: BorshSerialize>(value: &T, bytes: &[u8]) -> bool {
-    let mut expected = Expected { rest: bytes };
+fn encodes_to<T: BorshSerialize>(value: &T, bytes: &[u8]) -> bool {
+    let mut expected = ComparingWriter { rest: bytes };
     value.serialize(&mut expected).is_ok() && expected.rest.is_empty()
 }
 
-struct Expected<'a> {
+struct ComparingWriter<'a> {
     rest: &'a [u8],
 }
 
-impl io::Write for Expected<'_> {
+impl io::Write for ComparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let rest = self.rest.strip_prefix(bytes).ok_or(io::ErrorKind::InvalidData)?;
         self.rest = rest;

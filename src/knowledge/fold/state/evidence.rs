@@ -1,26 +1,28 @@
 //! Applies evidence commands to the state (rules FOLD-V1 to FOLD-V5).
 
-use super::State;
+use super::ReplicatedState;
 use crate::{
     evidence::{
-        EvidenceClaim, EvidenceError, Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
+        EvidenceClaim, EvidenceError, StatementSlot, VerifiedEvidence, false_signature, is_entitled,
+        is_known_to,
     },
-    log::{change::Change, refusal::EvidenceRefusal},
+    log::{change::FoldChange, refusal::EvidenceRefusal},
 };
 use quorate_types::Evidence;
 
-impl State {
-    pub(super) fn take_evidence(&mut self, evidence: Evidence, place: u16, changes: &mut Vec<Change>) {
+impl ReplicatedState {
+    pub(super) fn apply_evidence(&mut self, evidence: Evidence, place: u16, changes: &mut Vec<FoldChange>) {
         let offender = evidence.offender();
         let place = self.genesis.rules.evidence_names_the_false_signature().then_some(place); // FOLD-V5
-        match self.judge_at(evidence, place) {
+        match self.verify_evidence_at(evidence, place) {
             Ok(verified) => {
                 self.evidence.log(&verified, self.agreed.now());
-                let facts = self.has_conduct().then(|| self.conduct.convict(&verified, self.agreed.now()));
-                changes.push(Change::EvidenceLogged(Box::new(verified)));
-                changes.extend(facts.into_iter().flatten().map(Change::from));
+                let facts =
+                    self.has_conduct().then(|| self.conduct.record_offence(&verified, self.agreed.now()));
+                changes.push(FoldChange::EvidenceLogged(Box::new(verified)));
+                changes.extend(facts.into_iter().flatten().map(FoldChange::from));
             }
-            Err(why) => changes.push(Change::EvidenceRefused { offender, why }),
+            Err(why) => changes.push(FoldChange::EvidenceRefused { offender, why }),
         }
     }
 
@@ -29,7 +31,7 @@ impl State {
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new (rules FOLD-V2, FOLD-V3).
     pub fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
-        if self.has_conduct() { self.conduct.admits(claim) } else { self.evidence.check(claim) }
+        if self.has_conduct() { self.conduct.check_admissible(claim) } else { self.evidence.check(claim) }
     }
 
     /// Verifies evidence and checks that it would be logged. No signature is verified if the claim alone is
@@ -38,10 +40,14 @@ impl State {
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence fails one of the rules FOLD-V1 to FOLD-V4.
     pub fn judge(&self, evidence: Evidence) -> Result<VerifiedEvidence, EvidenceRefusal> {
-        self.judge_at(evidence, None)
+        self.verify_evidence_at(evidence, None)
     }
 
-    fn judge_at(&self, evidence: Evidence, place: Option<u16>) -> Result<VerifiedEvidence, EvidenceRefusal> {
+    fn verify_evidence_at(
+        &self,
+        evidence: Evidence,
+        place: Option<u16>,
+    ) -> Result<VerifiedEvidence, EvidenceRefusal> {
         let not_verified = |error: EvidenceError| EvidenceRefusal::NotVerified(error.to_string());
         if !is_known_to(&evidence, self.genesis.rules) {
             return Err(not_verified(EvidenceError::NoStatement));
@@ -49,10 +55,13 @@ impl State {
         let claim = EvidenceClaim::of(&evidence, &self.committee).map_err(not_verified)?;
         self.admits(&claim)?;
         let is_known = match &claim.slot {
-            Slot::Plan { target, .. } => self.has_target(target),
-            Slot::Head { shard, .. } => self.has_shard(shard),
-            Slot::Advice { policy, .. } => self.has_policy(policy),
-            Slot::View(_) | Slot::Window(_) | Slot::Height(_) | Slot::HeightInView { .. } => true,
+            StatementSlot::Plan { target, .. } => self.has_target(target),
+            StatementSlot::Head { shard, .. } => self.has_shard(shard),
+            StatementSlot::Advice { policy, .. } => self.has_policy(policy),
+            StatementSlot::View(_)
+            | StatementSlot::Window(_)
+            | StatementSlot::Height(_)
+            | StatementSlot::HeightInView { .. } => true,
         };
         if !is_known {
             return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4

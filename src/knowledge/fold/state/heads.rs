@@ -2,22 +2,22 @@
 //!
 //! Invariant: no head is pending between two blocks, so the encoded state does not include pending heads.
 
-use super::State;
-use crate::log::change::Change;
+use super::ReplicatedState;
+use crate::log::change::FoldChange;
 use quorate_types::{HeadNumber, Shard};
 
-impl State {
+impl ReplicatedState {
     /// Starts a new head for the shard and returns its number (FOLD-H2). Returns `None` if there is no agreed
     /// time yet.
     pub(super) fn renew_head(
         &mut self,
         shard: usize,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<FoldChange>,
     ) -> Option<(Shard, HeadNumber)> {
         self.agreed.now()?;
         let number = self.targets.next_head(shard)?;
         if self.genesis.rules.derives_heads_per_block() {
-            self.owed_heads.insert(shard); // FOLD-H3
+            self.pending_heads.insert(shard); // FOLD-H3
         } else {
             changes.extend(self.head(shard));
         }
@@ -26,13 +26,13 @@ impl State {
 
     /// Finishes a block after all its commands are applied. Returns the newest head of each shard whose head
     /// number increased in the block (FOLD-H3).
-    pub fn end_block(&mut self) -> Vec<Change> {
-        std::mem::take(&mut self.owed_heads).into_iter().filter_map(|shard| self.head(shard)).collect()
+    pub fn end_block(&mut self) -> Vec<FoldChange> {
+        std::mem::take(&mut self.pending_heads).into_iter().filter_map(|shard| self.head(shard)).collect()
     }
 
-    fn head(&self, shard: usize) -> Option<Change> {
+    fn head(&self, shard: usize) -> Option<FoldChange> {
         let head =
             self.targets.head(shard, &self.genesis, &self.committee, &self.operations, self.agreed.now()?)?;
-        Some(Change::HeadDerived(Box::new(head)))
+        Some(FoldChange::HeadDerived(Box::new(head)))
     }
 }

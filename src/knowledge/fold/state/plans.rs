@@ -1,10 +1,10 @@
 //! Applies certified plans and their receipts to the state (rules FOLD-P1 to FOLD-P5, FOLD-A1 to FOLD-A4).
 
-use super::{State, newest_values};
+use super::{ReplicatedState, newest_values};
 use crate::{
-    fold::approvals::Consent,
+    fold::approvals::PlanApprovals,
     log::{
-        change::{Change, Turn},
+        change::{FoldChange, ReceiptOrder},
         refusal::{PlanRefusal, ReceiptRefusal},
     },
 };
@@ -12,16 +12,16 @@ use quorate_documents::{
     certified::{CertificateError, Certified},
     head::SHARD_TARGETS,
     plan::Plan,
-    policy::Mode as TargetMode,
+    policy::PolicyMode as TargetMode,
     receipt::{ReceiptError, VerifiedReceipt, claimed_target},
 };
 use quorate_types::{Digest, Envelope, EnvelopeError, TargetId, UnixMillis};
 
-impl State {
-    pub(super) fn certified(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {
+impl ReplicatedState {
+    pub(super) fn apply_certified_plan(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let envelope = Envelope::from_json(envelope).map_err(CertificateError::from);
         if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.copy_of_newest(envelope)) {
-            changes.push(Change::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate }); // FOLD-P2
+            changes.push(FoldChange::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate }); // FOLD-P2
             return;
         }
         let certified = match envelope
@@ -30,19 +30,19 @@ impl State {
             Ok(certified) => certified,
             Err(error) => {
                 let why = PlanRefusal::NotCertified(error.to_string());
-                changes.push(Change::PlanRefused { plan: None, why }); // FOLD-P1
+                changes.push(FoldChange::PlanRefused { plan: None, why }); // FOLD-P1
                 return;
             }
         };
         let digest = certified.digest();
         match self.log_plan(&certified) {
             Ok((place, now, superseded)) => {
-                changes.push(Change::PlanLogged(Box::new(certified))); // FOLD-P4
+                changes.push(FoldChange::PlanLogged(Box::new(certified))); // FOLD-P4
                 changes.extend(superseded); // FOLD-E1
-                self.targets.recount(place, &self.genesis, &self.operations, now);
+                self.targets.update_changing(place, &self.genesis, &self.operations, now);
                 self.renew_head(place / SHARD_TARGETS, changes); // FOLD-H1, FOLD-H2
             }
-            Err(why) => changes.push(Change::PlanRefused { plan: Some(digest), why }),
+            Err(why) => changes.push(FoldChange::PlanRefused { plan: Some(digest), why }),
         }
     }
 
@@ -51,7 +51,7 @@ impl State {
     fn copy_of_newest(&self, envelope: &Envelope) -> Option<Digest> {
         let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
         let plan: Plan = serde_json::from_slice(body).ok()?;
-        let newest = self.targets.state(self.genesis.place(&plan.target)?)?.newest_plan;
+        let newest = self.targets.state(self.genesis.target_index(&plan.target)?)?.newest_plan;
         (Digest::of(body) == newest).then_some(newest)
     }
 
@@ -60,9 +60,9 @@ impl State {
     fn log_plan(
         &mut self,
         certified: &Certified<Plan>,
-    ) -> Result<(usize, UnixMillis, Option<Change>), PlanRefusal> {
+    ) -> Result<(usize, UnixMillis, Option<FoldChange>), PlanRefusal> {
         let plan = certified.document();
-        let place = self.genesis.place(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
+        let place = self.genesis.target_index(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
         let policy = *self.policies.get(&plan.policy).ok_or(PlanRefusal::UnknownPolicy)?;
         let now = self.agreed.now().ok_or(PlanRefusal::Late)?; // FOLD-P3
         let target = self.genesis.targets.get(place).ok_or(PlanRefusal::UnknownTarget)?;
@@ -78,35 +78,35 @@ impl State {
         if plan.seq <= permit.lifted() {
             return Err(PlanRefusal::BeforeResume); // FOLD-O7
         }
-        let seen = newest_values(&self.memories)(policy); // FOLD-E3
+        let seen = newest_values(&self.histories)(policy); // FOLD-E3
         let (genesis, operations) = (&self.genesis, &self.operations);
         let superseded = self.targets.log_plan(place, (policy, seen), certified, genesis, operations, now)?;
         let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        self.operations.plan_logged(place, Consent::needed(plan, certified.digest(), policy)); // FOLD-O6, FOLD-G1
-        self.note_resumable(place);
+        self.operations.plan_logged(place, PlanApprovals::for_plan(plan, certified.digest(), policy)); // FOLD-O6, FOLD-G1
+        self.update_resumable(place);
         Ok((place, now, superseded))
     }
 
-    pub(super) fn receipt(&mut self, envelope: Vec<u8>, changes: &mut Vec<Change>) {
+    pub(super) fn apply_receipt(&mut self, envelope: Vec<u8>, changes: &mut Vec<FoldChange>) {
         let target = match claimed_target(&envelope) {
             Ok(target) => target,
             Err(error) => {
                 let why = ReceiptRefusal::NotVerified(error.to_string());
-                changes.push(Change::ReceiptRefused { target: None, why }); // FOLD-A1
+                changes.push(FoldChange::ReceiptRefused { target: None, why }); // FOLD-A1
                 return;
             }
         };
-        let withdrawn = self.genesis.place(&target).filter(|place| self.targets.is_withdrawn(*place));
+        let withdrawn = self.genesis.target_index(&target).filter(|place| self.targets.is_withdrawn(*place));
         match self.log_receipt(&target, &envelope) {
             Ok((verified, turn, fact)) => {
                 let receipt = Box::new(verified.receipt().clone());
-                changes.push(Change::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
+                changes.push(FoldChange::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
                 changes.extend(fact);
                 if let Some(place) = withdrawn {
                     self.reinstate(place, verified.receipt(), changes);
                 }
             }
-            Err(why) => changes.push(Change::ReceiptRefused { target: Some(target), why }),
+            Err(why) => changes.push(FoldChange::ReceiptRefused { target: Some(target), why }),
         }
     }
 
@@ -114,8 +114,8 @@ impl State {
         &mut self,
         id: &TargetId,
         envelope: &[u8],
-    ) -> Result<(VerifiedReceipt, Turn, Option<Change>), ReceiptRefusal> {
-        let place = self.genesis.place(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
+    ) -> Result<(VerifiedReceipt, ReceiptOrder, Option<FoldChange>), ReceiptRefusal> {
+        let place = self.genesis.target_index(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
         let target = self.genesis.targets.get(place).ok_or(ReceiptRefusal::UnknownTarget)?;
         let permit = self.operations.target(place).ok_or(ReceiptRefusal::UnknownTarget)?;
         let verified = VerifiedReceipt::verify_of_any(envelope, permit.agents(), self.committee.cluster())
@@ -129,18 +129,18 @@ impl State {
         let receipt = verified.receipt();
         self.targets.check_receipt(place, target, receipt)?; // FOLD-A1, FOLD-A2
         let digest = verified.digest();
-        if self.targets.has_heard(place, digest) {
+        if self.targets.has_recent_receipt(place, digest) {
             return Err(ReceiptRefusal::Replayed); // FOLD-A3
         }
         let taken = self.operations.take_receipt_counter(place, verified.signer(), receipt.counter);
         let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
-        let fact = (turn == Turn::Newest).then(|| self.observe_receipt(place, receipt)).flatten();
+        let fact = (turn == ReceiptOrder::Newest).then(|| self.observe_receipt(place, receipt)).flatten();
         let is_applied = self.targets.log_receipt(place, receipt, digest, turn); // FOLD-A4
         if let Some(now) = self.agreed.now() {
             if is_applied {
-                self.targets.begin_late(place, now, &self.genesis, newest_values(&self.memories)); // FOLD-E10
+                self.targets.postpone_evaluation(place, now, &self.genesis, newest_values(&self.histories)); // FOLD-E10
             }
-            self.targets.recount(place, &self.genesis, &self.operations, now);
+            self.targets.update_changing(place, &self.genesis, &self.operations, now);
         }
         Ok((verified, turn, fact))
     }

@@ -3,50 +3,52 @@
 
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
-use super::{MAX_REPORT_BODY_BYTES, State};
+use super::{MAX_REPORT_BODY_BYTES, ReplicatedState};
 use crate::{
     fold::{
-        readings::{progress, rises},
-        windows::{Closing, HeldReport, Reports, awaited, counted, is_incomplete, is_too_new},
+        readings::{increase_modes, require_progress},
+        windows::{
+            ClosingWindow, HeldReport, Reports, awaited_series, is_incomplete, is_too_new, weighted_summaries,
+        },
     },
     log::{
-        change::{Change, ClosedWindow},
+        change::{FoldChange, MergedWindow},
         command::SharedBody,
         refusal::ReportRefusal,
     },
     windows::{
-        merge::{ByReport, CountedReports},
+        merge::{CountedReports, PerReportValues},
         snapshot::Finality,
-        uneven,
+        uneven_telemetry,
     },
 };
 use quorate_documents::{
-    observation::{Missed, SeriesKey, SignedReport, SignedTick, WindowSummary},
+    observation::{MissedSamples, SeriesKey, SignedReport, SignedTick, WindowSummary},
     policy::{Condition, Policy, Selector},
-    reading::Reading,
+    reading::IndicatorReading,
 };
 use quorate_types::{ReplicaIndex, UnixMillis, WindowIndex};
 
 /// The protocol number in the signing domain of statements that are not consensus messages.
 const NO_PROTOCOL: u8 = 0;
 
-impl State {
-    pub(super) fn report(
+impl ReplicatedState {
+    pub(super) fn apply_report(
         &mut self,
         report: &SignedReport,
         summary: Arc<WindowSummary>,
         body: &SharedBody<'_>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<FoldChange>,
     ) {
         let header = &report.header;
         let replica = header.replica;
         let statement = header.statement(&self.committee.domain(NO_PROTOCOL));
         let key = self.committee.key(replica);
         if key.is_none_or(|key| key.verify(&statement, &report.signature).is_err()) {
-            changes.push(Change::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
+            changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
             return;
         }
-        self.take_time(replica, header.signed_at, changes); // FOLD-C3, FOLD-T1
+        self.record_replica_time(replica, header.signed_at, changes); // FOLD-C3, FOLD-T1
         let series_limit = self.genesis.parameters.series_limit as usize;
         let kept = if body.size_bytes() > MAX_REPORT_BODY_BYTES
             || summary.series.len() > series_limit
@@ -55,48 +57,53 @@ impl State {
             Err(ReportRefusal::BadBody)
         } else {
             let held = HeldReport { header: header.clone(), summary };
-            self.windows.keep(held, &self.agreed, &self.genesis.parameters)
+            self.windows.insert_report(held, &self.agreed, &self.genesis.parameters)
         };
         if let Err(why) = kept {
-            changes.push(Change::ReportRefused { replica, why });
+            changes.push(FoldChange::ReportRefused { replica, why });
         }
         self.close_windows(changes); // FOLD-C4
     }
 
-    pub(super) fn tick(&mut self, signed: &SignedTick, changes: &mut Vec<Change>) {
+    pub(super) fn apply_tick(&mut self, signed: &SignedTick, changes: &mut Vec<FoldChange>) {
         let replica = signed.tick.replica;
         let statement = signed.tick.statement(&self.committee.domain(NO_PROTOCOL));
         let key = self.committee.key(replica);
         if key.is_none_or(|key| key.verify(&statement, &signed.signature).is_err()) {
-            changes.push(Change::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
+            changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
             return;
         }
-        self.take_time(replica, signed.tick.signed_at, changes);
+        self.record_replica_time(replica, signed.tick.signed_at, changes);
         self.close_windows(changes); // FOLD-C4
     }
 
-    fn take_time(&mut self, replica: ReplicaIndex, time: UnixMillis, changes: &mut Vec<Change>) {
+    fn record_replica_time(
+        &mut self,
+        replica: ReplicaIndex,
+        time: UnixMillis,
+        changes: &mut Vec<FoldChange>,
+    ) {
         let length = self.genesis.parameters.window;
-        let Some(now) = self.agreed.take(replica, time, length) else { return };
-        changes.push(Change::TimeMoved(now)); // FOLD-T3
-        self.windows.begin(WindowIndex::containing(now, length)); // FOLD-W1
+        let Some(now) = self.agreed.record(replica, time, length) else { return };
+        changes.push(FoldChange::TimeMoved(now)); // FOLD-T3
+        self.windows.open_first(WindowIndex::containing(now, length)); // FOLD-W1
         for shard in self.targets.enter_slot(&self.genesis, now) {
             self.renew_head(shard, changes); // FOLD-H2
         }
     }
 
-    fn close_windows(&mut self, changes: &mut Vec<Change>) {
+    fn close_windows(&mut self, changes: &mut Vec<FoldChange>) {
         let Some(now) = self.agreed.now() else { return };
         let size = self.committee.size();
         for closing in self.windows.close(size, &self.agreed, &self.genesis.parameters) {
             if let Some((first, last)) = closing.gap {
                 self.cycle = self.cycle.next(); // FOLD-W9
-                self.memories.iter_mut().for_each(|memory| memory.interrupt(last)); // FOLD-R4
-                changes.push(Change::Gap { first, last, cycle: self.cycle });
+                self.histories.iter_mut().for_each(|memory| memory.mark_uncertain(last)); // FOLD-R4
+                changes.push(FoldChange::Gap { first, last, cycle: self.cycle });
             }
-            let trusted = self.trusted(&closing.reports); // COND-R4
+            let trusted = self.trusted_reports(&closing.reports); // COND-R4
             let mut closed = self.merge(&closing, &trusted, now);
-            let awaited = LazyCell::new(|| awaited(&trusted, self.genesis.rules));
+            let awaited = LazyCell::new(|| awaited_series(&trusted, self.genesis.rules));
             let is_incomplete =
                 |selector: &Selector| is_incomplete(selector, &trusted, &awaited, &self.genesis, size);
             let is_partial = |selector: &Selector| {
@@ -106,20 +113,20 @@ impl State {
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
                     && (is_partial(outflow) || is_partial(stock) || is_incomplete(&policy.indicator.selector))
                 {
-                    *reading = Reading::Unknown; // MERGE-12
+                    *reading = IndicatorReading::Unknown; // MERGE-12
                 }
             }
             let effects = self.targets.settle_effects(&closed, &self.genesis, &self.operations); // FOLD-E1
             let contradicted = self.targets.compare_claims(&closed, &self.genesis, size, is_partial); // FOLD-D1
             let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
-            changes.push(Change::WindowClosed(closed));
+            changes.push(FoldChange::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));
             self.review_targets(now, changes);
-            self.judge_conduct(&closing.reports, now, changes);
+            self.evaluate_conduct(&closing.reports, now, changes);
         }
     }
 
-    fn merge(&mut self, closing: &Closing, trusted: &Reports, now: UnixMillis) -> ClosedWindow {
+    fn merge(&mut self, closing: &ClosingWindow, trusted: &Reports, now: UnixMillis) -> MergedWindow {
         let size = self.committee.size();
         self.cycle = self.cycle.next(); // FOLD-W9
         let finality = if closing.reports.len() >= size.quorum() {
@@ -127,23 +134,24 @@ impl State {
         } else {
             Finality::Unconfirmed // FOLD-W7
         };
-        let reports = counted(trusted, &self.genesis, &self.selections);
+        let reports = weighted_summaries(trusted, &self.genesis, &self.selections);
         let named = self.genesis.named_sources();
         let summaries: Vec<_> =
             closing.reports.iter().map(|(replica, held)| (*replica, &*held.summary)).collect();
-        let is_read = |key: &SeriesKey| named.contains(&key.source) || self.selections.in_force().names(key);
-        let uneven = uneven::compare(&summaries, is_read, size);
+        let is_read = |key: &SeriesKey| named.contains(&key.source) || self.selections.current().names(key);
+        let uneven = uneven_telemetry::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
-        let indicators = self.genesis.indicators().zip(rises(&self.genesis.policies));
+        let indicators = self.genesis.indicators().zip(increase_modes(&self.genesis.policies));
         let readings =
-            indicators.zip(&mut self.memories).enumerate().map(|(place, ((indicator, rises), memory))| {
-                let mut merged = counted.read(indicator, rises);
+            indicators.zip(&mut self.histories).enumerate().map(|(place, ((indicator, rises), memory))| {
+                let mut merged = counted.merge_indicator(indicator, rises);
                 if let Some(Policy { condition: Condition::Inactivity { .. }, .. }) =
                     self.genesis.policies.get(place)
                 {
-                    merged = progress(merged); // FOLD-R8
+                    merged = require_progress(merged); // FOLD-R8
                 }
-                let merged = self.spans.count(&self.genesis, place, (closing.window, finality), merged);
+                let merged =
+                    self.sliding_counts.count(&self.genesis, place, (closing.window, finality), merged);
                 memory.read(
                     closing.window,
                     finality,
@@ -152,7 +160,7 @@ impl State {
                     &self.genesis,
                 )
             });
-        ClosedWindow {
+        MergedWindow {
             window: closing.window,
             cycle: self.cycle,
             closed_at: now,
@@ -160,23 +168,23 @@ impl State {
             reporters: closing
                 .reports
                 .values()
-                .map(|held| match self.selections.named(held.header.selection) {
+                .map(|held| match self.selections.lookup(held.header.selection) {
                     Ok(_) if trusted.contains_key(&held.header.replica) => {
                         (held.header.replica, held.header.missed.clone())
                     }
-                    Ok(_) | Err(_) => (held.header.replica, Missed::Anything), // COND-R4, MERGE-12
+                    Ok(_) | Err(_) => (held.header.replica, MissedSamples::Anything), // COND-R4, MERGE-12
                 })
                 .collect(),
             readings: readings.collect(),
             series: counted.all_series(),
-            by_report: self.compared(&counted),
+            by_report: self.per_report_values(&counted),
             uneven,
         }
     }
 
     /// Returns the values from each individual report, for every policy that compares several series
     /// (MERGE-8).
-    fn compared(&self, counted: &CountedReports<'_>) -> BTreeMap<usize, ByReport> {
+    fn per_report_values(&self, counted: &CountedReports<'_>) -> BTreeMap<usize, PerReportValues> {
         let policies = self.genesis.policies.iter().enumerate();
         let compared = policies.filter_map(|(place, policy)| match &policy.condition {
             Condition::Expression { others, .. } if !others.is_empty() => {

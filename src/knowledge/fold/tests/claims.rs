@@ -6,56 +6,56 @@ use super::{
     *,
 };
 use quorate_documents::{
-    finding::{Claim, Finding, Symptom},
+    finding::{ContradictedClaim, Finding, Symptom},
     observation::MissedSources,
 };
 
-impl Replicas {
+impl FoldHarness {
     /// Sets up a pool that is measured by two series and whose agent reports 12 slots.
-    fn claimed() -> (Self, Plan) {
-        Self::claimed_of(None)
+    fn with_claim() -> (Self, Plan) {
+        Self::with_claim_for_source(None)
     }
 
-    /// Like [`Self::claimed`], but restricts the series to `source`.
-    fn claimed_of(source: Option<&str>) -> (Self, Plan) {
+    /// Like [`Self::with_claim`], but restricts the series to `source`.
+    fn with_claim_for_source(source: Option<&str>) -> (Self, Plan) {
         let mut genesis = genesis();
         let source = source.map(|name| SourceId::new(name).expect("a valid name"));
         let seen = |name| Selector { source: source.clone(), ..indicator(name).selector };
         genesis.targets[1].seen = ["open", "busy"].map(seen).to_vec();
         let mut replicas = Self::with(4, genesis);
-        replicas.all_tick(BEGIN);
-        let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+        replicas.all_tick(START_SECS);
+        let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
         assert_eq!(plan_refusal(&replicas.log(&plan)), None);
-        replicas.answer(&receipt(&plan, 1));
+        replicas.submit_receipt(&receipt(&plan, 1));
         (replicas, plan)
     }
 
     /// Closes a window with these series values and returns the finding about the agent's claim, if any.
-    fn see(&mut self, window: u64, values: &[(&str, i64)]) -> Option<Finding> {
+    fn finding_for_window(&mut self, window: u64, values: &[(&str, i64)]) -> Option<Finding> {
         let mut changes = Vec::new();
         for replica in 0..self.keys.len() {
             changes.extend(self.report(replica, window, (window + 1) * 10 + 2, &summary(values)).changes);
         }
         changes.into_iter().find_map(|change| {
-            let Change::Found { finding, .. } = change else { return None };
+            let FoldChange::Found { finding, .. } = change else { return None };
             Some(finding)
         })
     }
 }
 
-const DENIES: &[(&str, i64)] = &[("open", 3), ("busy", 5)];
-const AGREES: &[(&str, i64)] = &[("open", 7), ("busy", 5)];
+const CONTRADICTING_VALUES: &[(&str, i64)] = &[("open", 3), ("busy", 5)];
+const MATCHING_VALUES: &[(&str, i64)] = &[("open", 7), ("busy", 5)];
 
 /// FOLD-D3 and FOLD-D4.
 #[test]
-fn a_claim_that_is_denied_for_longer_than_the_series_need_is_a_finding() {
-    let (mut replicas, plan) = Replicas::claimed();
+fn a_claim_contradicted_for_longer_than_the_maximum_hold_is_a_finding() {
+    let (mut replicas, plan) = FoldHarness::with_claim();
     // The maximum hold time of a series value, 90 s, is longer than the cooldown.
     for window in 100..109 {
-        assert_eq!(replicas.see(window, DENIES), None, "{window}");
+        assert_eq!(replicas.finding_for_window(window, CONTRADICTING_VALUES), None, "{window}");
     }
-    let found = replicas.see(109, DENIES).expect("90 s have passed");
-    let claim = Claim {
+    let found = replicas.finding_for_window(109, CONTRADICTING_VALUES).expect("90 s have passed");
+    let claim = ContradictedClaim {
         target: target_id("pool"),
         seq: plan.seq,
         receipt: Digest::of(&receipt(&plan, 1).to_bytes()),
@@ -68,32 +68,39 @@ fn a_claim_that_is_denied_for_longer_than_the_series_need_is_a_finding() {
     assert_eq!(found.observed.map(|seen| seen.to_string()), Some("8".to_owned()));
     assert_eq!((found.against, found.since), (Some(Quantity::from_i64(12)), at(1012)));
     let lasts = replicas
-        .see(110, &[("open", 12)])
+        .finding_for_window(110, &[("open", 12)])
         .expect("a window that lacks one of the series leaves the finding in place");
     assert_eq!((lasts.window, lasts.since), (WindowIndex::new(110), found.since));
-    let closed = replicas.full_window(111, &summary(DENIES));
+    let closed = replicas.full_window(111, &summary(CONTRADICTING_VALUES));
     let pool = &replicas.state.snapshot(&closed).targets[&target_id("pool")];
     assert!(pool.contradiction.is_some(), "the snapshot includes the contradiction");
-    assert_eq!(replicas.see(112, AGREES), None);
-    assert_eq!(replicas.see(113, DENIES), None, "the contradiction timer restarts");
+    assert_eq!(replicas.finding_for_window(112, MATCHING_VALUES), None);
+    assert_eq!(
+        replicas.finding_for_window(113, CONTRADICTING_VALUES),
+        None,
+        "the contradiction timer restarts"
+    );
 }
 
 /// FOLD-D1. Series from the missed source would be absent from the sum.
 #[test]
-fn a_sum_over_whatever_source_needs_reports_that_missed_nothing() {
-    let missed = |sources| Missed::Of(MissedSources { named: sources, ..MissedSources::default() });
+fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
+    let missed = |sources| MissedSamples::Of(MissedSources { named: sources, ..MissedSources::default() });
     for (source, expected) in [(None, false), (Some("airflow"), true)] {
-        let (mut replicas, _) = Replicas::claimed_of(source);
+        let (mut replicas, _) = FoldHarness::with_claim_for_source(source);
         let mut found = 0;
         for window in 100..112 {
-            let seen = summary(DENIES);
+            let seen = summary(CONTRADICTING_VALUES);
             for replica in 0..4 {
                 let other = BTreeSet::from([SourceId::new("prefect").expect("a valid name")]);
-                let missed = if replica < 2 { missed(other) } else { Missed::Nothing };
+                let missed = if replica < 2 { missed(other) } else { MissedSamples::Nothing };
                 let header = ReportHeader { missed, ..header(replica, window, (window + 1) * 10 + 2, &seen) };
                 let applied = replicas.apply(replicas.signed_report(header, &seen));
-                found +=
-                    applied.changes.iter().filter(|change| matches!(change, Change::Found { .. })).count();
+                found += applied
+                    .changes
+                    .iter()
+                    .filter(|change| matches!(change, FoldChange::Found { .. }))
+                    .count();
             }
         }
         assert_eq!(found > 0, expected, "{found}");
@@ -103,17 +110,21 @@ fn a_sum_over_whatever_source_needs_reports_that_missed_nothing() {
 /// FOLD-D2 and FOLD-E6. Each row: an event halfway through the detection period, and whether the claim is
 /// contradicted at the end of that period.
 #[test]
-fn what_agrees_a_new_state_and_a_resume_begin_anew_and_a_repetition_does_not() {
-    type Step = fn(&mut Replicas, &Plan);
+fn a_match_a_new_state_or_a_resume_resets_a_contradiction_but_a_repeated_receipt_does_not() {
+    type Step = fn(&mut FoldHarness, &Plan);
     let rows: [(&str, Step, bool); 6] = [
         ("nothing", |_, _| {}, true),
-        ("a window that agrees", |replicas, _| drop(replicas.see(105, AGREES)), false),
-        ("a window without samples", |replicas, _| drop(replicas.see(105, &[])), true),
+        (
+            "a window that agrees",
+            |replicas, _| drop(replicas.finding_for_window(105, MATCHING_VALUES)),
+            false,
+        ),
+        ("a window without samples", |replicas, _| drop(replicas.finding_for_window(105, &[])), true),
         (
             "a receipt with the same state",
             |replicas, plan| {
-                let noop = Receipt { outcome: Outcome::Noop {}, ..receipt(plan, 2) };
-                replicas.answer(&noop);
+                let noop = Receipt { outcome: ReceiptOutcome::Noop {}, ..receipt(plan, 2) };
+                replicas.submit_receipt(&noop);
             },
             true,
         ),
@@ -121,26 +132,27 @@ fn what_agrees_a_new_state_and_a_resume_begin_anew_and_a_repetition_does_not() {
             "a receipt with a different state",
             |replicas, plan| {
                 let after = DesiredState::Slots { slots: 13 };
-                replicas.answer(&Receipt { after, ..receipt(plan, 2) });
+                replicas.submit_receipt(&Receipt { after, ..receipt(plan, 2) });
             },
             false,
         ),
         (
             "a resume",
             |replicas, _| {
-                replicas.ask(1, 1, stop(&["pool"]));
-                replicas.ask(1, 2, resume(&["pool"]));
+                replicas.submit_request(1, 1, stop(&["pool"]));
+                replicas.submit_request(1, 2, resume(&["pool"]));
             },
             false,
         ),
     ];
     for (what, step, expected) in rows {
-        let (mut replicas, plan) = Replicas::claimed();
+        let (mut replicas, plan) = FoldHarness::with_claim();
         for window in 100..105 {
-            replicas.see(window, DENIES);
+            replicas.finding_for_window(window, CONTRADICTING_VALUES);
         }
         step(&mut replicas, &plan);
-        let found = (106..112).filter_map(|window| replicas.see(window, DENIES)).count();
+        let found =
+            (106..112).filter_map(|window| replicas.finding_for_window(window, CONTRADICTING_VALUES)).count();
         assert_eq!(found > 0, expected, "{what}");
     }
 }

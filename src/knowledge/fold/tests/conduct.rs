@@ -8,12 +8,15 @@ mod threat;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-use super::{Applied, Replicas, operators::refused, place, summary};
+use super::{AppliedChanges, FoldHarness, operators::refused, replica_index, summary};
 use crate::{
-    conduct::{ConductSettings, ConductStatement, Fact, Motion, Overview, Pattern, ReplicaSummary, Response},
+    conduct::{
+        ConductFact, ConductOverview, ConductPattern, ConductResponse, ConductSettings, ConductStatement,
+        Motion, ReplicaSummary,
+    },
     evidence::EvidenceKind,
     log::{
-        change::{Change, ClosedWindow},
+        change::{FoldChange, MergedWindow},
         command::ControlCommand,
         refusal::{OperatorRefusal, ReportRefusal},
     },
@@ -25,7 +28,7 @@ use ConductCounter::{
 };
 use quorate_documents::{
     genesis::Genesis,
-    observation::{Missed, ReportHeader},
+    observation::{MissedSamples, ReportHeader},
     rules::Rules,
 };
 use quorate_types::{
@@ -33,50 +36,52 @@ use quorate_types::{
 };
 
 /// The counts that an observer records for one peer in one window.
-type Seen = &'static [(ConductCounter, u64)];
+type PeerWindowCounts = &'static [(ConductCounter, u64)];
 
-const GOOD: Seen = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2)];
-const NOTHING: Seen = &[(VotesAwaited, 2), (VotesWithheld, 2), (ProposalsAwaited, 2), (ProposalsWithheld, 2)];
-const NO_VOTES: Seen = &[(Messages, 4), (VotesAwaited, 8), (VotesWithheld, 8)];
-const LATE_PROPOSALS: Seen = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2), (ProposalsLate, 2)];
+const GOOD: PeerWindowCounts = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2)];
+const NO_MESSAGES: PeerWindowCounts =
+    &[(VotesAwaited, 2), (VotesWithheld, 2), (ProposalsAwaited, 2), (ProposalsWithheld, 2)];
+const NO_VOTES: PeerWindowCounts = &[(Messages, 4), (VotesAwaited, 8), (VotesWithheld, 8)];
+const LATE_PROPOSALS: PeerWindowCounts =
+    &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2), (ProposalsLate, 2)];
 
 #[derive(Clone)]
-struct Watched {
-    replicas: Replicas,
+struct ConductHarness {
+    replicas: FoldHarness,
     totals: Vec<ConductCounts>,
     window: u64,
     /// The queue length that each replica reports, or `None` if the replica is down.
     values: Vec<Option<i64>>,
     counter: u64,
-    facts: Vec<Fact>,
-    closed: Option<ClosedWindow>,
+    facts: Vec<ConductFact>,
+    closed: Option<MergedWindow>,
 }
 
-impl Watched {
+impl ConductHarness {
     fn new(n: u8) -> Self {
-        Self::of(Replicas::begun(n))
+        Self::from_replicas(FoldHarness::started(n))
     }
 
-    fn of(replicas: Replicas) -> Self {
+    fn from_replicas(replicas: FoldHarness) -> Self {
         let (n, window) =
             (replicas.keys.len(), replicas.state.newest_closed().map_or(100, |it| it.index() + 1));
         let (totals, values) = (vec![ConductCounts::default(); n], vec![Some(50); n]);
         Self { replicas, totals, window, values, counter: 0, facts: Vec::new(), closed: None }
     }
 
-    fn take(&mut self, applied: Applied) -> Applied {
+    fn record_changes(&mut self, applied: AppliedChanges) -> AppliedChanges {
         for change in &applied.changes {
-            if let Change::Conduct(fact) = change {
-                self.facts.push(Fact::clone(fact));
+            if let FoldChange::Conduct(fact) = change {
+                self.facts.push(ConductFact::clone(fact));
             }
         }
         self.closed = applied.newest_closed().cloned().or(self.closed.take());
         applied
     }
 
-    fn apply(&mut self, command: ControlCommand) -> Applied {
+    fn apply(&mut self, command: ControlCommand) -> AppliedChanges {
         let applied = self.replicas.apply(command);
-        self.take(applied)
+        self.record_changes(applied)
     }
 
     fn statement(
@@ -85,9 +90,9 @@ impl Watched {
         window: u64,
         totals: &impl borsh::BorshSerialize,
     ) -> ConductStatement {
-        let Replicas { keys, state } = &self.replicas;
+        let FoldHarness { keys, state } = &self.replicas;
         ConductStatement::sign(
-            place(observer),
+            replica_index(observer),
             WindowIndex::new(window),
             totals,
             state.committee(),
@@ -97,16 +102,16 @@ impl Watched {
 
     /// Closes `windows` windows. In each, `seen(observer, peer)` gives the counts that the observer records
     /// for the peer.
-    fn pass(&mut self, windows: usize, seen: impl Fn(usize, usize) -> Seen) {
+    fn run_windows(&mut self, windows: usize, seen: impl Fn(usize, usize) -> PeerWindowCounts) {
         let up: Vec<(usize, i64)> =
             self.values.iter().enumerate().filter_map(|(at, value)| Some((at, (*value)?))).collect();
         for _ in 0..windows {
             let close = (self.window + 1) * 10;
             for (observer, _) in up.iter().copied() {
                 for peer in (0..self.values.len()).filter(|peer| *peer != observer) {
-                    let seen = if self.values[peer].is_some() { seen(observer, peer) } else { NOTHING };
+                    let seen = if self.values[peer].is_some() { seen(observer, peer) } else { NO_MESSAGES };
                     self.totals[observer]
-                        .extend(seen.iter().map(|(counter, count)| (place(peer), *counter, *count)));
+                        .extend(seen.iter().map(|(counter, count)| (replica_index(peer), *counter, *count)));
                 }
                 self.apply(ControlCommand::Conduct(self.statement(
                     observer,
@@ -131,19 +136,19 @@ impl Watched {
         }
     }
 
-    fn calm(&mut self, windows: usize) {
-        self.pass(windows, |_, _| GOOD);
+    fn run_healthy_windows(&mut self, windows: usize) {
+        self.run_windows(windows, |_, _| GOOD);
     }
 
     /// Closes `windows` windows in which every observer records `seen` for r2.
-    fn r2_does(&mut self, windows: usize, seen: Seen) {
-        self.pass(windows, |_, peer| if peer == 2 { seen } else { GOOD });
+    fn run_windows_with_r2(&mut self, windows: usize, seen: PeerWindowCounts) {
+        self.run_windows(windows, |_, peer| if peer == 2 { seen } else { GOOD });
     }
 
     /// Returns evidence that `offender` signed two different reports for `window`.
     fn double_report(&self, offender: usize, window: u64) -> Evidence {
-        let (replica, window) = (place(offender), WindowIndex::new(window));
-        let [one, other] = [Missed::Nothing, Missed::Anything].map(|missed| {
+        let (replica, window) = (replica_index(offender), WindowIndex::new(window));
+        let [one, other] = [MissedSamples::Nothing, MissedSamples::Anything].map(|missed| {
             let header = ReportHeader {
                 replica,
                 window,
@@ -158,7 +163,7 @@ impl Watched {
         Evidence::contradiction(replica, one, other)
     }
 
-    fn offend(&mut self, offender: usize) -> Applied {
+    fn submit_offence(&mut self, offender: usize) -> AppliedChanges {
         self.counter += 1;
         self.apply(ControlCommand::Evidence(self.double_report(offender, self.counter)))
     }
@@ -167,22 +172,25 @@ impl Watched {
     /// operators 1 and 2 (Bea and Bob) for the owner of r1.
     fn sign(&mut self, operator: usize, motion: &Motion) -> Option<String> {
         self.counter += 1;
-        let applied =
-            self.replicas.ask(operator, self.counter, OperatorAction::Conduct { motion: motion.clone() });
-        refused(&self.take(applied)).as_ref().map(OperatorRefusal::to_string)
+        let applied = self.replicas.submit_request(
+            operator,
+            self.counter,
+            OperatorAction::Conduct { motion: motion.clone() },
+        );
+        refused(&self.record_changes(applied)).as_ref().map(OperatorRefusal::to_string)
     }
 
-    fn carry(&mut self, motion: &Motion) {
+    fn pass_motion(&mut self, motion: &Motion) {
         assert_eq!([0, 1].map(|operator| self.sign(operator, motion)), [None, None]);
     }
 
-    fn set(&mut self, change: impl FnOnce(&mut ConductSettings)) {
+    fn change_settings(&mut self, change: impl FnOnce(&mut ConductSettings)) {
         let mut settings = self.overview().settings;
         change(&mut settings);
-        self.carry(&Motion::Settings { settings });
+        self.pass_motion(&Motion::Settings { settings });
     }
 
-    fn overview(&self) -> Overview {
+    fn overview(&self) -> ConductOverview {
         let state = &self.replicas.state;
         state
             .conduct()
@@ -190,56 +198,61 @@ impl Watched {
             .overview(state.committee(), state.operators())
     }
 
-    fn of_replica(&self, replica: usize) -> ReplicaSummary {
+    fn replica_summary(&self, replica: usize) -> ReplicaSummary {
         self.overview().replicas.swap_remove(replica)
     }
 
-    fn patterns(&self, replica: usize) -> Vec<Pattern> {
-        self.of_replica(replica).patterns.iter().map(|noted| noted.pattern).collect()
+    fn patterns(&self, replica: usize) -> Vec<ConductPattern> {
+        self.replica_summary(replica).patterns.iter().map(|noted| noted.pattern).collect()
     }
 
-    fn responses(&self, replica: usize) -> Vec<Response> {
-        self.of_replica(replica).responses.into_iter().collect()
+    fn responses(&self, replica: usize) -> Vec<ConductResponse> {
+        self.replica_summary(replica).responses.into_iter().collect()
     }
 }
 
-fn report_refusal(applied: &Applied) -> Option<ReportRefusal> {
+fn report_refusal(applied: &AppliedChanges) -> Option<ReportRefusal> {
     applied.changes.iter().find_map(|change| {
-        let Change::ReportRefused { why, .. } = change else { return None };
+        let FoldChange::ReportRefused { why, .. } = change else { return None };
         Some(*why)
     })
 }
 
 /// COND-P1.
 #[test]
-fn each_pattern_is_noted_while_it_lasts_and_a_calm_committee_has_no_facts() {
-    let cases: [(Seen, Pattern); 7] = [
-        (NO_VOTES, Pattern::WithholdsVotes),
-        (&[(Messages, 10), (VotesAwaited, 8), (VotesLate, 8)], Pattern::LateVotes),
-        (&[(Messages, 8), (ProposalsAwaited, 2), (ProposalsWithheld, 2)], Pattern::WithholdsProposals),
-        (LATE_PROPOSALS, Pattern::LateProposals),
-        (&[(Messages, 100), (VotesAwaited, 8)], Pattern::Flooding),
-        (&[(Messages, 10), (RefusedMalformed, 1)], Pattern::UnsoundMessages),
-        (&[(Messages, 10), (OtherEndorsements, 1)], Pattern::OtherEndorsements),
+fn each_pattern_is_noted_while_it_lasts_and_a_healthy_committee_records_nothing() {
+    let cases: [(PeerWindowCounts, ConductPattern); 7] = [
+        (NO_VOTES, ConductPattern::WithholdsVotes),
+        (&[(Messages, 10), (VotesAwaited, 8), (VotesLate, 8)], ConductPattern::LateVotes),
+        (&[(Messages, 8), (ProposalsAwaited, 2), (ProposalsWithheld, 2)], ConductPattern::WithholdsProposals),
+        (LATE_PROPOSALS, ConductPattern::LateProposals),
+        (&[(Messages, 100), (VotesAwaited, 8)], ConductPattern::Flooding),
+        (&[(Messages, 10), (RefusedMalformed, 1)], ConductPattern::UnsoundMessages),
+        (&[(Messages, 10), (OtherEndorsements, 1)], ConductPattern::OtherEndorsements),
     ];
-    let mut calm = Watched::new(4);
-    calm.calm(5);
+    let mut calm = ConductHarness::new(4);
+    calm.run_healthy_windows(5);
     assert_eq!(calm.facts, []);
     for (seen, pattern) in cases {
         let mut watched = calm.clone();
-        watched.r2_does(4, seen);
-        assert_eq!((watched.patterns(2), watched.responses(2)), (vec![pattern], vec![Response::Noted]));
-        assert_eq!(watched.of_replica(2).patterns[0].witnesses, [0, 1, 3].map(place).into());
-        watched.calm(7);
+        watched.run_windows_with_r2(4, seen);
+        assert_eq!(
+            (watched.patterns(2), watched.responses(2)),
+            (vec![pattern], vec![ConductResponse::Noted])
+        );
+        assert_eq!(watched.replica_summary(2).patterns[0].witnesses, [0, 1, 3].map(replica_index).into());
+        watched.run_healthy_windows(7);
         assert_eq!((watched.patterns(2), watched.responses(2)), (vec![], vec![]), "{pattern}");
-        assert!(watched.facts.iter().all(|fact| fact.replica().is_none_or(|replica| replica == place(2))));
+        assert!(
+            watched.facts.iter().all(|fact| fact.replica().is_none_or(|replica| replica == replica_index(2)))
+        );
     }
 }
 
 /// COND-P2.
 #[test]
-fn a_pattern_needs_its_witnesses_and_its_share() {
-    const THIRD: Seen = &[(Messages, 10), (VotesAwaited, 9), (VotesWithheld, 3)];
+fn a_pattern_needs_enough_observers_and_a_high_enough_rate() {
+    const THIRD: PeerWindowCounts = &[(Messages, 10), (VotesAwaited, 9), (VotesWithheld, 3)];
     let cases = [
         (2, 0, Sensitivity::Normal, NO_VOTES, None),
         (3, 0, Sensitivity::Normal, NO_VOTES, Some(100)),
@@ -249,45 +262,48 @@ fn a_pattern_needs_its_witnesses_and_its_share() {
         (6, 0, Sensitivity::High, THIRD, Some(34)),
     ];
     for (witnesses, needed, sensitivity, seen, expected) in cases {
-        let mut watched = Watched::new(7);
-        watched.set(|it| (it.respond, it.witnesses, it.sensitivity) = (true, needed, sensitivity));
-        watched.pass(3, |observer, peer| if peer == 6 && observer < witnesses { seen } else { GOOD });
-        let percent = watched.of_replica(6).patterns.first().map(|noted| noted.percent);
+        let mut watched = ConductHarness::new(7);
+        watched
+            .change_settings(|it| (it.respond, it.witnesses, it.sensitivity) = (true, needed, sensitivity));
+        watched.run_windows(3, |observer, peer| if peer == 6 && observer < witnesses { seen } else { GOOD });
+        let percent = watched.replica_summary(6).patterns.first().map(|noted| noted.percent);
         assert_eq!(percent, expected, "{witnesses} of {needed}, {sensitivity:?}");
     }
 }
 
 /// COND-S5, COND-P3.
 #[test]
-fn a_bad_link_is_nobodys_pattern_and_who_is_there_for_few_is_selective() {
+fn a_bad_link_is_not_a_pattern_but_reaching_few_peers_is_selective() {
     let unheard_by = |observers: &[usize]| {
-        let mut watched = Watched::new(4);
-        watched.pass(
+        let mut watched = ConductHarness::new(4);
+        watched.run_windows(
             4,
-            |observer, peer| if peer == 2 && observers.contains(&observer) { NOTHING } else { GOOD },
+            |observer, peer| if peer == 2 && observers.contains(&observer) { NO_MESSAGES } else { GOOD },
         );
-        (watched.patterns(2), watched.overview().reach.troubles())
+        (watched.patterns(2), watched.overview().reach.problems())
     };
     assert_eq!(unheard_by(&[0]), (vec![], vec!["bad link between r0 and r2".to_owned()]));
-    assert_eq!(unheard_by(&[0, 1]).0, [Pattern::Selective]);
-    let mut watched = Watched::new(4);
+    assert_eq!(unheard_by(&[0, 1]).0, [ConductPattern::Selective]);
+    let mut watched = ConductHarness::new(4);
     watched.values[2] = None;
-    watched.calm(6);
-    assert_eq!(watched.patterns(2), [Pattern::Absent]);
-    assert_eq!(watched.overview().reach.troubles(), ["partition: r0, r1, r3 | r2"]);
+    watched.run_healthy_windows(6);
+    assert_eq!(watched.patterns(2), [ConductPattern::Absent]);
+    assert_eq!(watched.overview().reach.problems(), ["partition: r0, r1, r3 | r2"]);
     watched.values[2] = Some(50);
-    watched.calm(1);
+    watched.run_healthy_windows(1);
     assert_eq!(watched.patterns(2), [], "the pattern clears as soon as r2 is back");
 }
 
 /// COND-P6.
 #[test]
-fn a_link_that_both_ends_miss_excuses_their_slowness() {
-    for (deaf, expected) in [(&[(0, 2), (2, 0)][..], vec![]), (&[(2, 0)], vec![Pattern::WithholdsVotes])] {
-        let mut watched = Watched::new(4);
-        watched.pass(4, |observer, peer| {
+fn a_link_that_is_down_in_both_directions_excuses_slowness() {
+    for (deaf, expected) in
+        [(&[(0, 2), (2, 0)][..], vec![]), (&[(2, 0)], vec![ConductPattern::WithholdsVotes])]
+    {
+        let mut watched = ConductHarness::new(4);
+        watched.run_windows(4, |observer, peer| {
             if deaf.contains(&(observer, peer)) {
-                NOTHING
+                NO_MESSAGES
             } else if peer == 2 {
                 NO_VOTES
             } else {
@@ -301,27 +317,29 @@ fn a_link_that_both_ends_miss_excuses_their_slowness() {
 /// COND-P4, MERGE-13.
 #[test]
 fn reports_far_outside_the_merged_interval_are_a_pattern() {
-    for (value, expected) in
-        [(55, vec![]), (56, vec![Pattern::OutlyingReports]), (44, vec![Pattern::OutlyingReports])]
-    {
-        let mut watched = Watched::new(4);
+    for (value, expected) in [
+        (55, vec![]),
+        (56, vec![ConductPattern::OutlyingReports]),
+        (44, vec![ConductPattern::OutlyingReports]),
+    ] {
+        let mut watched = ConductHarness::new(4);
         watched.values[2] = Some(value);
-        watched.calm(4);
+        watched.run_healthy_windows(4);
         assert_eq!(watched.patterns(2), expected, "{value}");
     }
 }
 
 /// COND-S2.
 #[test]
-fn what_anybody_could_submit_counts_against_nobody() {
-    let mut watched = Watched::new(4);
-    watched.calm(2);
+fn replayed_or_forged_statements_penalize_no_replica() {
+    let mut watched = ConductHarness::new(4);
+    watched.run_healthy_windows(2);
     let replayed = watched.statement(2, 101, &watched.totals[2]);
     let older = watched.statement(2, 100, &ConductCounts::default());
     let mut forged = watched.statement(3, 102, &"anything");
-    forged.signed.header.observer = place(2);
+    forged.signed.header.observer = replica_index(2);
     let mut stranger = forged.clone();
-    stranger.signed.header.observer = place(9);
+    stranger.signed.header.observer = replica_index(9);
     let swollen =
         ConductStatement { totals: vec![0; 100_000], ..watched.statement(2, 102, &watched.totals[2]) };
     let early = watched.statement(2, 106, &watched.totals[2]);
@@ -342,10 +360,11 @@ fn what_anybody_could_submit_counts_against_nobody() {
 /// COND-S3.
 #[test]
 fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence() {
-    let mut calm = Watched::new(4);
-    calm.calm(2);
-    let with =
-        |peer| calm.totals[2].iter().chain([(place(peer), VotesWithheld, 1)]).collect::<ConductCounts>();
+    let mut calm = ConductHarness::new(4);
+    calm.run_healthy_windows(2);
+    let with = |peer| {
+        calm.totals[2].iter().chain([(replica_index(peer), VotesWithheld, 1)]).collect::<ConductCounts>()
+    };
     for statement in [
         calm.statement(2, 102, &ConductCounts::default()),
         calm.statement(2, 102, &vec![0_u8; 100_000]),
@@ -359,12 +378,12 @@ fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence(
             Some(ReportRefusal::BadBody)
         );
         watched.window += 1;
-        watched.calm(1);
-        assert_eq!(watched.patterns(2), [Pattern::FalseStatements]);
+        watched.run_healthy_windows(1);
+        assert_eq!(watched.patterns(2), [ConductPattern::FalseStatements]);
     }
     let second = calm.statement(2, 101, &with(0));
     calm.apply(ControlCommand::Conduct(second));
-    let summary = calm.of_replica(2);
+    let summary = calm.replica_summary(2);
     assert_eq!((summary.standing, summary.offences[0].kind), (40, EvidenceKind::DoubleReport));
     let state = &calm.replicas.state;
     let restored = state.restored(&mut borsh::to_vec(state).expect("in memory").as_slice());
@@ -376,45 +395,48 @@ fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence(
 }
 
 #[test]
-fn rules_1_know_nothing_of_it() {
-    let mut watched = Watched::of(Replicas::with(4, Genesis { rules: Rules::One, ..super::genesis() }));
+fn rules_1_do_not_support_conduct() {
+    let mut watched = ConductHarness::from_replicas(FoldHarness::with(
+        4,
+        Genesis { rules: Rules::One, ..super::genesis() },
+    ));
     let [one, other] = [1_u8, 2].map(|totals| watched.statement(2, 100, &totals));
     let committee = watched.replicas.state.committee();
     let evidence = Evidence::contradiction(
-        place(2),
+        replica_index(2),
         one.signed.as_evidence(committee),
         other.signed.as_evidence(committee),
     );
-    assert_eq!(watched.apply(ControlCommand::Conduct(one)).changes, [Change::Malformed]);
+    assert_eq!(watched.apply(ControlCommand::Conduct(one)).changes, [FoldChange::Malformed]);
     assert!(matches!(
         watched.apply(ControlCommand::Evidence(evidence)).changes[..],
-        [Change::EvidenceRefused { .. }]
+        [FoldChange::EvidenceRefused { .. }]
     ));
     assert!(
         watched.sign(0, &Motion::EndDrill {}).is_some_and(|why| why.contains("unknown variant `conduct`"))
     );
-    assert!(matches!(watched.offend(2).changes[..], [Change::EvidenceLogged(_)]));
+    assert!(matches!(watched.submit_offence(2).changes[..], [FoldChange::EvidenceLogged(_)]));
 }
 
 /// Lets the first `accusers` replicas report each of `lies` in turn about all other replicas, while operators
 /// sign every quarantine. Returns the summaries of the honest replicas.
-fn accused(n: u8, accusers: usize, lies: &[Seen]) -> Vec<ReplicaSummary> {
-    let mut watched = Watched::new(n);
-    watched.set(|settings| (settings.respond, settings.sensitivity) = (true, Sensitivity::High));
+fn run_false_accusations(n: u8, accusers: usize, lies: &[PeerWindowCounts]) -> Vec<ReplicaSummary> {
+    let mut watched = ConductHarness::new(n);
+    watched.change_settings(|settings| (settings.respond, settings.sensitivity) = (true, Sensitivity::High));
     watched.values[..accusers].fill(Some(5_000));
     for lie in lies.iter().cycle().take(24) {
-        watched.pass(1, |observer, _| if observer < accusers { lie } else { GOOD });
+        watched.run_windows(1, |observer, _| if observer < accusers { lie } else { GOOD });
     }
     for replica in accusers..usize::from(n) {
         for operator in [0, 1] {
-            watched.sign(operator, &Motion::Quarantine { replica: place(replica) });
+            watched.sign(operator, &Motion::Quarantine { replica: replica_index(replica) });
         }
     }
     watched.overview().replicas.split_off(accusers)
 }
 
-const LIES: [Seen; 6] = [
-    NOTHING,
+const LIES: [PeerWindowCounts; 6] = [
+    NO_MESSAGES,
     NO_VOTES,
     LATE_PROPOSALS,
     &[
@@ -431,18 +453,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn whatever_f_accusers_say_honest_replicas_keep_everything(
+    fn f_false_accusers_cannot_penalize_an_honest_replica(
         n in prop::sample::select(&[4_u8, 5, 7][..]),
         lies in prop::collection::vec(prop::sample::select(&LIES[..]), 1..5),
     ) {
-        for summary in accused(n, usize::from(n == 7) + 1, &lies) {
+        for summary in run_false_accusations(n, usize::from(n == 7) + 1, &lies) {
             prop_assert_eq!((summary.standing, summary.responses), (100, BTreeSet::new()));
         }
     }
 }
 
 #[test]
-fn one_accuser_more_and_operators_who_believe_them_quarantine_an_honest_replica() {
-    let honest = accused(4, 2, &[NO_VOTES]);
-    assert!(honest[0].responses.contains(&Response::Quarantine), "{honest:?}");
+fn f_plus_one_accusers_backed_by_operators_can_quarantine_an_honest_replica() {
+    let honest = run_false_accusations(4, 2, &[NO_VOTES]);
+    assert!(honest[0].responses.contains(&ConductResponse::Quarantine), "{honest:?}");
 }

@@ -8,15 +8,15 @@ use super::{
 };
 use crate::{
     log::refusal::RootRefusal,
-    operator_request::{OperatorAction, Selection},
+    operator_request::{OperatorAction, TargetSelection},
 };
 use quorate_documents::{
-    fixtures::{next_root, operator_keys, owner_keys, replica_keys, root, seal},
-    root::{EpochParameters, Operators, ROOT_TYPE, Recovery, Root, RootReplica, VerifiedRoot},
+    fixtures::{next_root, operator_keys, owner_keys, replica_keys, root, signed_envelope},
+    root::{EpochParameters, Operators, ROOT_TYPE, RecoveryPoint, Root, RootReplica, VerifiedRoot},
 };
 use quorate_types::{Height, KeyId};
 
-impl Replicas {
+impl FoldHarness {
     /// Returns the harness for the next epoch. `members` lists the key numbers of its committee.
     pub(super) fn next_epoch(&self, members: &[u8], operators: Operators) -> Self {
         let keys: Vec<SecretKey> =
@@ -29,13 +29,13 @@ impl Replicas {
     }
 }
 
-fn bytes(state: &State) -> Vec<u8> {
+fn bytes(state: &ReplicatedState) -> Vec<u8> {
     borsh::to_vec(state).expect("in memory")
 }
 
 #[test]
-fn time_windows_and_plans_go_on_with_another_committee() {
-    let mut first = Replicas::begun(4);
+fn time_windows_and_plans_carry_over_to_a_new_committee() {
+    let mut first = FoldHarness::started(4);
     first.full_window(100, &summary(&[("queue", 200)]));
     let old = plan(&first.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&first.log(&old)), None);
@@ -52,7 +52,7 @@ fn time_windows_and_plans_go_on_with_another_committee() {
     // A new member restores the same state as the others, including the plan that the former committee
     // certified.
     let written = bytes(&second.state);
-    let newcomer = Replicas::new(4).next_epoch(&members, operators());
+    let newcomer = FoldHarness::new(4).next_epoch(&members, operators());
     let restored = newcomer.state.restored(&mut &written[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), second.state.root());
     assert!(first.state.restored(&mut &written[..]).is_err(), "the state belongs to another epoch");
@@ -76,15 +76,15 @@ fn time_windows_and_plans_go_on_with_another_committee() {
 }
 
 #[test]
-fn whoever_leaves_has_signed_for_nothing_that_waits_but_the_stop_stands() {
-    let mut first = Replicas::begun(4);
+fn a_removed_operators_pending_signatures_are_dropped_but_their_stop_remains() {
+    let mut first = FoldHarness::started(4);
     let evidence = first.double_vote(2, 9);
     first.apply(ControlCommand::Evidence(evidence));
     let fewer = change(&first.state, &first.state.genesis().policies[..1]);
     for operator in [ANA, BEA] {
-        first.order(operator, 1, stop(&["pool"]));
+        first.submit_accepted(operator, 1, stop(&["pool"]));
     }
-    first.order(BEA, 2, fewer.clone());
+    first.submit_accepted(BEA, 2, fewer.clone());
     assert_eq!(first.state.operations().policies().waiting().count(), 1);
 
     let bea = operator_keys()[BEA].public().id();
@@ -93,30 +93,31 @@ fn whoever_leaves_has_signed_for_nothing_that_waits_but_the_stop_stands() {
     let mut second = first.next_epoch(&[0, 1, 2, 3], Operators::new(others, &[], 2));
     assert_eq!(second.state.operations().policies().waiting().count(), 0);
     assert_eq!(second.state.evidence().iter().count(), 0);
-    let is_stopped = |replicas: &Replicas| replicas.state.operations().target(1).expect("pool").is_stopped();
+    let is_stopped =
+        |replicas: &FoldHarness| replicas.state.operations().target(1).expect("pool").is_stopped();
     assert!(is_stopped(&second));
     let written = bytes(&second.state);
     assert!(second.state.restored(&mut &written[..]).is_ok());
 
     // The owner's operator lifts the stop. A counter from the previous epoch cannot be reused.
-    assert!(refused(&second.ask(ANA, 1, resume(&["pool"]))).is_some());
-    second.order(ANA, 2, resume(&["pool"]));
+    assert!(refused(&second.submit_request(ANA, 1, resume(&["pool"]))).is_some());
+    second.submit_accepted(ANA, 2, resume(&["pool"]));
     assert!(!is_stopped(&second));
 }
 
 /// Returns a cluster created by four owners, and a valid next root.
-pub(super) fn founded() -> (Replicas, Root) {
-    founded_by(Rules::NEWEST)
+pub(super) fn bootstrapped() -> (FoldHarness, Root) {
+    bootstrapped_with_rules(Rules::NEWEST)
 }
 
-fn founded_by(rules: Rules) -> (Replicas, Root) {
+fn bootstrapped_with_rules(rules: Rules) -> (FoldHarness, Root) {
     let genesis = Genesis { rules, ..genesis() };
     let first = Root { genesis: genesis.digest(), ..root() };
-    let first =
-        VerifiedRoot::first(&seal(ROOT_TYPE, first.to_bytes(), &owner_keys())).expect("all have signed");
-    let state = State::new(genesis, first.committee().clone(), first.operators().clone());
-    let mut replicas = Replicas { keys: replica_keys(), state: state.expect("the genesis is checked") };
-    replicas.all_tick(BEGIN);
+    let first = VerifiedRoot::first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+        .expect("all have signed");
+    let state = ReplicatedState::new(genesis, first.committee().clone(), first.operators().clone());
+    let mut replicas = FoldHarness { keys: replica_keys(), state: state.expect("the genesis is checked") };
+    replicas.all_tick(START_SECS);
     let (cluster, genesis) = (first.committee().cluster(), first.root().genesis);
     (replicas, Root { cluster, prev: cluster, genesis, ..next_root() })
 }
@@ -132,23 +133,23 @@ fn replica(seed: u8) -> RootReplica {
     }
 }
 
-impl Replicas {
+impl FoldHarness {
     /// Submits `next`, signed by `owners` owners and three replicas. Returns the refusal, or `None` if the
     /// root ends the epoch.
-    fn end(&mut self, next: &Root, owners: usize) -> Option<RootRefusal> {
-        self.end_by(next, &[&owner_keys()[..owners], &replica_keys()[..3]].concat())
+    fn end_epoch(&mut self, next: &Root, owners: usize) -> Option<RootRefusal> {
+        self.end_epoch_signed_by(next, &[&owner_keys()[..owners], &replica_keys()[..3]].concat())
     }
 
-    pub(super) fn end_by(&mut self, next: &Root, signers: &[SecretKey]) -> Option<RootRefusal> {
-        let envelope = seal(ROOT_TYPE, next.to_bytes(), signers);
+    pub(super) fn end_epoch_signed_by(&mut self, next: &Root, signers: &[SecretKey]) -> Option<RootRefusal> {
+        let envelope = signed_envelope(ROOT_TYPE, next.to_bytes(), signers);
         let applied = self.apply(ControlCommand::Root { envelope });
         match applied.changes.as_slice() {
-            [Change::EpochEnded(ended)] => {
+            [FoldChange::EpochEnded(ended)] => {
                 assert_eq!(ended.root(), next);
                 None
             }
-            [Change::Conduct(_)] if next.standby => None,
-            [Change::RootRefused(why)] => Some(why.clone()),
+            [FoldChange::Conduct(_)] if next.standby => None,
+            [FoldChange::RootRefused(why)] => Some(why.clone()),
             other => panic!("a root ends the epoch or is refused: {other:?}"),
         }
     }
@@ -156,22 +157,22 @@ impl Replicas {
 
 #[test]
 fn the_first_root_that_enough_owners_signed_ends_the_epoch() {
-    let (mut replicas, next) = founded();
+    let (mut replicas, next) = bootstrapped();
     let before = replicas.state.root();
-    assert!(matches!(replicas.end(&next, 2), Some(RootRefusal::NotVerified(_))));
+    assert!(matches!(replicas.end_epoch(&next, 2), Some(RootRefusal::NotVerified(_))));
     assert_eq!((replicas.state.next_root(), replicas.state.root()), (None, before), "nothing has changed");
     assert_eq!(
-        replicas.end_by(&next, &owner_keys()[..3]),
+        replicas.end_epoch_signed_by(&next, &owner_keys()[..3]),
         None,
         "every release supports this root, so no replica signatures are needed"
     );
     assert_eq!(replicas.state.next_root().map(VerifiedRoot::root), Some(&next));
     let other = Root { not_after: next.not_after.plus(Millis::from_secs(1)), ..next };
-    assert_eq!(replicas.end(&other, 4), Some(RootRefusal::AlreadyEnded));
+    assert_eq!(replicas.end_epoch(&other, 4), Some(RootRefusal::AlreadyEnded));
 }
 
 #[test]
-fn an_epoch_begins_with_a_quorum_that_was_there_before() {
+fn a_new_epoch_needs_a_quorum_of_existing_replicas() {
     type Change = fn(&mut Vec<RootReplica>);
     type Refused = Option<(usize, usize)>;
     let cases: [(&str, Change, Refused); 6] = [
@@ -191,80 +192,82 @@ fn an_epoch_begins_with_a_quorum_that_was_there_before() {
         ("three leave", |all| all.truncate(1), None),
     ];
     for (what, change, refused) in cases {
-        let (mut replicas, mut next) = founded();
+        let (mut replicas, mut next) = bootstrapped();
         change(&mut next.replicas);
         let refused = refused.map(|(stay, needed)| RootRefusal::TooFewStay { stay, needed });
-        assert_eq!(replicas.end(&next, 4), refused, "{what}");
+        assert_eq!(replicas.end_epoch(&next, 4), refused, "{what}");
     }
     // Growing from one replica to two is allowed, although the quorum is then both.
-    let (mut replicas, mut next) = founded();
+    let (mut replicas, mut next) = bootstrapped();
     next.replicas.truncate(1);
-    assert_eq!(replicas.end(&next, 4), None);
+    assert_eq!(replicas.end_epoch(&next, 4), None);
     let alone = replicas.state.next_root().expect("the root ended the epoch").clone();
     replicas.state = replicas.state.succeeded(alone.committee().clone(), alone.operators().clone());
     let mut two = Root { epoch: Epoch::new(3), prev: alone.committee().root(), ..next };
     two.replicas.push(replica(50));
-    assert_eq!(replicas.end_by(&two, &[&owner_keys()[..], &replica_keys()[..1]].concat()), None);
+    assert_eq!(replicas.end_epoch_signed_by(&two, &[&owner_keys()[..], &replica_keys()[..1]].concat()), None);
 }
 
 #[test]
-fn a_root_that_does_not_go_with_what_is_in_force_is_refused() {
-    let (mut replicas, next) = founded();
+fn a_root_that_conflicts_with_the_current_state_is_refused() {
+    let (mut replicas, next) = bootstrapped();
     // Agreed time is still the start time.
-    let tomorrow = at(BEGIN + 24 * 3600);
+    let tomorrow = at(START_SECS + 24 * 3600);
     let short = |not_after| Root { not_after, ..next.clone() };
     let soon = UnixMillis::new(tomorrow.as_millis() - 1);
-    assert_eq!(replicas.end(&short(soon), 4), Some(RootRefusal::Expires(soon)));
+    assert_eq!(replicas.end_epoch(&short(soon), 4), Some(RootRefusal::Expires(soon)));
 
     let mut without_owner = next.clone();
     without_owner.owners[0].name = "another".to_owned();
     without_owner.replicas[0].owner = "another".to_owned();
     without_owner.operators[0].owner = "another".to_owned();
-    let Some(RootRefusal::InForce(why)) = replicas.end(&without_owner, 4) else {
+    let Some(RootRefusal::InForce(why)) = replicas.end_epoch(&without_owner, 4) else {
         panic!("the pool has no owner");
     };
     assert!(why.contains("pool") && why.contains("owner-0"), "{why}");
 
-    replicas.order(ANA, 1, bind("pool", &agent_number(1)));
+    replicas.submit_accepted(ANA, 1, bind("pool", &agent_number(1)));
     let mut taken = next.clone();
     taken.operators[2].ed25519 = Digest::from_bytes(agent_number(1).public().to_bytes());
-    assert_eq!(replicas.end(&taken, 4), Some(RootRefusal::AgentKeyTaken(target_id("pool"))));
+    assert_eq!(replicas.end_epoch(&taken, 4), Some(RootRefusal::AgentKeyTaken(target_id("pool"))));
 
-    assert_eq!(replicas.end(&short(tomorrow), 4), None);
+    assert_eq!(replicas.end_epoch(&short(tomorrow), 4), None);
 }
 
 #[test]
-fn an_epoch_brings_newer_rules_and_never_older_ones() {
-    let (mut replicas, next) = founded_by(Rules::One);
+fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
+    let (mut replicas, next) = bootstrapped_with_rules(Rules::One);
     replicas.full_window(100, &summary(&[("queue", 200)]));
     let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&replicas.log(&logged)), None);
     let with = |rules| Root { rules: Some(rules), ..next.clone() };
     for asked in [0, 4] {
         let refused = Some(RootRefusal::Rules { asked, least: 1, newest: 3 });
-        assert_eq!(replicas.end(&with(asked), 4), refused);
+        assert_eq!(replicas.end_epoch(&with(asked), 4), refused);
     }
     let by_two = [&owner_keys()[..], &replica_keys()[..2]].concat();
     for rules in [1, 2] {
-        let refused = replicas.end_by(&with(rules), &by_two);
+        let refused = replicas.end_epoch_signed_by(&with(rules), &by_two);
         assert_eq!(
             refused,
             Some(RootRefusal::TooFewAccept { got: 2, needed: 3 }),
             "some replicas may not support these rules"
         );
     }
-    assert_eq!(replicas.end(&with(3), 4), None);
+    assert_eq!(replicas.end_epoch(&with(3), 4), None);
 
     // The epoch's final state is encoded under the old rules and decoded by a replica that runs the new ones.
     let ended = bytes(&replicas.state);
     let root = replicas.state.next_root().expect("the root ended the epoch").clone();
     let first = Root { genesis: next.genesis, ..self::root() };
-    let first =
-        VerifiedRoot::first(&seal(ROOT_TYPE, first.to_bytes(), &owner_keys())).expect("all have signed");
-    let newcomer = State::new(genesis(), root.committee().clone(), root.operators().clone());
+    let first = VerifiedRoot::first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+        .expect("all have signed");
+    let newcomer = ReplicatedState::new(genesis(), root.committee().clone(), root.operators().clone());
     let newcomer =
         newcomer.expect("the genesis is checked").after(next.genesis, vec![first.committee().clone()]);
-    let begun = newcomer.begun(&first, &mut &ended[..]).expect("the previous epoch's final state is valid");
+    let begun = newcomer
+        .restore_from_previous_epoch(&first, &mut &ended[..])
+        .expect("the previous epoch's final state is valid");
     assert_eq!((begun.genesis().rules, begun.now()), (Rules::Three, replicas.state.now()));
     assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(digest(&logged)));
     let written = bytes(&begun);
@@ -273,21 +276,21 @@ fn an_epoch_brings_newer_rules_and_never_older_ones() {
         begun.root()
     );
 
-    let (mut replicas, next) = founded();
+    let (mut replicas, next) = bootstrapped();
     let older = Root { rules: Some(2), ..next };
-    assert_eq!(replicas.end(&older, 4), Some(RootRefusal::Rules { asked: 2, least: 3, newest: 3 }));
+    assert_eq!(replicas.end_epoch(&older, 4), Some(RootRefusal::Rules { asked: 2, least: 3, newest: 3 }));
 }
 
 #[test]
-fn after_a_lost_quorum_cycles_leap_and_every_target_waits_for_its_owner() {
-    let (mut replicas, next) = founded();
+fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
+    let (mut replicas, next) = bootstrapped();
     replicas.full_window(100, &summary(&[("queue", 200)]));
-    let recovery = Recovery { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
+    let recovery = RecoveryPoint { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
     let next = Root { recovery: Some(recovery), ..next };
     let not_closed = Some(RootRefusal::NotClosed(Epoch::new(1)));
-    assert_eq!(replicas.end(&next, 4), not_closed, "a cluster with a quorum refuses a recovery root");
+    assert_eq!(replicas.end_epoch(&next, 4), not_closed, "a cluster with a quorum refuses a recovery root");
 
-    let envelope = seal(ROOT_TYPE, next.to_bytes(), &owner_keys());
+    let envelope = signed_envelope(ROOT_TYPE, next.to_bytes(), &owner_keys());
     let before = VerifiedRoot::following(replicas.state.before(), &envelope).expect("all owners have signed");
     let cycle = replicas.state.cycle().number();
     replicas.state = replicas.state.succeeded(before.committee().clone(), before.operators().clone());
@@ -298,40 +301,46 @@ fn after_a_lost_quorum_cycles_leap_and_every_target_waits_for_its_owner() {
         replicas.state.root()
     );
 
-    let stop = |replicas: &Replicas| {
+    let stop = |replicas: &FoldHarness| {
         let permit = replicas.state.operations().target(1).expect("pool");
         permit.stops().next().map(|(by, stop)| (by, stop.counter, permit.mode()))
     };
     assert_eq!(stop(&replicas), Some((KeyId::ZERO, 0, Mode::Hold)));
     let resume = || OperatorAction::Resume {
-        targets: Selection::These([target_id("pool")].into()),
+        targets: TargetSelection::These([target_id("pool")].into()),
         seen: [(KeyId::ZERO, 0)].into(),
     };
-    assert!(refused(&replicas.ask(BEA, 1, resume())).is_some(), "the pool belongs to another owner");
-    replicas.order(ANA, 2, resume());
+    assert!(
+        refused(&replicas.submit_request(BEA, 1, resume())).is_some(),
+        "the pool belongs to another owner"
+    );
+    replicas.submit_accepted(ANA, 2, resume());
     assert_eq!(stop(&replicas), None);
 }
 
 #[test]
 fn an_epoch_may_have_other_parameters() {
-    let (mut replicas, next) = founded();
+    let (mut replicas, next) = bootstrapped();
     replicas.full_window(100, &summary(&[("queue", 200)]));
     let closed = replicas.state.newest_closed().expect("a window is closed");
     let longer = Millis::from_secs(25);
     let parameters =
         EpochParameters { window: Some(longer), series_limit: Some(7), checkpoint_interval: Some(900) };
     let next = Root { parameters, ..next };
-    assert_eq!(replicas.end(&next, 4), None);
+    assert_eq!(replicas.end_epoch(&next, 4), None);
     let ended = bytes(&replicas.state);
 
     let first = Root { genesis: next.genesis, ..root() };
-    let first =
-        VerifiedRoot::first(&seal(ROOT_TYPE, first.to_bytes(), &owner_keys())).expect("all have signed");
+    let first = VerifiedRoot::first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+        .expect("all have signed");
     let root = replicas.state.next_root().expect("the root ended the epoch").clone();
-    let newcomer = State::new(genesis().with(parameters), root.committee().clone(), root.operators().clone());
+    let newcomer =
+        ReplicatedState::new(genesis().with(parameters), root.committee().clone(), root.operators().clone());
     let newcomer =
         newcomer.expect("the parameters are valid").after(next.genesis, vec![first.committee().clone()]);
-    let begun = newcomer.begun(&first, &mut &ended[..]).expect("the previous epoch's final state is valid");
+    let begun = newcomer
+        .restore_from_previous_epoch(&first, &mut &ended[..])
+        .expect("the previous epoch's final state is valid");
     let usual = Parameters::default_times(genesis().rules, longer);
     let before = genesis().parameters;
     assert_eq!(
@@ -352,10 +361,10 @@ fn an_epoch_may_have_other_parameters() {
         begun.root()
     );
 
-    let (mut replicas, next) = founded_by(Rules::One);
+    let (mut replicas, next) = bootstrapped_with_rules(Rules::One);
     let interval = EpochParameters { checkpoint_interval: Some(900), ..EpochParameters::default() };
     for parameters in [parameters, interval] {
         let too_soon = Some(RootRefusal::ParametersTooSoon);
-        assert_eq!(replicas.end(&Root { parameters, ..next.clone() }, 4), too_soon);
+        assert_eq!(replicas.end_epoch(&Root { parameters, ..next.clone() }, 4), too_soon);
     }
 }

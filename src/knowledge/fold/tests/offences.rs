@@ -12,7 +12,7 @@ use quorate_types::{Evidence, Signature, SignedStatement, StatementKind, stateme
 const PLAN: u8 = 0;
 const HEAD: u8 = 1;
 
-impl Replicas {
+impl FoldHarness {
     /// Returns evidence that a replica signed two conflicting statements of this kind.
     fn contradiction(
         &self,
@@ -25,7 +25,7 @@ impl Replicas {
             let bytes = statement_bytes(kind, &domain, &body);
             SignedStatement { signature: self.keys[replica].sign(&bytes), bytes }
         });
-        Evidence::contradiction(place(replica), one, other)
+        Evidence::contradiction(replica_index(replica), one, other)
     }
 
     /// Returns evidence that a replica voted twice in one view.
@@ -51,15 +51,15 @@ impl Replicas {
         let (domain, block) = (self.state.committee().domain(1), Digest::of(b"block"));
         let vote = statement_bytes(StatementKind::Vote, &domain, &bytes_of(&(3_u64, 1_u64, block)));
         let signed = |(signer, key): (usize, &SecretKey)| {
-            let said: &[u8] = if signer == false_at { b"something else" } else { &vote };
-            (place(signer), key.sign(said))
+            let output: &[u8] = if signer == false_at { b"something else" } else { &vote };
+            (replica_index(signer), key.sign(output))
         };
         let signatures: Vec<_> = self.keys.iter().take(3).enumerate().map(signed).collect();
         let certificates = bytes_of(&((3_u64, 1_u64, block, signatures), None::<u8>));
         let body = bytes_of(&(4_u64, Digest::of(b"proposal"), Digest::of(&certificates)));
         let bytes = statement_bytes(StatementKind::Proposal, &domain, &body);
         let proposal = SignedStatement { signature: self.keys[by].sign(&bytes), bytes };
-        Evidence::InvalidCertificate { offender: place(by), proposal, certificates }
+        Evidence::InvalidCertificate { offender: replica_index(by), proposal, certificates }
     }
 
     /// Submits evidence and returns the refusal, if any.
@@ -68,10 +68,10 @@ impl Replicas {
         Self::refusal(&applied)
     }
 
-    fn refusal(applied: &Applied) -> Option<EvidenceRefusal> {
+    fn refusal(applied: &AppliedChanges) -> Option<EvidenceRefusal> {
         match applied.changes.as_slice() {
-            [Change::EvidenceLogged(_), ..] => None,
-            [Change::EvidenceRefused { why, .. }] => Some(why.clone()),
+            [FoldChange::EvidenceLogged(_), ..] => None,
+            [FoldChange::EvidenceRefused { why, .. }] => Some(why.clone()),
             other => panic!("evidence is logged or refused: {other:?}"),
         }
     }
@@ -95,8 +95,8 @@ fn unsigned(evidence: Evidence) -> Evidence {
 
 /// FOLD-V1 to FOLD-V3.
 #[test]
-fn an_offence_is_logged_once_and_of_each_kind_a_few() {
-    let mut replicas = Replicas::begun(4);
+fn an_offence_is_logged_once_up_to_a_limit_per_kind() {
+    let mut replicas = FoldHarness::started(4);
     for view in 1..=4 {
         let evidence = replicas.double_vote(2, view);
         let is_forged =
@@ -111,8 +111,8 @@ fn an_offence_is_logged_once_and_of_each_kind_a_few() {
 }
 
 #[test]
-fn evidence_that_would_prove_nothing_new_is_refused_before_its_signatures_are_looked_at() {
-    let mut replicas = Replicas::begun(4);
+fn redundant_evidence_is_refused_before_its_signatures_are_verified() {
+    let mut replicas = FoldHarness::started(4);
     for view in 1..=4 {
         assert_eq!(replicas.accuse(replicas.double_vote(2, view)), None);
     }
@@ -124,8 +124,8 @@ fn evidence_that_would_prove_nothing_new_is_refused_before_its_signatures_are_lo
 
 /// FOLD-V4.
 #[test]
-fn evidence_about_no_target_and_no_shard_takes_no_place() {
-    let mut replicas = Replicas::begun(4);
+fn evidence_about_an_unknown_target_or_shard_is_not_stored() {
+    let mut replicas = FoldHarness::started(4);
     for (kind, of) in [
         (PLAN, "pond"),
         (PLAN, "0"),
@@ -146,8 +146,8 @@ fn evidence_about_no_target_and_no_shard_takes_no_place() {
 
 /// FOLD-V5.
 #[test]
-fn of_a_false_certificate_the_signature_that_the_evidence_names_is_looked_at_and_no_other() {
-    let with = |rules| Replicas::with(4, Genesis { rules, ..genesis() });
+fn only_the_certificate_signature_that_the_evidence_names_is_verified() {
+    let with = |rules| FoldHarness::with(4, Genesis { rules, ..genesis() });
     // Each row: the index of the invalid signature, the index that the evidence names, and whether the
     // evidence is logged.
     let cases = [(0, 0, true), (1, 0, false), (1, 1, true), (0, 1, false), (1, 7, false), (9, 0, false)];
@@ -155,7 +155,7 @@ fn of_a_false_certificate_the_signature_that_the_evidence_names_is_looked_at_and
         let mut replicas = with(Rules::Two);
         let evidence = replicas.false_certificate(false_at);
         let applied = replicas.apply(ControlCommand::EvidenceAt { evidence, place: named });
-        let refusal = Replicas::refusal(&applied);
+        let refusal = FoldHarness::refusal(&applied);
         assert_eq!(refusal.is_none(), is_logged, "{false_at}, {named}: {refusal:?}");
     }
     let mut replicas = with(Rules::Two);
@@ -166,7 +166,7 @@ fn of_a_false_certificate_the_signature_that_the_evidence_names_is_looked_at_and
     let mut replicas = with(Rules::One);
     let evidence = replicas.false_certificate(1);
     let applied = replicas.apply(ControlCommand::EvidenceAt { evidence: evidence.clone(), place: 1 });
-    assert_eq!(applied.changes, [Change::Malformed], "rules 1 do not support this command");
+    assert_eq!(applied.changes, [FoldChange::Malformed], "rules 1 do not support this command");
     assert_eq!(replicas.accuse(evidence), None);
 }
 
@@ -175,7 +175,7 @@ fn of_a_false_certificate_the_signature_that_the_evidence_names_is_looked_at_and
 fn a_proposal_out_of_turn_is_evidence_from_rules_2_on() {
     for (rules, false_at, is_logged) in [(Rules::Two, 9, true), (Rules::One, 9, false), (Rules::One, 1, true)]
     {
-        let mut replicas = Replicas::with(4, Genesis { rules, ..genesis() });
+        let mut replicas = FoldHarness::with(4, Genesis { rules, ..genesis() });
         let evidence = replicas.proposal(2, false_at);
         assert_eq!(replicas.accuse(evidence).is_none(), is_logged, "{rules}, {false_at}");
     }

@@ -5,7 +5,7 @@ use super::*;
 use crate::{
     fold::MAX_COUNTER_JUMP,
     log::refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal},
-    operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode},
+    operator_request::{AllTargets, OperatorAction, OperatorRequest, StopMode, TargetSelection},
 };
 use quorate_documents::fixtures::{operator_keys, owner_keys};
 use quorate_types::{KeyId, PublicKey, Shard, UnixMillis};
@@ -14,27 +14,27 @@ pub(super) const ANA: usize = 0;
 pub(super) const BEA: usize = 1;
 pub(super) const BOB: usize = 2;
 
-fn these(names: &[&str]) -> Selection {
-    Selection::These(names.iter().map(|name| target_id(name)).collect())
+fn select_targets(names: &[&str]) -> TargetSelection {
+    TargetSelection::These(names.iter().map(|name| target_id(name)).collect())
 }
 
 pub(super) fn stop(names: &[&str]) -> OperatorAction {
-    OperatorAction::Stop { targets: these(names), mode: StopMode::Hold }
+    OperatorAction::Stop { targets: select_targets(names), mode: StopMode::Hold }
 }
 
 pub(super) fn revoke(names: &[&str]) -> OperatorAction {
-    OperatorAction::Stop { targets: these(names), mode: StopMode::Revoked }
+    OperatorAction::Stop { targets: select_targets(names), mode: StopMode::Revoked }
 }
 
 /// Returns a resume request that acknowledges every earlier stop.
 pub(super) fn resume(names: &[&str]) -> OperatorAction {
     OperatorAction::Resume {
-        targets: these(names),
-        seen: seen(&[(ANA, u64::MAX), (BEA, u64::MAX), (BOB, u64::MAX)]),
+        targets: select_targets(names),
+        seen: acknowledged_stops(&[(ANA, u64::MAX), (BEA, u64::MAX), (BOB, u64::MAX)]),
     }
 }
 
-fn seen(stops: &[(usize, u64)]) -> BTreeMap<KeyId, u64> {
+fn acknowledged_stops(stops: &[(usize, u64)]) -> BTreeMap<KeyId, u64> {
     stops.iter().map(|(operator, counter)| (operator_keys()[*operator].public().id(), *counter)).collect()
 }
 
@@ -42,15 +42,15 @@ fn resume_all() -> OperatorAction {
     let OperatorAction::Resume { seen, .. } = resume(&[]) else {
         unreachable!("`resume` returns a resume request")
     };
-    OperatorAction::Resume { targets: Selection::All(All::All), seen }
+    OperatorAction::Resume { targets: TargetSelection::All(AllTargets::All), seen }
 }
 
-fn raw(key: &SecretKey) -> Digest {
+fn raw_public_key(key: &SecretKey) -> Digest {
     Digest::from_bytes(key.public().to_bytes())
 }
 
 pub(super) fn bind(target: &str, key: &SecretKey) -> OperatorAction {
-    OperatorAction::BindAgent { target: target_id(target), ed25519: raw(key), replaces: None }
+    OperatorAction::BindAgent { target: target_id(target), ed25519: raw_public_key(key), replaces: None }
 }
 
 pub(super) fn unbind(target: &str, key: &SecretKey) -> OperatorAction {
@@ -63,7 +63,7 @@ pub(super) fn agent_number(number: u64) -> SecretKey {
     SecretKey::from_seed(&seed)
 }
 
-impl Replicas {
+impl FoldHarness {
     pub(super) fn signed(&self, request: OperatorAction, counter: u64) -> OperatorRequest {
         let committee = self.state.committee();
         let expires_at = UnixMillis::new(4_000_000_000_000);
@@ -77,14 +77,24 @@ impl Replicas {
         }
     }
 
-    pub(super) fn ask(&mut self, operator: usize, counter: u64, request: OperatorAction) -> Applied {
+    pub(super) fn submit_request(
+        &mut self,
+        operator: usize,
+        counter: u64,
+        request: OperatorAction,
+    ) -> AppliedChanges {
         let envelope = self.signed(request, counter).sign(&operator_keys()[operator]).to_json();
         self.apply(ControlCommand::OperatorRequest { envelope })
     }
 
     /// Submits a request and asserts that it is accepted.
-    pub(super) fn order(&mut self, operator: usize, counter: u64, request: OperatorAction) -> Applied {
-        let applied = self.ask(operator, counter, request);
+    pub(super) fn submit_accepted(
+        &mut self,
+        operator: usize,
+        counter: u64,
+        request: OperatorAction,
+    ) -> AppliedChanges {
+        let applied = self.submit_request(operator, counter, request);
         assert_eq!(refused(&applied), None);
         applied
     }
@@ -103,31 +113,31 @@ impl Replicas {
     }
 }
 
-pub(super) fn refused(applied: &Applied) -> Option<OperatorRefusal> {
+pub(super) fn refused(applied: &AppliedChanges) -> Option<OperatorRefusal> {
     applied.changes.iter().find_map(|change| {
-        let Change::OperatorRequestRefused { why, .. } = change else { return None };
+        let FoldChange::OperatorRequestRefused { why, .. } = change else { return None };
         Some(why.clone())
     })
 }
 
-pub(super) fn plan_refusal(applied: &Applied) -> Option<PlanRefusal> {
+pub(super) fn plan_refusal(applied: &AppliedChanges) -> Option<PlanRefusal> {
     applied.changes.iter().find_map(|change| {
-        let Change::PlanRefused { why, .. } = change else { return None };
+        let FoldChange::PlanRefused { why, .. } = change else { return None };
         Some(why.clone())
     })
 }
 
-fn receipt_refusal(applied: &Applied) -> Option<ReceiptRefusal> {
+fn receipt_refusal(applied: &AppliedChanges) -> Option<ReceiptRefusal> {
     applied.changes.iter().find_map(|change| {
-        let Change::ReceiptRefused { why, .. } = change else { return None };
+        let FoldChange::ReceiptRefused { why, .. } = change else { return None };
         Some(why.clone())
     })
 }
 
 /// FOLD-O1.
 #[test]
-fn what_no_operator_signed_for_this_cluster_and_epoch_changes_nothing() {
-    let mut replicas = Replicas::begun(4);
+fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothing() {
+    let mut replicas = FoldHarness::started(4);
     let root = replicas.state.root();
     let sealed = |request: &OperatorRequest, key: &SecretKey| request.sign(key).to_json();
     let good = replicas.signed(stop(&["pool"]), 1);
@@ -150,49 +160,52 @@ fn what_no_operator_signed_for_this_cluster_and_epoch_changes_nothing() {
 
 /// FOLD-O2.
 #[test]
-fn a_counter_that_is_not_above_the_last_one_is_refused_and_a_failed_request_is_never_played_again() {
-    let mut replicas = Replicas::begun(4);
-    replicas.order(ANA, 5, stop(&["pool"]));
+fn a_stale_counter_is_refused_and_a_failed_request_cannot_be_replayed() {
+    let mut replicas = FoldHarness::started(4);
+    replicas.submit_accepted(ANA, 5, stop(&["pool"]));
     let replayed = |got, last| Some(OperatorRefusal::OldCounter { got, last });
-    assert_eq!(refused(&replicas.ask(ANA, 5, resume(&["pool"]))), replayed(5, 5));
-    assert_eq!(refused(&replicas.ask(ANA, 4, resume(&["pool"]))), replayed(4, 5));
+    assert_eq!(refused(&replicas.submit_request(ANA, 5, resume(&["pool"]))), replayed(5, 5));
+    assert_eq!(refused(&replicas.submit_request(ANA, 4, resume(&["pool"]))), replayed(4, 5));
     let duplicate = |took_effect| Some(OperatorRefusal::Duplicate { took_effect });
-    assert_eq!(refused(&replicas.ask(ANA, 5, stop(&["pool"]))), duplicate(true));
-    replicas.order(ANA, 6, resume(&["pool"]));
+    assert_eq!(refused(&replicas.submit_request(ANA, 5, stop(&["pool"]))), duplicate(true));
+    replicas.submit_accepted(ANA, 6, resume(&["pool"]));
     // A resume that fails because nothing is stopped still consumes its counter, so it cannot lift a later
     // stop.
     let not_stopped = Some(OperatorRefusal::NotStopped(target_id("pool")));
-    assert_eq!(refused(&replicas.ask(ANA, 7, resume(&["pool"]))), not_stopped);
-    replicas.order(BEA, 1, stop(&["pool"]));
-    assert_eq!(refused(&replicas.ask(ANA, 7, resume(&["pool"]))), duplicate(false));
+    assert_eq!(refused(&replicas.submit_request(ANA, 7, resume(&["pool"]))), not_stopped);
+    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
+    assert_eq!(refused(&replicas.submit_request(ANA, 7, resume(&["pool"]))), duplicate(false));
     assert_eq!(replicas.modes()[1], Mode::Hold, "each key has a separate counter");
-    assert_eq!(refused(&replicas.ask(BOB, 0, stop(&["pool"]))), replayed(0, 0));
+    assert_eq!(refused(&replicas.submit_request(BOB, 0, stop(&["pool"]))), replayed(0, 0));
 }
 
 /// FOLD-O2.
 #[test]
-fn no_counter_leaves_its_key_without_a_larger_one() {
-    let mut replicas = Replicas::begun(4);
+fn one_request_cannot_exhaust_a_keys_counter() {
+    let mut replicas = FoldHarness::started(4);
     let ahead = |got, most| Some(OperatorRefusal::CounterAhead { got, most });
-    assert_eq!(refused(&replicas.ask(ANA, u64::MAX, stop(&["pool"]))), ahead(u64::MAX, MAX_COUNTER_JUMP));
+    assert_eq!(
+        refused(&replicas.submit_request(ANA, u64::MAX, stop(&["pool"]))),
+        ahead(u64::MAX, MAX_COUNTER_JUMP)
+    );
     let far = MAX_COUNTER_JUMP + 1;
-    assert_eq!(refused(&replicas.ask(ANA, far, stop(&["pool"]))), ahead(far, MAX_COUNTER_JUMP));
+    assert_eq!(refused(&replicas.submit_request(ANA, far, stop(&["pool"]))), ahead(far, MAX_COUNTER_JUMP));
     assert_eq!(replicas.modes()[1], Mode::Act, "a refused request has no effect and consumes no counter");
-    replicas.order(ANA, MAX_COUNTER_JUMP, stop(&["pool"]));
-    replicas.order(ANA, 2 * MAX_COUNTER_JUMP, revoke(&["pool"]));
+    replicas.submit_accepted(ANA, MAX_COUNTER_JUMP, stop(&["pool"]));
+    replicas.submit_accepted(ANA, 2 * MAX_COUNTER_JUMP, revoke(&["pool"]));
     let most = 3 * MAX_COUNTER_JUMP;
-    assert_eq!(refused(&replicas.ask(ANA, most + 1, stop(&["pool"]))), ahead(most + 1, most));
+    assert_eq!(refused(&replicas.submit_request(ANA, most + 1, stop(&["pool"]))), ahead(most + 1, most));
 }
 
 /// FOLD-O2.
 #[test]
-fn a_request_that_was_withheld_until_after_its_end_lifts_no_later_stop() {
-    let mut replicas = Replicas::begun(4);
+fn an_expired_resume_does_not_lift_a_later_stop() {
+    let mut replicas = FoldHarness::started(4);
     let now = replicas.state.now().expect("all four replicas have ticked");
     let ends = |at| OperatorRequest { expires_at: at, ..replicas.signed(resume(&["pool"]), 5) };
     let [withheld, in_time] = [ends(UnixMillis::new(now.as_millis() - 1)), ends(now)];
     let seal = |request: &OperatorRequest| request.sign(&operator_keys()[ANA]).to_json();
-    replicas.order(BEA, 1, stop(&["pool"]));
+    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
     let applied = replicas.apply(ControlCommand::OperatorRequest { envelope: seal(&withheld) });
     assert_eq!(refused(&applied), Some(OperatorRefusal::Expired(withheld.expires_at)));
     assert_eq!(replicas.modes()[1], Mode::Hold);
@@ -203,25 +216,29 @@ fn a_request_that_was_withheld_until_after_its_end_lifts_no_later_stop() {
 /// FOLD-O3.
 #[test]
 fn a_request_takes_effect_for_all_its_targets_or_for_none() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let unknown = Some(OperatorRefusal::UnknownTarget(target_id("none")));
-    assert_eq!(refused(&replicas.ask(ANA, 1, stop(&["none", "pool"]))), unknown);
+    assert_eq!(refused(&replicas.submit_request(ANA, 1, stop(&["none", "pool"]))), unknown);
     assert_eq!(replicas.modes(), [Mode::Act, Mode::Act]);
-    replicas.order(BEA, 1, OperatorAction::Stop { targets: Selection::All(All::All), mode: StopMode::Hold });
+    replicas.submit_accepted(
+        BEA,
+        1,
+        OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold },
+    );
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
     // Ana may resume her owner's pool but not the dag. The request names both, so neither is resumed.
-    let both = refused(&replicas.ask(ANA, 2, resume(&["dag", "pool"])));
+    let both = refused(&replicas.submit_request(ANA, 2, resume(&["dag", "pool"])));
     assert!(matches!(both, Some(OperatorRefusal::NotPermitted { .. })), "{both:?}");
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
-    replicas.order(ANA, 3, resume_all());
+    replicas.submit_accepted(ANA, 3, resume_all());
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "only the targets that Ana may resume are resumed");
-    let nothing = refused(&replicas.ask(ANA, 4, resume_all()));
+    let nothing = refused(&replicas.submit_request(ANA, 4, resume_all()));
     assert_eq!(nothing, Some(OperatorRefusal::NothingToResume("ana".to_owned())));
 }
 
 /// FOLD-O4 and FOLD-O5.
 #[test]
-fn each_operators_stop_stands_until_it_or_the_owner_lifts_it() {
+fn a_stop_remains_until_its_operator_or_the_owner_lifts_it() {
     // Each row: the operators who stop owner-0's pool, the operator who resumes it, whether the resume is
     // accepted, and whether the pool is still stopped.
     let cases: [(&[usize], usize, bool, bool); 8] = [
@@ -235,11 +252,11 @@ fn each_operators_stop_stands_until_it_or_the_owner_lifts_it() {
         (&[BEA, BOB], BEA, true, true),
     ];
     for (stoppers, resumes, passes, stopped) in cases {
-        let mut replicas = Replicas::begun(4);
+        let mut replicas = FoldHarness::started(4);
         for operator in stoppers {
-            replicas.order(*operator, 1, stop(&["pool"]));
+            replicas.submit_accepted(*operator, 1, stop(&["pool"]));
         }
-        let why = refused(&replicas.ask(resumes, 2, resume(&["pool"])));
+        let why = refused(&replicas.submit_request(resumes, 2, resume(&["pool"])));
         let what = format!("{stoppers:?} stop, {resumes} resumes: {why:?}");
         assert_eq!(why.is_none(), passes, "{what}");
         assert!(why.is_none_or(|why| matches!(why, OperatorRefusal::NotPermitted { .. })), "{what}");
@@ -271,17 +288,18 @@ fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
     ];
     for (stops, operator, saw, expected) in cases {
         let what = format!("{stops:?}, {operator} resumes and saw {saw:?}");
-        let mut replicas = Replicas::begun(4);
+        let mut replicas = FoldHarness::started(4);
         for (stopper, counter) in stops {
-            replicas.order(*stopper, *counter, stop(&["pool"]));
+            replicas.submit_accepted(*stopper, *counter, stop(&["pool"]));
         }
-        let stands = |replicas: &Replicas| -> BTreeSet<KeyId> {
+        let stands = |replicas: &FoldHarness| -> BTreeSet<KeyId> {
             let pool = replicas.state.operations().target(1).expect("the pool exists");
             pool.stops().map(|(by, _)| by).collect()
         };
         let before = stands(&replicas);
-        let request = OperatorAction::Resume { targets: these(&["pool"]), seen: seen(saw) };
-        let why = refused(&replicas.ask(operator, 8, request));
+        let request =
+            OperatorAction::Resume { targets: select_targets(&["pool"]), seen: acknowledged_stops(saw) };
+        let why = refused(&replicas.submit_request(operator, 8, request));
         match expected {
             Some(left) => {
                 assert_eq!(why, None, "{what}");
@@ -299,30 +317,32 @@ fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
 /// FOLD-O5.
 #[test]
 fn a_resume_of_all_targets_leaves_those_that_were_stopped_later() {
-    let mut replicas = Replicas::begun(4);
-    replicas.order(BEA, 1, stop(&["pool"]));
-    let all =
-        |counter| OperatorAction::Resume { targets: Selection::All(All::All), seen: seen(&[(BEA, counter)]) };
-    replicas.order(BEA, 2, stop(&["dag"]));
-    replicas.order(BEA, 3, all(1));
+    let mut replicas = FoldHarness::started(4);
+    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
+    let all = |counter| OperatorAction::Resume {
+        targets: TargetSelection::All(AllTargets::All),
+        seen: acknowledged_stops(&[(BEA, counter)]),
+    };
+    replicas.submit_accepted(BEA, 2, stop(&["dag"]));
+    replicas.submit_accepted(BEA, 3, all(1));
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "the later stop holds");
-    let later = refused(&replicas.ask(BEA, 4, all(1)));
+    let later = refused(&replicas.submit_request(BEA, 4, all(1)));
     let expected = OperatorRefusal::StoppedLater { target: target_id("dag"), operator: "bea".to_owned() };
     assert_eq!(later, Some(expected));
-    replicas.order(BEA, 5, all(2));
+    replicas.submit_accepted(BEA, 5, all(2));
     assert_eq!(replicas.modes(), [Mode::Act, Mode::Act]);
 }
 
 /// FOLD-O4.
 #[test]
-fn stopping_again_never_lessens_a_stop() {
-    let mut replicas = Replicas::begun(4);
-    replicas.order(ANA, 1, stop(&["pool"]));
+fn stopping_again_never_weakens_a_stop() {
+    let mut replicas = FoldHarness::started(4);
+    replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     assert_eq!(replicas.modes()[1], Mode::Hold);
-    replicas.order(BEA, 1, revoke(&["pool"]));
+    replicas.submit_accepted(BEA, 1, revoke(&["pool"]));
     assert_eq!(replicas.modes()[1], Mode::Revoked);
-    replicas.order(BEA, 2, stop(&["pool"]));
-    replicas.order(ANA, 2, stop(&["pool"]));
+    replicas.submit_accepted(BEA, 2, stop(&["pool"]));
+    replicas.submit_accepted(ANA, 2, stop(&["pool"]));
     assert_eq!(replicas.modes()[1], Mode::Revoked);
     assert_eq!(replicas.state.operations().target(1).expect("the pool exists").stops().count(), 2);
 }
@@ -331,13 +351,13 @@ fn stopping_again_never_lessens_a_stop() {
 #[test]
 fn a_resume_leaves_the_earlier_plan_on_hold_and_the_next_one_acts() {
     for (request, kept) in [(stop(&["pool"]), Mode::Hold), (revoke(&["pool"]), Mode::Revoked)] {
-        let mut replicas = Replicas::begun(4);
+        let mut replicas = FoldHarness::started(4);
         replicas.cycles_until(2);
         let first = plan(&replicas.state, 2, Digest::ZERO, 1020);
         assert_eq!(plan_refusal(&replicas.log(&first)), None);
-        replicas.order(BEA, 1, request);
+        replicas.submit_accepted(BEA, 1, request);
         assert_eq!(replicas.modes()[1], kept);
-        let applied = replicas.order(ANA, 1, resume(&["pool"]));
+        let applied = replicas.submit_accepted(ANA, 1, resume(&["pool"]));
         assert_eq!(replicas.modes()[1], kept, "the plan was logged before the stop");
         assert_eq!(heads(&applied)[0].targets[1].mode, kept);
         replicas.cycles_until(3);
@@ -348,21 +368,21 @@ fn a_resume_leaves_the_earlier_plan_on_hold_and_the_next_one_acts() {
         assert_eq!((line.mode, line.plan), (Mode::Act, digest(&second)));
     }
     // Without a plan, there is nothing to keep on hold.
-    let mut replicas = Replicas::begun(4);
-    replicas.order(ANA, 1, revoke(&["pool"]));
-    replicas.order(ANA, 2, resume(&["pool"]));
+    let mut replicas = FoldHarness::started(4);
+    replicas.submit_accepted(ANA, 1, revoke(&["pool"]));
+    replicas.submit_accepted(ANA, 2, resume(&["pool"]));
     assert_eq!(replicas.modes()[1], Mode::Act);
 }
 
 /// FOLD-O7.
 #[test]
 fn a_plan_for_a_stopped_target_and_one_that_was_decided_before_the_resume_are_refused() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     replicas.cycles_until(2);
     let decided = plan(&replicas.state, 2, Digest::ZERO, 1020);
-    replicas.order(ANA, 1, stop(&["pool"]));
+    replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     assert_eq!(plan_refusal(&replicas.log(&decided)), Some(PlanRefusal::Stopped));
-    replicas.order(ANA, 2, resume(&["pool"]));
+    replicas.submit_accepted(ANA, 2, resume(&["pool"]));
     assert_eq!(plan_refusal(&replicas.log(&decided)), Some(PlanRefusal::BeforeResume));
     assert_eq!(replicas.state.newest_seq(&target_id("pool")), Some(CycleNumber::ZERO));
     replicas.cycles_until(3);
@@ -372,82 +392,83 @@ fn a_plan_for_a_stopped_target_and_one_that_was_decided_before_the_resume_are_re
 /// FOLD-O8.
 #[test]
 fn the_snapshot_names_the_stopped_targets_and_who_stopped_them() {
-    let mut replicas = Replicas::begun(4);
-    replicas.order(BEA, 1, stop(&["pool"]));
+    let mut replicas = FoldHarness::started(4);
+    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
     let closed = replicas.full_window(100, &summary(&[("queue", 1)]));
     let stopped = replicas.state.snapshot(&closed).stopped;
     assert_eq!(stopped, BTreeMap::from([(target_id("pool"), vec!["bea".to_owned()])]));
-    replicas.order(BEA, 2, resume(&["pool"]));
+    replicas.submit_accepted(BEA, 2, resume(&["pool"]));
     assert_eq!(replicas.state.snapshot(&closed).stopped, BTreeMap::new());
 }
 
 /// FOLD-O9.
 #[test]
 fn a_head_follows_an_accepted_stop_or_resume_at_once() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let before = replicas.state.root();
-    let numbers =
-        |applied: &Applied| -> Vec<u64> { heads(applied).iter().map(|head| head.number.number()).collect() };
-    let applied = replicas.order(ANA, 1, stop(&["pool"]));
-    let Change::OperatorRequestLogged { heads: told, request } = &applied.changes[0] else {
+    let numbers = |applied: &AppliedChanges| -> Vec<u64> {
+        heads(applied).iter().map(|head| head.number.number()).collect()
+    };
+    let applied = replicas.submit_accepted(ANA, 1, stop(&["pool"]));
+    let FoldChange::OperatorRequestLogged { heads: reported, request } = &applied.changes[0] else {
         panic!("{applied:?}")
     };
     assert_eq!(request.operator().name, "ana");
     let first = numbers(&applied)[0];
-    assert_eq!(told, &[(Shard::new(0), HeadNumber::new(first))]);
+    assert_eq!(reported, &[(Shard::new(0), HeadNumber::new(first))]);
     let modes: Vec<Mode> = heads(&applied)[0].targets.iter().map(|line| line.mode).collect();
     assert_eq!(modes, [Mode::Act, Mode::Hold]);
     assert_ne!(replicas.state.root(), before);
     // A repeated stop or a partial resume may leave the modes unchanged, but still produces a head.
-    assert_eq!(numbers(&replicas.order(BEA, 1, stop(&["pool"]))), [first + 1]);
-    assert_eq!(numbers(&replicas.order(BEA, 2, resume(&["pool"]))), [first + 2]);
+    assert_eq!(numbers(&replicas.submit_accepted(BEA, 1, stop(&["pool"]))), [first + 1]);
+    assert_eq!(numbers(&replicas.submit_accepted(BEA, 2, resume(&["pool"]))), [first + 2]);
     assert_eq!(
-        numbers(&replicas.order(ANA, 2, bind("pool", &agent_number(1)))),
+        numbers(&replicas.submit_accepted(ANA, 2, bind("pool", &agent_number(1)))),
         [first + 3],
         "the roster changes"
     );
-    assert_eq!(numbers(&replicas.ask(ANA, 3, resume(&["none"]))), [0; 0]);
+    assert_eq!(numbers(&replicas.submit_request(ANA, 3, resume(&["none"]))), [0; 0]);
 }
 
 /// FOLD-O9.
 #[test]
 fn without_agreed_time_the_first_head_shows_the_stop() {
-    let mut replicas = Replicas::new(4);
-    let applied = replicas.order(ANA, 1, stop(&["pool"]));
+    let mut replicas = FoldHarness::new(4);
+    let applied = replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     assert_eq!(heads(&applied).len(), 0);
-    let ticked = replicas.all_tick(BEGIN);
+    let ticked = replicas.all_tick(START_SECS);
     let first = ticked.iter().flat_map(heads).next().expect("agreed time gives the first head");
     assert_eq!(first.targets[1].mode, Mode::Hold);
 }
 
 /// FOLD-O10 to FOLD-O12.
 #[test]
-fn receipts_count_from_the_keys_that_are_bound_and_from_no_other() {
-    let mut replicas = Replicas::begun(4);
-    let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+fn only_receipts_from_bound_keys_are_accepted() {
+    let mut replicas = FoldHarness::started(4);
+    let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log(&plan);
     let (first, second) = (agent(), agent_number(1));
-    let answer = |replicas: &mut Replicas, key: &SecretKey, counter| {
+    let answer = |replicas: &mut FoldHarness, key: &SecretKey, counter| {
         // Two agents never send identical receipts.
         let is_first = key.public() == first.public();
-        let at = UnixMillis::new(BEGIN + u64::from(is_first));
+        let at = UnixMillis::new(START_SECS + u64::from(is_first));
         let envelope = signed_receipt(&Receipt { at, ..receipt(&plan, counter) }, key);
         receipt_refusal(&replicas.apply(ControlCommand::Receipt { envelope }))
     };
     let unbound = |key: &SecretKey| Some(ReceiptRefusal::UnboundKey(key.public().id()));
     assert_eq!(answer(&mut replicas, &second, 1), unbound(&second));
-    replicas.order(ANA, 1, bind("pool", &second));
+    replicas.submit_accepted(ANA, 1, bind("pool", &second));
     assert_eq!(answer(&mut replicas, &second, 1), None);
     assert_eq!(answer(&mut replicas, &first, 1), None, "each key has a separate counter");
     assert_eq!(answer(&mut replicas, &second, 1), Some(ReceiptRefusal::Replayed));
-    replicas.order(ANA, 2, unbind("pool", &first));
+    replicas.submit_accepted(ANA, 2, unbind("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 2), unbound(&first));
     assert_eq!(answer(&mut replicas, &second, 2), None);
     // Binding a key again does not allow its old receipts to be replayed.
-    replicas.order(ANA, 3, bind("pool", &first));
+    replicas.submit_accepted(ANA, 3, bind("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 1), Some(ReceiptRefusal::Replayed));
     assert_eq!(answer(&mut replicas, &first, 2), None);
-    let both = seal_by(&receipt(&plan, 9), &[&first, &second]);
+    let both = receipt_signed_by(&receipt(&plan, 9), &[&first, &second]);
     let refusal = receipt_refusal(&replicas.apply(ControlCommand::Receipt { envelope: both }));
     assert!(matches!(refusal, Some(ReceiptRefusal::NotVerified(_))), "{refusal:?}");
 }
@@ -458,45 +479,48 @@ fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
     let (old, new) = (agent(), agent_number(1));
     let change = |bind: Option<&SecretKey>, unbind: Option<&SecretKey>| OperatorAction::ChangeAgents {
         targets: ["dag", "pool"].map(target_id).into(),
-        bind: bind.map(raw),
+        bind: bind.map(raw_public_key),
         unbind: unbind.map(|key| key.public().id()),
     };
-    let bound = |replicas: &Replicas, key: &SecretKey| {
+    let bound = |replicas: &FoldHarness, key: &SecretKey| {
         [0, 1].map(|place| {
             replicas.state.operations().target(place).is_some_and(|permit| permit.is_bound(key.public().id()))
         })
     };
-    let mut two_owners = Replicas::begun(4);
-    let why = refused(&two_owners.ask(BEA, 1, change(Some(&new), None)));
+    let mut two_owners = FoldHarness::started(4);
+    let why = refused(&two_owners.submit_request(BEA, 1, change(Some(&new), None)));
     assert!(matches!(why, Some(OperatorRefusal::NotPermitted { .. })), "{why:?}");
     assert_eq!(bound(&two_owners, &new), [false; 2]);
 
     let mut genesis = genesis();
     genesis.targets[0].owner = "owner-0".to_owned();
-    let mut replicas = Replicas::with(4, genesis.clone());
-    replicas.order(ANA, 1, bind("dag", &new));
-    assert_eq!(refused(&replicas.ask(ANA, 2, change(None, Some(&old)))), Some(OperatorRefusal::LastKey));
+    let mut replicas = FoldHarness::with(4, genesis.clone());
+    replicas.submit_accepted(ANA, 1, bind("dag", &new));
     assert_eq!(
-        refused(&replicas.ask(ANA, 3, change(Some(&owner_keys()[0]), None))),
+        refused(&replicas.submit_request(ANA, 2, change(None, Some(&old)))),
+        Some(OperatorRefusal::LastKey)
+    );
+    assert_eq!(
+        refused(&replicas.submit_request(ANA, 3, change(Some(&owner_keys()[0]), None))),
         Some(OperatorRefusal::KeyTaken)
     );
-    assert!(refused(&replicas.ask(ANA, 4, change(Some(&new), Some(&new)))).is_some());
+    assert!(refused(&replicas.submit_request(ANA, 4, change(Some(&new), Some(&new)))).is_some());
     assert_eq!((bound(&replicas, &old), bound(&replicas, &new)), ([true; 2], [true, false]));
     for counter in [5, 6] {
-        replicas.order(ANA, counter, change(Some(&new), Some(&old)));
+        replicas.submit_accepted(ANA, counter, change(Some(&new), Some(&old)));
         assert_eq!((bound(&replicas, &old), bound(&replicas, &new)), ([false; 2], [true; 2]));
     }
 
-    let mut first = Replicas::with(4, Genesis { rules: Rules::One, ..genesis });
+    let mut first = FoldHarness::with(4, Genesis { rules: Rules::One, ..genesis });
     let before = first.state.operations().clone();
     assert!(matches!(
-        refused(&first.ask(ANA, 1, change(Some(&new), None))),
+        refused(&first.submit_request(ANA, 1, change(Some(&new), None))),
         Some(OperatorRefusal::NotVerified(_))
     ));
     assert_eq!(*first.state.operations(), before, "earlier releases consume no counter for this request");
 }
 
-fn seal_by(receipt: &Receipt, keys: &[&SecretKey]) -> Vec<u8> {
+fn receipt_signed_by(receipt: &Receipt, keys: &[&SecretKey]) -> Vec<u8> {
     let body = receipt.to_bytes();
     let bytes = pae(RECEIPT_TYPE, &body);
     let signatures = keys.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
@@ -505,13 +529,13 @@ fn seal_by(receipt: &Receipt, keys: &[&SecretKey]) -> Vec<u8> {
 
 /// FOLD-O10 and FOLD-O11.
 #[test]
-fn a_binding_needs_the_owners_operator_and_a_fitting_key() {
-    let mut replicas = Replicas::begun(4);
+fn a_binding_needs_the_owners_operator_and_a_valid_key() {
+    let mut replicas = FoldHarness::started(4);
     let keyid = |key: &SecretKey| key.public().id();
     let (spare, other) = (agent_number(1), agent_number(2));
     let replace = |key: &SecretKey, replaced: &SecretKey| OperatorAction::BindAgent {
         target: target_id("pool"),
-        ed25519: raw(key),
+        ed25519: raw_public_key(key),
         replaces: Some(keyid(replaced)),
     };
     let weak = OperatorAction::BindAgent { target: target_id("pool"), ed25519: Digest::ZERO, replaces: None };
@@ -532,53 +556,64 @@ fn a_binding_needs_the_owners_operator_and_a_fitting_key() {
     ];
     let before = replicas.state.operations().target(1).cloned();
     for (counter, (operator, request, expected)) in (1..).zip(cases) {
-        let why = refused(&replicas.ask(operator, counter, request.clone()));
+        let why = refused(&replicas.submit_request(operator, counter, request.clone()));
         assert!(why.as_ref().is_some_and(expected), "{request}: {why:?}");
         assert_eq!(replicas.state.operations().target(1).cloned(), before, "{request}");
     }
-    replicas.order(ANA, 100, replace(&spare, &agent()));
+    replicas.submit_accepted(ANA, 100, replace(&spare, &agent()));
     let pool = replicas.state.operations().target(1).expect("the pool exists");
     assert_eq!(pool.agents().map(PublicKey::id).collect::<Vec<_>>(), [keyid(&spare)]);
 }
 
 /// FOLD-O10.
 #[test]
-fn bindings_of_a_target_are_bounded_at_a_time_and_ever() {
-    let mut replicas = Replicas::begun(1);
+fn a_targets_current_and_lifetime_key_bindings_are_limited() {
+    let mut replicas = FoldHarness::started(1);
     for number in 1..8 {
-        replicas.order(ANA, number, bind("pool", &agent_number(number)));
+        replicas.submit_accepted(ANA, number, bind("pool", &agent_number(number)));
     }
-    let full = refused(&replicas.ask(ANA, 8, bind("pool", &agent_number(8))));
+    let full = refused(&replicas.submit_request(ANA, 8, bind("pool", &agent_number(8))));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 8, .. })), "{full:?}");
     for number in 8..256 {
         let replaces = Some(agent_number(number - 1).public().id());
-        let ed25519 = raw(&agent_number(number));
+        let ed25519 = raw_public_key(&agent_number(number));
         let target = target_id("pool");
-        replicas.order(ANA, 100 + number, OperatorAction::BindAgent { target, ed25519, replaces });
+        replicas.submit_accepted(ANA, 100 + number, OperatorAction::BindAgent { target, ed25519, replaces });
     }
     let replaces = Some(agent_number(255).public().id());
     let target = target_id("pool");
-    let one_more = OperatorAction::BindAgent { target, ed25519: raw(&agent_number(256)), replaces };
-    let full = refused(&replicas.ask(ANA, 1000, one_more));
+    let one_more =
+        OperatorAction::BindAgent { target, ed25519: raw_public_key(&agent_number(256)), replaces };
+    let full = refused(&replicas.submit_request(ANA, 1000, one_more));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 256, .. })), "{full:?}");
     // A key that was bound before can be bound again.
     let replaces = Some(agent_number(255).public().id());
-    let back =
-        OperatorAction::BindAgent { target: target_id("pool"), ed25519: raw(&agent_number(20)), replaces };
-    replicas.order(ANA, 1001, back);
+    let back = OperatorAction::BindAgent {
+        target: target_id("pool"),
+        ed25519: raw_public_key(&agent_number(20)),
+        replaces,
+    };
+    replicas.submit_accepted(ANA, 1001, back);
 }
 
 #[test]
-fn what_is_judged_is_what_is_taken() {
-    use crate::{fold::Parties, operator_request::VerifiedOperatorRequest};
-    let mut replicas = Replicas::begun(4);
+fn validating_a_request_gives_the_same_result_as_applying_it() {
+    use crate::{fold::EpochContext, operator_request::VerifiedOperatorRequest};
+    let mut replicas = FoldHarness::started(4);
     let requests = [
         (BEA, 1, stop(&["pool"])),
         (BOB, 1, resume(&["pool"])),
         (BEA, 1, resume(&["pool"])),
         (BEA, 2, resume(&["pool"])),
         (BEA, 3, resume(&["pool"])),
-        (BEA, 4, OperatorAction::Resume { targets: these(&["pool"]), seen: seen(&[(BEA, 1)]) }),
+        (
+            BEA,
+            4,
+            OperatorAction::Resume {
+                targets: select_targets(&["pool"]),
+                seen: acknowledged_stops(&[(BEA, 1)]),
+            },
+        ),
         (BEA, 5, bind("pool", &agent_number(1))),
         (ANA, 4, bind("pool", &agent_number(1))),
         (ANA, 5, bind("pool", &agent_number(1))),
@@ -590,8 +625,11 @@ fn what_is_judged_is_what_is_taken() {
         let state = &replicas.state;
         let (cluster, epoch) = (state.committee().cluster(), state.committee().epoch());
         let verified = VerifiedOperatorRequest::verify(&envelope, state.operators(), cluster, epoch);
-        let parties =
-            Parties { genesis: state.genesis(), operators: state.operators(), committee: state.committee() };
+        let parties = EpochContext {
+            genesis: state.genesis(),
+            operators: state.operators(),
+            committee: state.committee(),
+        };
         let judged = state.operations().judge(&verified.expect("the request is signed"), parties);
         let taken = refused(&replicas.apply(ControlCommand::OperatorRequest { envelope }));
         assert_eq!(judged.err(), taken, "{request}");

@@ -5,11 +5,13 @@ use super::*;
 /// FOLD-P4.
 #[test]
 fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     replicas.full_window(100, &summary(&[("queue", 200)]));
     let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
     let applied = replicas.log(&plan);
-    assert!(matches!(&applied.changes[0], Change::PlanLogged(logged) if logged.digest() == digest(&plan)));
+    assert!(
+        matches!(&applied.changes[0], FoldChange::PlanLogged(logged) if logged.digest() == digest(&plan))
+    );
     let [head] = heads(&applied)[..] else { panic!("one head follows") };
     assert_eq!((head.log_size, head.time), (1, at(1012)));
     assert_eq!(
@@ -32,14 +34,14 @@ fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
 
 /// FOLD-P4.
 #[test]
-fn nothing_but_the_kept_certificate_depends_on_who_signed() {
-    let mut replicas = Replicas::begun(4);
-    let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+fn only_the_stored_certificate_depends_on_the_signers() {
+    let mut replicas = FoldHarness::started(4);
+    let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let mut other = replicas.clone();
     let applied = replicas.apply(ControlCommand::Certified { envelope: replicas.certify(&plan, 3) });
     let others = other.apply(ControlCommand::Certified { envelope: other.certify(&plan, 4) });
     assert_eq!(heads(&applied), heads(&others));
-    let signers = |replicas: &Replicas| {
+    let signers = |replicas: &FoldHarness| {
         let newest: Vec<usize> = replicas.state.newest_plans().map(|newest| newest.signers().len()).collect();
         newest
     };
@@ -51,8 +53,8 @@ fn nothing_but_the_kept_certificate_depends_on_who_signed() {
 /// FOLD-P1, FOLD-P2 and FOLD-P3.
 #[test]
 fn refused_plans_change_nothing() {
-    let mut replicas = Replicas::begun(4);
-    let first = plan(&replicas.state, 5, Digest::ZERO, BEGIN);
+    let mut replicas = FoldHarness::started(4);
+    let first = plan(&replicas.state, 5, Digest::ZERO, START_SECS);
     replicas.log(&first);
     let next = Plan { prev: digest(&first), seq: CycleNumber::new(6), ..first.clone() };
     let too_few = replicas.certify(&next, 2);
@@ -63,7 +65,7 @@ fn refused_plans_change_nothing() {
         (Plan { seq: CycleNumber::new(5), ..next.clone() }, PlanRefusal::Superseded),
         (Plan { target: target_id("nowhere"), ..next.clone() }, PlanRefusal::UnknownTarget),
         (Plan { policy: Digest::ZERO, ..next.clone() }, PlanRefusal::UnknownPolicy),
-        (issued(BEGIN - 21), PlanRefusal::Late),
+        (issued(START_SECS - 21), PlanRefusal::Late),
     ];
     let root = replicas.state.root();
     for (plan, expected) in cases {
@@ -77,7 +79,7 @@ fn refused_plans_change_nothing() {
     assert!(matches!(plan_refusal(&other_epoch), Some(PlanRefusal::NotCertified(_))));
     assert_eq!(replicas.state.root(), root);
     assert_eq!(
-        plan_refusal(&replicas.log(&issued(BEGIN - 20))),
+        plan_refusal(&replicas.log(&issued(START_SECS - 20))),
         None,
         "a plan exactly at the activation limit is accepted"
     );
@@ -86,10 +88,10 @@ fn refused_plans_change_nothing() {
 /// FOLD-P5.
 #[test]
 fn plans_are_remembered_for_an_hour() {
-    let mut replicas = Replicas::begun(1);
-    let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+    let mut replicas = FoldHarness::started(1);
+    let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log(&plan);
-    let recent = |replicas: &mut Replicas, window| {
+    let recent = |replicas: &mut FoldHarness, window| {
         let closed = replicas.full_window(window, &summary(&[]));
         replicas.state.snapshot(&closed).targets[&target_id("pool")].recent_plans.len()
     };
@@ -100,7 +102,7 @@ fn plans_are_remembered_for_an_hour() {
 /// FOLD-H2.
 #[test]
 fn heads_follow_each_slot_and_each_plan_with_rising_numbers() {
-    let mut replicas = Replicas::new(1);
+    let mut replicas = FoldHarness::new(1);
     let mut numbers = |seconds| {
         let applied = replicas.tick(0, seconds);
         heads(&applied).iter().map(|head| (head.number, head.time)).collect::<Vec<_>>()
@@ -123,8 +125,8 @@ fn shards_hold_256_targets_in_order() {
     let named = |number| Target { id: target_id(&format!("t{number:04}")), ..model.clone() };
     genesis.policies.clear();
     genesis.targets = (0..600).map(named).collect();
-    let mut replicas = Replicas::with(1, genesis);
-    let applied = replicas.tick(0, BEGIN);
+    let mut replicas = FoldHarness::with(1, genesis);
+    let applied = replicas.tick(0, START_SECS);
     let sizes: Vec<_> =
         heads(&applied).iter().map(|head| (head.shard.number(), head.targets.len())).collect();
     assert_eq!(sizes, [(0, 256), (1, 256), (2, 88)]);
@@ -135,12 +137,12 @@ fn shards_hold_256_targets_in_order() {
 
 /// FOLD-A4.
 #[test]
-fn a_receipt_tells_the_state_of_its_target_only() {
-    let mut replicas = Replicas::begun(4);
-    let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+fn a_receipt_updates_only_its_targets_state() {
+    let mut replicas = FoldHarness::started(4);
+    let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log(&plan);
-    let applied = replicas.answer(&receipt(&plan, 1));
-    assert!(matches!(&applied.changes[..], [Change::ReceiptLogged { .. }]));
+    let applied = replicas.submit_receipt(&receipt(&plan, 1));
+    assert!(matches!(&applied.changes[..], [FoldChange::ReceiptLogged { .. }]));
     let window = replicas.full_window(100, &summary(&[]));
     let snapshot = replicas.state.snapshot(&window);
     assert_eq!(snapshot.targets[&target_id("pool")].state, DesiredState::Slots { slots: 12 });
@@ -150,15 +152,15 @@ fn a_receipt_tells_the_state_of_its_target_only() {
 /// FOLD-A4.
 #[test]
 fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let second_agent = operators::agent_number(2);
-    replicas.ask(0, 1, operators::bind("pool", &second_agent));
-    let first = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+    replicas.submit_request(0, 1, operators::bind("pool", &second_agent));
+    let first = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let slots = |slots| DesiredState::Slots { slots };
     let second = Plan { prev: digest(&first), seq: CycleNumber::new(2), desired: slots(16), ..first.clone() };
     replicas.log(&first);
     replicas.log(&second);
-    let pool = |replicas: &mut Replicas, window| {
+    let pool = |replicas: &mut FoldHarness, window| {
         let closed = replicas.full_window(window, &summary(&[]));
         replicas.state.snapshot(&closed).targets[&target_id("pool")].state
     };
@@ -171,7 +173,7 @@ fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
     ];
     for (window, (receipt, key, expected)) in (100..).zip(rows) {
         let applied = replicas.apply(ControlCommand::Receipt { envelope: signed_receipt(&receipt, &key) });
-        assert!(matches!(&applied.changes[..], [Change::ReceiptLogged { .. }]), "{applied:?}");
+        assert!(matches!(&applied.changes[..], [FoldChange::ReceiptLogged { .. }]), "{applied:?}");
         assert_eq!(pool(&mut replicas, window), expected, "plan {}", receipt.seq);
     }
 }
@@ -179,15 +181,15 @@ fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
 /// FOLD-A1, FOLD-A2 and FOLD-A3.
 #[test]
 fn refused_receipts_change_nothing() {
-    let mut replicas = Replicas::begun(4);
-    let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+    let mut replicas = FoldHarness::started(4);
+    let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log(&plan);
     let good = receipt(&plan, 7);
-    replicas.answer(&good);
+    replicas.submit_receipt(&good);
     let next = Receipt { counter: 8, ..good.clone() };
     let root = replicas.state.root();
-    let why = |applied: &Applied| match &applied.changes[..] {
-        [Change::ReceiptRefused { why, .. }] => why.clone(),
+    let why = |applied: &AppliedChanges| match &applied.changes[..] {
+        [FoldChange::ReceiptRefused { why, .. }] => why.clone(),
         changes => panic!("{changes:?}"),
     };
     let stranger = replicas.keys[0].clone();
@@ -196,7 +198,7 @@ fn refused_receipts_change_nothing() {
     let nonsense = ControlCommand::Receipt { envelope: b"{}".to_vec() };
     assert!(matches!(why(&replicas.apply(nonsense)), ReceiptRefusal::NotVerified(_)));
     let paused = Receipt { after: DesiredState::Paused {}, ..next.clone() };
-    assert!(matches!(why(&replicas.answer(&paused)), ReceiptRefusal::NotVerified(_)));
+    assert!(matches!(why(&replicas.submit_receipt(&paused)), ReceiptRefusal::NotVerified(_)));
     let cases = [
         (Receipt { target: target_id("nowhere"), ..next.clone() }, ReceiptRefusal::UnknownTarget),
         (
@@ -209,28 +211,28 @@ fn refused_receipts_change_nothing() {
         (Receipt { counter: 0, ..next.clone() }, ReceiptRefusal::Replayed),
     ];
     for (receipt, expected) in cases {
-        assert_eq!(why(&replicas.answer(&receipt)), expected);
+        assert_eq!(why(&replicas.submit_receipt(&receipt)), expected);
         assert_eq!(replicas.state.root(), root);
     }
 }
 
 /// FOLD-A3 and FOLD-A4.
 #[test]
-fn receipts_in_any_order_are_each_logged_once_and_the_newest_tells_the_state() {
+fn receipts_in_any_order_are_each_logged_once_and_the_newest_sets_the_state() {
     let slots = |slots| DesiredState::Slots { slots };
-    let mut replicas = Replicas::begun(4);
-    let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+    let mut replicas = FoldHarness::started(4);
+    let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log(&plan);
     let numbered = |counter: u64| Receipt {
         after: slots(u32::try_from(counter).expect("the counter is small")),
         ..receipt(&plan, counter)
     };
-    let turn = |applied: &Applied| match &applied.changes[..] {
-        [Change::ReceiptLogged { turn, .. }] => Some(*turn),
-        [Change::ReceiptRefused { why: ReceiptRefusal::Replayed, .. }] => None,
+    let turn = |applied: &AppliedChanges| match &applied.changes[..] {
+        [FoldChange::ReceiptLogged { turn, .. }] => Some(*turn),
+        [FoldChange::ReceiptRefused { why: ReceiptRefusal::Replayed, .. }] => None,
         changes => panic!("{changes:?}"),
     };
-    let (newest, late) = (Some(Turn::Newest), Some(Turn::Late));
+    let (newest, late) = (Some(ReceiptOrder::Newest), Some(ReceiptOrder::Late));
     let rows = [
         (7, newest),
         (5, late),
@@ -255,7 +257,11 @@ fn receipts_in_any_order_are_each_logged_once_and_the_newest_tells_the_state() {
     ];
     let mut state = 0;
     for (window, (counter, expected)) in (100..).zip(rows) {
-        assert_eq!(turn(&replicas.answer(&numbered(counter))), expected, "{counter} in window {window}");
+        assert_eq!(
+            turn(&replicas.submit_receipt(&numbered(counter))),
+            expected,
+            "{counter} in window {window}"
+        );
         if expected == newest {
             state = u32::try_from(counter).expect("the counter is small");
         }
@@ -268,21 +274,23 @@ fn receipts_in_any_order_are_each_logged_once_and_the_newest_tells_the_state() {
 /// FOLD-A3.
 #[test]
 fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let key = operators::agent_number(2);
-    replicas.ask(0, 1, operators::bind("pool", &key));
-    let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+    replicas.submit_request(0, 1, operators::bind("pool", &key));
+    let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log(&plan);
     let slots = |slots| DesiredState::Slots { slots };
-    let (applied, reverted) =
-        (receipt(&plan, 1), Receipt { after: slots(3), outcome: Outcome::Reverted {}, ..receipt(&plan, 2) });
+    let (applied, reverted) = (
+        receipt(&plan, 1),
+        Receipt { after: slots(3), outcome: ReceiptOutcome::Reverted {}, ..receipt(&plan, 2) },
+    );
     let ordered = [(&applied, &key), (&reverted, &key), (&applied, &agent()), (&reverted, &agent())];
     let logged: Vec<bool> = ordered
         .into_iter()
         .map(|(receipt, key)| {
             let changes =
                 replicas.apply(ControlCommand::Receipt { envelope: signed_receipt(receipt, key) }).changes;
-            matches!(changes[..], [Change::ReceiptLogged { .. }])
+            matches!(changes[..], [FoldChange::ReceiptLogged { .. }])
         })
         .collect();
     assert_eq!(logged, [true, true, false, false]);
@@ -291,5 +299,5 @@ fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
     // The older key's next receipt is still accepted.
     let envelope = signed_receipt(&receipt(&plan, 3), &agent());
     let changes = replicas.apply(ControlCommand::Receipt { envelope }).changes;
-    assert!(matches!(changes[..], [Change::ReceiptLogged { .. }]), "{changes:?}");
+    assert!(matches!(changes[..], [FoldChange::ReceiptLogged { .. }]), "{changes:?}");
 }

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     fold::owners_needed,
     log::{
-        change::{Effect, PolicyChange},
+        change::{PlanEffect, PolicyChange},
         refusal::{OperatorRefusal, PlanRefusal},
     },
     operator_request::{OperatorAction, OperatorRequest, policy_list::PolicyList},
@@ -26,7 +26,7 @@ const BEA: usize = 1;
 const BOB: usize = 2;
 
 /// Returns a request that replaces the current policies with `wanted`.
-pub(super) fn change(state: &State, wanted: &[Policy]) -> OperatorAction {
+pub(super) fn change(state: &ReplicatedState, wanted: &[Policy]) -> OperatorAction {
     let in_force = &state.genesis().policies;
     OperatorAction::ChangePolicies {
         in_force: policies_digest(in_force),
@@ -37,27 +37,33 @@ pub(super) fn change(state: &State, wanted: &[Policy]) -> OperatorAction {
     }
 }
 
-fn changed(applied: &Applied) -> Option<&PolicyChange> {
+fn policy_change(applied: &AppliedChanges) -> Option<&PolicyChange> {
     applied.changes.iter().find_map(|change| {
-        let Change::PoliciesChanged(change) = change else { return None };
+        let FoldChange::PoliciesChanged(change) = change else { return None };
         Some(&**change)
     })
 }
 
 /// Returns the genesis policies in reverse order, with a new policy for another series between them.
-fn others() -> Vec<Policy> {
+fn other_policies() -> Vec<Policy> {
     let [backlog, silence] = <[Policy; 2]>::try_from(genesis().policies).expect("there are two");
     let new =
         Policy { name: "new".to_owned(), indicator: indicator("idle"), action: None, ..backlog.clone() };
     vec![silence, new, backlog]
 }
 
-impl Replicas {
+impl FoldHarness {
     fn policies(&self) -> &[Policy] {
         &self.state.genesis().policies
     }
 
-    fn ask_until(&mut self, operator: usize, counter: u64, seconds: u64, request: OperatorAction) -> Applied {
+    fn submit_with_expiry(
+        &mut self,
+        operator: usize,
+        counter: u64,
+        seconds: u64,
+        request: OperatorAction,
+    ) -> AppliedChanges {
         let signed = OperatorRequest { expires_at: at(seconds), ..self.signed(request, counter) };
         let envelope = signed.sign(&operator_keys()[operator]).to_json();
         self.apply(ControlCommand::OperatorRequest { envelope })
@@ -68,52 +74,55 @@ impl Replicas {
     }
 
     /// Changes the policies to `wanted`, with requests from operators of both owners.
-    pub(super) fn change_policies(&mut self, counter: u64, wanted: &[Policy]) -> Applied {
+    pub(super) fn change_policies(&mut self, counter: u64, wanted: &[Policy]) -> AppliedChanges {
         let request = change(&self.state, wanted);
-        assert_eq!(refused(&self.ask(ANA, counter, request.clone())), None);
-        let applied = self.ask(BEA, counter, request);
+        assert_eq!(refused(&self.submit_request(ANA, counter, request.clone())), None);
+        let applied = self.submit_request(BEA, counter, request);
         assert_eq!(refused(&applied), None);
         applied
     }
 }
 
 #[test]
-fn the_inactivity_condition_is_unknown_to_rules_2_and_takes_no_counter() {
+fn rules_2_refuse_the_inactivity_condition_without_consuming_a_counter() {
     let mut wanted = genesis().policies;
     wanted[1].condition = Condition::Inactivity { after_milli_intervals: 3_000 };
     wanted[1].indicator.statistic = Statistic::Increase;
-    let mut replicas = Replicas::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    let mut replicas = FoldHarness::with(4, Genesis { rules: Rules::Two, ..genesis() });
     let before = replicas.state.operations().clone();
     let request = change(&replicas.state, &wanted);
-    assert!(matches!(refused(&replicas.ask(ANA, 1, request)), Some(OperatorRefusal::NotVerified(_))));
+    assert!(matches!(
+        refused(&replicas.submit_request(ANA, 1, request)),
+        Some(OperatorRefusal::NotVerified(_))
+    ));
     assert_eq!(*replicas.state.operations(), before, "the previous release cannot decode the request");
 
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     replicas.change_policies(1, &wanted);
     assert_eq!(replicas.policies(), wanted);
 }
 
 /// FOLD-O13.
 #[test]
-fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_genesis() {
-    let mut replicas = Replicas::begun(4);
+fn a_change_must_be_based_on_the_current_policies_and_produce_a_valid_genesis() {
+    let mut replicas = FoldHarness::started(4);
     let in_force = policies_digest(replicas.policies());
-    let twice = vec![others()[0].clone(), others()[0].clone()];
-    let mut elsewhere = others();
+    let twice = vec![other_policies()[0].clone(), other_policies()[0].clone()];
+    let mut elsewhere = other_policies();
     elsewhere[2].action.as_mut().expect("the policy has an action").target = target_id("nowhere");
-    let mut unnamed = others();
+    let mut unnamed = other_policies();
     unnamed[1].name = "x".repeat(65);
-    let mut unapproved = others();
+    let mut unapproved = other_policies();
     unapproved[2].action.as_mut().expect("the policy has an action").controls.approvals =
         Approvals { needed: 3, within: Millis::from_secs(60), of_owner: OwnersApproval::Optional };
-    let two_of_one = PolicyList::between(&others(), &others());
+    let two_of_one = PolicyList::between(&other_policies(), &other_policies());
     type Expected = fn(&OperatorRefusal) -> bool;
     let cases: [(&str, OperatorAction, Expected); 7] = [
         (
             "based on other policies",
             OperatorAction::ChangePolicies {
                 in_force: Digest::ZERO,
-                policies: PolicyList::between(&[], &others()),
+                policies: PolicyList::between(&[], &other_policies()),
                 targets: None,
                 sources: None,
                 times: None,
@@ -154,7 +163,7 @@ fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_gene
         }),
     ];
     for ((what, request, expected), counter) in cases.into_iter().zip(1..) {
-        let why = refused(&replicas.ask(ANA, counter, request)).expect(what);
+        let why = refused(&replicas.submit_request(ANA, counter, request)).expect(what);
         assert!(expected(&why), "{what}: {why}");
         assert_eq!((replicas.signers().len(), replicas.policies()), (0, &genesis().policies[..]), "{what}");
     }
@@ -163,30 +172,36 @@ fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_gene
 /// FOLD-O15.
 #[test]
 fn policies_are_in_force_once_operators_of_enough_owners_want_the_same_ones() {
-    let mut replicas = Replicas::begun(4);
-    let (wanted, before) = (others(), genesis().policies);
+    let mut replicas = FoldHarness::started(4);
+    let (wanted, before) = (other_policies(), genesis().policies);
     let swapped: Vec<Policy> = wanted.iter().rev().cloned().collect();
-    let request = |replicas: &Replicas| change(&replicas.state, &wanted);
+    let request = |replicas: &FoldHarness| change(&replicas.state, &wanted);
     // The change takes effect only when operators of two owners request the same list.
     let asked = request(&replicas);
-    assert!(changed(&replicas.ask(BEA, 1, asked.clone())).is_none());
-    assert!(changed(&replicas.ask(BOB, 1, asked.clone())).is_none(), "both act for one owner");
+    assert!(policy_change(&replicas.submit_request(BEA, 1, asked.clone())).is_none());
+    assert!(
+        policy_change(&replicas.submit_request(BOB, 1, asked.clone())).is_none(),
+        "both act for one owner"
+    );
     let other_order = change(&replicas.state, &swapped);
-    assert!(changed(&replicas.ask(ANA, 1, other_order)).is_none(), "the order counts");
+    assert!(policy_change(&replicas.submit_request(ANA, 1, other_order)).is_none(), "the order counts");
     assert_eq!((replicas.signers().len(), replicas.policies()), (3, &before[..]));
-    let applied = replicas.ask(ANA, 2, asked);
-    let told = changed(&applied).expect("operators of two owners have signed");
-    assert_eq!((&told.before, &told.after), (&before, &wanted));
-    assert_eq!(told.signed_by.keys().collect::<Vec<_>>(), ["ana", "bea", "bob"]);
+    let applied = replicas.submit_request(ANA, 2, asked);
+    let reported = policy_change(&applied).expect("operators of two owners have signed");
+    assert_eq!((&reported.before, &reported.after), (&before, &wanted));
+    assert_eq!(reported.signed_by.keys().collect::<Vec<_>>(), ["ana", "bea", "bob"]);
     assert_eq!((replicas.signers().len(), replicas.policies()), (0, &wanted[..]));
     let adopted = replicas.state.operations().policies().adopted().expect("the policies were changed");
     assert_eq!((adopted.at, adopted.requests.len()), (replicas.state.now(), 3));
-    assert_eq!(refused(&replicas.ask(BEA, 2, request(&replicas))), Some(OperatorRefusal::NothingChanges));
+    assert_eq!(
+        refused(&replicas.submit_request(BEA, 2, request(&replicas))),
+        Some(OperatorRefusal::NothingChanges)
+    );
 }
 
 /// FOLD-O15.
 #[test]
-fn a_policy_is_not_changed_by_fewer_than_must_approve_its_plans() {
+fn changing_a_policy_needs_at_least_as_many_owners_as_approving_its_plans() {
     let (operators, mut policies) = (operators(), genesis().policies);
     assert_eq!(owners_needed(&operators, &policies), 2, "the same threshold as for the root");
     policies[0].action.as_mut().expect("the policy has an action").controls.approvals.needed = 3;
@@ -195,86 +210,91 @@ fn a_policy_is_not_changed_by_fewer_than_must_approve_its_plans() {
 
 /// FOLD-O14 and FOLD-O16.
 #[test]
-fn a_signature_ends_with_its_time_with_a_withdrawal_and_with_another_one() {
-    let wanted = others();
+fn a_signature_stops_counting_when_it_expires_is_withdrawn_or_is_replaced() {
+    let wanted = other_policies();
     let fewer = &genesis().policies[..1];
-    type Between = fn(&mut Replicas, OperatorAction);
+    type Between = fn(&mut FoldHarness, OperatorAction);
     let cases: [(&str, Between, bool); 5] = [
         ("nothing between", |_, _| {}, true),
-        ("the signature expires", |replicas, _| drop(replicas.all_tick(BEGIN + 61)), false),
+        ("the signature expires", |replicas, _| drop(replicas.all_tick(START_SECS + 61)), false),
         (
             "the signature is withdrawn",
-            |replicas, _| drop(replicas.ask(ANA, 2, OperatorAction::WithdrawPolicies {})),
+            |replicas, _| drop(replicas.submit_request(ANA, 2, OperatorAction::WithdrawPolicies {})),
             false,
         ),
-        ("the operator signs other policies", |replicas, other| drop(replicas.ask(ANA, 2, other)), false),
+        (
+            "the operator signs other policies",
+            |replicas, other| drop(replicas.submit_request(ANA, 2, other)),
+            false,
+        ),
         (
             "another operator withdraws nothing",
             |replicas, _| {
-                let refusal = refused(&replicas.ask(BOB, 2, OperatorAction::WithdrawPolicies {}));
+                let refusal = refused(&replicas.submit_request(BOB, 2, OperatorAction::WithdrawPolicies {}));
                 assert_eq!(refusal, Some(OperatorRefusal::NothingSigned));
             },
             true,
         ),
     ];
     for (what, between, counts) in cases {
-        let mut replicas = Replicas::begun(4);
+        let mut replicas = FoldHarness::started(4);
         let (request, other) = (change(&replicas.state, &wanted), change(&replicas.state, fewer));
-        replicas.ask_until(ANA, 1, BEGIN + 60, request.clone());
+        replicas.submit_with_expiry(ANA, 1, START_SECS + 60, request.clone());
         between(&mut replicas, other);
-        assert_eq!(changed(&replicas.ask(BEA, 1, request)).is_some(), counts, "{what}");
+        assert_eq!(policy_change(&replicas.submit_request(BEA, 1, request)).is_some(), counts, "{what}");
     }
 }
 
 /// FOLD-O14.
 #[test]
-fn a_signature_for_what_should_follow_other_policies_is_gone_with_them() {
-    let mut replicas = Replicas::begun(4);
+fn a_pending_signature_is_dropped_when_the_policies_change() {
+    let mut replicas = FoldHarness::started(4);
     let late = change(&replicas.state, &genesis().policies[..1]);
-    replicas.ask(BOB, 1, late.clone());
-    replicas.change_policies(1, &others());
+    replicas.submit_request(BOB, 1, late.clone());
+    replicas.change_policies(1, &other_policies());
     assert_eq!(replicas.signers(), []);
-    let why = refused(&replicas.ask(ANA, 2, late)).expect("the request is based on the old policies");
+    let why =
+        refused(&replicas.submit_request(ANA, 2, late)).expect("the request is based on the old policies");
     assert!(matches!(why, OperatorRefusal::OtherPolicies { .. }), "{why}");
 }
 
 /// FOLD-F1.
 #[test]
-fn readings_go_on_with_their_indicator_and_begin_anew_for_a_new_one() {
-    let mut replicas = Replicas::begun(4);
+fn readings_are_preserved_for_an_unchanged_indicator_and_start_empty_for_a_new_one() {
+    let mut replicas = FoldHarness::started(4);
     let seen = summary(&[("queue", 60), ("heartbeat", 1), ("idle", 5)]);
     let nothing = summary(&[]);
     replicas.full_window(100, &seen);
     replicas.full_window(101, &seen);
-    replicas.change_policies(1, &others());
+    replicas.change_policies(1, &other_policies());
     let closed = replicas.full_window(102, &nothing);
     let [heartbeat, idle, queue] = closed.readings[..] else { panic!("three policies: {closed:?}") };
-    assert!(matches!(heartbeat, Reading::Held { .. }), "{heartbeat:?}");
+    assert!(matches!(heartbeat, IndicatorReading::Held { .. }), "{heartbeat:?}");
     assert_eq!(
         idle,
-        Reading::NoSamples { since: None, learned_interval_ms: 0 },
+        IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 },
         "no earlier policy read this series"
     );
-    assert!(matches!(queue, Reading::Held { .. }), "{queue:?}");
+    assert!(matches!(queue, IndicatorReading::Held { .. }), "{queue:?}");
 }
 
 /// FOLD-P1, FOLD-F3 and FOLD-F4.
 #[test]
-fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one() {
-    let mut replicas = Replicas::begun(4);
+fn plans_of_a_removed_policy_are_refused_or_become_inconclusive() {
+    let mut replicas = FoldHarness::started(4);
     replicas.full_window(100, &summary(&[("queue", 200)]));
     let first = plan(&replicas.state, 1, Digest::ZERO, 1012);
     replicas.log(&first);
-    replicas.answer(&receipt(&first, 1));
+    replicas.submit_receipt(&receipt(&first, 1));
     let next = Plan { prev: digest(&first), seq: CycleNumber::new(2), ..first.clone() };
     // The policy only moves to another index, so its plan still awaits evaluation.
-    let applied = replicas.change_policies(1, &others());
+    let applied = replicas.change_policies(1, &other_policies());
     assert!(
-        matches!(applied.changes[..], [_, Change::PoliciesChanged(_), Change::HeadDerived(_)]),
+        matches!(applied.changes[..], [_, FoldChange::PoliciesChanged(_), FoldChange::HeadDerived(_)]),
         "{applied:?}"
     );
     let closed = replicas.full_window(101, &summary(&[("queue", 200)]));
-    let pool = |replicas: &Replicas, closed: &ClosedWindow| {
+    let pool = |replicas: &FoldHarness, closed: &MergedWindow| {
         replicas.state.snapshot(closed).targets[&target_id("pool")].clone()
     };
     assert_eq!(pool(&replicas, &closed).judging.map(|judging| judging.policy), Some("backlog".to_owned()));
@@ -287,13 +307,17 @@ fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one()
     );
     assert!(known.failed.is_some());
     // One setting of the policy changes while a second plan awaits evaluation.
-    let second = Plan { issued_at: at(1042), verify: Verify { by: at(1100), ..next.verify.clone() }, ..next };
+    let second = Plan {
+        issued_at: at(1042),
+        verify: PlanVerification { by: at(1100), ..next.verify.clone() },
+        ..next
+    };
     assert_eq!(plan_refusal(&replicas.log(&second)), None);
-    let mut wanted = others();
+    let mut wanted = other_policies();
     wanted[2].action.as_mut().expect("the policy has an action").cooldown = Millis::from_secs(61);
     let applied = replicas.change_policies(2, &wanted);
     let settled = applied.changes.iter().any(|change| {
-        matches!(change, Change::EffectSettled { seq, effect: Effect::Inconclusive, .. } if *seq == second.seq)
+        matches!(change, FoldChange::EffectSettled { seq, effect: PlanEffect::Inconclusive, .. } if *seq == second.seq)
     });
     assert!(settled, "FOLD-F3: {:?}", applied.changes);
     let closed = replicas.full_window(104, &summary(&[("queue", 200)]));
@@ -305,11 +329,11 @@ fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one()
 }
 
 #[test]
-fn other_orders_go_on_while_policies_change() {
-    let mut replicas = Replicas::begun(4);
-    replicas.ask(BEA, 1, stop(&["pool"]));
-    replicas.ask(ANA, 1, bind("pool", &agent_number(1)));
-    replicas.change_policies(2, &others());
+fn stops_and_key_bindings_survive_a_policy_change() {
+    let mut replicas = FoldHarness::started(4);
+    replicas.submit_request(BEA, 1, stop(&["pool"]));
+    replicas.submit_request(ANA, 1, bind("pool", &agent_number(1)));
+    replicas.change_policies(2, &other_policies());
     let permit = replicas.state.operations().target(1).expect("the pool");
     assert!(permit.is_stopped() && permit.agents().count() == 2);
 }

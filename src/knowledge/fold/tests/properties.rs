@@ -4,33 +4,33 @@ use super::{
     operators::{agent_number, bind, resume, revoke, stop, unbind},
     *,
 };
-use crate::fold::Permit;
+use crate::fold::TargetControls;
 
 /// A report in a generated log.
 #[derive(Clone, Debug)]
-struct Reported {
+struct GeneratedReport {
     replica: usize,
     window: u64,
     queue: Option<i64>,
     partial: bool,
 }
 
-impl Reported {
-    fn command(&self, replicas: &Replicas) -> ControlCommand {
+impl GeneratedReport {
+    fn command(&self, replicas: &FoldHarness) -> ControlCommand {
         let seen = self.queue.map_or_else(WindowSummary::default, |value| summary(&[("queue", value)]));
         let seconds = (self.window + 1) * 10 + 2;
-        let missed = if self.partial { Missed::Anything } else { Missed::Nothing };
+        let missed = if self.partial { MissedSamples::Anything } else { MissedSamples::Nothing };
         let header = ReportHeader { missed, ..header(self.replica, self.window, seconds, &seen) };
         replicas.signed_report(header, &seen)
     }
 }
 
 /// Generates a report from each of `n` replicas for `windows` windows starting at 100, grouped by window.
-fn reports(n: usize, windows: usize) -> impl Strategy<Value = Vec<Vec<Reported>>> {
+fn reports(n: usize, windows: usize) -> impl Strategy<Value = Vec<Vec<GeneratedReport>>> {
     let one = (proptest::option::weighted(0.8, -20_i64..20), proptest::bool::weighted(0.1));
     proptest::collection::vec(proptest::collection::vec(one, n), windows).prop_map(|windows| {
         let window = |(offset, row): (usize, Vec<(Option<i64>, bool)>)| {
-            let one = |(replica, (queue, partial))| Reported {
+            let one = |(replica, (queue, partial))| GeneratedReport {
                 replica,
                 window: 100 + offset as u64,
                 queue,
@@ -42,7 +42,7 @@ fn reports(n: usize, windows: usize) -> impl Strategy<Value = Vec<Vec<Reported>>
     })
 }
 
-fn windows_closed_by(replicas: &mut Replicas, log: &[Reported]) -> Vec<ClosedWindow> {
+fn windows_closed_by(replicas: &mut FoldHarness, log: &[GeneratedReport]) -> Vec<MergedWindow> {
     let mut closed = Vec::new();
     for reported in log {
         let applied = replicas.apply(reported.command(replicas));
@@ -63,7 +63,7 @@ proptest! {
                 (Just(n), Just(log), shuffled)
             })
     ) {
-        let (mut first, mut second) = (Replicas::begun(n), Replicas::begun(n));
+        let (mut first, mut second) = (FoldHarness::started(n), FoldHarness::started(n));
         let expected = windows_closed_by(&mut first, &log.concat());
         prop_assert_eq!(expected.len(), 3);
         let got = windows_closed_by(&mut second, &shuffled.concat());
@@ -72,19 +72,19 @@ proptest! {
     }
 
     #[test]
-    fn a_closed_windows_series_follow_from_its_reporters_alone(
+    fn a_closed_windows_series_depend_only_on_its_reporters(
         log in reports(4, 4).prop_flat_map(|log| Just(log.concat()).prop_shuffle())
     ) {
-        let mut replicas = Replicas::begun(4);
+        let mut replicas = FoldHarness::started(4);
         let size = replicas.state.committee().size();
         for closed in windows_closed_by(&mut replicas, &log) {
             let counted: Vec<WindowSummary> = log
                 .iter()
                 .filter(|reported| reported.window == closed.window.index() && !reported.partial)
-                .filter(|reported| closed.reporters.iter().any(|(who, _)| *who == place(reported.replica)))
+                .filter(|reported| closed.reporters.iter().any(|(who, _)| *who == replica_index(reported.replica)))
                 .map(|reported| reported.queue.map_or_else(WindowSummary::default, |value| summary(&[("queue", value)])))
                 .collect();
-            let weighted = counted.iter().map(|summary| Weighted { summary, reports: 1, missed: &Missed::Nothing, earlier: None }).collect();
+            let weighted = counted.iter().map(|summary| ReportGroup { summary, reports: 1, missed: &MissedSamples::Nothing, earlier: None }).collect();
             prop_assert_eq!(CountedReports::new(Rules::NEWEST, size, weighted, BTreeSet::new()).all_series(), closed.series);
         }
     }
@@ -94,7 +94,7 @@ proptest! {
         log in reports(5, 6).prop_flat_map(|log| Just(log.concat()).prop_shuffle()),
         kept in 0_usize..30,
     ) {
-        let (mut first, mut second) = (Replicas::begun(5), Replicas::begun(5));
+        let (mut first, mut second) = (FoldHarness::started(5), FoldHarness::started(5));
         let log = &log[..kept];
         let closed = windows_closed_by(&mut first, log);
         prop_assert_eq!(&closed, &windows_closed_by(&mut second, log));
@@ -103,21 +103,21 @@ proptest! {
     }
 
     #[test]
-    fn equal_logs_with_operators_requests_give_equal_roots_and_a_plan_is_logged_only_where_nothing_is_stopped(
+    fn operator_requests_are_deterministic_and_no_plan_is_logged_for_a_stopped_target(
         log in proptest::collection::vec((0..8_u8, 0..3_usize, 1..60_u64), 1..40),
     ) {
-        let (mut first, mut second) = (Replicas::begun(4), Replicas::begun(4));
+        let (mut first, mut second) = (FoldHarness::started(4), FoldHarness::started(4));
         let mut newest = Digest::ZERO;
         for (what, operator, counter) in log {
-            let stopped = first.state.operations().target(1).is_some_and(Permit::is_stopped);
-            let lifted = first.state.operations().target(1).map_or(CycleNumber::ZERO, Permit::lifted);
+            let stopped = first.state.operations().target(1).is_some_and(TargetControls::is_stopped);
+            let lifted = first.state.operations().target(1).map_or(CycleNumber::ZERO, TargetControls::lifted);
             let next = plan(&first.state, first.state.cycle().number(), newest, 1000);
-            let applied: Vec<Applied> = [&mut first, &mut second].into_iter().map(|replicas| match what {
-                0 => replicas.ask(operator, counter, stop(&["pool"])),
-                1 => replicas.ask(operator, counter, revoke(&["dag", "pool"])),
-                2 => replicas.ask(operator, counter, resume(&["pool"])),
-                3 => replicas.ask(operator, counter, bind("pool", &agent_number(counter))),
-                4 => replicas.ask(operator, counter, unbind("pool", &agent_number(counter))),
+            let applied: Vec<AppliedChanges> = [&mut first, &mut second].into_iter().map(|replicas| match what {
+                0 => replicas.submit_request(operator, counter, stop(&["pool"])),
+                1 => replicas.submit_request(operator, counter, revoke(&["dag", "pool"])),
+                2 => replicas.submit_request(operator, counter, resume(&["pool"])),
+                3 => replicas.submit_request(operator, counter, bind("pool", &agent_number(counter))),
+                4 => replicas.submit_request(operator, counter, unbind("pool", &agent_number(counter))),
                 5 => replicas.log(&next),
                 6 => {
                     let envelope = signed_receipt(&receipt(&next, counter), &agent_number(counter));
@@ -126,12 +126,12 @@ proptest! {
                 _ => {
                     let window = 100 + replicas.state.cycle().number();
                     replicas.full_window(window, &summary(&[("queue", 1)]));
-                    Applied::default()
+                    AppliedChanges::default()
                 }
             }).collect();
             prop_assert_eq!(&applied[0], &applied[1]);
             prop_assert_eq!(first.state.root(), second.state.root());
-            if applied[0].changes.iter().any(|change| matches!(change, Change::PlanLogged(_))) {
+            if applied[0].changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))) {
                 prop_assert!(!stopped && next.seq > lifted);
                 newest = digest(&next);
             }
@@ -144,11 +144,11 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic_and_never_pass(
+    fn arbitrary_bytes_never_panic_and_are_never_accepted(
         head in proptest::collection::vec(any::<u8>(), 0..200),
         body in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
-        let mut replicas = Replicas::begun(1);
+        let mut replicas = FoldHarness::started(1);
         let root = replicas.state.root();
         let applied = replicas.state.apply(&head, &SharedBody::of(&body));
         prop_assert_eq!(applied.changes.len(), 1);
@@ -159,8 +159,8 @@ proptest! {
     fn a_flipped_bit_in_a_command_never_panics_and_closes_nothing(
         place in any::<proptest::sample::Index>(), bit in 0..8_u32, which in 0..3_usize,
     ) {
-        let mut replicas = Replicas::begun(1);
-        let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
+        let mut replicas = FoldHarness::started(1);
+        let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
         let seen = summary(&[("queue", 3)]);
         let command = match which {
             0 => replicas.report_command(0, 100, 1012, &seen),
@@ -176,6 +176,6 @@ proptest! {
         *byte ^= 1 << bit;
         let applied = replicas.state.apply(&encoded.head, &SharedBody::of(&encoded.body));
         prop_assert!(applied.newest_closed().is_none());
-        prop_assert!(!applied.changes.iter().any(|change| matches!(change, Change::PlanLogged(_))));
+        prop_assert!(!applied.changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))));
     }
 }

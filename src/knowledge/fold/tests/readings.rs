@@ -6,8 +6,8 @@ use super::*;
 
 /// Returns the readings of the second policy's indicator for the windows from 100 on. A `None` in `samples`
 /// is a window without samples.
-fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<Reading> {
-    let mut replicas = Replicas::begun(1);
+fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<IndicatorReading> {
+    let mut replicas = FoldHarness::started(1);
     let windows = samples.iter().enumerate().map(|(offset, sample)| {
         let seen = sample.map_or_else(WindowSummary::default, |value| summary(&[("heartbeat", value)]));
         replicas.full_window(100 + offset as u64, &seen).readings[1]
@@ -17,16 +17,16 @@ fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<Reading> {
 
 /// Formats a reading compactly: the value if it is fresh, `h` plus the age if it is held, or `n` plus the
 /// learned interval if there are no samples.
-fn word(offset: usize, reading: &Reading) -> String {
+fn format_reading(offset: usize, reading: &IndicatorReading) -> String {
     let close = at((100 + offset as u64 + 1) * 10);
     match reading {
-        Reading::Fresh(value) => value.median.to_string(),
-        Reading::Held { since, .. } => format!("h{}", close.since(*since).as_millis() / 1000),
-        Reading::NoSamples { since: None, .. } => "never".to_owned(),
-        Reading::NoSamples { since: Some(_), learned_interval_ms } => {
+        IndicatorReading::Fresh(value) => value.median.to_string(),
+        IndicatorReading::Held { since, .. } => format!("h{}", close.since(*since).as_millis() / 1000),
+        IndicatorReading::NoSamples { since: None, .. } => "never".to_owned(),
+        IndicatorReading::NoSamples { since: Some(_), learned_interval_ms } => {
             format!("n{}", learned_interval_ms / 1000)
         }
-        Reading::Unknown => "unknown".to_owned(),
+        IndicatorReading::Unknown => "unknown".to_owned(),
     }
 }
 
@@ -71,54 +71,61 @@ fn values_hold_for_one_and_a_half_learned_intervals() {
     for (name, samples, expected) in cases {
         let readings = heartbeat_readings(&samples);
         let words: Vec<String> =
-            readings.iter().enumerate().map(|(offset, reading)| word(offset, reading)).collect();
+            readings.iter().enumerate().map(|(offset, reading)| format_reading(offset, reading)).collect();
         assert_eq!(words.join(" "), expected, "{name}");
     }
 }
 
 /// FOLD-R3.
 #[test]
-fn only_the_newest_eight_distances_count() {
+fn only_the_newest_eight_intervals_count() {
     let slow: Vec<Option<i64>> = (0..48).map(|offset| (offset % 6 == 0).then_some(1)).collect();
     let fast = vec![Some(1); 8];
     let readings = heartbeat_readings(&[slow, fast, vec![None; 2]].concat());
-    assert!(matches!(readings[56], Reading::Held { .. }));
-    assert!(matches!(readings[57], Reading::NoSamples { learned_interval_ms: 10_000, .. }));
+    assert!(matches!(readings[56], IndicatorReading::Held { .. }));
+    assert!(matches!(readings[57], IndicatorReading::NoSamples { learned_interval_ms: 10_000, .. }));
 }
 
 /// FOLD-R4.
 #[test]
-fn unconfirmed_windows_and_gaps_teach_nothing() {
+fn unconfirmed_windows_and_gaps_do_not_affect_the_learned_interval() {
     let beat = summary(&[("heartbeat", 1)]);
     // n = 5, so the quorum is 4. Three reports are enough for a value, although the window is unconfirmed.
-    let mut replicas = Replicas::begun(5);
+    let mut replicas = FoldHarness::started(5);
     replicas.full_window(100, &beat);
     for replica in 0..3 {
         replicas.report(replica, 101, 1022, &beat);
     }
     let unconfirmed = replicas.all_tick(1050);
-    let window = unconfirmed.iter().find_map(Applied::newest_closed).expect("the deadline closes it");
+    let window = unconfirmed.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
     assert_eq!(window.finality, Finality::Unconfirmed);
-    assert!(matches!(window.readings[1], Reading::Fresh(_)), "an unconfirmed window still has a reading");
+    assert!(
+        matches!(window.readings[1], IndicatorReading::Fresh(_)),
+        "an unconfirmed window still has a reading"
+    );
     replicas.full_window(105, &beat);
     let after = replicas.full_window(106, &summary(&[]));
     let since = Some(at(1060));
-    assert_eq!(after.readings[1], Reading::NoSamples { since, learned_interval_ms: 0 });
+    assert_eq!(after.readings[1], IndicatorReading::NoSamples { since, learned_interval_ms: 0 });
 
-    let mut replicas = Replicas::begun(1);
+    let mut replicas = FoldHarness::started(1);
     replicas.full_window(100, &beat);
     replicas.full_window(104, &beat);
     let after = replicas.full_window(105, &summary(&[]));
     let since = Some(at(1050));
-    assert_eq!(after.readings[1], Reading::NoSamples { since, learned_interval_ms: 0 }, "after a gap");
+    assert_eq!(
+        after.readings[1],
+        IndicatorReading::NoSamples { since, learned_interval_ms: 0 },
+        "after a gap"
+    );
 }
 
 /// FOLD-R5.
 #[test]
-fn what_nobody_saw_is_not_silent() {
+fn windows_without_reports_do_not_count_as_silence() {
     let (beat, none) = (summary(&[("heartbeat", 1)]), summary(&[]));
-    let since = |replicas: &mut Replicas, window| {
-        let Reading::NoSamples { since, learned_interval_ms: 60_000 } =
+    let since = |replicas: &mut FoldHarness, window| {
+        let IndicatorReading::NoSamples { since, learned_interval_ms: 60_000 } =
             replicas.full_window(window, &none).readings[1]
         else {
             panic!("expected no samples and a learned interval of 60 s")
@@ -126,7 +133,7 @@ fn what_nobody_saw_is_not_silent() {
         since
     };
     let begun = || {
-        let mut replicas = Replicas::begun(4);
+        let mut replicas = FoldHarness::started(4);
         for window in 100..113 {
             replicas.full_window(window, if window % 6 == 4 { &beat } else { &none });
         }
@@ -144,12 +151,12 @@ fn what_nobody_saw_is_not_silent() {
 
 /// FOLD-R1.
 #[test]
-fn too_few_counted_reports_say_nothing() {
-    let mut replicas = Replicas::begun(4);
+fn too_few_reports_give_unknown_readings() {
+    let mut replicas = FoldHarness::started(4);
     replicas.report(0, 100, 1012, &summary(&[("queue", 1)]));
     replicas.report(1, 100, 1012, &summary(&[("queue", 1)]));
     let applied = replicas.all_tick(1050);
-    let window = applied.iter().find_map(Applied::newest_closed).expect("the deadline closes it");
-    assert_eq!(window.readings, [Reading::Unknown, Reading::Unknown]);
+    let window = applied.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
+    assert_eq!(window.readings, [IndicatorReading::Unknown, IndicatorReading::Unknown]);
     assert!(window.series.is_empty());
 }

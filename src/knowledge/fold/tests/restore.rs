@@ -15,7 +15,7 @@ use quorate_types::{Evidence, SignedStatement};
 
 /// One step of a generated history.
 #[derive(Clone, Debug)]
-enum Step {
+enum HistoryStep {
     /// A replica reports a window, skipping `ahead` windows after the newest closed one.
     Report {
         replica: usize,
@@ -45,49 +45,53 @@ enum Step {
     },
 }
 
-fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
+fn steps(most: usize) -> impl Strategy<Value = Vec<HistoryStep>> {
     let report = (0..4_usize, 0..4_u64, proptest::option::weighted(0.8, 0..200_i64), any::<bool>())
-        .prop_map(|(replica, ahead, queue, partial)| Step::Report { replica, ahead, queue, partial });
+        .prop_map(|(replica, ahead, queue, partial)| HistoryStep::Report { replica, ahead, queue, partial });
     let step = prop_oneof![
         6 => report,
-        2 => (0..4_usize, 0..90_u64).prop_map(|(replica, seconds)| Step::Tick { replica, seconds }),
-        2 => (0..3_u64).prop_map(|ago| Step::Plan { ago }),
-        1 => (1..20_u64).prop_map(|counter| Step::Receipt { counter }),
+        2 => (0..4_usize, 0..90_u64).prop_map(|(replica, seconds)| HistoryStep::Tick { replica, seconds }),
+        2 => (0..3_u64).prop_map(|ago| HistoryStep::Plan { ago }),
+        1 => (1..20_u64).prop_map(|counter| HistoryStep::Receipt { counter }),
         2 => (0..8_u8, 0..3_usize, 1..60_u64)
-            .prop_map(|(what, operator, counter)| Step::Operator { what, operator, counter }),
+            .prop_map(|(what, operator, counter)| HistoryStep::Operator { what, operator, counter }),
         1 => (0..4_usize, 1..8_u64, any::<bool>())
-            .prop_map(|(offender, view, of_plan)| Step::Evidence { offender, view, of_plan }),
+            .prop_map(|(offender, view, of_plan)| HistoryStep::Evidence { offender, view, of_plan }),
     ];
     proptest::collection::vec(step, 0..most)
 }
 
-impl Replicas {
+impl FoldHarness {
     /// Applies one step. The resulting command depends only on the step and the current state.
-    fn step(&mut self, step: &Step) -> Applied {
-        let now = self.state.now().map_or(BEGIN, |now| now.as_millis() / 1000);
+    fn step(&mut self, step: &HistoryStep) -> AppliedChanges {
+        let now = self.state.now().map_or(START_SECS, |now| now.as_millis() / 1000);
         match step {
-            Step::Report { replica, ahead, queue, partial } => {
+            HistoryStep::Report { replica, ahead, queue, partial } => {
                 let seen = queue.map_or_else(WindowSummary::default, |value| summary(&[("queue", value)]));
                 let newest = self.state.newest_closed().map_or(99, WindowIndex::index);
                 let window = newest + 1 + ahead;
                 let header = ReportHeader {
-                    missed: if *partial && *replica == 3 { Missed::Anything } else { Missed::Nothing },
+                    missed: if *partial && *replica == 3 {
+                        MissedSamples::Anything
+                    } else {
+                        MissedSamples::Nothing
+                    },
                     ..header(*replica, window, (window + 1) * 10 + 2, &seen)
                 };
                 self.apply(self.signed_report(header, &seen))
             }
-            Step::Tick { replica, seconds } => self.tick(*replica, now + seconds),
-            Step::Plan { ago } => {
+            HistoryStep::Tick { replica, seconds } => self.tick(*replica, now + seconds),
+            HistoryStep::Plan { ago } => {
                 let newest = self.newest();
                 let seq = self.state.cycle().number().saturating_sub(*ago);
                 let next = plan(&self.state, seq, newest.map_or(Digest::ZERO, |newest| digest(&newest)), now);
                 self.log(&next)
             }
-            Step::Receipt { counter } => match self.newest() {
-                Some(newest) => self.answer(&receipt(&newest, *counter)),
-                None => Applied::default(),
+            HistoryStep::Receipt { counter } => match self.newest() {
+                Some(newest) => self.submit_receipt(&receipt(&newest, *counter)),
+                None => AppliedChanges::default(),
             },
-            Step::Operator { what, operator, counter } => {
+            HistoryStep::Operator { what, operator, counter } => {
                 let request = match what {
                     0 => stop(&["pool"]),
                     1 => revoke(&["dag", "pool"]),
@@ -98,9 +102,9 @@ impl Replicas {
                     // There are only two policy lists, so that two operators often request the same one.
                     _ => change(&self.state, &genesis().policies[..=usize::from(*what == 6)]),
                 };
-                self.ask(*operator, *counter, request)
+                self.submit_request(*operator, *counter, request)
             }
-            Step::Evidence { offender, view, of_plan } => {
+            HistoryStep::Evidence { offender, view, of_plan } => {
                 let evidence = if *of_plan {
                     self.double_endorsement(*offender, 0, *view, "pool")
                 } else {
@@ -117,38 +121,38 @@ impl Replicas {
 
     /// Returns a harness with the same keys and a state that was encoded and restored.
     fn restored(&self) -> Self {
-        let state = restore(&written(&self.state)).expect("the encoded state is valid");
+        let state = restore(&encode_state(&self.state)).expect("the encoded state is valid");
         Self { keys: self.keys.clone(), state }
     }
 }
 
-fn written(state: &State) -> Vec<u8> {
+fn encode_state(state: &ReplicatedState) -> Vec<u8> {
     borsh::to_vec(state).expect("in memory")
 }
 
-fn restore(mut bytes: &[u8]) -> Result<State, RestoreError> {
-    let state = Replicas::new(4).state.restored(&mut bytes)?;
+fn restore(mut bytes: &[u8]) -> Result<ReplicatedState, RestoreError> {
+    let state = FoldHarness::new(4).state.restored(&mut bytes)?;
     assert!(bytes.is_empty(), "restoring consumes all bytes");
     Ok(state)
 }
 
 /// Returns a harness whose state has data in every part.
-fn lived() -> Replicas {
-    lived_under(Rules::NEWEST)
+fn populated() -> FoldHarness {
+    populated_with_rules(Rules::NEWEST)
 }
 
-fn lived_under(rules: Rules) -> Replicas {
-    let mut replicas = Replicas::with(4, Genesis { rules, ..genesis() });
-    replicas.all_tick(BEGIN);
+fn populated_with_rules(rules: Rules) -> FoldHarness {
+    let mut replicas = FoldHarness::with(4, Genesis { rules, ..genesis() });
+    replicas.all_tick(START_SECS);
     for window in 100..104 {
         replicas.full_window(window, &summary(&[("queue", 200), ("heartbeat", 1)]));
     }
     let logged = plan(&replicas.state, 4, Digest::ZERO, 1042);
     replicas.log(&logged);
-    replicas.answer(&receipt(&logged, 3));
-    replicas.ask(0, 5, stop(&["dag"]));
+    replicas.submit_receipt(&receipt(&logged, 3));
+    replicas.submit_request(0, 5, stop(&["dag"]));
     replicas.change_policies(6, &genesis().policies[..1]);
-    replicas.ask(2, 6, change(&replicas.state, &[]));
+    replicas.submit_request(2, 6, change(&replicas.state, &[]));
     replicas.apply(ControlCommand::Evidence(replicas.double_vote(3, 5)));
     replicas.apply(ControlCommand::Evidence(replicas.double_endorsement(1, 0, 4, "pool")));
     replicas.report(0, 104, 1052, &summary(&[("queue", 7)]));
@@ -160,10 +164,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn a_restored_state_does_with_every_later_command_what_the_first_one_does(
+    fn a_restored_state_handles_later_commands_like_the_original(
         before in steps(40), after in steps(40),
     ) {
-        let mut first = Replicas::begun(4);
+        let mut first = FoldHarness::started(4);
         for step in &before {
             first.step(step);
         }
@@ -174,31 +178,31 @@ proptest! {
             prop_assert_eq!(first.state.root(), second.state.root());
             for replica in 0..4 {
                 let clock = first.state.now().unwrap_or_default().plus(WINDOW);
-                let wants = |replicas: &Replicas| replicas.state.wants_tick(place(replica), UnixMillis::ZERO, clock);
+                let wants = |replicas: &FoldHarness| replicas.state.wants_tick(replica_index(replica), UnixMillis::ZERO, clock);
                 prop_assert_eq!(wants(&first), wants(&second));
             }
         }
-        prop_assert_eq!(written(&first.state), written(&second.state));
+        prop_assert_eq!(encode_state(&first.state), encode_state(&second.state));
     }
 
     #[test]
-    fn bytes_that_were_changed_are_refused_or_are_another_state_of_the_same_form(
+    fn corrupted_bytes_are_refused_or_are_the_canonical_encoding_of_a_state(
         place in any::<proptest::sample::Index>(), byte in any::<u8>(),
     ) {
-        let mut bytes = written(&lived().state);
+        let mut bytes = encode_state(&populated().state);
         let place = place.index(bytes.len());
         bytes[place] = byte;
         if let Ok(state) = restore(&bytes) {
-            prop_assert_eq!(written(&state), bytes);
+            prop_assert_eq!(encode_state(&state), bytes);
         }
     }
 }
 
 #[test]
-fn a_state_with_something_in_each_part_is_read_back_as_it_was() {
-    let replicas = lived();
+fn a_fully_populated_state_round_trips() {
+    let replicas = populated();
     let again = replicas.restored();
-    assert_eq!(written(&again.state), written(&replicas.state));
+    assert_eq!(encode_state(&again.state), encode_state(&replicas.state));
     assert_eq!(again.newest(), replicas.newest());
     assert!(again.newest().is_some(), "the plan that is served to agents is restored");
     assert_eq!(again.state.newest_closed(), Some(WindowIndex::new(103)));
@@ -218,14 +222,14 @@ fn the_form_of_a_state_has_its_own_version() {
     for (rules, version, digest) in pinned {
         let advice = "the state encoding changed: increase its version (unless only the sample state changed), then \
              pin the new digest";
-        assert_eq!(form_of_a_state(rules), (version, digest.to_owned()), "{advice}");
+        assert_eq!(state_version_and_digest(rules), (version, digest.to_owned()), "{advice}");
     }
 }
 
-fn form_of_a_state(rules: Rules) -> (u32, String) {
-    const FOUNDING_BYTES: usize = 4 + 32 + 8 + 32 + 32;
-    let mut replicas = lived_under(rules);
-    replicas.ask(0, 7, bind("pool", &agent_number(1)));
+fn state_version_and_digest(rules: Rules) -> (u32, String) {
+    const HEADER_BYTES: usize = 4 + 32 + 8 + 32 + 32;
+    let mut replicas = populated_with_rules(rules);
+    replicas.submit_request(0, 7, bind("pool", &agent_number(1)));
     let statement = |queue| {
         let seen = summary(&[("queue", queue)]);
         let signed = replicas.signed_report(header(3, 105, 1062, &seen), &seen);
@@ -233,12 +237,12 @@ fn form_of_a_state(rules: Rules) -> (u32, String) {
         let bytes = report.header.statement(&replicas.state.committee().domain(0));
         SignedStatement { bytes, signature: report.signature }
     };
-    let evidence = Evidence::contradiction(place(3), statement(7), statement(8));
+    let evidence = Evidence::contradiction(replica_index(3), statement(7), statement(8));
     replicas.apply(ControlCommand::Evidence(evidence));
     assert!(replicas.state.evidence().iter().count() > 0);
-    let bytes = written(&replicas.state);
+    let bytes = encode_state(&replicas.state);
     let version = u32::from_le_bytes(bytes[..4].try_into().expect("the encoding starts with its version"));
-    let form = (version, Digest::of(&bytes[FOUNDING_BYTES..]).to_string());
+    let form = (version, Digest::of(&bytes[HEADER_BYTES..]).to_string());
     let mut lines = vec![format!("version {version}, {} bytes", bytes.len())];
     lines.extend(outline::outline(&replicas.state));
     transcript::assert_matches(&format!("state-rules-{}", rules.number()), &lines, &form.1);
@@ -246,8 +250,8 @@ fn form_of_a_state(rules: Rules) -> (u32, String) {
 }
 
 #[test]
-fn a_state_that_was_cut_short_is_refused() {
-    let bytes = written(&lived().state);
+fn a_truncated_state_is_refused() {
+    let bytes = encode_state(&populated().state);
     for end in (0..bytes.len()).step_by(7).chain([bytes.len() - 1]) {
         let refused = restore(&bytes[..end]);
         assert!(matches!(refused, Err(RestoreError::Malformed(_))), "{end}: {refused:?}");
@@ -256,10 +260,10 @@ fn a_state_that_was_cut_short_is_refused() {
 
 #[test]
 fn a_state_of_another_genesis_or_committee_is_refused() {
-    let written = written(&lived().state);
+    let written = encode_state(&populated().state);
     let mut other_genesis = genesis();
     other_genesis.parameters.series_limit += 1;
-    for other in [Replicas::with(4, other_genesis), Replicas::new(5)] {
+    for other in [FoldHarness::with(4, other_genesis), FoldHarness::new(5)] {
         let refused = other.state.restored(&mut &*written);
         assert!(matches!(refused, Err(RestoreError::Foreign)), "{refused:?}");
     }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns the genesis policies plus one policy for `series`.
-fn with(series: &str) -> Vec<Policy> {
+fn policies_with(series: &str) -> Vec<Policy> {
     let mut policies = genesis().policies;
     policies.push(Policy {
         name: "new".to_owned(),
@@ -16,9 +16,9 @@ fn with(series: &str) -> Vec<Policy> {
 
 /// Closes a window in which each replica reports with its entry of `selections`. All report `queue`, and
 /// those with the current selection also report `idle`.
-fn close_by(replicas: &mut Replicas, window: u64, selections: [Digest; 4]) -> ClosedWindow {
+fn close_with_selections(replicas: &mut FoldHarness, window: u64, selections: [Digest; 4]) -> MergedWindow {
     let in_force = replicas.state.selection().digest();
-    let mut last = Applied::default();
+    let mut last = AppliedChanges::default();
     for (replica, selection) in selections.into_iter().enumerate() {
         let seen =
             summary(if selection == in_force { &[("queue", 7), ("idle", 1)] } else { &[("queue", 7)] });
@@ -32,32 +32,35 @@ fn close_by(replicas: &mut Replicas, window: u64, selections: [Digest; 4]) -> Cl
 }
 
 #[test]
-fn a_new_policy_reads_no_silence_from_reports_that_were_made_before_it() {
-    let mut replicas = Replicas::begun(4);
+fn a_new_policy_does_not_treat_older_reports_as_silence() {
+    let mut replicas = FoldHarness::started(4);
     let old = replicas.state.selection().digest();
-    replicas.change_policies(1, &with("idle"));
+    replicas.change_policies(1, &policies_with("idle"));
     let new = replicas.state.selection().digest();
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
     replicas.state =
-        Replicas::new(4).state.restored(&mut bytes.as_slice()).expect("the state belongs to this cluster");
+        FoldHarness::new(4).state.restored(&mut bytes.as_slice()).expect("the state belongs to this cluster");
     let rows = [([old; 4], false), ([old, old, old, new], false), ([old, new, new, new], true)];
     for ((selections, is_known), window) in rows.into_iter().zip(100..) {
-        let closed = close_by(&mut replicas, window, selections);
-        assert!(matches!(closed.readings[0], Reading::Fresh(_)), "the unchanged policy still has a reading");
-        assert_eq!(closed.readings[2] != Reading::Unknown, is_known, "{:?}", closed.readings[2]);
+        let closed = close_with_selections(&mut replicas, window, selections);
+        assert!(
+            matches!(closed.readings[0], IndicatorReading::Fresh(_)),
+            "the unchanged policy still has a reading"
+        );
+        assert_eq!(closed.readings[2] != IndicatorReading::Unknown, is_known, "{:?}", closed.readings[2]);
         assert_eq!(closed.series.len(), 1 + usize::from(is_known));
     }
 }
 
 #[test]
 fn a_report_counts_while_its_selection_is_one_of_the_last_eight() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let first = replicas.state.selection().digest();
     for change in 1..=8 {
-        replicas.change_policies(change, &with(&format!("series-{change}")));
-        let closed = close_by(&mut replicas, 99 + change, [first; 4]);
-        assert_eq!(closed.readings[0] == Reading::Unknown, change == 8, "after {change} changes");
-        assert_eq!(closed.reporters[0].1 == Missed::Anything, change == 8);
+        replicas.change_policies(change, &policies_with(&format!("series-{change}")));
+        let closed = close_with_selections(&mut replicas, 99 + change, [first; 4]);
+        assert_eq!(closed.readings[0] == IndicatorReading::Unknown, change == 8, "after {change} changes");
+        assert_eq!(closed.reporters[0].1 == MissedSamples::Anything, change == 8);
     }
 }
 
@@ -72,21 +75,21 @@ fn a_conservation_check_waits_for_reports_that_have_all_its_terms() {
             over: WINDOW,
         };
         let indicator =
-            Indicator { selector: of("in"), statistic: Statistic::Increase, combine: Combine::Sum };
+            Indicator { selector: of("in"), statistic: Statistic::Increase, combine: SeriesAggregation::Sum };
         [Policy { indicator, condition, action: None, ..genesis().policies[0].clone() }]
     };
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     replicas.change_policies(1, &checked("queue"));
     let old = replicas.state.selection().digest();
-    assert_ne!(close_by(&mut replicas, 100, [old; 4]).readings, [Reading::Unknown]);
+    assert_ne!(close_with_selections(&mut replicas, 100, [old; 4]).readings, [IndicatorReading::Unknown]);
     replicas.change_policies(2, &checked("idle"));
-    assert_eq!(close_by(&mut replicas, 101, [old; 4]).readings, [Reading::Unknown]);
+    assert_eq!(close_with_selections(&mut replicas, 101, [old; 4]).readings, [IndicatorReading::Unknown]);
 }
 
 #[test]
-fn rules_1_know_no_report_with_a_selection() {
-    let mut replicas = Replicas::with(4, Genesis { rules: Rules::One, ..genesis() });
+fn rules_1_reject_a_report_with_a_selection() {
+    let mut replicas = FoldHarness::with(4, Genesis { rules: Rules::One, ..genesis() });
     let (seen, selection) = (summary(&[]), Some(replicas.state.selection().digest()));
     let header = ReportHeader { selection, ..header(0, 100, 1012, &seen) };
-    assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [Change::Malformed]);
+    assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [FoldChange::Malformed]);
 }

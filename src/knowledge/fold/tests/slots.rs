@@ -9,10 +9,10 @@ use super::{
 use crate::operator_request::OperatorAction;
 use quorate_documents::{fixtures::operator_keys, head::SHARD_TARGETS};
 
-impl Replicas {
-    fn order_next(&mut self, operator: usize, request: OperatorAction) -> Applied {
+impl FoldHarness {
+    fn submit_with_next_counter(&mut self, operator: usize, request: OperatorAction) -> AppliedChanges {
         let counter = self.state.operations().counter(operator_keys()[operator].public().id()) + 1;
-        self.order(operator, counter, request)
+        self.submit_accepted(operator, counter, request)
     }
 
     /// Sets the targets to `dag` and the named pools, with signatures from both owners. The policy for `pool`
@@ -31,20 +31,20 @@ impl Replicas {
         {
             *policies = wanted;
         }
-        self.order_next(ANA, request.clone());
-        self.order_next(BEA, request);
+        self.submit_with_next_counter(ANA, request.clone());
+        self.submit_with_next_counter(BEA, request);
     }
 }
 
 #[test]
 fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let (mut sizes, mut numbers) = (Vec::new(), BTreeMap::new());
     let count = SHARD_TARGETS / 2 + 1;
     for round in 0..6 {
         let names: Vec<String> = (0..count).map(|number| format!("p{round}-{number:03}")).collect();
         replicas.set_pools(&names);
-        for head in heads(&replicas.order_next(ANA, stop(&[&names[count - 1]]))) {
+        for head in heads(&replicas.submit_with_next_counter(ANA, stop(&[&names[count - 1]]))) {
             assert!(numbers.insert(head.shard, head.number) < Some(head.number));
         }
         sizes.push(borsh::object_length(&replicas.state).expect("in memory"));
@@ -52,13 +52,13 @@ fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
     assert_eq!((replicas.state.genesis().targets.len(), numbers.len()), (1 + 2 * count, 2));
     assert_eq!(sizes[2..4], sizes[4..]);
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("the encoded state is valid");
+    let restored = FoldHarness::new(4).state.restored(&mut &bytes[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), replicas.state.root());
 }
 
 #[test]
 fn rules_2_never_reuse_a_slot() {
-    let mut replicas = Replicas::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    let mut replicas = FoldHarness::with(4, Genesis { rules: Rules::Two, ..genesis() });
     ["a", "b", "c"].into_iter().for_each(|name| replicas.set_pools(&[name]));
     assert_eq!(replicas.state.genesis().targets.len(), 5);
 }
@@ -72,14 +72,14 @@ fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
         (&[&["a"], &["b"], &["pool"]], 2, 0),
     ];
     for (changes, slot, counter) in rows {
-        let mut replicas = Replicas::begun(4);
+        let mut replicas = FoldHarness::started(4);
         replicas.cycles_until(1);
         let old = plan(&replicas.state, 1, Digest::ZERO, 1012);
         assert_eq!(plan_refusal(&replicas.log(&old)), None);
-        replicas.answer(&receipt(&old, 5));
+        replicas.submit_receipt(&receipt(&old, 5));
         changes.iter().for_each(|names| replicas.set_pools(names));
 
-        assert_eq!(replicas.state.genesis().place(&old.target), Some(slot));
+        assert_eq!(replicas.state.genesis().target_index(&old.target), Some(slot));
         assert_eq!(replicas.state.newest_plans().count(), 0);
         let permit = replicas.state.operations().target(slot).expect("the target exists");
         assert_eq!((permit.mode(), permit.receipt_counter(agent().public().id())), (Mode::Act, counter));
@@ -87,8 +87,9 @@ fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
 
         let new = plan(&replicas.state, 2, Digest::ZERO, 1012);
         assert_eq!(plan_refusal(&replicas.log(&new)), None);
-        let mut is_logged =
-            |receipt| matches!(replicas.answer(&receipt).changes[0], Change::ReceiptLogged { .. });
+        let mut is_logged = |receipt| {
+            matches!(replicas.submit_receipt(&receipt).changes[0], FoldChange::ReceiptLogged { .. })
+        };
         assert_eq!(
             [receipt(&old, 5), receipt(&old, 6), receipt(&new, 6)].map(&mut is_logged),
             [false, false, true]

@@ -7,7 +7,7 @@ use super::*;
 /// FOLD-W1.
 #[test]
 fn the_first_window_contains_the_first_agreed_time() {
-    let mut replicas = Replicas::new(4);
+    let mut replicas = FoldHarness::new(4);
     let seen = summary(&[("queue", 1)]);
     for replica in 0..4 {
         let refused = refusal(&replicas.report(replica, 99, 1002, &seen));
@@ -19,8 +19,8 @@ fn the_first_window_contains_the_first_agreed_time() {
 
 /// FOLD-W2.
 #[test]
-fn closed_and_due_windows_take_no_reports() {
-    let mut replicas = Replicas::begun(4);
+fn closed_and_overdue_windows_refuse_reports() {
+    let mut replicas = FoldHarness::started(4);
     let seen = summary(&[]);
     replicas.full_window(100, &seen);
     assert_eq!(refusal(&replicas.report(0, 100, 1013, &seen)), Some(ReportRefusal::OutsideOpenWindows));
@@ -34,7 +34,7 @@ fn closed_and_due_windows_take_no_reports() {
 /// FOLD-W3.
 #[test]
 fn a_window_is_not_reported_before_its_close() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let seen = summary(&[]);
     assert_eq!(refusal(&replicas.report(0, 100, 1009, &seen)), Some(ReportRefusal::OutsideOpenWindows));
     assert_eq!(refusal(&replicas.report(0, 100, 1010, &seen)), None);
@@ -42,8 +42,8 @@ fn a_window_is_not_reported_before_its_close() {
 
 /// FOLD-W4.
 #[test]
-fn the_first_report_of_a_replica_stands() {
-    let mut replicas = Replicas::begun(4);
+fn only_a_replicas_first_report_for_a_window_counts() {
+    let mut replicas = FoldHarness::started(4);
     replicas.report(0, 100, 1012, &summary(&[("queue", 1)]));
     let second = replicas.report(0, 100, 1012, &summary(&[("queue", 2)]));
     assert_eq!(refusal(&second), Some(ReportRefusal::Duplicate));
@@ -53,13 +53,15 @@ fn the_first_report_of_a_replica_stands() {
     let last = replicas.report(3, 100, 1012, &summary(&[("queue", 9)]));
     let readings = &last.newest_closed().expect("all have reported").readings;
     let one = Quantity::from_i64(1);
-    assert!(matches!(readings[0], Reading::Fresh(value) if value.median == one && value.high == one));
+    assert!(
+        matches!(readings[0], IndicatorReading::Fresh(value) if value.median == one && value.high == one)
+    );
 }
 
 /// FOLD-W5.
 #[test]
 fn of_each_replica_the_newest_eight_open_windows_are_kept() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let seen = summary(&[]);
     for window in 101..109 {
         assert_eq!(refusal(&replicas.report(0, window, (window + 1) * 10, &seen)), None);
@@ -85,13 +87,13 @@ fn of_each_replica_the_newest_eight_open_windows_are_kept() {
 fn windows_become_final_by_all_by_a_settled_quorum_or_by_the_deadline() {
     let seen = summary(&[("queue", 1)]);
     let confirmed = vec![(100, 1, Finality::Confirmed)];
-    let mut all = Replicas::begun(4);
+    let mut all = FoldHarness::started(4);
     for replica in 0..3 {
         assert_eq!(closed(&all.report(replica, 100, 1012, &seen)), []);
     }
     assert_eq!(closed(&all.report(3, 100, 1012, &seen)), confirmed, "(a) all, before the settled point");
 
-    let mut quorum = Replicas::begun(4);
+    let mut quorum = FoldHarness::started(4);
     for replica in 0..3 {
         quorum.report(replica, 100, 1012, &seen);
     }
@@ -99,7 +101,7 @@ fn windows_become_final_by_all_by_a_settled_quorum_or_by_the_deadline() {
     assert_eq!(closed(&quorum.tick(1, 1014)), [], "agreed time is 1014, one second before");
     assert_eq!(closed(&quorum.tick(1, 1015)), confirmed, "(b) a quorum, and close + grace + settle");
 
-    let mut deadline = Replicas::begun(4);
+    let mut deadline = FoldHarness::started(4);
     deadline.report(0, 100, 1012, &seen);
     deadline.report(1, 100, 1012, &seen);
     deadline.all_tick(1039);
@@ -110,7 +112,7 @@ fn windows_become_final_by_all_by_a_settled_quorum_or_by_the_deadline() {
 /// FOLD-W7.
 #[test]
 fn a_final_window_first_closes_older_ones() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let seen = summary(&[]);
     replicas.report(0, 100, 1012, &seen);
     for replica in 0..3 {
@@ -125,7 +127,7 @@ fn a_final_window_first_closes_older_ones() {
 /// FOLD-W8.
 #[test]
 fn a_range_without_reports_closes_as_one_gap() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     let seen = summary(&[]);
     replicas.full_window(100, &seen);
     let outage = replicas.all_tick(5000);
@@ -136,7 +138,7 @@ fn a_range_without_reports_closes_as_one_gap() {
     let last = replicas.report(3, 500, 5012, &seen);
     assert_eq!(gaps(&last), [(101, 499, 2)]);
     assert_eq!(closed(&last), [(500, 3, Finality::Confirmed)], "FOLD-W9: the gap consumed a cycle number");
-    assert!(matches!(last.changes[0], Change::Gap { .. }), "the gap comes before the window");
+    assert!(matches!(last.changes[0], FoldChange::Gap { .. }), "the gap comes before the window");
     for replica in 0..3 {
         replicas.report(replica, 502, 5032, &seen);
     }
@@ -146,35 +148,38 @@ fn a_range_without_reports_closes_as_one_gap() {
 /// FOLD-W9.
 #[test]
 fn a_partial_report_counts_for_finality_but_not_for_the_merge() {
-    let mut replicas = Replicas::begun(4);
+    let mut replicas = FoldHarness::started(4);
     for replica in 0..3 {
         replicas.report(replica, 100, 1012, &summary(&[("queue", 7)]));
     }
     let missed = summary(&[("queue", 1)]);
-    let partial = ReportHeader { missed: Missed::Anything, ..header(3, 100, 1012, &missed) };
+    let partial = ReportHeader { missed: MissedSamples::Anything, ..header(3, 100, 1012, &missed) };
     let last = replicas.apply(replicas.signed_report(partial, &missed));
     let window = last.newest_closed().expect("all have reported");
-    assert_eq!(window.reporters.iter().filter(|(_, missed)| *missed == Missed::Anything).count(), 1);
+    assert_eq!(window.reporters.iter().filter(|(_, missed)| *missed == MissedSamples::Anything).count(), 1);
     let seven = Quantity::from_i64(7);
-    assert!(matches!(window.readings[0], Reading::Fresh(value) if value.low == seven && value.high == seven));
+    assert!(
+        matches!(window.readings[0], IndicatorReading::Fresh(value) if value.low == seven && value.high == seven)
+    );
 }
 
 /// FOLD-W10.
 #[test]
 fn a_tick_is_wanted_when_only_time_is_missing() {
     let seen = summary(&[]);
-    let mut replicas = Replicas::begun(4);
-    let wants = |replicas: &Replicas, seconds| replicas.state.wants_tick(place(0), at(0), at(seconds));
+    let mut replicas = FoldHarness::started(4);
+    let wants =
+        |replicas: &FoldHarness, seconds| replicas.state.wants_tick(replica_index(0), at(0), at(seconds));
     replicas.report(0, 100, 1012, &seen);
     replicas.report(1, 100, 1012, &seen);
     assert!(!wants(&replicas, 1015), "no quorum yet");
     replicas.report(2, 100, 1012, &seen);
     assert!(!wants(&replicas, 1014), "the window has not settled by the replica's clock");
     assert!(wants(&replicas, 1015));
-    assert!(!replicas.state.wants_tick(place(0), at(1015), at(1016)), "a tick is already in flight");
+    assert!(!replicas.state.wants_tick(replica_index(0), at(1015), at(1016)), "a tick is already in flight");
     replicas.tick(0, 1015);
     assert!(!wants(&replicas, 1016), "the replica's tick is already logged");
-    assert!(replicas.state.wants_tick(place(1), at(0), at(1016)));
+    assert!(replicas.state.wants_tick(replica_index(1), at(0), at(1016)));
     assert_eq!(closed(&replicas.tick(1, 1016)), [(100, 1, Finality::Confirmed)]);
-    assert!(!replicas.state.wants_tick(place(2), at(0), at(1016)), "the window is closed");
+    assert!(!replicas.state.wants_tick(replica_index(2), at(0), at(1016)), "the window is closed");
 }

@@ -6,11 +6,11 @@
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CountedReports, Merged, Weighted};
+use super::{CountedReports, MergeOutcome, ReportGroup};
 use quorate_documents::{
     finding::Interval,
-    observation::{Attributes, Missed, SeriesKey, SeriesSummary, WindowSummary, buckets::Buckets},
-    policy::{Combine, Indicator, Selector, Statistic},
+    observation::{Attributes, MissedSamples, SeriesKey, SeriesSummary, WindowSummary, buckets::Buckets},
+    policy::{Indicator, Selector, SeriesAggregation, Statistic},
     rules::Rules,
 };
 use quorate_types::{CommitteeSize, Quantity, SourceId};
@@ -23,7 +23,7 @@ const BOUNDS: [f64; 5] = [1.0, 10.0, 100.0, 1_000.0, 10_000.0];
 
 /// The samples that a replica received for one series.
 #[derive(Clone, Debug, PartialEq)]
-enum Seen {
+enum RawSamples {
     /// The values of a gauge, oldest first.
     Level(Vec<i64>),
     /// The increase of a counter.
@@ -33,7 +33,7 @@ enum Seen {
 }
 
 /// The samples that a replica received for the metric `m`, keyed by the `task` attribute.
-type View = BTreeMap<u8, Seen>;
+type SamplesByTask = BTreeMap<u8, RawSamples>;
 
 fn key(task: u8) -> SeriesKey {
     SeriesKey {
@@ -51,17 +51,17 @@ fn number(value: i64) -> Quantity {
     Quantity::from_i64(value)
 }
 
-fn report(view: &View) -> WindowSummary {
-    let summary = |seen: &Seen| match seen {
-        Seen::Level(values) => SeriesSummary::Level {
+fn report(view: &SamplesByTask) -> WindowSummary {
+    let summary = |seen: &RawSamples| match seen {
+        RawSamples::Level(values) => SeriesSummary::Level {
             last: number(*values.last().expect("a level has a value")),
             min: number(*values.iter().min().expect("a level has a value")),
             max: number(*values.iter().max().expect("a level has a value")),
             sum: number(values.iter().sum()),
             samples: values.len() as u64,
         },
-        Seen::Rise(rise) => SeriesSummary::Increase { increase: number(*rise), samples: 1 },
-        Seen::Values(values) => {
+        RawSamples::Rise(rise) => SeriesSummary::Increase { increase: number(*rise), samples: 1 },
+        RawSamples::Values(values) => {
             let mut counts = [0_u64; BOUNDS.len() + 1];
             for value in values {
                 counts[BOUNDS.iter().take_while(|bound| **bound < f64::from(*value)).count()] += 1;
@@ -79,19 +79,23 @@ fn report(view: &View) -> WindowSummary {
 
 /// Returns the range in which one replica's value must lie, or `None` if it has no samples for the statistic.
 /// The range is a single value, except for a quantile, where it is the bucket that contains the true value.
-fn own(statistic: Statistic, combine: Combine, view: &View) -> Option<(Quantity, Quantity)> {
+fn expected_range(
+    statistic: Statistic,
+    combine: SeriesAggregation,
+    view: &SamplesByTask,
+) -> Option<(Quantity, Quantity)> {
     let each: Vec<(Quantity, Quantity)> =
-        view.values().filter_map(|seen| own_of(statistic, std::slice::from_ref(seen))).collect();
+        view.values().filter_map(|seen| pooled_statistic(statistic, std::slice::from_ref(seen))).collect();
     let low = each.iter().map(|(low, _)| *low);
     let high = each.iter().map(|(_, high)| *high);
     match (combine, statistic) {
-        (Combine::Min, _) => low.min().zip(high.min()),
-        (Combine::Max, _) => low.max().zip(high.max()),
-        (Combine::Sum, Statistic::Mean | Statistic::P50 | Statistic::P90 | Statistic::P99) => {
-            let all: Vec<Seen> = view.values().cloned().collect();
-            own_of(statistic, &all)
+        (SeriesAggregation::Min, _) => low.min().zip(high.min()),
+        (SeriesAggregation::Max, _) => low.max().zip(high.max()),
+        (SeriesAggregation::Sum, Statistic::Mean | Statistic::P50 | Statistic::P90 | Statistic::P99) => {
+            let all: Vec<RawSamples> = view.values().cloned().collect();
+            pooled_statistic(statistic, &all)
         }
-        (Combine::Sum, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase) => {
+        (SeriesAggregation::Sum, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase) => {
             let total = |nanos: Vec<i128>| Quantity::from_nanos(nanos.iter().sum());
             let (low, high) = (low.map(Quantity::as_nanos), high.map(Quantity::as_nanos));
             (!each.is_empty()).then(|| (total(low.collect()), total(high.collect())))
@@ -100,15 +104,15 @@ fn own(statistic: Statistic, combine: Combine, view: &View) -> Option<(Quantity,
 }
 
 /// Computes a statistic over the pooled values of several series.
-fn own_of(statistic: Statistic, seen: &[Seen]) -> Option<(Quantity, Quantity)> {
+fn pooled_statistic(statistic: Statistic, seen: &[RawSamples]) -> Option<(Quantity, Quantity)> {
     let levels = seen.iter().filter_map(|seen| match seen {
-        Seen::Level(values) => Some(values),
-        Seen::Rise(_) | Seen::Values(_) => None,
+        RawSamples::Level(values) => Some(values),
+        RawSamples::Rise(_) | RawSamples::Values(_) => None,
     });
     let levels: Vec<i64> = levels.flatten().copied().collect();
     let gained = seen.iter().filter_map(|seen| match seen {
-        Seen::Values(values) => Some(values),
-        Seen::Level(_) | Seen::Rise(_) => None,
+        RawSamples::Values(values) => Some(values),
+        RawSamples::Level(_) | RawSamples::Rise(_) => None,
     });
     let gained: Vec<&Vec<u32>> = gained.collect();
     let mut values: Vec<u32> = gained.iter().copied().flatten().copied().collect();
@@ -139,8 +143,8 @@ fn own_of(statistic: Statistic, seen: &[Seen]) -> Option<(Quantity, Quantity)> {
             Some((mean, mean))
         }
         Statistic::Increase => match seen {
-            [Seen::Rise(rise)] => exact(Some(*rise)),
-            [Seen::Values(values)] => exact(i64::try_from(values.len()).ok()),
+            [RawSamples::Rise(rise)] => exact(Some(*rise)),
+            [RawSamples::Values(values)] => exact(i64::try_from(values.len()).ok()),
             _ => None,
         },
         Statistic::P50 => quantile(50),
@@ -150,7 +154,7 @@ fn own_of(statistic: Statistic, seen: &[Seen]) -> Option<(Quantity, Quantity)> {
 }
 
 fn indicators() -> impl Iterator<Item = Indicator> {
-    let combines = [Combine::Sum, Combine::Min, Combine::Max];
+    let combines = [SeriesAggregation::Sum, SeriesAggregation::Min, SeriesAggregation::Max];
     Statistic::ALL.into_iter().flat_map(move |statistic| {
         let selector = Selector { source: None, name: "m".to_owned(), attributes: Attributes::new() };
         combines.map(move |combine| Indicator { selector: selector.clone(), statistic, combine })
@@ -164,22 +168,27 @@ fn merge<'a>(n: usize, reports: &'a [WindowSummary]) -> CountedReports<'a> {
         size,
         reports
             .iter()
-            .map(|summary| Weighted { summary, reports: 1, missed: &Missed::Nothing, earlier: None })
+            .map(|summary| ReportGroup {
+                summary,
+                reports: 1,
+                missed: &MissedSamples::Nothing,
+                earlier: None,
+            })
             .collect(),
         BTreeSet::new(),
     )
 }
 
-fn seen() -> impl Strategy<Value = Seen> {
+fn arbitrary_samples() -> impl Strategy<Value = RawSamples> {
     prop_oneof![
-        proptest::collection::vec(-50_i64..50, 1..5).prop_map(Seen::Level),
-        (0_i64..100).prop_map(Seen::Rise),
-        proptest::collection::vec(0_u32..10_000, 0..8).prop_map(Seen::Values),
+        proptest::collection::vec(-50_i64..50, 1..5).prop_map(RawSamples::Level),
+        (0_i64..100).prop_map(RawSamples::Rise),
+        proptest::collection::vec(0_u32..10_000, 0..8).prop_map(RawSamples::Values),
     ]
 }
 
-fn view() -> impl Strategy<Value = View> {
-    proptest::collection::btree_map(0_u8..3, seen(), 0..3)
+fn arbitrary_samples_by_task() -> impl Strategy<Value = SamplesByTask> {
+    proptest::collection::btree_map(0_u8..3, arbitrary_samples(), 0..3)
 }
 
 /// Generates a report that a faulty replica could sign, with arbitrary and possibly inconsistent numbers.
@@ -204,14 +213,14 @@ fn arbitrary_report() -> impl Strategy<Value = WindowSummary> {
 /// A committee with at least a quorum of reports: the honest replicas' samples, which are mostly identical,
 /// and up to f arbitrary reports.
 #[derive(Clone, Debug)]
-struct Case {
+struct MergeScenario {
     n: usize,
     faults: usize,
-    honest: Vec<View>,
+    honest: Vec<SamplesByTask>,
     wrong: Vec<WindowSummary>,
 }
 
-impl Case {
+impl MergeScenario {
     fn reports(&self) -> Vec<WindowSummary> {
         self.honest.iter().map(report).chain(self.wrong.iter().cloned()).collect()
     }
@@ -222,37 +231,45 @@ impl Case {
     }
 
     fn range(&self, indicator: &Indicator) -> Option<(Quantity, Quantity)> {
-        let own = self.honest.iter().filter_map(|view| own(indicator.statistic, indicator.combine, view));
+        let own = self
+            .honest
+            .iter()
+            .filter_map(|view| expected_range(indicator.statistic, indicator.combine, view));
         own.reduce(|(low, high), (other_low, other_high)| (low.min(other_low), high.max(other_high)))
     }
 }
 
-fn cases() -> impl Strategy<Value = Case> {
+fn cases() -> impl Strategy<Value = MergeScenario> {
     (0..SIZES.len())
         .prop_flat_map(|place| {
             let (n, faults, quorum) = SIZES[place];
             (Just((n, faults)), quorum..=n, 0..=faults)
         })
         .prop_flat_map(|((n, faults), counted, wrong)| {
-            let views =
-                (view(), proptest::collection::vec(proptest::option::weighted(0.4, view()), counted - wrong));
+            let views = (
+                arbitrary_samples_by_task(),
+                proptest::collection::vec(
+                    proptest::option::weighted(0.4, arbitrary_samples_by_task()),
+                    counted - wrong,
+                ),
+            );
             let honest = views.prop_map(|(shared, own)| {
                 own.into_iter().map(|own| own.unwrap_or_else(|| shared.clone())).collect()
             });
             (Just((n, faults)), honest, proptest::collection::vec(arbitrary_report(), wrong))
         })
-        .prop_map(|((n, faults), honest, wrong)| Case { n, faults, honest, wrong })
+        .prop_map(|((n, faults), honest, wrong)| MergeScenario { n, faults, honest, wrong })
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
-    fn no_f_reports_move_any_statistic_out_of_the_range_of_the_honest_ones(case in cases()) {
+    fn f_wrong_reports_cannot_move_any_statistic_out_of_the_honest_range(case in cases()) {
         let reports = case.reports();
         let merged = merge(case.n, &reports);
         for indicator in indicators() {
-            let Merged::Value(Interval { low, median, high }) = merged.indicator(&indicator) else { continue };
+            let MergeOutcome::Value(Interval { low, median, high }) = merged.indicator(&indicator) else { continue };
             let range = case.range(&indicator);
             prop_assert!(range.is_some(), "{indicator:?}: a value that no honest replica has");
             let (least, most) = range.expect("checked above");
@@ -264,12 +281,12 @@ proptest! {
         }
         // Check the individual series, which dashboards show.
         for (shown, statistics) in merged.all_series() {
-            let of_one = |view: &View| -> View {
+            let of_one = |view: &SamplesByTask| -> SamplesByTask {
                 view.iter().filter(|(task, _)| key(**task) == shown).map(|(task, seen)| (*task, seen.clone())).collect()
             };
-            let alone = Case { honest: case.honest.iter().map(of_one).collect(), ..case.clone() };
+            let alone = MergeScenario { honest: case.honest.iter().map(of_one).collect(), ..case.clone() };
             for (statistic, Interval { low, median, high }) in statistics {
-                let indicator = indicators().find(|one| one.statistic == statistic && one.combine == Combine::Min);
+                let indicator = indicators().find(|one| one.statistic == statistic && one.combine == SeriesAggregation::Min);
                 let range = alone.range(&indicator.expect("every statistic has an indicator"));
                 prop_assert!(range.is_some(), "{statistic:?} of a series that no honest replica has");
                 let (least, most) = range.expect("checked above");
@@ -280,31 +297,31 @@ proptest! {
     }
 
     #[test]
-    fn equal_honest_reports_are_what_is_merged(case in cases(), shared in view()) {
-        let case = Case { honest: vec![shared.clone(); case.honest.len()], ..case };
+    fn identical_honest_reports_merge_to_their_own_value(case in cases(), shared in arbitrary_samples_by_task()) {
+        let case = MergeScenario { honest: vec![shared.clone(); case.honest.len()], ..case };
         let reports = case.reports();
         let (merged, alone) = (merge(case.n, &reports), [report(&shared)]);
         for indicator in indicators() {
-            let own = own(indicator.statistic, indicator.combine, &shared);
+            let own = expected_range(indicator.statistic, indicator.combine, &shared);
             // In a committee of one, the merged value is that of the only report.
             let expected = merge(1, &alone).indicator(&indicator);
             match (expected, own) {
-                (Merged::NoSamples, None) => {}
-                (Merged::Value(Interval { low, median, high }), Some((least, most))) => {
+                (MergeOutcome::NoSamples, None) => {}
+                (MergeOutcome::Value(Interval { low, median, high }), Some((least, most))) => {
                     let is_quantile = matches!(indicator.statistic, Statistic::P50 | Statistic::P90 | Statistic::P99);
                     prop_assert!(least <= low && high == most, "{low}..{high} is not {least}..{most}");
                     prop_assert!(is_quantile || low == median && median == high);
                 }
-                (Merged::Value(_) | Merged::NoSamples | Merged::Unknown, _) => {
+                (MergeOutcome::Value(_) | MergeOutcome::NoSamples | MergeOutcome::Unknown, _) => {
                     return Err(TestCaseError::fail(format!("{indicator:?}: merged to {expected:?}, but the samples give {own:?}")));
                 }
             }
             match (merged.indicator(&indicator), expected) {
                 (got, expected) if case.is_within_the_fault_bound() => prop_assert_eq!(got, expected),
-                (Merged::Value(got), Merged::Value(expected)) => prop_assert_eq!(got.median, expected.median),
+                (MergeOutcome::Value(got), MergeOutcome::Value(expected)) => prop_assert_eq!(got.median, expected.median),
                 // More than f reports are missing or wrong, so the result may be unknown, but it must not be
                 // false.
-                (Merged::Unknown, _) => {}
+                (MergeOutcome::Unknown, _) => {}
                 (got, expected) => prop_assert_eq!(got, expected),
             }
         }
@@ -314,15 +331,15 @@ proptest! {
     /// A threshold between two honest values therefore falls inside the interval, and analysis reports it as
     /// disputed.
     #[test]
-    fn three_of_four_reports_hide_no_disagreement(
+    fn with_three_of_four_reports_the_interval_contains_every_honest_value(
         honest in proptest::collection::vec(-50_i64..50, 2..=3),
         wrong in any::<i64>(),
     ) {
         let values: Vec<i64> = honest.iter().copied().chain([wrong]).take(3).collect();
         let reports: Vec<WindowSummary> =
-            values.iter().map(|value| report(&View::from([(0, Seen::Level(vec![*value]))]))).collect();
+            values.iter().map(|value| report(&SamplesByTask::from([(0, RawSamples::Level(vec![*value]))]))).collect();
         let indicator = indicators().next().expect("the first indicator uses the last value");
-        let Merged::Value(Interval { low, high, .. }) = merge(4, &reports).indicator(&indicator) else {
+        let MergeOutcome::Value(Interval { low, high, .. }) = merge(4, &reports).indicator(&indicator) else {
             return Err(TestCaseError::fail("three of four reports must produce a value"));
         };
         for value in honest {
@@ -331,21 +348,21 @@ proptest! {
     }
 
     #[test]
-    fn absence_is_agreed_on(case in cases(), shared in view()) {
+    fn wrong_reports_cannot_change_whether_there_are_samples(case in cases(), shared in arbitrary_samples_by_task()) {
         // If no honest replica has samples, the result is "no samples" or unknown.
-        let silent = Case { honest: vec![View::new(); case.honest.len()], ..case.clone() };
+        let silent = MergeScenario { honest: vec![SamplesByTask::new(); case.honest.len()], ..case.clone() };
         let reports = silent.reports();
         for indicator in indicators() {
             let merged = merge(silent.n, &reports).indicator(&indicator);
-            let said = merged == Merged::NoSamples || (!silent.is_within_the_fault_bound() && merged == Merged::Unknown);
-            prop_assert!(said, "{indicator:?}: {merged:?}");
+            let output = merged == MergeOutcome::NoSamples || (!silent.is_within_the_fault_bound() && merged == MergeOutcome::Unknown);
+            prop_assert!(output, "{indicator:?}: {merged:?}");
         }
         prop_assert!(merge(silent.n, &reports).all_series().is_empty());
         // If all honest replicas have samples, f other reports cannot make the result "no samples".
-        let heard = Case { honest: vec![shared.clone(); case.honest.len()], ..case };
-        let reports = heard.reports();
-        for indicator in indicators().filter(|one| own(one.statistic, one.combine, &shared).is_some()) {
-            prop_assert_ne!(merge(heard.n, &reports).indicator(&indicator), Merged::NoSamples);
+        let received = MergeScenario { honest: vec![shared.clone(); case.honest.len()], ..case };
+        let reports = received.reports();
+        for indicator in indicators().filter(|one| expected_range(one.statistic, one.combine, &shared).is_some()) {
+            prop_assert_ne!(merge(received.n, &reports).indicator(&indicator), MergeOutcome::NoSamples);
         }
     }
 
@@ -358,11 +375,11 @@ proptest! {
     ) {
         let reports = case.reports();
         let shuffled: Vec<WindowSummary> = order.iter().map(|place| reports[*place].clone()).collect();
-        let mut grouped: Vec<Weighted<'_>> = Vec::new();
+        let mut grouped: Vec<ReportGroup<'_>> = Vec::new();
         for summary in &shuffled {
             match grouped.iter_mut().find(|weighted| weighted.summary == summary) {
                 Some(weighted) => weighted.reports += 1,
-                None => grouped.push(Weighted { summary, reports: 1, missed: &Missed::Nothing, earlier: None }),
+                None => grouped.push(ReportGroup { summary, reports: 1, missed: &MissedSamples::Nothing, earlier: None }),
             }
         }
         let size = CommitteeSize::new(case.n).expect("a possible size");

@@ -5,15 +5,15 @@ mod partial;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::report::Rises;
-use super::{CountedReports, IndexedReport, Merged, Unheard, Weighted};
+use super::super::report::IncreaseMode;
+use super::{CountedReports, IndexedReport, MergeOutcome, ReportGroup, UnconfirmedSources};
 use quorate_documents::{
     finding::Interval,
     observation::{
-        AttributeValue, Attributes, Missed, MissedSources, SeriesKey, SeriesSummary, WindowSummary,
+        AttributeValue, Attributes, MissedSamples, MissedSources, SeriesKey, SeriesSummary, WindowSummary,
         buckets::Buckets,
     },
-    policy::{Combine, Indicator, Selector, Statistic},
+    policy::{Indicator, Selector, SeriesAggregation, Statistic},
     rules::Rules,
 };
 use quorate_types::{CommitteeSize, Quantity, SourceId};
@@ -43,12 +43,12 @@ fn level(values: &[i64]) -> SeriesSummary {
     }
 }
 
-fn one(value: Option<i64>) -> WindowSummary {
+fn summary_with_value(value: Option<i64>) -> WindowSummary {
     let series = value.map(|value| (key("airflow", "queue", "a"), level(&[value])));
     WindowSummary { series: series.into_iter().collect() }
 }
 
-fn indicator(statistic: Statistic, combine: Combine) -> Indicator {
+fn indicator(statistic: Statistic, combine: SeriesAggregation) -> Indicator {
     let selector = Selector { source: None, name: "queue".to_owned(), attributes: Attributes::new() };
     Indicator { selector, statistic, combine }
 }
@@ -58,35 +58,40 @@ fn size(n: usize) -> CommitteeSize {
 }
 
 /// Merges one value per counted report (`None`: no samples), as an indicator and as a raw series.
-fn merge(n: usize, values: &[Option<i64>]) -> Merged {
-    let summaries: Vec<WindowSummary> = values.iter().map(|value| one(*value)).collect();
+fn merge(n: usize, values: &[Option<i64>]) -> MergeOutcome {
+    let summaries: Vec<WindowSummary> = values.iter().map(|value| summary_with_value(*value)).collect();
     let reports = CountedReports::new(
         Rules::NEWEST,
         size(n),
         summaries
             .iter()
-            .map(|summary| Weighted { summary, reports: 1, missed: &Missed::Nothing, earlier: None })
+            .map(|summary| ReportGroup {
+                summary,
+                reports: 1,
+                missed: &MissedSamples::Nothing,
+                earlier: None,
+            })
             .collect(),
         BTreeSet::new(),
     );
-    let merged = reports.indicator(&indicator(Statistic::Last, Combine::Sum));
+    let merged = reports.indicator(&indicator(Statistic::Last, SeriesAggregation::Sum));
     let raw = reports.all_series();
     let raw = raw.get(&key("airflow", "queue", "a")).and_then(|statistics| statistics.get(&Statistic::Last));
     match merged {
-        Merged::Value(interval) => assert_eq!(raw, Some(&interval), "both ways agree"),
-        Merged::NoSamples | Merged::Unknown => assert_eq!(raw, None, "both ways agree"),
+        MergeOutcome::Value(interval) => assert_eq!(raw, Some(&interval), "both ways agree"),
+        MergeOutcome::NoSamples | MergeOutcome::Unknown => assert_eq!(raw, None, "both ways agree"),
     }
     merged
 }
 
-fn value(low: i64, median: i64, high: i64) -> Merged {
-    Merged::Value(Interval { low: number(low), median: number(median), high: number(high) })
+fn value(low: i64, median: i64, high: i64) -> MergeOutcome {
+    MergeOutcome::Value(Interval { low: number(low), median: number(median), high: number(high) })
 }
 
 #[test]
-fn reports_merge_as_the_rules_say() {
-    let (none, unknown) = (Merged::NoSamples, Merged::Unknown);
-    let cases: [(&str, usize, &[Option<i64>], Merged); 21] = [
+fn reports_merge_according_to_the_rules() {
+    let (none, unknown) = (MergeOutcome::NoSamples, MergeOutcome::Unknown);
+    let cases: [(&str, usize, &[Option<i64>], MergeOutcome); 21] = [
         ("MERGE-2 no report", 1, &[], unknown),
         ("n = 1", 1, &[Some(7)], value(7, 7, 7)),
         ("n = 1, no samples", 1, &[None], none),
@@ -115,37 +120,37 @@ fn reports_merge_as_the_rules_say() {
 }
 
 #[test]
-fn equal_summaries_weigh_as_much_as_separate_ones() {
-    let (seven, nine) = (one(Some(7)), one(Some(9)));
+fn grouped_reports_count_as_much_as_separate_ones() {
+    let (seven, nine) = (summary_with_value(Some(7)), summary_with_value(Some(9)));
     let distinct = vec![
-        Weighted { summary: &seven, reports: 3, missed: &Missed::Nothing, earlier: None },
-        Weighted { summary: &nine, reports: 1, missed: &Missed::Nothing, earlier: None },
+        ReportGroup { summary: &seven, reports: 3, missed: &MissedSamples::Nothing, earlier: None },
+        ReportGroup { summary: &nine, reports: 1, missed: &MissedSamples::Nothing, earlier: None },
     ];
     let merged = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new())
-        .indicator(&indicator(Statistic::Last, Combine::Sum));
+        .indicator(&indicator(Statistic::Last, SeriesAggregation::Sum));
     assert_eq!(merged, value(7, 7, 7));
 }
 
 /// MERGE-8. Three of four replicas each missed a different source, so only one report covers all three
 /// sources. That report may be the faulty one.
 #[test]
-fn a_report_does_not_stand_for_a_source_that_it_missed() {
+fn a_report_is_not_counted_for_a_source_that_it_missed() {
     let sources = ["a", "b", "c"].map(|name| SourceId::new(name).expect("a valid name"));
-    let missed = sources
-        .clone()
-        .map(|source| Missed::Of(MissedSources { named: [source].into(), ..MissedSources::default() }));
-    let summary = one(Some(7));
-    let reports = std::iter::once(&Missed::Nothing).chain(&missed);
+    let missed = sources.clone().map(|source| {
+        MissedSamples::Of(MissedSources { named: [source].into(), ..MissedSources::default() })
+    });
+    let summary = summary_with_value(Some(7));
+    let reports = std::iter::once(&MissedSamples::Nothing).chain(&missed);
     let distinct =
-        reports.map(|missed| Weighted { summary: &summary, reports: 1, missed, earlier: None }).collect();
+        reports.map(|missed| ReportGroup { summary: &summary, reports: 1, missed, earlier: None }).collect();
     let indicators = sources.map(|source| {
-        let mut of_source = indicator(Statistic::Last, Combine::Sum);
+        let mut of_source = indicator(Statistic::Last, SeriesAggregation::Sum);
         of_source.selector.source = Some(source);
         of_source
     });
     let counted = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new());
-    let said = counted.by_report(&indicators.each_ref()).expect("the reports differ");
-    assert_eq!((said.reports.len(), said.one_honest), (1, 2));
+    let output = counted.by_report(&indicators.each_ref()).expect("the reports differ");
+    assert_eq!((output.reports.len(), output.one_honest), (1, 2));
 }
 
 #[test]
@@ -171,27 +176,45 @@ fn an_indicator_is_computed_within_each_report() {
     };
     let waits = summary(vec![("a", buckets(&[9, 0, 1, 0])), ("b", buckets(&[0, 90, 0, 0]))]);
     let cases = [
-        ("last values summed", &levels, Statistic::Last, Combine::Sum, Some(6)),
-        ("smallest last", &levels, Statistic::Last, Combine::Min, Some(2)),
-        ("largest of the largest", &levels, Statistic::Max, Combine::Max, Some(9)),
-        ("smallest of the smallest", &levels, Statistic::Min, Combine::Min, Some(1)),
-        ("the mean over all values", &levels, Statistic::Mean, Combine::Sum, Some(4)),
-        ("the larger mean", &levels, Statistic::Mean, Combine::Max, Some(4)),
-        ("a gauge has no increase", &levels, Statistic::Increase, Combine::Sum, None),
-        ("counter increases and histogram counts", &mixed, Statistic::Increase, Combine::Sum, Some(8)),
-        ("a mean over levels and distributions", &mixed, Statistic::Mean, Combine::Sum, Some(8)),
-        ("only the level has a last value", &mixed, Statistic::Last, Combine::Sum, Some(2)),
-        ("an empty histogram has no mean", &empty, Statistic::Mean, Combine::Sum, None),
-        ("a quantile over the values of all series", &waits, Statistic::P99, Combine::Sum, Some(64)),
-        ("the largest of the series' quantiles", &waits, Statistic::P99, Combine::Max, Some(1_024)),
-        ("the smallest of the series' medians", &waits, Statistic::P50, Combine::Min, Some(16)),
-        ("a histogram without buckets has no quantile", &mixed, Statistic::P90, Combine::Sum, None),
-        ("an empty histogram has an increase of zero", &empty, Statistic::Increase, Combine::Sum, Some(0)),
+        ("last values summed", &levels, Statistic::Last, SeriesAggregation::Sum, Some(6)),
+        ("smallest last", &levels, Statistic::Last, SeriesAggregation::Min, Some(2)),
+        ("largest of the largest", &levels, Statistic::Max, SeriesAggregation::Max, Some(9)),
+        ("smallest of the smallest", &levels, Statistic::Min, SeriesAggregation::Min, Some(1)),
+        ("the mean over all values", &levels, Statistic::Mean, SeriesAggregation::Sum, Some(4)),
+        ("the larger mean", &levels, Statistic::Mean, SeriesAggregation::Max, Some(4)),
+        ("a gauge has no increase", &levels, Statistic::Increase, SeriesAggregation::Sum, None),
+        (
+            "counter increases and histogram counts",
+            &mixed,
+            Statistic::Increase,
+            SeriesAggregation::Sum,
+            Some(8),
+        ),
+        ("a mean over levels and distributions", &mixed, Statistic::Mean, SeriesAggregation::Sum, Some(8)),
+        ("only the level has a last value", &mixed, Statistic::Last, SeriesAggregation::Sum, Some(2)),
+        ("an empty histogram has no mean", &empty, Statistic::Mean, SeriesAggregation::Sum, None),
+        (
+            "a quantile over the values of all series",
+            &waits,
+            Statistic::P99,
+            SeriesAggregation::Sum,
+            Some(64),
+        ),
+        ("the largest of the series' quantiles", &waits, Statistic::P99, SeriesAggregation::Max, Some(1_024)),
+        ("the smallest of the series' medians", &waits, Statistic::P50, SeriesAggregation::Min, Some(16)),
+        ("a histogram without buckets has no quantile", &mixed, Statistic::P90, SeriesAggregation::Sum, None),
+        (
+            "an empty histogram has an increase of zero",
+            &empty,
+            Statistic::Increase,
+            SeriesAggregation::Sum,
+            Some(0),
+        ),
     ];
     for (name, summary, statistic, combine, expected) in cases {
         assert_eq!(
-            IndexedReport::new(Rules::Two, summary, Unheard::Nobody)
-                .value(&indicator(statistic, combine), Rises::InWindow),
+            IndexedReport::new(Rules::Two, summary, UnconfirmedSources::Nobody)
+                .value(&indicator(statistic, combine), IncreaseMode::InWindow),
             expected.map(number).map(Interval::point),
             "{name}"
         );
@@ -199,7 +222,7 @@ fn an_indicator_is_computed_within_each_report() {
 }
 
 #[test]
-fn a_selector_needs_all_that_it_names() {
+fn a_selector_matches_only_if_all_its_fields_match() {
     let text = |text: &str| AttributeValue::Text(text.to_owned());
     let with = |source: Option<&str>, attributes: &[(&str, AttributeValue)]| Selector {
         source: source.map(|source| SourceId::new(source).expect("a valid name")),
@@ -230,7 +253,7 @@ fn a_selector_needs_all_that_it_names() {
 }
 
 #[test]
-fn a_number_selects_the_text_that_reads_like_it_since_rules_2() {
+fn attributes_match_by_their_text_form_since_rules_2() {
     let text = |text: &str| AttributeValue::Text(text.to_owned());
     let rows = [
         (AttributeValue::Integer(429), text("429"), true),
@@ -266,7 +289,7 @@ fn series_of_different_reports_are_joined_by_key() {
     ];
     let distinct = reports
         .iter()
-        .map(|summary| Weighted { summary, reports: 1, missed: &Missed::Nothing, earlier: None })
+        .map(|summary| ReportGroup { summary, reports: 1, missed: &MissedSamples::Nothing, earlier: None })
         .collect();
     let merged = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new()).all_series();
     let medians: BTreeMap<&str, Quantity> = merged
@@ -304,7 +327,7 @@ proptest! {
         let values = [honest.clone(), wrong.clone()].concat();
         let range = honest.iter().flatten();
         let merged = merge(n, &values);
-        if let Merged::Value(interval) = merged {
+        if let MergeOutcome::Value(interval) = merged {
             let (least, most) = (range.clone().min(), range.max());
             let (Some(least), Some(most)) = (least, most) else {
                 return Err(TestCaseError::fail("a value that no honest replica has seen"));
@@ -319,20 +342,20 @@ proptest! {
             }
         }
         if honest.iter().all(Option::is_none) {
-            prop_assert_ne!(merged, Merged::Unknown);
+            prop_assert_ne!(merged, MergeOutcome::Unknown);
         }
     }
 
     #[test]
-    fn equal_honest_reports_give_exactly_them((n, honest, wrong) in cases(), seen in -5_i64..25) {
+    fn identical_honest_reports_merge_to_exactly_their_value((n, honest, wrong) in cases(), seen in -5_i64..25) {
         let honest = vec![Some(seen); honest.len()];
         let missing = n - honest.len() - wrong.len();
         let within = missing + wrong.len() <= size(n).faults();
         match merge(n, &[honest, wrong].concat()) {
-            Merged::Value(interval) if within => prop_assert_eq!(Merged::Value(interval), value(seen, seen, seen)),
-            Merged::Value(interval) => prop_assert_eq!(interval.median, number(seen)),
+            MergeOutcome::Value(interval) if within => prop_assert_eq!(MergeOutcome::Value(interval), value(seen, seen, seen)),
+            MergeOutcome::Value(interval) => prop_assert_eq!(interval.median, number(seen)),
             // This happens only if more than f reports are missing, wrong or without samples.
-            Merged::NoSamples | Merged::Unknown => prop_assert!(!within),
+            MergeOutcome::NoSamples | MergeOutcome::Unknown => prop_assert!(!within),
         }
     }
 

@@ -9,8 +9,8 @@ use std::{ops::Range, sync::Arc};
 use super::nested;
 use quorate_documents::observation::buckets::{Buckets, BucketsError};
 use quorate_monitor::{
-    Amount, Batch, MAX_IDENTITY_BYTES, Measure, MetricKind, Reason, Sample, Temporality, UnixNanos,
-    names_a_process,
+    Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, RefusalReason, SampleValue, Temporality,
+    UnixNanos, names_a_process,
 };
 use quorate_types::{Quantity, QuantityError, SourceId};
 
@@ -24,7 +24,7 @@ pub(crate) const MAX_QUANTILES: usize = 256;
 pub const MAX_NAME_BYTES: usize = 1_024;
 
 /// The maximum number of characters of a name that an error message quotes.
-const MAX_TOLD_CHARACTERS: usize = 80;
+const MAX_QUOTED_CHARACTERS: usize = 80;
 
 /// The resource attribute that names the source.
 pub(crate) const SERVICE_NAME: &str = "service.name";
@@ -37,7 +37,7 @@ pub(crate) const NO_RECORDED_VALUE: u64 = 1;
 
 /// An attribute's value.
 #[derive(Clone, Debug)]
-pub(crate) enum Attribute<'a> {
+pub(crate) enum DecodedAttribute<'a> {
     Text(&'a str),
     Bool(bool),
     Integer(i64),
@@ -47,7 +47,7 @@ pub(crate) enum Attribute<'a> {
 
 /// The numeric value of a data point.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Number {
+pub(crate) enum PointValue {
     Integer(i64),
     Double(f64),
     Exact(Quantity),
@@ -55,13 +55,13 @@ pub(crate) enum Number {
 
 /// The kind and temporality of a metric, which apply to all its points.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct MetricShape {
     pub(crate) kind: MetricKind,
     /// The aggregation temporality. Only sums and histograms have one.
     pub(crate) temporality: Option<Temporality>,
 }
 
-impl Shape {
+impl MetricShape {
     pub(crate) const GAUGE: Self = Self { kind: MetricKind::Gauge, temporality: None };
 
     pub(crate) const fn sum(temporality: Option<Temporality>, monotonic: bool) -> Self {
@@ -71,7 +71,7 @@ impl Shape {
 
 /// The timestamps and flags that every kind of data point has.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Head {
+pub(crate) struct PointHeader {
     pub(crate) start: u64,
     pub(crate) time: u64,
     pub(crate) flags: u64,
@@ -104,15 +104,15 @@ pub(crate) struct Assembler<'a> {
     attributes: Vec<(&'a str, Range<usize>)>,
     values: Vec<u8>,
     /// The encoded source and resource, or the reason why all of the resource's points are rejected.
-    resource: Result<(Vec<u8>, Vec<u8>), Reason>,
+    resource: Result<(Vec<u8>, Vec<u8>), RefusalReason>,
     source: Option<SourceId>,
     /// The resource's service name if it is not a valid source name, for error messages.
-    other_source: String,
+    invalid_source_name: String,
     /// Whether any attribute added so far is invalid.
-    is_flawed: bool,
+    has_invalid_attribute: bool,
     /// Whether invalid UTF-8 in the body was replaced with [`char::REPLACEMENT_CHARACTER`].
-    is_mended: bool,
-    name: Result<&'a str, Reason>,
+    had_invalid_utf8: bool,
+    name: Result<&'a str, RefusalReason>,
     identity: Vec<u8>,
     /// The explicit bucket bounds of the metric's first point, held until they are added to the batch.
     bounds: Option<Vec<f64>>,
@@ -126,26 +126,26 @@ impl<'a> Assembler<'a> {
             batch: Batch::for_body(bytes),
             attributes: Vec::new(),
             values: Vec::new(),
-            resource: Err(Reason::BadSource),
+            resource: Err(RefusalReason::BadSource),
             source: None,
-            other_source: String::new(),
-            is_flawed: false,
-            is_mended: false,
-            name: Err(Reason::BadName),
+            invalid_source_name: String::new(),
+            has_invalid_attribute: false,
+            had_invalid_utf8: false,
+            name: Err(RefusalReason::BadName),
             identity: Vec::new(),
             bounds: None,
             has_bounds: false,
         }
     }
 
-    /// Creates an assembler for a text body. `is_mended` means that invalid UTF-8 was replaced. A point is
+    /// Creates an assembler for a text body. `had_invalid_utf8` means that invalid UTF-8 was replaced. A point is
     /// then rejected if its name or attributes contain the replacement character.
-    pub(crate) fn for_text(bytes: usize, is_mended: bool) -> Self {
-        Self { is_mended, ..Self::for_body(bytes) }
+    pub(crate) fn for_text(bytes: usize, had_invalid_utf8: bool) -> Self {
+        Self { had_invalid_utf8, ..Self::for_body(bytes) }
     }
 
-    fn is_text(&self, text: &str) -> bool {
-        !self.is_mended || !text.contains(char::REPLACEMENT_CHARACTER)
+    fn was_valid_utf8(&self, text: &str) -> bool {
+        !self.had_invalid_utf8 || !text.contains(char::REPLACEMENT_CHARACTER)
     }
 
     pub(crate) fn finish(self) -> Batch {
@@ -156,39 +156,39 @@ impl<'a> Assembler<'a> {
     pub(crate) fn begin_attributes(&mut self) {
         self.attributes.clear();
         self.values.clear();
-        self.is_flawed = false;
+        self.has_invalid_attribute = false;
     }
 
     /// Records an invalid attribute, so that the current resource or point is rejected.
-    pub(crate) const fn flawed_attribute(&mut self) {
-        self.is_flawed = true;
+    pub(crate) const fn mark_invalid_attribute(&mut self) {
+        self.has_invalid_attribute = true;
     }
 
     /// Adds an attribute. Stores one more than the limit, so that exceeding the limit can be detected.
     #[inline]
-    pub(crate) fn attribute(&mut self, key: &'a str, value: &Attribute<'_>) {
+    pub(crate) fn attribute(&mut self, key: &'a str, value: &DecodedAttribute<'_>) {
         if self.attributes.len() > MAX_ATTRIBUTES {
             return;
         }
         let text = match value {
-            Attribute::Text(text) => text,
-            Attribute::Other(json) => json.as_str(),
-            Attribute::Bool(_) | Attribute::Integer(_) => "",
+            DecodedAttribute::Text(text) => text,
+            DecodedAttribute::Other(json) => json.as_str(),
+            DecodedAttribute::Bool(_) | DecodedAttribute::Integer(_) => "",
         };
-        self.is_flawed |= !self.is_text(key) || !self.is_text(text);
+        self.has_invalid_attribute |= !self.was_valid_utf8(key) || !self.was_valid_utf8(text);
         let start = self.values.len();
         // The tags match the canonical encoding of `AttributeValue`.
         match value {
-            Attribute::Text(text) => {
+            DecodedAttribute::Text(text) => {
                 self.values.push(0);
                 push_text(&mut self.values, text);
             }
-            Attribute::Bool(truth) => self.values.extend([1, u8::from(*truth)]),
-            Attribute::Integer(number) => {
+            DecodedAttribute::Bool(truth) => self.values.extend([1, u8::from(*truth)]),
+            DecodedAttribute::Integer(number) => {
                 self.values.push(2);
                 self.values.extend_from_slice(&number.to_le_bytes());
             }
-            Attribute::Other(json) => {
+            DecodedAttribute::Other(json) => {
                 self.values.push(3);
                 push_text(&mut self.values, json);
             }
@@ -199,25 +199,25 @@ impl<'a> Assembler<'a> {
     /// Uses the attributes added since [`Self::begin_attributes`] as the current resource.
     pub(crate) fn end_resource(&mut self) {
         self.source = None;
-        self.other_source.clear();
+        self.invalid_source_name.clear();
         self.resource = self.encode_resource();
     }
 
-    fn encode_resource(&mut self) -> Result<(Vec<u8>, Vec<u8>), Reason> {
+    fn encode_resource(&mut self) -> Result<(Vec<u8>, Vec<u8>), RefusalReason> {
         self.sort_attributes()?;
         let service = self.attributes.iter().find(|(key, _)| *key == SERVICE_NAME);
         let service = service.map_or(Ok(UNKNOWN_SERVICE), |(_, value)| {
             let encoded = &self.values[value.clone()];
             let text = encoded.strip_prefix(&[0]).and_then(|text| text.get(4..));
-            text.and_then(|text| std::str::from_utf8(text).ok()).ok_or(Reason::BadSource)
+            text.and_then(|text| std::str::from_utf8(text).ok()).ok_or(RefusalReason::BadSource)
         })?;
         let Ok(source) = SourceId::new(service) else {
-            self.other_source = service.chars().take(MAX_TOLD_CHARACTERS).collect();
-            return Err(Reason::BadSource);
+            self.invalid_source_name = service.chars().take(MAX_QUOTED_CHARACTERS).collect();
+            return Err(RefusalReason::BadSource);
         };
         self.source = Some(source);
-        if self.is_flawed {
-            return Err(Reason::BadAttribute);
+        if self.has_invalid_attribute {
+            return Err(RefusalReason::BadAttribute);
         }
         let mut source = Vec::new();
         push_text(&mut source, service);
@@ -225,7 +225,7 @@ impl<'a> Assembler<'a> {
         let mut resource = Vec::new();
         self.encode_attributes(&mut resource);
         if resource.len() > MAX_IDENTITY_BYTES {
-            Err(Reason::IdentityTooLarge)
+            Err(RefusalReason::IdentityTooLarge)
         } else {
             Ok((source, resource))
         }
@@ -240,8 +240,8 @@ impl<'a> Assembler<'a> {
 
     /// Starts a metric. The points that follow belong to it.
     pub(crate) fn metric(&mut self, name: &'a str) {
-        let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.is_text(name);
-        self.name = if is_name { Ok(name) } else { Err(Reason::BadName) };
+        let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.was_valid_utf8(name);
+        self.name = if is_name { Ok(name) } else { Err(RefusalReason::BadName) };
         (self.bounds, self.has_bounds) = (None, false);
     }
 
@@ -254,46 +254,47 @@ impl<'a> Assembler<'a> {
     }
 
     /// Counts `points` points of the current metric as rejected for `reason`.
-    pub(crate) fn refuse(&mut self, reason: Reason, points: u64) {
+    pub(crate) fn refuse(&mut self, reason: RefusalReason, points: u64) {
         let text = || {
-            let metric: String = self.name.unwrap_or("a metric").chars().take(MAX_TOLD_CHARACTERS).collect();
-            let source = self.source.as_ref().map_or(self.other_source.as_str(), SourceId::as_str);
+            let metric: String =
+                self.name.unwrap_or("a metric").chars().take(MAX_QUOTED_CHARACTERS).collect();
+            let source = self.source.as_ref().map_or(self.invalid_source_name.as_str(), SourceId::as_str);
             reason.example(&metric, source)
         };
         self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text);
     }
 
     /// Adds a gauge or sum point.
-    pub(crate) fn number(&mut self, shape: Shape, head: Head, value: Option<Number>) {
+    pub(crate) fn number(&mut self, shape: MetricShape, head: PointHeader, value: Option<PointValue>) {
         self.point(shape.kind, head, || {
-            let value = match value.ok_or(Reason::NoValue)? {
-                Number::Integer(number) => Quantity::from_i64(number),
-                Number::Double(number) => quantity(number)?,
-                Number::Exact(number) => number,
+            let value = match value.ok_or(RefusalReason::NoValue)? {
+                PointValue::Integer(number) => Quantity::from_i64(number),
+                PointValue::Double(number) => quantity(number)?,
+                PointValue::Exact(number) => number,
             };
             match (shape.kind, shape.temporality) {
                 (MetricKind::Gauge, _)
                 | (MetricKind::Sum, Some(Temporality::Cumulative | Temporality::Restarting)) => {
-                    Ok(Measure::Level(value))
+                    Ok(SampleValue::Level(value))
                 }
-                (MetricKind::Sum, Some(Temporality::Delta)) => Err(Reason::ChangeOfLevel),
-                (_, None) => Err(Reason::NoTemporality),
-                (_, Some(_)) if value < Quantity::ZERO => Err(Reason::Negative),
+                (MetricKind::Sum, Some(Temporality::Delta)) => Err(RefusalReason::ChangeOfLevel),
+                (_, None) => Err(RefusalReason::NoTemporality),
+                (_, Some(_)) if value < Quantity::ZERO => Err(RefusalReason::Negative),
                 (_, Some(temporality)) => {
-                    Ok(Measure::Growth(temporality, Amount::new(value, Quantity::ZERO)))
+                    Ok(SampleValue::Growth(temporality, Amount::new(value, Quantity::ZERO)))
                 }
             }
         });
     }
 
     /// Adds an explicit or exponential histogram point.
-    pub(crate) fn histogram(&mut self, shape: Shape, head: Head, histogram: Histogram) {
+    pub(crate) fn histogram(&mut self, shape: MetricShape, head: PointHeader, histogram: Histogram) {
         let measure = || {
-            let temporality = shape.temporality.ok_or(Reason::NoTemporality)?;
+            let temporality = shape.temporality.ok_or(RefusalReason::NoTemporality)?;
             let Histogram { count, sum, min, max, buckets } = histogram;
-            let buckets = buckets.map_err(|_| Reason::BadBuckets)?.with_extremes(count, min, max);
+            let buckets = buckets.map_err(|_| RefusalReason::BadBuckets)?.with_extremes(count, min, max);
             let buckets = (!buckets.is_empty()).then(|| Arc::new(buckets));
-            Ok(Measure::Growth(temporality, Amount { buckets, ..distribution(count, sum)? }))
+            Ok(SampleValue::Growth(temporality, Amount { buckets, ..distribution(count, sum)? }))
         };
         match (self.try_point(shape.kind, head, measure, false), self.bounds.take()) {
             (Ok(()), Some(bounds)) => {
@@ -307,14 +308,14 @@ impl<'a> Assembler<'a> {
 
     /// Adds a summary point as a distribution without buckets, plus one gauge per quantile. Quantiles from
     /// several processes cannot be merged, and storing them as gauges prevents that.
-    pub(crate) fn summary(&mut self, head: Head, count: u64, sum: f64, quantiles: &[Quantile]) {
+    pub(crate) fn summary(&mut self, head: PointHeader, count: u64, sum: f64, quantiles: &[Quantile]) {
         if quantiles.len() > MAX_QUANTILES {
-            return self.refuse(Reason::TooManyPoints, 1);
+            return self.refuse(RefusalReason::TooManyPoints, 1);
         }
         // Clients send NaN for a quantile when there were no recent observations.
         let known = quantiles.iter().filter(|quantile| !quantile.value.is_nan());
         let levels = known.map(|Quantile { quantile: which, value }| {
-            Ok((nested::double(*which), Measure::Level(quantity(*value)?)))
+            Ok((nested::double(*which), SampleValue::Level(quantity(*value)?)))
         });
         let levels = match levels.collect::<Result<Vec<_>, _>>() {
             Ok(levels) => levels,
@@ -322,30 +323,35 @@ impl<'a> Assembler<'a> {
         };
         let before = self.batch.mark();
         let taken = self.try_summary(head, levels, || {
-            Ok(Measure::Growth(Temporality::Cumulative, distribution(count, Some(sum))?))
+            Ok(SampleValue::Growth(Temporality::Cumulative, distribution(count, Some(sum))?))
         });
         if let Err(reason) = taken {
-            self.batch.go_back(before);
+            self.batch.roll_back(before);
             self.refuse(reason, 1);
         }
     }
 
     fn try_summary(
         &mut self,
-        head: Head,
-        levels: Vec<(String, Measure)>,
-        growth: impl FnOnce() -> Result<Measure, Reason>,
-    ) -> Result<(), Reason> {
+        head: PointHeader,
+        levels: Vec<(String, SampleValue)>,
+        growth: impl FnOnce() -> Result<SampleValue, RefusalReason>,
+    ) -> Result<(), RefusalReason> {
         self.try_point(MetricKind::Summary, head, growth, false)?;
         for (which, measure) in levels {
             self.attributes.retain(|(key, _)| *key != QUANTILE);
-            self.attribute(QUANTILE, &Attribute::Text(&which));
+            self.attribute(QUANTILE, &DecodedAttribute::Text(&which));
             self.try_point(MetricKind::Gauge, head, || Ok(measure), true)?;
         }
         Ok(())
     }
 
-    fn point(&mut self, kind: MetricKind, head: Head, measure: impl FnOnce() -> Result<Measure, Reason>) {
+    fn point(
+        &mut self,
+        kind: MetricKind,
+        head: PointHeader,
+        measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
+    ) {
         if let Err(reason) = self.try_point(kind, head, measure, false) {
             self.refuse(reason, 1);
         }
@@ -354,27 +360,27 @@ impl<'a> Assembler<'a> {
     fn try_point(
         &mut self,
         kind: MetricKind,
-        head: Head,
-        measure: impl FnOnce() -> Result<Measure, Reason>,
+        head: PointHeader,
+        measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
         continues: bool,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), RefusalReason> {
         if self.batch.is_full() {
-            return Err(Reason::TooManyPoints);
+            return Err(RefusalReason::TooManyPoints);
         }
         if head.time == 0 {
-            return Err(Reason::NoTime);
+            return Err(RefusalReason::NoTime);
         }
         if head.start > head.time {
-            return Err(Reason::StartAfterTime);
+            return Err(RefusalReason::StartAfterTime);
         }
         let (start, time) = (UnixNanos::new(head.start), UnixNanos::new(head.time));
         let ended = head.flags & NO_RECORDED_VALUE != 0;
-        let measure = if ended { Measure::Ended } else { measure()? };
-        let sample = Sample { kind, start, time, measure };
+        let measure = if ended { SampleValue::Ended } else { measure()? };
+        let sample = MetricSample { kind, start, time, measure };
         let name = self.name?;
         self.sort_attributes()?;
-        if self.is_flawed {
-            return Err(Reason::BadAttribute);
+        if self.has_invalid_attribute {
+            return Err(RefusalReason::BadAttribute);
         }
         let mut identity = std::mem::take(&mut self.identity);
         identity.clear();
@@ -385,7 +391,7 @@ impl<'a> Assembler<'a> {
         identity.extend_from_slice(resource);
         self.identity = identity;
         if self.identity.len() > MAX_IDENTITY_BYTES {
-            return Err(Reason::IdentityTooLarge);
+            return Err(RefusalReason::IdentityTooLarge);
         }
         self.batch.push_encoded(&self.identity, sample, continues);
         Ok(())
@@ -393,9 +399,9 @@ impl<'a> Assembler<'a> {
 
     /// Sorts the attributes by key. For duplicate keys it keeps the smallest value, because clients change
     /// the order between exports.
-    fn sort_attributes(&mut self) -> Result<(), Reason> {
+    fn sort_attributes(&mut self) -> Result<(), RefusalReason> {
         if self.attributes.len() > MAX_ATTRIBUTES {
-            return Err(Reason::TooManyAttributes);
+            return Err(RefusalReason::TooManyAttributes);
         }
         // Keys mostly differ in their first byte, so a loop beats `memcmp`.
         if self.attributes.is_sorted_by(|(key, _), (next, _)| key.bytes().lt(next.bytes())) {
@@ -420,22 +426,22 @@ impl<'a> Assembler<'a> {
 }
 
 /// Converts a distribution's count and sum to an [`Amount`].
-fn distribution(count: u64, sum: Option<f64>) -> Result<Amount, Reason> {
+fn distribution(count: u64, sum: Option<f64>) -> Result<Amount, RefusalReason> {
     if i64::try_from(count).is_err() {
-        return Err(Reason::OutOfRange);
+        return Err(RefusalReason::OutOfRange);
     }
     let sum = match sum {
         Some(sum) => quantity(sum)?,
         None if count == 0 => Quantity::ZERO,
-        None => return Err(Reason::NoSum),
+        None => return Err(RefusalReason::NoSum),
     };
     Ok(Amount::new(Quantity::from_u64(count), sum))
 }
 
-fn quantity(number: f64) -> Result<Quantity, Reason> {
+fn quantity(number: f64) -> Result<Quantity, RefusalReason> {
     Quantity::from_f64(number).map_err(|error| match error {
-        QuantityError::NotFinite => Reason::NotFinite,
-        QuantityError::OutOfRange | QuantityError::NotDecimal(_) => Reason::OutOfRange,
+        QuantityError::NotFinite => RefusalReason::NotFinite,
+        QuantityError::OutOfRange | QuantityError::NotDecimal(_) => RefusalReason::OutOfRange,
     })
 }
 

@@ -18,7 +18,7 @@ pub const MAX_DECOMPRESSED_BYTES: usize = 16 * 1024 * 1024;
 const ALLOWED: &str = "gzip, deflate or identity";
 
 /// Snappy's maximum expansion ratio: three bytes of input copy up to 64 bytes of output.
-const MOST_SNAPPY_GROWTH: usize = 22;
+const MAX_SNAPPY_EXPANSION: usize = 22;
 
 /// The compression of an OTLP or plain JSON body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,11 +68,11 @@ const fn check_size(body: &[u8]) -> Result<(), DecodeError> {
 
 /// Decompresses a body in snappy's block format (without framing) to at most `most` bytes. Checks the body's
 /// size and its declared length before decompressing.
-pub(crate) fn unsnap(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
+pub(crate) fn decompress_snappy(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
     check_size(body)?;
     let refused = |why: String| DecodeError::Compression { encoding: "snappy", why };
     let claimed = snap::raw::decompress_len(body).map_err(|error| refused(error.to_string()))?;
-    if claimed > body.len() * MOST_SNAPPY_GROWTH {
+    if claimed > body.len() * MAX_SNAPPY_EXPANSION {
         let held = body.len();
         return Err(refused(format!(
             "its header declares {claimed} bytes, more than a body of {held} bytes can expand to"

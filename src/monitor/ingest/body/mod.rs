@@ -11,7 +11,7 @@ pub(crate) mod assemble;
 pub(crate) mod nested;
 pub(crate) mod wire;
 
-pub(crate) use compression::{decompress, unsnap};
+pub(crate) use compression::{decompress, decompress_snappy};
 
 pub use assemble::{MAX_ATTRIBUTES, MAX_NAME_BYTES};
 pub use compression::{Encoding, MAX_BODY_BYTES, MAX_DECOMPRESSED_BYTES};

@@ -13,7 +13,7 @@ pub(crate) const MAX_DEPTH: usize = 16;
 /// series identity, so the rest can be skipped.
 pub(crate) const MAX_VALUES: usize = MAX_IDENTITY_BYTES;
 
-pub(crate) const NOTHING: &str = "null";
+pub(crate) const JSON_NULL: &str = "null";
 
 pub(crate) fn text(text: &str) -> String {
     serde_json::to_string(text).expect("a string is valid JSON")

@@ -2,7 +2,7 @@
 
 /// An error for a body that is not valid protobuf or does not match the expected message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum WireError {
+pub(crate) enum ProtobufError {
     /// The input ends in the middle of a field.
     #[error("the input is truncated")]
     CutShort,
@@ -22,7 +22,7 @@ pub(crate) enum WireError {
 
 /// A protobuf field's raw value, with one variant per wire type.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum WireValue<'a> {
     Varint(u64),
     Fixed64(u64),
     Bytes(&'a [u8]),
@@ -33,51 +33,55 @@ pub(crate) enum Value<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Field<'a> {
     pub(crate) number: u32,
-    value: Value<'a>,
+    value: WireValue<'a>,
 }
 
 impl<'a> Field<'a> {
-    pub(crate) const fn varint(self) -> Result<u64, WireError> {
+    pub(crate) const fn varint(self) -> Result<u64, ProtobufError> {
         match self.value {
-            Value::Varint(number) => Ok(number),
-            Value::Fixed64(_) | Value::Bytes(_) | Value::Fixed32(_) => Err(WireError::WrongType(self.number)),
+            WireValue::Varint(number) => Ok(number),
+            WireValue::Fixed64(_) | WireValue::Bytes(_) | WireValue::Fixed32(_) => {
+                Err(ProtobufError::WrongType(self.number))
+            }
         }
     }
 
-    pub(crate) const fn fixed64(self) -> Result<u64, WireError> {
+    pub(crate) const fn fixed64(self) -> Result<u64, ProtobufError> {
         match self.value {
-            Value::Fixed64(number) => Ok(number),
-            Value::Varint(_) | Value::Bytes(_) | Value::Fixed32(_) => Err(WireError::WrongType(self.number)),
+            WireValue::Fixed64(number) => Ok(number),
+            WireValue::Varint(_) | WireValue::Bytes(_) | WireValue::Fixed32(_) => {
+                Err(ProtobufError::WrongType(self.number))
+            }
         }
     }
 
-    pub(crate) const fn double(self) -> Result<f64, WireError> {
+    pub(crate) const fn double(self) -> Result<f64, ProtobufError> {
         match self.fixed64() {
             Ok(bits) => Ok(f64::from_bits(bits)),
             Err(error) => Err(error),
         }
     }
 
-    pub(crate) const fn bytes(self) -> Result<&'a [u8], WireError> {
+    pub(crate) const fn bytes(self) -> Result<&'a [u8], ProtobufError> {
         match self.value {
-            Value::Bytes(bytes) => Ok(bytes),
-            Value::Varint(_) | Value::Fixed64(_) | Value::Fixed32(_) => {
-                Err(WireError::WrongType(self.number))
+            WireValue::Bytes(bytes) => Ok(bytes),
+            WireValue::Varint(_) | WireValue::Fixed64(_) | WireValue::Fixed32(_) => {
+                Err(ProtobufError::WrongType(self.number))
             }
         }
     }
 
-    pub(crate) fn text(self) -> Result<&'a str, WireError> {
-        std::str::from_utf8(self.bytes()?).map_err(|_| WireError::NotText(self.number))
+    pub(crate) fn text(self) -> Result<&'a str, ProtobufError> {
+        std::str::from_utf8(self.bytes()?).map_err(|_| ProtobufError::NotText(self.number))
     }
 
     /// Returns the values of a repeated 64-bit field, packed or unpacked.
-    pub(crate) fn fixed64s(self) -> Result<impl Iterator<Item = u64>, WireError> {
+    pub(crate) fn fixed64s(self) -> Result<impl Iterator<Item = u64>, ProtobufError> {
         let (one, packed): (_, &[u8]) = match self.value {
-            Value::Fixed64(number) => (Some(number), &[]),
-            Value::Bytes(bytes) if bytes.len() % 8 == 0 => (None, bytes),
-            Value::Bytes(_) | Value::Varint(_) | Value::Fixed32(_) => {
-                return Err(WireError::WrongType(self.number));
+            WireValue::Fixed64(number) => (Some(number), &[]),
+            WireValue::Bytes(bytes) if bytes.len() % 8 == 0 => (None, bytes),
+            WireValue::Bytes(_) | WireValue::Varint(_) | WireValue::Fixed32(_) => {
+                return Err(ProtobufError::WrongType(self.number));
             }
         };
         let (numbers, _) = packed.as_chunks();
@@ -85,12 +89,12 @@ impl<'a> Field<'a> {
     }
 
     /// Appends the values of a repeated varint field, packed or unpacked, until `into` has `most` elements.
-    pub(crate) fn varints(self, into: &mut Vec<u64>, most: usize) -> Result<(), WireError> {
+    pub(crate) fn varints(self, into: &mut Vec<u64>, most: usize) -> Result<(), ProtobufError> {
         match self.value {
-            Value::Varint(number) if into.len() < most => into.push(number),
-            Value::Varint(_) => {}
-            Value::Bytes(bytes) => {
-                let mut packed = Fields(bytes);
+            WireValue::Varint(number) if into.len() < most => into.push(number),
+            WireValue::Varint(_) => {}
+            WireValue::Bytes(bytes) => {
+                let mut packed = FieldReader(bytes);
                 while !packed.0.is_empty() {
                     let number = packed.varint()?;
                     if into.len() < most {
@@ -98,15 +102,17 @@ impl<'a> Field<'a> {
                     }
                 }
             }
-            Value::Fixed64(_) | Value::Fixed32(_) => return Err(WireError::WrongType(self.number)),
+            WireValue::Fixed64(_) | WireValue::Fixed32(_) => {
+                return Err(ProtobufError::WrongType(self.number));
+            }
         }
         Ok(())
     }
 
     /// Returns a reader for the message embedded in this field.
-    pub(crate) const fn message(self) -> Result<Fields<'a>, WireError> {
+    pub(crate) const fn message(self) -> Result<FieldReader<'a>, ProtobufError> {
         match self.bytes() {
-            Ok(bytes) => Ok(Fields(bytes)),
+            Ok(bytes) => Ok(FieldReader(bytes)),
             Err(error) => Err(error),
         }
     }
@@ -114,44 +120,44 @@ impl<'a> Field<'a> {
 
 /// A reader over the fields of a protobuf message, in wire order.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     /// Reads the next field. Returns `None` at the end of the message.
     // Without inlining, the field is returned through memory, which costs more than parsing it.
     #[inline(always)]
-    pub(crate) fn next(&mut self) -> Result<Option<Field<'a>>, WireError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Field<'a>>, ProtobufError> {
         if self.0.is_empty() {
             return Ok(None);
         }
         let tag = self.varint()?;
-        let number = u32::try_from(tag >> 3).map_err(|_| WireError::BadTag)?;
+        let number = u32::try_from(tag >> 3).map_err(|_| ProtobufError::BadTag)?;
         if number == 0 {
-            return Err(WireError::BadTag);
+            return Err(ProtobufError::BadTag);
         }
         let value = match tag & 7 {
-            0 => Value::Varint(self.varint()?),
-            1 => Value::Fixed64(u64::from_le_bytes(self.array()?)),
+            0 => WireValue::Varint(self.varint()?),
+            1 => WireValue::Fixed64(u64::from_le_bytes(self.array()?)),
             2 => {
-                let length = usize::try_from(self.varint()?).map_err(|_| WireError::CutShort)?;
-                let (bytes, rest) = self.0.split_at_checked(length).ok_or(WireError::CutShort)?;
+                let length = usize::try_from(self.varint()?).map_err(|_| ProtobufError::CutShort)?;
+                let (bytes, rest) = self.0.split_at_checked(length).ok_or(ProtobufError::CutShort)?;
                 self.0 = rest;
-                Value::Bytes(bytes)
+                WireValue::Bytes(bytes)
             }
-            5 => Value::Fixed32(u32::from_le_bytes(self.array()?)),
-            _ => return Err(WireError::BadTag),
+            5 => WireValue::Fixed32(u32::from_le_bytes(self.array()?)),
+            _ => return Err(ProtobufError::BadTag),
         };
         Ok(Some(Field { number, value }))
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
-        let (bytes, rest) = self.0.split_first_chunk().ok_or(WireError::CutShort)?;
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], ProtobufError> {
+        let (bytes, rest) = self.0.split_first_chunk().ok_or(ProtobufError::CutShort)?;
         self.0 = rest;
         Ok(*bytes)
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u64, WireError> {
+    fn varint(&mut self) -> Result<u64, ProtobufError> {
         // Nearly all tags and lengths are one byte.
         if let [byte @ 0..=0x7f, rest @ ..] = self.0 {
             self.0 = rest;
@@ -161,12 +167,12 @@ impl<'a> Fields<'a> {
     }
 
     #[inline(never)]
-    fn long_varint(&mut self) -> Result<u64, WireError> {
+    fn long_varint(&mut self) -> Result<u64, ProtobufError> {
         let mut number = 0;
         for (place, byte) in self.0.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7f);
             if place == 9 && bits > 1 {
-                return Err(WireError::LongVarint);
+                return Err(ProtobufError::LongVarint);
             }
             number |= bits << (7 * place);
             if byte & 0x80 == 0 {
@@ -174,33 +180,33 @@ impl<'a> Fields<'a> {
                 return Ok(number);
             }
         }
-        Err(if self.0.len() < 10 { WireError::CutShort } else { WireError::LongVarint })
+        Err(if self.0.len() < 10 { ProtobufError::CutShort } else { ProtobufError::LongVarint })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Fields, WireError};
+    use super::{FieldReader, ProtobufError};
 
     #[test]
-    fn bytes_that_are_no_message_are_refused() {
-        let table: [(&[u8], WireError); 6] = [
-            (&[0x08], WireError::CutShort),
-            (&[0x08, 0xff], WireError::CutShort),
-            (&[0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2], WireError::LongVarint),
-            (&[0x00, 0x00], WireError::BadTag),
-            (&[0x0b, 0x00], WireError::BadTag),
-            (&[0x0a, 0x05, 1, 2, 3, 4], WireError::CutShort),
+    fn invalid_protobuf_is_rejected() {
+        let table: [(&[u8], ProtobufError); 6] = [
+            (&[0x08], ProtobufError::CutShort),
+            (&[0x08, 0xff], ProtobufError::CutShort),
+            (&[0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2], ProtobufError::LongVarint),
+            (&[0x00, 0x00], ProtobufError::BadTag),
+            (&[0x0b, 0x00], ProtobufError::BadTag),
+            (&[0x0a, 0x05, 1, 2, 3, 4], ProtobufError::CutShort),
         ];
         for (bytes, error) in table {
-            assert_eq!(Fields(bytes).next(), Err(error), "{bytes:?}");
+            assert_eq!(FieldReader(bytes).next(), Err(error), "{bytes:?}");
         }
     }
 
     #[test]
     fn the_largest_number_is_read() {
         let bytes = [0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
-        let field = Fields(&bytes).next().expect("it is valid").expect("there is one");
+        let field = FieldReader(&bytes).next().expect("it is valid").expect("there is one");
         assert_eq!(field.varint(), Ok(u64::MAX));
     }
 }

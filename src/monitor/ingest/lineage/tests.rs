@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tower::ServiceExt as _;
 
-use super::{Lineage, Saved, decode, source};
+use super::{Lineage, SavePoint, decode, source};
 use crate::{
     body::MAX_BODY_BYTES,
-    door::{self, SpeaksFor},
+    endpoint::{self, AllowedSources},
     origins::SharedOrigins,
-    relays::{CarriedSource, Delivered, Heartbeat},
+    relays::{CarriedSource, DeliveryConfirmation, Heartbeat},
     task::{self, MonitorHandle},
 };
 use quorate_documents::{
@@ -24,8 +24,8 @@ use quorate_documents::{
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_lineage::testing::{Edit as _, REBUILD, at, end, event, start};
-use quorate_monitor::{Closed, Monitor, MonitorParameters};
-use quorate_runtime::http::{openapi_check::described, server::LINEAGE_PATHS};
+use quorate_monitor::{Monitor, MonitorParameters, WindowResult};
+use quorate_runtime::http::{openapi_check::assert_matches_openapi, server::LINEAGE_PATHS};
 use quorate_types::{Millis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
@@ -37,17 +37,17 @@ fn monitor(rules: Rules) -> Monitor {
 /// Starts a monitor whose clock is fixed at 15 s.
 fn spawn(rules: Rules) -> MonitorHandle {
     let (monitor, _) = task::spawn(monitor(rules), || at(15));
-    monitor.name([source()].into());
+    monitor.set_named_sources([source()].into());
     monitor
 }
 
-async fn post(monitor: &MonitorHandle, body: &Value, token: Option<SpeaksFor>) -> (StatusCode, Value) {
+async fn post(monitor: &MonitorHandle, body: &Value, token: Option<AllowedSources>) -> (StatusCode, Value) {
     let path = LINEAGE_PATHS[usize::from(body.is_array())];
     let request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
     let request = token.into_iter().fold(request, Builder::extension);
     let request = request.body(Body::from(body.to_string())).expect("the request is valid");
-    let response = door::routes(monitor.clone()).0.oneshot(request).await.expect("routes do not fail");
-    let (head, body) = described("POST", path, response).await.into_parts();
+    let response = endpoint::routes(monitor.clone()).0.oneshot(request).await.expect("routes do not fail");
+    let (head, body) = assert_matches_openapi("POST", path, response).await.into_parts();
     assert!(!head.headers.contains_key(header::RETRY_AFTER));
     let body = axum::body::to_bytes(body, usize::MAX).await.expect("the body is there");
     (head.status, serde_json::from_slice(&body).expect("it is JSON"))
@@ -57,7 +57,7 @@ const fn ending_at(second: u64) -> WindowIndex {
     WindowIndex::containing(at(second - 1), WINDOW)
 }
 
-fn writers(closed: &Closed) -> Option<i64> {
+fn writers(closed: &WindowResult) -> Option<i64> {
     let (_, summary) = closed.summary.series.iter().find(|(key, _)| key.name == "lineage.writers_at_once")?;
     if let SeriesSummary::Level { last, .. } = summary { last.to_i64() } else { None }
 }
@@ -84,11 +84,14 @@ async fn events_count_ten_seconds_after_their_time_and_give_the_same_bytes_in_an
 }
 
 #[tokio::test]
-async fn the_door_says_what_it_refuses() {
+async fn the_endpoint_reports_rejected_events() {
     let (monitor, good) = (spawn(Rules::NEWEST), start(1, "a", REBUILD));
-    let (_, told) = post(&monitor, &json!([good, 7, end(3_615, "b")]), None).await;
-    assert_eq!((&told["accepted"], &told["rejected"]), (&json!(1), &json!({"no_time": 1, "future": 1})));
-    assert_eq!((&told["status"], &told["summary"]["failed"]), (&json!("partial_success"), &json!(2)));
+    let (_, reported) = post(&monitor, &json!([good, 7, end(3_615, "b")]), None).await;
+    assert_eq!(
+        (&reported["accepted"], &reported["rejected"]),
+        (&json!(1), &json!({"no_time": 1, "future": 1}))
+    );
+    assert_eq!((&reported["status"], &reported["summary"]["failed"]), (&json!("partial_success"), &json!(2)));
     monitor.close(ending_at(10)).await.expect("it is open");
     assert_eq!(monitor.counters().sources().by_source[&source()].refused_points(), 2);
 
@@ -96,13 +99,13 @@ async fn the_door_says_what_it_refuses() {
     for (body, status) in [(json!({}), 400), (sized(MAX_BODY_BYTES), 200), (sized(MAX_BODY_BYTES + 1), 413)] {
         assert_eq!(post(&monitor, &body, None).await.0, status);
     }
-    assert_eq!(post(&monitor, &good, Some(SpeaksFor(Arc::default()))).await.0, 422);
-    assert_eq!(post(&monitor, &good, Some(SpeaksFor(Arc::new([source()].into())))).await.0, 200);
+    assert_eq!(post(&monitor, &good, Some(AllowedSources(Arc::default()))).await.0, 422);
+    assert_eq!(post(&monitor, &good, Some(AllowedSources(Arc::new([source()].into())))).await.0, 200);
     assert_eq!(post(&spawn(Rules::One), &good, None).await.0, 422);
 }
 
 #[tokio::test]
-async fn overload_is_answered_429_and_leaves_lineage_alone_partial_until_open_runs_have_ended() {
+async fn overload_returns_429_and_marks_only_lineage_partial_until_open_runs_end() {
     let monitor = spawn(Rules::NEWEST);
     post(&monitor, &json!([start(1, "a", REBUILD), end(45, "a")]), None).await;
     // Each event waits on 1 MiB of task names.
@@ -127,11 +130,11 @@ async fn overload_is_answered_429_and_leaves_lineage_alone_partial_until_open_ru
 }
 
 #[test]
-fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
+fn open_runs_survive_a_restart_and_count_immediately_if_no_event_was_lost() {
     let close = |lineage: &Lineage, second: u64, event: Value, relay_since: Option<u64>| {
         let (mut monitor, origins) = (monitor(Rules::NEWEST), SharedOrigins::default());
         if let Some(since) = relay_since {
-            let delivered = Delivered { since_ms: 1_000 * (second - since), until_ms: 0 };
+            let delivered = DeliveryConfirmation { since_ms: 1_000 * (second - since), until_ms: 0 };
             let sources = [(source(), CarriedSource { carried_ms: 0, delivered })].into();
             let heartbeat = Heartbeat { relay: "r".to_owned(), delivered, sources };
             origins.with(|origins| origins.record_heartbeat(&heartbeat, None, |_| true, at(second)));
@@ -139,17 +142,17 @@ fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
         let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES, Rules::NEWEST)
             .expect("it is an event");
         assert_eq!(
-            lineage.take(&mut batch, at(second), Rules::NEWEST).map(|it| it.ingested.accepted),
+            lineage.accept_events(&mut batch, at(second), Rules::NEWEST).map(|it| it.ingested.accepted),
             Some(1)
         );
         lineage.feed(&mut monitor, ending_at(second), &origins);
         writers(&monitor.close(ending_at(second)).expect("it is open"))
     };
     let rows = [
-        (Saved::Stopped, Some(0), Some(2), "the relay buffered events during the restart"),
-        (Saved::Stopped, Some(22), None, "the relay lost events"),
-        (Saved::Stopped, None, None, "no relay buffered events during the restart"),
-        (Saved::Running, Some(0), None, "the replica crashed"),
+        (SavePoint::Stopped, Some(0), Some(2), "the relay buffered events during the restart"),
+        (SavePoint::Stopped, Some(22), None, "the relay lost events"),
+        (SavePoint::Stopped, None, None, "no relay buffered events during the restart"),
+        (SavePoint::Running, Some(0), None, "the replica crashed"),
     ];
     for (saved, relay_since, expected, why) in rows {
         let before = Lineage::default();
@@ -169,16 +172,16 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
         let (before, origins) = (Lineage::default(), SharedOrigins::default());
         before.use_rules(rules);
         let body = start(1, "a", REBUILD).to_string();
-        before.take(
+        before.accept_events(
             &mut decode(body.as_bytes(), None, MAX_BODY_BYTES, rules).expect("it is an event"),
             at(2),
             rules,
         );
         assert!(!before.feed(&mut monitor(rules), ending_at(20), &origins));
-        let after = Lineage::restore(&before.save(Saved::Stopped).expect("there are events"), at(25))
+        let after = Lineage::restore(&before.save(SavePoint::Stopped).expect("there are events"), at(25))
             .expect("the saved state is intact");
         // Simulate a relay confirming delivery for the downtime.
-        super::lock(&after.arrivals).turned_away_at = None;
+        super::lock(&after.arrivals).last_unavailable_at = None;
         after.use_rules(Rules::Three);
         assert_eq!(after.feed(&mut monitor(Rules::Three), ending_at(30), &origins), is_partial);
     }
@@ -188,7 +191,7 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
 async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
     let on = |table: &str| start(1, table, "").with("outputs.0.name", table);
     let lost = "hazards are now unknown for t (postgres://db:5432)";
-    let foreign = Some(SpeaksFor(Arc::default()));
+    let foreign = Some(AllowedSources(Arc::default()));
     let rows = [
         (json!([on("t").with("eventTime", ""), 7]), None, 200, lost, Some(vec!["t"])),
         (on("t").with("eventTime", "2001-01-01T00:00:00Z"), None, 200, lost, Some(vec!["t"])),

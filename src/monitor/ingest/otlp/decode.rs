@@ -11,14 +11,14 @@ const ALLOWED: &str = "application/x-protobuf or application/json";
 
 /// The two encodings of OTLP over HTTP. A response uses the same encoding as its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum OtlpFormat {
     /// `application/x-protobuf`.
     Protobuf,
     /// `application/json`.
     Json,
 }
 
-impl Format {
+impl OtlpFormat {
     /// Parses a `Content-Type` header, ignoring case and parameters.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ pub fn decode(
     content_type: Option<&str>,
     content_encoding: Option<&str>,
 ) -> Result<Batch, DecodeError> {
-    decode_within(body, Format::of_content_type(content_type)?, content_encoding, MAX_DECOMPRESSED_BYTES)
+    decode_within(body, OtlpFormat::of_content_type(content_type)?, content_encoding, MAX_DECOMPRESSED_BYTES)
 }
 
 /// Decodes an OTLP body that is at most `most` bytes after decompression.
@@ -72,7 +72,7 @@ pub fn decode(
 /// Returns [`DecodeError`] if the entire body is rejected.
 pub fn decode_within(
     body: &[u8],
-    format: Format,
+    format: OtlpFormat,
     content_encoding: Option<&str>,
     most: usize,
 ) -> Result<Batch, DecodeError> {
@@ -80,7 +80,7 @@ pub fn decode_within(
     let plain = decompress(body, encoding, most)?;
     let malformed = |why: String| DecodeError::Malformed { expected: format.expected(), why };
     match format {
-        Format::Protobuf => {
+        OtlpFormat::Protobuf => {
             let mut assembler = Assembler::for_body(plain.len());
             match protobuf::read_request(&plain, &mut assembler) {
                 Ok(true) => finish(assembler, || unknown::find_in_protobuf(&plain)).map_err(malformed),
@@ -94,13 +94,12 @@ pub fn decode_within(
                 Err(error) => Err(malformed(error.to_string())),
             }
         }
-        Format::Json => {
+        OtlpFormat::Json => {
             let text = String::from_utf8_lossy(&plain);
             let request = json::parse(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
             let mut assembler = Assembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
             request.read(&mut assembler);
-            finish(assembler, || unknown::find_in_json(json::without_mark(text.as_bytes())))
-                .map_err(malformed)
+            finish(assembler, || unknown::find_in_json(json::strip_bom(text.as_bytes()))).map_err(malformed)
         }
     }
 }

@@ -5,22 +5,22 @@
 //! One struct covers all metric kinds and another all point kinds, because a field has the same meaning in
 //! every kind.
 
-mod loose;
+mod lenient;
 
 use serde::{
     Deserialize,
     de::{Error as _, IgnoredAny},
 };
 
-use self::loose::{Extreme, Loose, Numbers};
+use self::lenient::{HistogramExtreme, LenientNumber, NumberList};
 
 use super::{protobuf::temporality_of, unknown};
 use crate::body::{
-    assemble::{Assembler, Attribute, Head, Histogram, Number, Quantile, Shape},
+    assemble::{Assembler, DecodedAttribute, Histogram, MetricShape, PointHeader, PointValue, Quantile},
     nested,
 };
 use quorate_documents::observation::buckets::{Buckets, BucketsError};
-use quorate_monitor::{MetricKind, Reason, Temporality};
+use quorate_monitor::{MetricKind, RefusalReason, Temporality};
 
 /// A byte order mark, which some clients write before the text.
 const BYTE_ORDER_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
@@ -31,7 +31,7 @@ const BYTE_ORDER_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 const MAX_OBJECTS: usize = 500_000;
 
 pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
-    let body = without_mark(body);
+    let body = strip_bom(body);
     if body.is_empty() {
         return Ok(ExportRequest::default());
     }
@@ -58,16 +58,16 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     Ok(request)
 }
 
-pub(super) fn without_mark(body: &[u8]) -> &[u8] {
+pub(super) fn strip_bom(body: &[u8]) -> &[u8] {
     body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)
 }
 
-type List<T> = Option<Vec<T>>;
+type NullableList<T> = Option<Vec<T>>;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, expecting = "an object with resourceMetrics")]
 pub(super) struct ExportRequest {
-    resource_metrics: List<ResourceMetrics>,
+    resource_metrics: NullableList<ResourceMetrics>,
     /// The snake_case spelling of `resourceMetrics`, detected in order to return an error. A client that uses
     /// it spells all keys that way, so ignoring it would silently drop all data.
     #[serde(rename = "resource_metrics")]
@@ -77,79 +77,79 @@ pub(super) struct ExportRequest {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ResourceMetrics {
-    resource: Option<Resource>,
-    scope_metrics: List<ScopeMetrics>,
+    resource: Option<JsonResource>,
+    scope_metrics: NullableList<ScopeMetrics>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Resource {
-    attributes: List<KeyValue>,
+struct JsonResource {
+    attributes: NullableList<KeyValue>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct ScopeMetrics {
-    metrics: List<Metric>,
+    metrics: NullableList<JsonMetric>,
 }
 
 #[derive(Debug, Default)]
-struct Metric {
+struct JsonMetric {
     name: Option<String>,
-    gauge: Option<Data>,
-    sum: Option<Data>,
-    histogram: Option<Data>,
-    exponential_histogram: Option<Data>,
-    summary: Option<Data>,
+    gauge: Option<JsonMetricData>,
+    sum: Option<JsonMetricData>,
+    histogram: Option<JsonMetricData>,
+    exponential_histogram: Option<JsonMetricData>,
+    summary: Option<JsonMetricData>,
     /// The number of points that belong to unknown metric kinds.
     unknown_points: u64,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Data {
-    data_points: List<DataPoint>,
-    aggregation_temporality: Loose,
+struct JsonMetricData {
+    data_points: NullableList<DataPoint>,
+    aggregation_temporality: LenientNumber,
     is_monotonic: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct DataPoint {
-    attributes: List<KeyValue>,
-    start_time_unix_nano: Loose,
-    time_unix_nano: Loose,
-    flags: Loose,
-    as_int: Loose,
-    as_double: Loose,
-    count: Loose,
-    sum: Loose,
-    bucket_counts: Numbers<u64>,
-    explicit_bounds: Numbers<f64>,
-    scale: Loose,
-    zero_count: Loose,
-    positive: Option<Side>,
-    negative: Option<Side>,
-    quantile_values: List<QuantileValue>,
-    min: Extreme,
-    max: Extreme,
+    attributes: NullableList<KeyValue>,
+    start_time_unix_nano: LenientNumber,
+    time_unix_nano: LenientNumber,
+    flags: LenientNumber,
+    as_int: LenientNumber,
+    as_double: LenientNumber,
+    count: LenientNumber,
+    sum: LenientNumber,
+    bucket_counts: NumberList<u64>,
+    explicit_bounds: NumberList<f64>,
+    scale: LenientNumber,
+    zero_count: LenientNumber,
+    positive: Option<JsonBucketRange>,
+    negative: Option<JsonBucketRange>,
+    quantile_values: NullableList<QuantileValue>,
+    min: HistogramExtreme,
+    max: HistogramExtreme,
 }
 
 /// The positive or negative buckets of an exponential histogram.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Side {
-    offset: Loose,
-    bucket_counts: Numbers<u64>,
+struct JsonBucketRange {
+    offset: LenientNumber,
+    bucket_counts: NumberList<u64>,
 }
 
-impl Side {
+impl JsonBucketRange {
     /// Returns the offset and the bucket counts. An absent range has no counts.
-    fn counted(side: Option<&Self>) -> Result<(i64, &[u64]), BucketsError> {
+    fn offset_and_counts(side: Option<&Self>) -> Result<(i64, &[u64]), BucketsError> {
         let Some(Self { offset, bucket_counts }) = side else {
             return Ok((0, &[]));
         };
-        let offset = if *offset == Loose::Absent { Some(0) } else { offset.to_i64() };
+        let offset = if *offset == LenientNumber::Absent { Some(0) } else { offset.to_i64() };
         offset.zip(bucket_counts.0.as_deref()).ok_or(BucketsError::Index)
     }
 }
@@ -157,8 +157,8 @@ impl Side {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct QuantileValue {
-    quantile: Loose,
-    value: Loose,
+    quantile: LenientNumber,
+    value: LenientNumber,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -173,8 +173,8 @@ struct KeyValue {
 struct AnyValue {
     string_value: Option<String>,
     bool_value: Option<bool>,
-    int_value: Loose,
-    double_value: Loose,
+    int_value: LenientNumber,
+    double_value: LenientNumber,
     array_value: Option<ArrayValue>,
     kvlist_value: Option<KeyValueList>,
     bytes_value: Option<String>,
@@ -183,13 +183,13 @@ struct AnyValue {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct ArrayValue {
-    values: List<Option<Box<AnyValue>>>,
+    values: NullableList<Option<Box<AnyValue>>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct KeyValueList {
-    values: List<KeyValue>,
+    values: NullableList<KeyValue>,
 }
 
 impl ExportRequest {
@@ -207,14 +207,14 @@ impl ExportRequest {
     }
 }
 
-impl Metric {
+impl JsonMetric {
     fn read<'a>(&'a self, into: &mut Assembler<'a>) {
         into.metric(self.name.as_deref().unwrap_or_default());
         if let Some(data) = &self.gauge {
-            data.points().for_each(|point| point.read_number(Shape::GAUGE, into));
+            data.points().for_each(|point| point.read_number(MetricShape::GAUGE, into));
         }
         if let Some(data) = &self.sum {
-            let shape = Shape::sum(data.temporality(), data.is_monotonic.unwrap_or_default());
+            let shape = MetricShape::sum(data.temporality(), data.is_monotonic.unwrap_or_default());
             data.points().for_each(|point| point.read_number(shape, into));
         }
         for (data, kind) in [
@@ -222,7 +222,7 @@ impl Metric {
             (&self.exponential_histogram, MetricKind::ExponentialHistogram),
         ] {
             if let Some(data) = data {
-                let shape = Shape { kind, temporality: data.temporality() };
+                let shape = MetricShape { kind, temporality: data.temporality() };
                 data.points().for_each(|point| point.read_histogram(shape, into));
             }
         }
@@ -230,28 +230,30 @@ impl Metric {
             data.points().for_each(|point| point.read_summary(into));
         }
         if self.unknown_points > 0 {
-            into.refuse(Reason::UnknownKind, self.unknown_points);
+            into.refuse(RefusalReason::UnknownKind, self.unknown_points);
         }
     }
 }
 
-impl Data {
+impl JsonMetricData {
     fn points(&self) -> impl Iterator<Item = &DataPoint> {
         self.data_points.iter().flatten()
     }
 
     fn temporality(&self) -> Option<Temporality> {
         match &self.aggregation_temporality {
-            Loose::Text(name) if **name == *"AGGREGATION_TEMPORALITY_DELTA" => Some(Temporality::Delta),
-            Loose::Text(name) if **name == *"AGGREGATION_TEMPORALITY_CUMULATIVE" => {
+            LenientNumber::Text(name) if **name == *"AGGREGATION_TEMPORALITY_DELTA" => {
+                Some(Temporality::Delta)
+            }
+            LenientNumber::Text(name) if **name == *"AGGREGATION_TEMPORALITY_CUMULATIVE" => {
                 Some(Temporality::Cumulative)
             }
-            other @ (Loose::Absent
-            | Loose::Unsigned(_)
-            | Loose::Signed(_)
-            | Loose::Double(_)
-            | Loose::Text(_)
-            | Loose::Wrong) => other.to_u64().and_then(temporality_of),
+            other @ (LenientNumber::Absent
+            | LenientNumber::Unsigned(_)
+            | LenientNumber::Signed(_)
+            | LenientNumber::Double(_)
+            | LenientNumber::Text(_)
+            | LenientNumber::Wrong) => other.to_u64().and_then(temporality_of),
         }
     }
 }
@@ -259,27 +261,27 @@ impl Data {
 impl DataPoint {
     /// Returns the point's timestamps and flags. An invalid time becomes 0, which the assembler rejects. An
     /// invalid start time is treated as unknown.
-    fn head(&self) -> Head {
-        Head {
+    fn header(&self) -> PointHeader {
+        PointHeader {
             start: self.start_time_unix_nano.to_u64().unwrap_or_default(),
             time: self.time_unix_nano.to_u64().unwrap_or_default(),
             flags: self.flags.to_u64().unwrap_or_default(),
         }
     }
 
-    fn read_number<'a>(&'a self, shape: Shape, into: &mut Assembler<'a>) {
+    fn read_number<'a>(&'a self, shape: MetricShape, into: &mut Assembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
-        let integer = self.as_int.to_i64().map(Number::Integer);
-        let value = integer.or_else(|| self.as_double.to_f64().map(Number::Double));
-        into.number(shape, self.head(), value);
+        let integer = self.as_int.to_i64().map(PointValue::Integer);
+        let value = integer.or_else(|| self.as_double.to_f64().map(PointValue::Double));
+        into.number(shape, self.header(), value);
     }
 
-    fn read_histogram<'a>(&'a self, shape: Shape, into: &mut Assembler<'a>) {
+    fn read_histogram<'a>(&'a self, shape: MetricShape, into: &mut Assembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
         let Some(count) = self.count.or_zero() else {
-            return into.refuse(Reason::NoValue, 1);
+            return into.refuse(RefusalReason::NoValue, 1);
         };
         let buckets = match shape.kind {
             MetricKind::ExponentialHistogram => self.exponential_buckets(),
@@ -293,7 +295,7 @@ impl DataPoint {
             into.bounds(bounds);
         }
         let (sum, min, max) = (self.sum.to_f64(), self.min.0, self.max.0);
-        into.histogram(shape, self.head(), Histogram { count, sum, min, max, buckets });
+        into.histogram(shape, self.header(), Histogram { count, sum, min, max, buckets });
     }
 
     fn explicit_buckets(&self) -> Result<Buckets, BucketsError> {
@@ -304,10 +306,12 @@ impl DataPoint {
     }
 
     fn exponential_buckets(&self) -> Result<Buckets, BucketsError> {
-        let scale = if self.scale == Loose::Absent { Some(0) } else { self.scale.to_i64() };
+        let scale = if self.scale == LenientNumber::Absent { Some(0) } else { self.scale.to_i64() };
         let zero = self.zero_count.or_zero().ok_or(BucketsError::Index)?;
-        let ((below, negative), (above, positive)) =
-            (Side::counted(self.negative.as_ref())?, Side::counted(self.positive.as_ref())?);
+        let ((below, negative), (above, positive)) = (
+            JsonBucketRange::offset_and_counts(self.negative.as_ref())?,
+            JsonBucketRange::offset_and_counts(self.positive.as_ref())?,
+        );
         Buckets::of_counts(scale.ok_or(BucketsError::Scale)?, zero, (below, negative), (above, positive))
     }
 
@@ -315,46 +319,47 @@ impl DataPoint {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
         // An absent number means zero, as in protobuf.
-        let number = |loose: &Loose| if *loose == Loose::Absent { Some(0.0) } else { loose.to_f64() };
+        let number =
+            |loose: &LenientNumber| if *loose == LenientNumber::Absent { Some(0.0) } else { loose.to_f64() };
         let quantiles = self
             .quantile_values
             .iter()
             .flatten()
             .map(|one| Some(Quantile { quantile: number(&one.quantile)?, value: number(&one.value)? }));
         match (self.count.or_zero(), number(&self.sum), quantiles.collect::<Option<Vec<_>>>()) {
-            (Some(count), Some(sum), Some(quantiles)) => into.summary(self.head(), count, sum, &quantiles),
-            (_, _, _) => into.refuse(Reason::NoValue, 1),
+            (Some(count), Some(sum), Some(quantiles)) => into.summary(self.header(), count, sum, &quantiles),
+            (_, _, _) => into.refuse(RefusalReason::NoValue, 1),
         }
     }
 }
 
-fn read_attributes<'a>(attributes: &'a List<KeyValue>, into: &mut Assembler<'a>) {
+fn read_attributes<'a>(attributes: &'a NullableList<KeyValue>, into: &mut Assembler<'a>) {
     for attribute in attributes.iter().flatten() {
         let value = match &attribute.value {
             Some(value) => value.read(),
-            None => Attribute::Other(nested::NOTHING.to_owned()),
+            None => DecodedAttribute::Other(nested::JSON_NULL.to_owned()),
         };
         into.attribute(attribute.key.as_deref().unwrap_or_default(), &value);
     }
 }
 
 impl AnyValue {
-    fn read(&self) -> Attribute<'_> {
+    fn read(&self) -> DecodedAttribute<'_> {
         if let Some(text) = &self.string_value {
-            Attribute::Text(text)
+            DecodedAttribute::Text(text)
         } else if let Some(truth) = self.bool_value {
-            Attribute::Bool(truth)
+            DecodedAttribute::Bool(truth)
         } else if let Some(number) = self.int_value.to_i64() {
-            Attribute::Integer(number)
+            DecodedAttribute::Integer(number)
         } else {
-            Attribute::Other(self.to_json(nested::MAX_DEPTH))
+            DecodedAttribute::Other(self.to_json(nested::MAX_DEPTH))
         }
     }
 
     fn to_json(&self, depth: usize) -> String {
         let nested_value = |value: Option<&Self>| match (value, depth.checked_sub(1)) {
             (Some(value), Some(depth)) => value.to_json(depth),
-            (None, _) | (_, None) => nested::NOTHING.to_owned(),
+            (None, _) | (_, None) => nested::JSON_NULL.to_owned(),
         };
         if let Some(text) = &self.string_value {
             nested::text(text)
@@ -376,7 +381,7 @@ impl AnyValue {
         } else if let Some(base64) = &self.bytes_value {
             nested::text(base64)
         } else {
-            nested::NOTHING.to_owned()
+            nested::JSON_NULL.to_owned()
         }
     }
 }

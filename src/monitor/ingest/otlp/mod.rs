@@ -26,5 +26,5 @@ pub const METRICS_PATHS: [&str; 4] = ["/v1/metrics", "/v1/metrics/", "//v1/metri
 pub const DROPPED_PATHS: [&str; 6] =
     ["/v1/traces", "/v1/traces/", "//v1/traces", "/v1/logs", "/v1/logs/", "//v1/logs"];
 
-pub use decode::{Format, decode, decode_within};
-pub use rewrite::{Rename, map_times, rewrite};
+pub use decode::{OtlpFormat, decode, decode_within};
+pub use rewrite::{Renamer, map_times, rewrite};

@@ -7,17 +7,19 @@
 use std::collections::BTreeMap;
 
 use crate::body::{
-    assemble::{Assembler, Attribute, Head, Histogram, MAX_QUANTILES, Number, Quantile, Shape},
+    assemble::{
+        Assembler, DecodedAttribute, Histogram, MAX_QUANTILES, MetricShape, PointHeader, PointValue, Quantile,
+    },
     nested,
-    wire::{Field, Fields, WireError},
+    wire::{Field, FieldReader, ProtobufError},
 };
 use quorate_documents::observation::buckets::{Buckets, MAX_COUNTS};
 use quorate_monitor::{MetricKind, Temporality};
 
 /// Reads a request into the assembler. Returns `false` if the body is not empty but has no `resource_metrics`
 /// field.
-pub(super) fn read_request<'a>(body: &'a [u8], into: &mut Assembler<'a>) -> Result<bool, WireError> {
-    let mut fields = Fields(body);
+pub(super) fn read_request<'a>(body: &'a [u8], into: &mut Assembler<'a>) -> Result<bool, ProtobufError> {
+    let mut fields = FieldReader(body);
     let mut is_one = body.is_empty();
     while let Some(field) = fields.next()? {
         if field.number == 1 {
@@ -28,7 +30,10 @@ pub(super) fn read_request<'a>(body: &'a [u8], into: &mut Assembler<'a>) -> Resu
     Ok(is_one)
 }
 
-fn read_resource_metrics<'a>(message: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), WireError> {
+fn read_resource_metrics<'a>(
+    message: FieldReader<'a>,
+    into: &mut Assembler<'a>,
+) -> Result<(), ProtobufError> {
     into.begin_attributes();
     let mut fields = message;
     while let Some(field) = fields.next()? {
@@ -56,12 +61,12 @@ fn read_resource_metrics<'a>(message: Fields<'a>, into: &mut Assembler<'a>) -> R
     Ok(())
 }
 
-fn read_metric<'a>(message: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), WireError> {
+fn read_metric<'a>(message: FieldReader<'a>, into: &mut Assembler<'a>) -> Result<(), ProtobufError> {
     let (mut name, mut data) = ("", None);
     let mut fields = message;
     while let Some(field) = fields.next()? {
         match field.number {
-            1 => name = field.text().or_else(nameless)?,
+            1 => name = field.text().or_else(empty_name_if_not_utf8)?,
             5 | 7 | 9 | 10 | 11 => data = Some(field),
             _ => {}
         }
@@ -78,13 +83,13 @@ fn read_metric<'a>(message: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), 
         }
         let point = field.message()?;
         match data.number {
-            5 => read_number(point, Shape::GAUGE, into)?,
-            7 => read_number(point, Shape::sum(temporality, monotonic), into)?,
-            9 => read_histogram(point, Shape { kind: MetricKind::Histogram, temporality }, into)?,
+            5 => read_number(point, MetricShape::GAUGE, into)?,
+            7 => read_number(point, MetricShape::sum(temporality, monotonic), into)?,
+            9 => read_histogram(point, MetricShape { kind: MetricKind::Histogram, temporality }, into)?,
             10 => {
                 read_exponential_histogram(
                     point,
-                    Shape { kind: MetricKind::ExponentialHistogram, temporality },
+                    MetricShape { kind: MetricKind::ExponentialHistogram, temporality },
                     into,
                 )?;
             }
@@ -96,7 +101,7 @@ fn read_metric<'a>(message: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), 
 
 /// Reads a metric's temporality and whether it is monotonic. These field numbers are the same for all metric
 /// kinds.
-fn read_shape(mut fields: Fields<'_>) -> Result<(Option<Temporality>, bool), WireError> {
+fn read_shape(mut fields: FieldReader<'_>) -> Result<(Option<Temporality>, bool), ProtobufError> {
     let (mut temporality, mut monotonic) = (None, false);
     while let Some(field) = fields.next()? {
         match field.number {
@@ -116,15 +121,19 @@ pub(super) const fn temporality_of(number: u64) -> Option<Temporality> {
     }
 }
 
-fn read_number<'a>(mut point: Fields<'a>, shape: Shape, into: &mut Assembler<'a>) -> Result<(), WireError> {
+fn read_number<'a>(
+    mut point: FieldReader<'a>,
+    shape: MetricShape,
+    into: &mut Assembler<'a>,
+) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let (mut head, mut value) = (Head::default(), None);
+    let (mut head, mut value) = (PointHeader::default(), None);
     while let Some(field) = point.next()? {
         match field.number {
             2 => head.start = field.fixed64()?,
             3 => head.time = field.fixed64()?,
-            4 => value = Some(Number::Double(field.double()?)),
-            6 => value = Some(Number::Integer(field.fixed64()?.cast_signed())),
+            4 => value = Some(PointValue::Double(field.double()?)),
+            6 => value = Some(PointValue::Integer(field.fixed64()?.cast_signed())),
             7 => read_attribute(field.message()?, into)?,
             8 => head.flags = field.varint()?,
             _ => {}
@@ -135,12 +144,12 @@ fn read_number<'a>(mut point: Fields<'a>, shape: Shape, into: &mut Assembler<'a>
 }
 
 fn read_histogram<'a>(
-    mut point: Fields<'a>,
-    shape: Shape,
+    mut point: FieldReader<'a>,
+    shape: MetricShape,
     into: &mut Assembler<'a>,
-) -> Result<(), WireError> {
+) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let (mut head, mut count, mut sum) = (Head::default(), 0, None);
+    let (mut head, mut count, mut sum) = (PointHeader::default(), 0, None);
     let (mut min, mut max) = (None, None);
     let (mut counts, mut bounds) = (Vec::new(), Vec::new());
     while let Some(field) = point.next()? {
@@ -165,15 +174,15 @@ fn read_histogram<'a>(
 }
 
 fn read_exponential_histogram<'a>(
-    mut point: Fields<'a>,
-    shape: Shape,
+    mut point: FieldReader<'a>,
+    shape: MetricShape,
     into: &mut Assembler<'a>,
-) -> Result<(), WireError> {
+) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let (mut head, mut count, mut sum) = (Head::default(), 0, None);
+    let (mut head, mut count, mut sum) = (PointHeader::default(), 0, None);
     let (mut min, mut max) = (None, None);
     let (mut scale, mut zero) = (0, 0);
-    let (mut negative, mut positive) = (Side::default(), Side::default());
+    let (mut negative, mut positive) = (ProtobufBucketRange::default(), ProtobufBucketRange::default());
     while let Some(field) = point.next()? {
         match field.number {
             1 => read_attribute(field.message()?, into)?,
@@ -191,7 +200,7 @@ fn read_exponential_histogram<'a>(
             _ => {}
         }
     }
-    let buckets = Buckets::of_counts(scale, zero, negative.counted(), positive.counted());
+    let buckets = Buckets::of_counts(scale, zero, negative.offset_and_counts(), positive.offset_and_counts());
     into.histogram(shape, head, Histogram { count, sum, min, max, buckets });
     Ok(())
 }
@@ -203,13 +212,13 @@ fn read_extreme(field: Field<'_>) -> Option<f64> {
 
 /// The positive or negative buckets of an exponential histogram.
 #[derive(Default)]
-struct Side {
+struct ProtobufBucketRange {
     offset: i64,
     counts: Vec<u64>,
 }
 
-impl Side {
-    fn read(&mut self, mut message: Fields<'_>) -> Result<(), WireError> {
+impl ProtobufBucketRange {
+    fn read(&mut self, mut message: FieldReader<'_>) -> Result<(), ProtobufError> {
         while let Some(field) = message.next()? {
             match field.number {
                 1 => self.offset = zigzag(field.varint()?),
@@ -220,7 +229,7 @@ impl Side {
         Ok(())
     }
 
-    fn counted(&self) -> (i64, &[u64]) {
+    fn offset_and_counts(&self) -> (i64, &[u64]) {
         (self.offset, &self.counts)
     }
 }
@@ -230,10 +239,10 @@ const fn zigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -((number & 1).cast_signed())
 }
 
-fn read_summary<'a>(mut point: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), WireError> {
+fn read_summary<'a>(mut point: FieldReader<'a>, into: &mut Assembler<'a>) -> Result<(), ProtobufError> {
     into.begin_attributes();
     // Absent numbers, including the sum, mean zero, because protobuf omits default values.
-    let (mut head, mut count, mut sum, mut quantiles) = (Head::default(), 0, 0.0, Vec::new());
+    let (mut head, mut count, mut sum, mut quantiles) = (PointHeader::default(), 0, 0.0, Vec::new());
     while let Some(field) = point.next()? {
         match field.number {
             2 => head.start = field.fixed64()?,
@@ -250,7 +259,7 @@ fn read_summary<'a>(mut point: Fields<'a>, into: &mut Assembler<'a>) -> Result<(
     Ok(())
 }
 
-fn read_quantile(mut message: Fields<'_>) -> Result<Quantile, WireError> {
+fn read_quantile(mut message: FieldReader<'_>) -> Result<Quantile, ProtobufError> {
     let mut read = Quantile::default();
     while let Some(field) = message.next()? {
         match field.number {
@@ -263,24 +272,24 @@ fn read_quantile(mut message: Fields<'_>) -> Result<Quantile, WireError> {
 }
 
 /// Replaces a name that is not UTF-8 with an empty name, so that only this metric is rejected.
-const fn nameless<'a>(error: WireError) -> Result<&'a str, WireError> {
-    if matches!(error, WireError::NotText(_)) { Ok("") } else { Err(error) }
+const fn empty_name_if_not_utf8<'a>(error: ProtobufError) -> Result<&'a str, ProtobufError> {
+    if matches!(error, ProtobufError::NotText(_)) { Ok("") } else { Err(error) }
 }
 
-fn read_attribute<'a>(message: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), WireError> {
+fn read_attribute<'a>(message: FieldReader<'a>, into: &mut Assembler<'a>) -> Result<(), ProtobufError> {
     let read = read_key_value(message).and_then(|(key, value)| match value {
         Some(value) => Ok((key, read_value(value)?)),
-        None => Ok((key, Attribute::Other(nested::NOTHING.to_owned()))),
+        None => Ok((key, DecodedAttribute::Other(nested::JSON_NULL.to_owned()))),
     });
     match read {
         Ok((key, value)) => into.attribute(key, &value),
-        Err(WireError::NotText(_)) => into.flawed_attribute(),
+        Err(ProtobufError::NotText(_)) => into.mark_invalid_attribute(),
         Err(error) => return Err(error),
     }
     Ok(())
 }
 
-fn read_key_value(mut message: Fields<'_>) -> Result<(&str, Option<Fields<'_>>), WireError> {
+fn read_key_value(mut message: FieldReader<'_>) -> Result<(&str, Option<FieldReader<'_>>), ProtobufError> {
     let (mut key, mut value) = ("", None);
     while let Some(field) = message.next()? {
         match field.number {
@@ -292,20 +301,20 @@ fn read_key_value(mut message: Fields<'_>) -> Result<(&str, Option<Fields<'_>>),
     Ok((key, value))
 }
 
-fn read_value(value: Fields<'_>) -> Result<Attribute<'_>, WireError> {
+fn read_value(value: FieldReader<'_>) -> Result<DecodedAttribute<'_>, ProtobufError> {
     let Some(field) = last_value(value)? else {
-        return Ok(Attribute::Other(nested::NOTHING.to_owned()));
+        return Ok(DecodedAttribute::Other(nested::JSON_NULL.to_owned()));
     };
     Ok(match field.number {
-        1 => Attribute::Text(field.text()?),
-        2 => Attribute::Bool(field.varint()? != 0),
-        3 => Attribute::Integer(field.varint()?.cast_signed()),
-        _ => Attribute::Other(read_nested(field, nested::MAX_DEPTH)?),
+        1 => DecodedAttribute::Text(field.text()?),
+        2 => DecodedAttribute::Bool(field.varint()? != 0),
+        3 => DecodedAttribute::Integer(field.varint()?.cast_signed()),
+        _ => DecodedAttribute::Other(read_nested(field, nested::MAX_DEPTH)?),
     })
 }
 
 /// Returns the field that holds an `AnyValue`'s value. If there are several, the last one wins.
-fn last_value(mut value: Fields<'_>) -> Result<Option<Field<'_>>, WireError> {
+fn last_value(mut value: FieldReader<'_>) -> Result<Option<Field<'_>>, ProtobufError> {
     let mut last = None;
     while let Some(field) = value.next()? {
         if (1..=7).contains(&field.number) {
@@ -317,13 +326,13 @@ fn last_value(mut value: Fields<'_>) -> Result<Option<Field<'_>>, WireError> {
 
 /// Encodes a value as canonical JSON. Values nested deeper than `depth` become `null`, because they are not
 /// used to select series.
-fn read_nested(field: Field<'_>, depth: usize) -> Result<String, WireError> {
-    let nested_value = |value: Option<Fields<'_>>| match (value, depth.checked_sub(1)) {
+fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> {
+    let nested_value = |value: Option<FieldReader<'_>>| match (value, depth.checked_sub(1)) {
         (Some(value), Some(depth)) => match last_value(value)? {
             Some(field) => read_nested(field, depth),
-            None => Ok(nested::NOTHING.to_owned()),
+            None => Ok(nested::JSON_NULL.to_owned()),
         },
-        (None, _) | (_, None) => Ok(nested::NOTHING.to_owned()),
+        (None, _) | (_, None) => Ok(nested::JSON_NULL.to_owned()),
     };
     Ok(match field.number {
         1 => nested::text(field.text()?),

@@ -8,18 +8,18 @@ use opentelemetry_proto::tonic::{
 };
 use prost::Message as _;
 
-use super::{decode::Format, json};
+use super::{decode::OtlpFormat, json};
 use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, decompress};
 
 /// Callbacks that return replacements for metric names and attribute values.
-pub struct Rename<'a> {
+pub struct Renamer<'a> {
     /// Returns the new name for a metric.
     pub metric: &'a dyn Fn(&str) -> String,
     /// Returns the new string value for a resource or point attribute, given its key and current value.
     pub attribute: &'a dyn Fn(&str, &str) -> String,
 }
 
-impl std::fmt::Debug for Rename<'_> {
+impl std::fmt::Debug for Renamer<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Renamer").finish_non_exhaustive()
     }
@@ -35,7 +35,7 @@ pub fn map_times(
     content_encoding: Option<&str>,
     map: &dyn Fn(u64) -> u64,
 ) -> Result<Vec<u8>, DecodeError> {
-    let keep = Rename { metric: &str::to_owned, attribute: &|_, value| value.to_owned() };
+    let keep = Renamer { metric: &str::to_owned, attribute: &|_, value| value.to_owned() };
     rewrite(body, content_type, content_encoding, map, &keep)
 }
 
@@ -48,21 +48,21 @@ pub fn rewrite(
     content_type: Option<&str>,
     content_encoding: Option<&str>,
     map: &dyn Fn(u64) -> u64,
-    rename: &Rename<'_>,
+    rename: &Renamer<'_>,
 ) -> Result<Vec<u8>, DecodeError> {
-    let format = Format::of_content_type(content_type)?;
+    let format = OtlpFormat::of_content_type(content_type)?;
     let plain = decompress(body, Encoding::of_header(content_encoding)?, MAX_DECOMPRESSED_BYTES)?;
     let malformed = |why: String| DecodeError::Malformed { expected: format.expected(), why };
     match format {
-        Format::Protobuf => {
+        OtlpFormat::Protobuf => {
             let mut request =
                 ExportMetricsServiceRequest::decode(&*plain).map_err(|error| malformed(error.to_string()))?;
             rewrite_request(&mut request, map, rename);
             Ok(request.encode_to_vec())
         }
-        Format::Json => {
+        OtlpFormat::Json => {
             // The generated OTLP types drop fields that they cannot parse, so edit the raw JSON tree instead.
-            let mut request: serde_json::Value = serde_json::from_slice(json::without_mark(&plain))
+            let mut request: serde_json::Value = serde_json::from_slice(json::strip_bom(&plain))
                 .map_err(|error| malformed(error.to_string()))?;
             rewrite_json(&mut request, map, rename);
             Ok(request.to_string().into_bytes())
@@ -70,7 +70,11 @@ pub fn rewrite(
     }
 }
 
-fn rewrite_request(request: &mut ExportMetricsServiceRequest, map: &dyn Fn(u64) -> u64, rename: &Rename<'_>) {
+fn rewrite_request(
+    request: &mut ExportMetricsServiceRequest,
+    map: &dyn Fn(u64) -> u64,
+    rename: &Renamer<'_>,
+) {
     for group in &mut request.resource_metrics {
         if let Some(resource) = &mut group.resource {
             rename_attributes(&mut resource.attributes, rename);
@@ -81,7 +85,7 @@ fn rewrite_request(request: &mut ExportMetricsServiceRequest, map: &dyn Fn(u64) 
     }
 }
 
-fn rewrite_metric(metric: &mut Metric, map: &dyn Fn(u64) -> u64, rename: &Rename<'_>) {
+fn rewrite_metric(metric: &mut Metric, map: &dyn Fn(u64) -> u64, rename: &Renamer<'_>) {
     metric.name = (rename.metric)(&metric.name);
     let shift = |start: &mut u64, time: &mut u64| {
         for point in [start, time] {
@@ -109,7 +113,7 @@ fn rewrite_metric(metric: &mut Metric, map: &dyn Fn(u64) -> u64, rename: &Rename
     }
 }
 
-fn rename_attributes(attributes: &mut [KeyValue], rename: &Rename<'_>) {
+fn rename_attributes(attributes: &mut [KeyValue], rename: &Renamer<'_>) {
     for attribute in attributes {
         if let Some(AnyValue { value: Some(any_value::Value::StringValue(text)) }) = &mut attribute.value {
             *text = (rename.attribute)(&attribute.key, text);
@@ -119,7 +123,7 @@ fn rename_attributes(attributes: &mut [KeyValue], rename: &Rename<'_>) {
 
 /// Rewrites a JSON tree by key name, since an OTLP key means the same at every position. The parser limits
 /// the recursion depth.
-fn rewrite_json(value: &mut serde_json::Value, map: &dyn Fn(u64) -> u64, rename: &Rename<'_>) {
+fn rewrite_json(value: &mut serde_json::Value, map: &dyn Fn(u64) -> u64, rename: &Renamer<'_>) {
     use serde_json::Value;
     match value {
         Value::Object(fields) => {

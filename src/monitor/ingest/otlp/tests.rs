@@ -4,13 +4,15 @@ use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequ
 use prost::Message as _;
 use std::{collections::BTreeMap, io::Write};
 
-use super::{Format, Rename, decode, rewrite};
+use super::{OtlpFormat, Renamer, decode, rewrite};
 use crate::{
     body::{DecodeError, MAX_DECOMPRESSED_BYTES},
     recording,
 };
 use quorate_documents::observation::{AttributeValue, SeriesKey};
-use quorate_monitor::{Amount, Batch, Measure, MetricKind, Reason, Sample, Temporality, UnixNanos};
+use quorate_monitor::{
+    Amount, Batch, MetricKind, MetricSample, RefusalReason, SampleValue, Temporality, UnixNanos,
+};
 use quorate_types::{Quantity, SourceId};
 
 const PROTOBUF: Option<&str> = Some("application/x-protobuf");
@@ -31,7 +33,7 @@ fn only_sum(point: &serde_json::Value) -> Vec<u8> {
 }
 
 /// Decodes a JSON request both directly and after converting it to protobuf with the reference library.
-fn in_both_forms(body: &[u8]) -> [Batch; 2] {
+fn decode_both_formats(body: &[u8]) -> [Batch; 2] {
     let reference: ExportMetricsServiceRequest =
         serde_json::from_slice(body).expect("the reference reads it");
     let protobuf = decode(&reference.encode_to_vec(), PROTOBUF, None).expect("the body is well-formed");
@@ -42,12 +44,12 @@ fn decoded(body: &[u8]) -> Batch {
     decode(body, JSON, None).expect("the body is well-formed")
 }
 
-fn points(batch: &Batch) -> Vec<(SeriesKey, Sample)> {
+fn points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
     batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
 }
 
 #[test]
-fn a_point_keeps_its_identity_without_what_names_its_process() {
+fn a_series_identity_omits_process_attributes() {
     let attributes = serde_json::json!([
         {"key": "pool", "value": {"stringValue": "extract"}},
         {"key": "eager", "value": {"boolValue": false}},
@@ -74,11 +76,11 @@ fn a_point_keeps_its_identity_without_what_names_its_process() {
         resource: [("deployment".to_owned(), AttributeValue::Text("lab".to_owned()))].into(),
     };
     let amount = Amount::new(Quantity::from_i64(12), Quantity::ZERO);
-    let sample = Sample {
+    let sample = MetricSample {
         kind: MetricKind::RisingSum,
         start: UnixNanos::new(5),
         time: UnixNanos::new(9),
-        measure: Measure::Growth(Temporality::Cumulative, amount),
+        measure: SampleValue::Growth(Temporality::Cumulative, amount),
     };
     assert_eq!(points(&batch), [(key.clone(), sample)]);
     let identity = batch.points().next().map(|point| point.identity.to_vec());
@@ -86,7 +88,7 @@ fn a_point_keeps_its_identity_without_what_names_its_process() {
 }
 
 #[test]
-fn a_point_that_cannot_be_counted_says_why() {
+fn an_invalid_point_is_rejected_with_a_reason() {
     let good = serde_json::json!({"startTimeUnixNano": 5, "timeUnixNano": 9, "asInt": 12});
     let with = |field: &str, value: serde_json::Value| {
         let mut point = good.clone();
@@ -109,46 +111,46 @@ fn a_point_that_cannot_be_counted_says_why() {
         shaped("histogram", serde_json::json!({"dataPoints": [point], "aggregationTemporality": 1}))
     };
     let table = [
-        (with("timeUnixNano", 0.into()), Reason::NoTime),
-        (with("timeUnixNano", serde_json::json!({})), Reason::NoTime),
-        (with("startTimeUnixNano", 10.into()), Reason::StartAfterTime),
-        (with("asInt", serde_json::Value::Null), Reason::NoValue),
-        (with("asInt", serde_json::json!([1])), Reason::NoValue),
-        (with("asInt", (-1).into()), Reason::Negative),
-        (with("attributes", many.into()), Reason::TooManyAttributes),
-        (with("attributes", long), Reason::IdentityTooLarge),
-        (latin_1(&with("attributes", accented)), Reason::BadAttribute),
-        (gauge("NaN".into()), Reason::NotFinite),
-        (gauge("-Infinity".into()), Reason::NotFinite),
-        (gauge(1e300.into()), Reason::OutOfRange),
+        (with("timeUnixNano", 0.into()), RefusalReason::NoTime),
+        (with("timeUnixNano", serde_json::json!({})), RefusalReason::NoTime),
+        (with("startTimeUnixNano", 10.into()), RefusalReason::StartAfterTime),
+        (with("asInt", serde_json::Value::Null), RefusalReason::NoValue),
+        (with("asInt", serde_json::json!([1])), RefusalReason::NoValue),
+        (with("asInt", (-1).into()), RefusalReason::Negative),
+        (with("attributes", many.into()), RefusalReason::TooManyAttributes),
+        (with("attributes", long), RefusalReason::IdentityTooLarge),
+        (latin_1(&with("attributes", accented)), RefusalReason::BadAttribute),
+        (gauge("NaN".into()), RefusalReason::NotFinite),
+        (gauge("-Infinity".into()), RefusalReason::NotFinite),
+        (gauge(1e300.into()), RefusalReason::OutOfRange),
         (
             shaped("sum", serde_json::json!({"dataPoints": [good], "aggregationTemporality": 0})),
-            Reason::NoTemporality,
+            RefusalReason::NoTemporality,
         ),
         (
             shaped("sum", serde_json::json!({"dataPoints": [good], "aggregationTemporality": 1})),
-            Reason::ChangeOfLevel,
+            RefusalReason::ChangeOfLevel,
         ),
         (
             shaped(
                 "summary",
                 serde_json::json!({"dataPoints": [{"timeUnixNano": 9, "count": 1, "sum": "NaN"}]}),
             ),
-            Reason::NotFinite,
+            RefusalReason::NotFinite,
         ),
-        (shaped("sketch", serde_json::json!({"dataPoints": [good]})), Reason::UnknownKind),
-        (histogram(serde_json::json!({"timeUnixNano": 9, "count": 2})), Reason::NoSum),
+        (shaped("sketch", serde_json::json!({"dataPoints": [good]})), RefusalReason::UnknownKind),
+        (histogram(serde_json::json!({"timeUnixNano": 9, "count": 2})), RefusalReason::NoSum),
         (
             histogram(
                 serde_json::json!({"timeUnixNano": 9, "count": 2, "sum": 3, "bucketCounts": [1, 1, 0], "explicitBounds": [5]}),
             ),
-            Reason::BadBuckets,
+            RefusalReason::BadBuckets,
         ),
         (
             metrics(
                 &serde_json::json!([{"name": "", "gauge": {"dataPoints": [{"timeUnixNano": 9, "asInt": 1}]}}]),
             ),
-            Reason::BadName,
+            RefusalReason::BadName,
         ),
     ];
     for (body, reason) in table {
@@ -160,7 +162,7 @@ fn a_point_that_cannot_be_counted_says_why() {
 }
 
 #[test]
-fn enumerations_by_name_and_numbers_of_any_form_count() {
+fn enum_names_and_quoted_numbers_are_accepted() {
     for temporality in ["2".into(), 2.into(), serde_json::json!("AGGREGATION_TEMPORALITY_CUMULATIVE")] {
         let point = serde_json::json!({"timeUnixNano": 9, "count": "2", "sum": 3, "min": null});
         let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": temporality});
@@ -168,14 +170,14 @@ fn enumerations_by_name_and_numbers_of_any_form_count() {
         let amount = Amount::new(Quantity::from_i64(2), Quantity::from_i64(3));
         let batch = decoded(&body);
         let measures: Vec<_> = batch.points().map(|point| point.sample.measure.clone()).collect();
-        assert_eq!(measures, [Measure::Growth(Temporality::Cumulative, amount)]);
+        assert_eq!(measures, [SampleValue::Growth(Temporality::Cumulative, amount)]);
     }
 }
 
 /// Converts a real engine's protobuf bodies to JSON with the reference library, and compares the decoded
 /// points.
 #[test]
-fn a_body_counts_the_same_in_either_form() {
+fn protobuf_and_json_decode_to_the_same_points() {
     let file =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/airflow-incident.otlp.gz");
     let requests = recording::read(&file).expect("the recording is there");
@@ -189,7 +191,7 @@ fn a_body_counts_the_same_in_either_form() {
 }
 
 #[test]
-fn what_is_no_request_is_refused_whole() {
+fn a_malformed_or_oversized_body_is_rejected_entirely() {
     let gzip = |bytes: &[u8]| {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(bytes).expect("memory can be written");
@@ -232,29 +234,29 @@ fn what_is_no_request_is_refused_whole() {
 }
 
 #[test]
-fn content_types_are_told_apart() {
+fn the_content_type_selects_the_format() {
     let table = [
-        ("application/x-protobuf", Some(Format::Protobuf)),
-        ("Application/X-Protobuf", Some(Format::Protobuf)),
-        ("application/json; charset=utf-8", Some(Format::Json)),
+        ("application/x-protobuf", Some(OtlpFormat::Protobuf)),
+        ("Application/X-Protobuf", Some(OtlpFormat::Protobuf)),
+        ("application/json; charset=utf-8", Some(OtlpFormat::Json)),
         ("application/protobuf", None),
         ("text/plain", None),
     ];
     for (content_type, format) in table {
-        assert_eq!(Format::of_content_type(Some(content_type)).ok(), format, "{content_type}");
+        assert_eq!(OtlpFormat::of_content_type(Some(content_type)).ok(), format, "{content_type}");
     }
-    assert!(Format::of_content_type(None).is_err());
+    assert!(OtlpFormat::of_content_type(None).is_err());
 }
 
 #[test]
-fn a_body_written_anew_has_other_times_and_names_and_nothing_else_changed() {
+fn rewriting_a_body_changes_only_times_and_names() {
     let pool = serde_json::json!({"key": "pool", "value": {"stringValue": "extract"}});
     let size = serde_json::json!({"key": "size", "value": {"intValue": "3"}});
     let point = |start: u64, time: serde_json::Value| serde_json::json!({"attributes": [pool, size], "startTimeUnixNano": start, "timeUnixNano": time, "asInt": 7});
     let body = metrics(&serde_json::json!([{"name": "open_slots", "unit": "1", "gauge": {
         "dataPoints": [point(0, 100.into()), point(90, "120".into())],
     }}]));
-    let rename = Rename {
+    let rename = Renamer {
         metric: &|name| format!("new.{name}"),
         attribute: &|key, value| if key == "pool" { format!("new-{value}") } else { value.to_owned() },
     };
@@ -262,8 +264,8 @@ fn a_body_written_anew_has_other_times_and_names_and_nothing_else_changed() {
         serde_json::from_slice(&body).expect("the reference reads it");
     let bodies = [(JSON, body), (PROTOBUF, reference.encode_to_vec())];
     for (content_type, body) in bodies {
-        let anew = rewrite(&body, content_type, None, &|time| time * 2, &rename).expect("it can be read");
-        let [before, after] = [&body, &anew]
+        let again = rewrite(&body, content_type, None, &|time| time * 2, &rename).expect("it can be read");
+        let [before, after] = [&body, &again]
             .map(|body| points(&decode(body, content_type, None).expect("the body is well-formed")));
         let times: Vec<_> = after.iter().map(|(_, sample)| (sample.start, sample.time)).collect();
         let nanos = UnixNanos::new;
@@ -276,13 +278,13 @@ fn a_body_written_anew_has_other_times_and_names_and_nothing_else_changed() {
     }
 }
 
-fn only(kind: &str, point: &serde_json::Value) -> Vec<u8> {
+fn single_point_body(kind: &str, point: &serde_json::Value) -> Vec<u8> {
     let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2});
     metrics(&serde_json::json!([{"name": "m", kind: data}]))
 }
 
 #[test]
-fn histograms_of_both_kinds_say_where_their_values_lie_in_either_form() {
+fn explicit_and_exponential_histograms_give_quantiles_in_both_formats() {
     let exponential = serde_json::json!({
         "timeUnixNano": "9", "count": "6", "sum": 90.0, "scale": 0, "zeroCount": "1",
         "positive": {"offset": 2, "bucketCounts": ["1", "0", "2"]},
@@ -302,9 +304,9 @@ fn histograms_of_both_kinds_say_where_their_values_lie_in_either_form() {
         ("histogram", &explicit, [8.0, 16.0, 32.0]),
     ];
     for (kind, point, expected) in table {
-        for batch in in_both_forms(&only(kind, point)) {
+        for batch in decode_both_formats(&single_point_body(kind, point)) {
             let points = points(&batch);
-            let [(_, Sample { measure: Measure::Growth(_, amount), .. })] = &points[..] else {
+            let [(_, MetricSample { measure: SampleValue::Growth(_, amount), .. })] = &points[..] else {
                 panic!("{kind} is {points:?}, {:?}", batch.refused());
             };
             let buckets = amount.buckets.as_ref().expect("the histogram has buckets");
@@ -323,7 +325,7 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
         "attributes": [{"key": "zone", "value": {"stringValue": "z"}}],
         "quantileValues": [{"quantile": 0.5, "value": 5.0}, {"quantile": 0.99, "value": 10.0}],
     });
-    for batch in in_both_forms(&only("summary", &point)) {
+    for batch in decode_both_formats(&single_point_body("summary", &point)) {
         assert_eq!((batch.len(), batch.refused().len()), (1, 0), "it is one data point");
         let found: Vec<_> = points(&batch)
             .into_iter()
@@ -332,9 +334,9 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
         let amount = Amount::new(Quantity::from_i64(10), Quantity::from_i64(55));
         let level = |quantile: &str, value| {
             let quantile = Some(AttributeValue::Text(quantile.to_owned()));
-            (quantile, MetricKind::Gauge, Measure::Level(Quantity::from_i64(value)))
+            (quantile, MetricKind::Gauge, SampleValue::Level(Quantity::from_i64(value)))
         };
-        let growth = (None, MetricKind::Summary, Measure::Growth(Temporality::Cumulative, amount));
+        let growth = (None, MetricKind::Summary, SampleValue::Growth(Temporality::Cumulative, amount));
         assert_eq!(found, [growth, level("0.5", 5), level("0.99", 10)]);
     }
     // Protobuf leaves a sum of zero out.
@@ -342,8 +344,9 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     zeros["sum"] = 0.into();
     let mut without = point.clone();
     without.as_object_mut().expect("the point is an object").remove("sum");
-    for batch in
-        in_both_forms(&only("summary", &zeros)).into_iter().chain([decoded(&only("summary", &without))])
+    for batch in decode_both_formats(&single_point_body("summary", &zeros))
+        .into_iter()
+        .chain([decoded(&single_point_body("summary", &without))])
     {
         assert_eq!((points(&batch).len(), batch.refused().len()), (3, 0));
     }
@@ -351,41 +354,45 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     // point.
     let mut unknown = point.clone();
     unknown["quantileValues"][0]["value"] = "NaN".into();
-    assert_eq!(decoded(&only("summary", &unknown)).points().count(), 2);
+    assert_eq!(decoded(&single_point_body("summary", &unknown)).points().count(), 2);
     let mut infinite = point;
     infinite["quantileValues"][1]["value"] = "Infinity".into();
-    let batch = decoded(&only("summary", &infinite));
+    let batch = decoded(&single_point_body("summary", &infinite));
     assert!(batch.is_empty());
-    assert_eq!(batch.refused(), &BTreeMap::from([(Reason::NotFinite, 1)]));
+    assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::NotFinite, 1)]));
 }
 
 /// Each empty element is two or three bytes in the body, but hundreds of bytes in memory.
 #[test]
-fn a_small_body_cannot_ask_for_much_memory() {
+fn a_small_body_cannot_cause_large_allocations() {
     let points = |points: &str| {
         let gauge = r#"{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","gauge":{"dataPoints":["#;
         format!("{gauge}{points}]}}}}]}}]}}]}}").into_bytes()
     };
-    assert_eq!(decoded(&points("[],[]")).refused(), &BTreeMap::from([(Reason::NoTime, 2)]));
+    assert_eq!(decoded(&points("[],[]")).refused(), &BTreeMap::from([(RefusalReason::NoTime, 2)]));
     let error = decode(&points(&format!("{}[]", "[],".repeat(600_000))), JSON, None).expect_err("too many");
     assert!(error.to_string().contains("more than 500000 objects and lists"), "{error}");
 
     let point = serde_json::json!({"timeUnixNano": "9", "count": "1", "quantileValues": vec![serde_json::json!({}); 257]});
-    for batch in in_both_forms(&only("summary", &point)) {
-        assert_eq!(batch.refused(), &BTreeMap::from([(Reason::TooManyPoints, 1)]));
+    for batch in decode_both_formats(&single_point_body("summary", &point)) {
+        assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::TooManyPoints, 1)]));
     }
     for values in [4_000, 400_000] {
         let value = serde_json::json!({"arrayValue": {"values": vec![serde_json::json!({}); values]}});
         let attributes = serde_json::json!([{"key": "list", "value": value}]);
         let point = serde_json::json!({"timeUnixNano": "9", "asInt": "1", "attributes": attributes});
-        for batch in in_both_forms(&only("gauge", &point)) {
-            assert_eq!(batch.refused(), &BTreeMap::from([(Reason::IdentityTooLarge, 1)]), "{values} values");
+        for batch in decode_both_formats(&single_point_body("gauge", &point)) {
+            assert_eq!(
+                batch.refused(),
+                &BTreeMap::from([(RefusalReason::IdentityTooLarge, 1)]),
+                "{values} values"
+            );
         }
     }
 }
 
 #[test]
-fn exemplars_change_nothing_whatever_they_say() {
+fn exemplars_are_ignored() {
     let exemplars = serde_json::json!([
         {"timeUnixNano": "18446744073709551615", "asDouble": 1e300, "traceId": "00", "spanId": "00"},
         {"timeUnixNano": 0, "asInt": "-5", "filteredAttributes": [{"key": "a", "value": {"stringValue": "x"}}]},
@@ -401,7 +408,7 @@ fn exemplars_change_nothing_whatever_they_say() {
         let of = |point: &serde_json::Value| {
             let data =
                 serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2, "isMonotonic": true});
-            in_both_forms(&metrics(&serde_json::json!([{"name": "m", kind: data}])))
+            decode_both_formats(&metrics(&serde_json::json!([{"name": "m", kind: data}])))
                 .map(|batch| points(&batch))
         };
         let mut with = point.clone();
@@ -412,7 +419,7 @@ fn exemplars_change_nothing_whatever_they_say() {
 }
 
 #[test]
-fn what_names_a_process_or_a_run_is_no_part_of_an_identity_and_the_order_of_attributes_neither() {
+fn a_series_identity_ignores_process_ids_run_ids_and_attribute_order() {
     let point = |pairs: &[(&str, &str)]| {
         let attribute =
             |(key, value): &(&str, &str)| serde_json::json!({"key": key, "value": {"stringValue": value}});
@@ -435,7 +442,7 @@ fn what_names_a_process_or_a_run_is_no_part_of_an_identity_and_the_order_of_attr
 }
 
 #[test]
-fn a_request_has_a_bounded_number_of_points_and_bytes_and_the_rest_is_refused_alone() {
+fn points_beyond_the_request_limits_are_rejected_individually() {
     let table = [(quorate_monitor::MAX_POINTS + 7, 1), (20_000, 3_000)];
     for (all, attribute_bytes) in table {
         let value = "x".repeat(attribute_bytes);
@@ -445,7 +452,7 @@ fn a_request_has_a_bounded_number_of_points_and_bytes_and_the_rest_is_refused_al
             r#"{{"resourceMetrics":[{{"resource":{resource},"scopeMetrics":[{{"metrics":[{{"name":"m","gauge":{{"dataPoints":[{points}]}}}}]}}]}}]}}"#
         );
         let batch = decoded(body.as_bytes());
-        let refused = batch.refused().get(&Reason::TooManyPoints).copied().unwrap_or_default();
+        let refused = batch.refused().get(&RefusalReason::TooManyPoints).copied().unwrap_or_default();
         assert_eq!(batch.len() as u64 + refused, all as u64);
         assert!(refused > 0 && batch.len() <= quorate_monitor::MAX_POINTS);
         assert!(batch.memory_bytes() <= 3 * quorate_monitor::MAX_BATCH_BYTES, "{}", batch.memory_bytes());
@@ -521,7 +528,7 @@ fn a_protobuf_body_without_points_is_refused_with_its_unknown_field() {
 fn a_point_without_a_value_is_refused_with_its_unknown_key() {
     let point = serde_json::json!({"timeUnixNano": 9, "as_double": 1});
     let batch = decoded(&metrics(&serde_json::json!([{"name": "m", "gauge": {"dataPoints": [point]}}])));
-    let text = &batch.examples()[&Reason::NoValue].text;
+    let text = &batch.examples()[&RefusalReason::NoValue].text;
     assert!(text.ends_with("metrics[0].gauge.dataPoints[0] is unknown; did you mean asDouble?"), "{text}");
 }
 
@@ -531,7 +538,7 @@ fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     for body in [b"{}".to_vec(), metrics(&serde_json::json!([])), metrics(&no_points)] {
         assert!(decoded(&body).is_empty());
     }
-    for batch in in_both_forms(&metrics(&no_points)) {
+    for batch in decode_both_formats(&metrics(&no_points)) {
         assert!(batch.is_empty());
     }
     let with_extra = |point: serde_json::Value| {
@@ -539,7 +546,7 @@ fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     };
     assert_eq!(decoded(&with_extra(serde_json::json!({"timeUnixNano": 9, "asInt": 1}))).len(), 1);
     let refused = decoded(&with_extra(serde_json::json!({"asInt": 1})));
-    assert_eq!(refused.refused(), &BTreeMap::from([(Reason::NoTime, 1)]));
+    assert_eq!(refused.refused(), &BTreeMap::from([(RefusalReason::NoTime, 1)]));
     let body = [nest(&[1, 2, 2, 5, 1], &[]), nest(&[1, 1_000], &[])].concat();
     assert_eq!(decode(&body, PROTOBUF, None).map(|batch| batch.refused().len()), Ok(1));
 }
@@ -552,14 +559,14 @@ fn delta_histogram(kind: &str, point: &serde_json::Value) -> Vec<u8> {
 /// Returns the range of the p90 of the batch's only point, a histogram of four values.
 fn p90_range(batch: &Batch) -> Option<(Quantity, Quantity)> {
     let points = points(batch);
-    let [(_, Sample { measure: Measure::Growth(_, amount), .. })] = &points[..] else {
+    let [(_, MetricSample { measure: SampleValue::Growth(_, amount), .. })] = &points[..] else {
         panic!("not one histogram: {points:?}, {:?}", batch.refused());
     };
     amount.buckets.as_ref()?.quantile_range(900, 4)
 }
 
 #[test]
-fn min_and_max_narrow_a_quantile_in_either_form_and_survive_a_rewrite() {
+fn min_and_max_narrow_a_quantile_in_both_formats_and_survive_a_rewrite() {
     let explicit = serde_json::json!({
         "timeUnixNano": "9", "count": "4", "sum": 22.0, "min": 5.0, "max": 6.0,
         "bucketCounts": ["0", "4", "0"], "explicitBounds": [4.0, 8.0],

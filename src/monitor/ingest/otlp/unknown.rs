@@ -9,7 +9,7 @@ use serde::{
 };
 use std::fmt;
 
-use crate::body::wire::Fields;
+use crate::body::wire::FieldReader;
 use quorate_runtime::config_file::nearest;
 
 /// The maximum length of a searched path. Attribute values can nest without limit, and the search is recursive.
@@ -21,8 +21,8 @@ const MAX_KEY_CHARACTERS: usize = 80;
 /// Describes an unknown key in a JSON request without data points, if there is such a key.
 #[cold]
 pub(super) fn find_in_json(body: &[u8]) -> Option<String> {
-    let mut search = Search::default();
-    let seed = JsonSeed { search: &mut search, message: Message::Request };
+    let mut search = UnknownFieldSearch::default();
+    let seed = JsonSeed { search: &mut search, message: OtlpMessage::Request };
     // The decoder has accepted the body. An error in a value that the decoder skips only ends the search.
     let _ = seed.deserialize(&mut serde_json::Deserializer::from_slice(body));
     search.finish()
@@ -31,14 +31,14 @@ pub(super) fn find_in_json(body: &[u8]) -> Option<String> {
 /// Describes an unknown field in a protobuf request without data points, if there is such a field.
 #[cold]
 pub(super) fn find_in_protobuf(body: &[u8]) -> Option<String> {
-    let mut search = Search::default();
-    search.walk_protobuf(Fields(body), Message::Request);
+    let mut search = UnknownFieldSearch::default();
+    search.walk_protobuf(FieldReader(body), OtlpMessage::Request);
     search.finish()
 }
 
 /// The OTLP messages that are searched.
 #[derive(Clone, Copy)]
-enum Message {
+enum OtlpMessage {
     Request,
     ResourceMetrics,
     Resource,
@@ -56,11 +56,11 @@ enum Message {
 }
 
 /// A field's JSON key, its protobuf number, and its message type if the search enters it.
-type Definition = (&'static str, u32, Option<Message>);
+type FieldDefinition = (&'static str, u32, Option<OtlpMessage>);
 
-impl Message {
+impl OtlpMessage {
     #[expect(clippy::too_many_lines, reason = "one table for each message")]
-    const fn fields(self) -> &'static [Definition] {
+    const fn fields(self) -> &'static [FieldDefinition] {
         match self {
             Self::Request => &[("resourceMetrics", 1, Some(Self::ResourceMetrics))],
             Self::ResourceMetrics => &[
@@ -161,21 +161,21 @@ impl Message {
 }
 
 /// One step of the path from the request to a nested message.
-enum Step {
+enum FieldPathStep {
     Key(&'static str),
     Index(usize),
 }
 
 #[derive(Default)]
-struct Search {
-    path: Vec<Step>,
+struct UnknownFieldSearch {
+    path: Vec<FieldPathStep>,
     /// The message that has the most relevant unknown field so far, and a description of that field.
-    found: Option<(Message, String)>,
+    found: Option<(OtlpMessage, String)>,
 }
 
-impl Search {
+impl UnknownFieldSearch {
     /// Records an unknown field of the current message, unless an earlier one is at least as likely to hide points.
-    fn record(&mut self, message: Message, describe: impl FnOnce(&str) -> String) {
+    fn record(&mut self, message: OtlpMessage, describe: impl FnOnce(&str) -> String) {
         if self
             .found
             .as_ref()
@@ -190,8 +190,8 @@ impl Search {
             return "at the top level".to_owned();
         }
         let steps = self.path.iter().map(|step| match step {
-            Step::Key(key) => format!(".{key}"),
-            Step::Index(index) => format!("[{index}]"),
+            FieldPathStep::Key(key) => format!(".{key}"),
+            FieldPathStep::Index(index) => format!("[{index}]"),
         });
         format!("in {}", steps.collect::<String>().trim_start_matches('.'))
     }
@@ -200,14 +200,14 @@ impl Search {
         self.found.map(|(_, field)| field)
     }
 
-    fn walk_protobuf(&mut self, mut fields: Fields<'_>, message: Message) {
+    fn walk_protobuf(&mut self, mut fields: FieldReader<'_>, message: OtlpMessage) {
         // The decoder has accepted the body. An error in a message that the decoder skips only ends that message.
         while let Ok(Some(field)) = fields.next() {
             match message.fields().iter().find(|(_, number, _)| *number == field.number).copied() {
-                Some((_, _, Some(Message::Point))) => {}
+                Some((_, _, Some(OtlpMessage::Point))) => {}
                 Some((key, _, Some(inner))) if self.path.len() < MAX_STEPS => {
-                    self.path.push(Step::Key(key));
-                    self.walk_protobuf(Fields(field.bytes().unwrap_or_default()), inner);
+                    self.path.push(FieldPathStep::Key(key));
+                    self.walk_protobuf(FieldReader(field.bytes().unwrap_or_default()), inner);
                     self.path.pop();
                 }
                 Some(_) => {}
@@ -222,8 +222,8 @@ impl Search {
 
 /// A JSON value that should be one message or a list of them.
 struct JsonSeed<'s> {
-    search: &'s mut Search,
-    message: Message,
+    search: &'s mut UnknownFieldSearch,
+    message: OtlpMessage,
 }
 
 impl<'de> DeserializeSeed<'de> for JsonSeed<'_> {
@@ -266,7 +266,7 @@ impl<'de> Visitor<'de> for JsonSeed<'_> {
         let Self { search, message } = self;
         let mut index = 0;
         loop {
-            search.path.push(Step::Index(index));
+            search.path.push(FieldPathStep::Index(index));
             let element = seq.next_element_seed(JsonSeed { search: &mut *search, message })?;
             search.path.pop();
             if element.is_none() {
@@ -286,7 +286,7 @@ impl<'de> Visitor<'de> for JsonSeed<'_> {
                 });
             }
             if let Some((name, _, Some(inner))) = definition {
-                search.path.push(Step::Key(name));
+                search.path.push(FieldPathStep::Key(name));
                 map.next_value_seed(JsonSeed { search: &mut *search, message: inner })?;
                 search.path.pop();
             } else {

@@ -6,14 +6,16 @@ use std::{collections::BTreeMap, io::Write as _};
 use super::{check_type, decode};
 use crate::body::{DecodeError, MAX_DECOMPRESSED_BYTES};
 use quorate_documents::observation::{AttributeValue, SeriesKey};
-use quorate_monitor::{Amount, Batch, Measure, MetricKind, Reason, Sample, Temporality, UnixNanos};
+use quorate_monitor::{
+    Amount, Batch, MetricKind, MetricSample, RefusalReason, SampleValue, Temporality, UnixNanos,
+};
 use quorate_types::{Quantity, SourceId};
 
 fn read(text: &str) -> Result<Batch, DecodeError> {
     decode(text.as_bytes(), None, MAX_DECOMPRESSED_BYTES)
 }
 
-fn points(batch: &Batch) -> Vec<(SeriesKey, Sample)> {
+fn points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
     batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
 }
 
@@ -30,12 +32,12 @@ fn nanos(millis: u64) -> UnixNanos {
     UnixNanos::new(millis * 1_000_000)
 }
 
-fn growth(temporality: Temporality, value: Quantity) -> Measure {
-    Measure::Growth(temporality, Amount::new(value, Quantity::ZERO))
+fn growth(temporality: Temporality, value: Quantity) -> SampleValue {
+    SampleValue::Growth(temporality, Amount::new(value, Quantity::ZERO))
 }
 
 #[test]
-fn what_is_not_text_is_refused_alone() {
+fn invalid_utf8_rejects_only_its_sample() {
     let sample = |name: &[u8], queue: &[u8]| {
         let parts: [&[u8]; 5] = [
             br#"{"name": ""#,
@@ -57,7 +59,10 @@ fn what_is_not_text_is_refused_alone() {
     let batch = decode(&body, None, MAX_DECOMPRESSED_BYTES).expect("the rest is well-formed");
     let queues = ["a", "b"].map(|queue| key("depth", &[("queue", AttributeValue::Text(queue.to_owned()))]));
     assert_eq!(points(&batch).into_iter().map(|(key, _)| key).collect::<Vec<_>>(), queues);
-    assert_eq!(*batch.refused(), BTreeMap::from([(Reason::BadName, 1), (Reason::BadAttribute, 1)]));
+    assert_eq!(
+        *batch.refused(),
+        BTreeMap::from([(RefusalReason::BadName, 1), (RefusalReason::BadAttribute, 1)])
+    );
     let replaced = read(
         "{\"source\": \"s\", \"samples\": [{\"name\": \"\u{fffd}\", \"at_ms\": 5, \"value\": 1, \"kind\": \"gauge\"}]}",
     );
@@ -87,44 +92,47 @@ fn samples_of_each_kind_become_points() {
         ("shard", AttributeValue::Integer(-3)),
     ];
     let sample =
-        |kind, start, time, measure| Sample { kind, start: nanos(start), time: nanos(time), measure };
+        |kind, start, time, measure| MetricSample { kind, start: nanos(start), time: nanos(time), measure };
     let (whole, half) = (Quantity::from_i64, Quantity::from_nanos(12_500_000_000));
     let expected = [
-        (key("depth", &attributes), sample(MetricKind::Gauge, 0, 5, Measure::Level(half))),
+        (key("depth", &attributes), sample(MetricKind::Gauge, 0, 5, SampleValue::Level(half))),
         (key("runs", &[]), sample(MetricKind::RisingSum, 2, 7, growth(Temporality::Restarting, exact))),
         (
             key("retries", &[]),
             sample(MetricKind::RisingSum, 0, 8, growth(Temporality::Delta, Quantity::from_u64(u64::MAX))),
         ),
-        (key("drift", &[]), sample(MetricKind::Gauge, 0, 9, Measure::Level(whole(-4)))),
+        (key("drift", &[]), sample(MetricKind::Gauge, 0, 9, SampleValue::Level(whole(-4)))),
     ];
     assert_eq!(points(&batch), expected);
     assert!(read(r#"{"source":"a","samples":[]}"#).expect("it is well-formed").is_empty());
 }
 
 #[test]
-fn a_sample_that_cannot_be_counted_is_refused_alone_and_says_why() {
+fn an_invalid_sample_is_rejected_individually_with_a_reason() {
     let good = r#"{"name": "good", "at_ms": 1, "value": 1, "kind": "gauge"}"#;
     let long = "x".repeat(5_000);
     let table = [
-        (r#"{"name": "m", "at_ms": 0, "value": 1, "kind": "gauge"}"#.to_owned(), Reason::NoTime),
-        (r#"{"name": "m", "at_ms": 1, "value": 1e300, "kind": "gauge"}"#.to_owned(), Reason::OutOfRange),
-        (r#"{"name": "m", "at_ms": 1, "value": -1, "kind": "counter"}"#.to_owned(), Reason::Negative),
+        (r#"{"name": "m", "at_ms": 0, "value": 1, "kind": "gauge"}"#.to_owned(), RefusalReason::NoTime),
+        (
+            r#"{"name": "m", "at_ms": 1, "value": 1e300, "kind": "gauge"}"#.to_owned(),
+            RefusalReason::OutOfRange,
+        ),
+        (r#"{"name": "m", "at_ms": 1, "value": -1, "kind": "counter"}"#.to_owned(), RefusalReason::Negative),
         (
             r#"{"name": "m", "at_ms": 1, "start_ms": 2, "value": 1, "kind": "increase"}"#.to_owned(),
-            Reason::StartAfterTime,
+            RefusalReason::StartAfterTime,
         ),
-        (r#"{"name": "", "at_ms": 1, "value": 1, "kind": "gauge"}"#.to_owned(), Reason::BadName),
+        (r#"{"name": "", "at_ms": 1, "value": 1, "kind": "gauge"}"#.to_owned(), RefusalReason::BadName),
         (
             format!(
                 r#"{{"name": "m", "at_ms": 1, "value": 1, "kind": "gauge", "attributes": {{"a": "{long}"}}}}"#
             ),
-            Reason::IdentityTooLarge,
+            RefusalReason::IdentityTooLarge,
         ),
         (
             r#"{"name": "m", "at_ms": 1, "value": 1, "kind": "gauge", "attributes": {"a": 1, "a": 2}}"#
                 .to_owned(),
-            Reason::BadAttribute,
+            RefusalReason::BadAttribute,
         ),
     ];
     for (wrong, reason) in table {
@@ -136,7 +144,7 @@ fn a_sample_that_cannot_be_counted_is_refused_alone_and_says_why() {
 }
 
 /// Asserts that each invalid body is rejected with the expected error message.
-fn assert_told(table: &[(String, &str)]) {
+fn assert_errors(table: &[(String, &str)]) {
     let different: Vec<(String, &str)> = table
         .iter()
         .map(|(text, expected)| (read(text).expect_err(expected).to_string(), *expected))
@@ -149,9 +157,9 @@ fn assert_told(table: &[(String, &str)]) {
 }
 
 #[test]
-fn a_slip_is_answered_with_its_line_and_column() {
+fn an_error_in_the_body_reports_its_line_and_column() {
     let text = str::to_owned;
-    assert_told(&[
+    assert_errors(&[
         (String::new(), "line 1, column 0: EOF while parsing a value"),
         (text("[]"), "line 1, column 0: invalid type: sequence, expected an object with source and samples"),
         (text("{}"), "line 1, column 2: missing field `source`"),
@@ -175,13 +183,13 @@ fn a_slip_is_answered_with_its_line_and_column() {
 }
 
 #[test]
-fn a_slip_in_a_sample_is_answered_with_its_line_and_column() {
+fn an_error_in_a_sample_reports_its_line_and_column() {
     let sample = |fields: &str| format!("{{\"source\": \"s\",\n \"samples\": [\n  {{{fields}}}\n]}}");
     let full = r#""name": "m", "at_ms": 1, "value": 1, "kind": "gauge""#;
     let with = |part: &str, other: &str| sample(&full.replace(part, other));
     let and = |more: &str| sample(&format!("{full}, {more}"));
     let many: Vec<String> = (0..65).map(|n| format!("\"a{n}\": 1")).collect();
-    assert_told(&[
+    assert_errors(&[
         (with("at_ms", "at"), "line 3, column 20: unknown field `at`, expected one of `name`, `at_ms`"),
         (with(r#", "value": 1"#, ""), "missing field `value`"),
         (
@@ -206,7 +214,7 @@ fn a_slip_in_a_sample_is_answered_with_its_line_and_column() {
 }
 
 #[test]
-fn more_samples_or_members_than_a_request_may_have_are_refused() {
+fn a_body_with_too_many_samples_or_members_is_rejected() {
     let colons = ":".repeat(super::MAX_COLONS + 1);
     let error = read(&format!(r#"{{"source": "{colons}"}}"#)).expect_err("there are too many").to_string();
     assert!(
@@ -225,7 +233,7 @@ fn more_samples_or_members_than_a_request_may_have_are_refused() {
 }
 
 #[test]
-fn only_json_is_taken() {
+fn only_json_is_accepted() {
     assert_eq!(check_type(Some("application/json; charset=utf-8")), Ok(()));
     for refused in [None, Some("text/plain"), Some("application/x-protobuf")] {
         assert!(matches!(check_type(refused), Err(DecodeError::UnsupportedType { .. })), "{refused:?}");
@@ -234,7 +242,7 @@ fn only_json_is_taken() {
 
 proptest! {
     #[test]
-    fn a_number_and_its_text_count_alike(value in -1_000_000_000_i64..1_000_000_000, at in 1_u64..9_000_000_000_000) {
+    fn quoted_and_unquoted_numbers_decode_identically(value in -1_000_000_000_i64..1_000_000_000, at in 1_u64..9_000_000_000_000) {
         let body = |at: &str, value: &str| {
             format!(r#"{{"source":"s","samples":[{{"name":"m","at_ms":{at},"value":{value},"kind":"gauge"}}]}}"#)
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rises_by_name;
+use super::has_counter_suffix;
 use crate::body::assemble::UNKNOWN_SERVICE;
 use quorate_documents::{
     genesis::Genesis,
@@ -13,18 +13,18 @@ use quorate_documents::{
 ///
 /// Other metrics are not stored, so the map is empty in most clusters and the per-series lookup is cheap.
 #[derive(Debug, Default, PartialEq)]
-pub struct TypeHints(BTreeMap<String, Readers>);
+pub struct TypeHints(BTreeMap<String, MetricUsage>);
 
 /// How selectors read one metric, for any source and for specific sources.
 #[derive(Debug, Default, PartialEq)]
-struct Readers {
-    any_source: Usage,
-    by_source: BTreeMap<String, Usage>,
+struct MetricUsage {
+    any_source: TypeUsage,
+    by_source: BTreeMap<String, TypeUsage>,
 }
 
 /// Whether a metric is read as the type that its name suggests, as the other type, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Usage {
+struct TypeUsage {
     as_named: bool,
     as_other: bool,
 }
@@ -65,7 +65,7 @@ impl TypeHints {
             Some(source) => readers.by_source.entry(source.as_str().to_owned()).or_default(),
             None => &mut readers.any_source,
         };
-        if as_counter == rises_by_name(&selector.name) {
+        if as_counter == has_counter_suffix(&selector.name) {
             usage.as_named = true;
         } else {
             usage.as_other = true;

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use prost::Message as _;
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Context, MetricTypes, STALE, TypeHints, check_type, decode};
+use super::{DecodeContext, MetricTypes, STALE, TypeHints, check_type, decode};
 use crate::{
     body::{DecodeError, MAX_BODY_BYTES, MAX_DECOMPRESSED_BYTES},
     recording,
@@ -12,19 +12,22 @@ use crate::{
 use quorate_documents::{
     genesis::{Genesis, Parameters},
     observation::{AttributeValue, Attributes, SeriesKey, SeriesSummary},
-    policy::{Combine, Condition, Indicator, Labels, Mode, Policy, Selector, Statistic, Target, TargetKind},
+    policy::{
+        Condition, Indicator, Policy, PolicyMode, Selector, SeriesAggregation, Statistic, Target, TargetKind,
+        TargetLabels,
+    },
     rules::Rules,
 };
 use quorate_monitor::{
-    Amount, Batch, Measure, MetricKind, Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM, Sample,
-    ShareLimits, Temporality, UnixNanos,
+    Amount, Batch, MetricKind, MetricSample, Monitor, MonitorParameters, PartitionLimits, RefusalReason,
+    SAMPLES_PER_STREAM, SampleValue, Temporality, UnixNanos,
 };
 use quorate_types::{Millis, Quantity, SecretKey, SourceId, TargetId, UnixMillis, WindowIndex};
 
 /// The messages as `prompb` defines them, encoded by another library.
 mod reference {
     #[derive(Clone, PartialEq, prost::Message)]
-    pub(super) struct WriteRequest {
+    pub(super) struct PrompbWriteRequest {
         #[prost(message, repeated, tag = "1")]
         pub(super) timeseries: Vec<TimeSeries>,
         #[prost(message, repeated, tag = "3")]
@@ -34,17 +37,17 @@ mod reference {
     #[derive(Clone, PartialEq, prost::Message)]
     pub(super) struct TimeSeries {
         #[prost(message, repeated, tag = "1")]
-        pub(super) labels: Vec<Label>,
+        pub(super) labels: Vec<PrompbLabel>,
         #[prost(message, repeated, tag = "2")]
-        pub(super) samples: Vec<Sample>,
+        pub(super) samples: Vec<PrompbSample>,
         #[prost(message, repeated, tag = "3")]
-        pub(super) exemplars: Vec<Other>,
+        pub(super) exemplars: Vec<OpaqueMessage>,
         #[prost(message, repeated, tag = "4")]
-        pub(super) histograms: Vec<Other>,
+        pub(super) histograms: Vec<OpaqueMessage>,
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
-    pub(super) struct Label {
+    pub(super) struct PrompbLabel {
         #[prost(string, tag = "1")]
         pub(super) name: String,
         #[prost(string, tag = "2")]
@@ -52,7 +55,7 @@ mod reference {
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
-    pub(super) struct Sample {
+    pub(super) struct PrompbSample {
         #[prost(double, tag = "1")]
         pub(super) value: f64,
         #[prost(int64, tag = "2")]
@@ -71,22 +74,23 @@ mod reference {
 
     /// A placeholder for messages that the decoder does not parse.
     #[derive(Clone, PartialEq, prost::Message)]
-    pub(super) struct Other {
+    pub(super) struct OpaqueMessage {
         #[prost(string, tag = "2")]
         pub(super) text: String,
     }
 }
 
-fn snapped(plain: &[u8]) -> Vec<u8> {
+fn compress_snappy(plain: &[u8]) -> Vec<u8> {
     snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written")
 }
 
 fn series(labels: &[(&str, &str)], samples: &[(f64, i64)]) -> reference::TimeSeries {
-    let label = |(name, value): &(&str, &str)| reference::Label {
+    let label = |(name, value): &(&str, &str)| reference::PrompbLabel {
         name: (*name).to_owned(),
         value: (*value).to_owned(),
     };
-    let sample = |(value, timestamp): &(f64, i64)| reference::Sample { value: *value, timestamp: *timestamp };
+    let sample =
+        |(value, timestamp): &(f64, i64)| reference::PrompbSample { value: *value, timestamp: *timestamp };
     reference::TimeSeries {
         labels: labels.iter().map(label).collect(),
         samples: samples.iter().map(sample).collect(),
@@ -95,14 +99,14 @@ fn series(labels: &[(&str, &str)], samples: &[(f64, i64)]) -> reference::TimeSer
 }
 
 fn body(timeseries: Vec<reference::TimeSeries>) -> Vec<u8> {
-    reference::WriteRequest { timeseries, metadata: Vec::new() }.encode_to_vec()
+    reference::PrompbWriteRequest { timeseries, metadata: Vec::new() }.encode_to_vec()
 }
 
 fn decoded(plain: &[u8]) -> Result<Batch, DecodeError> {
-    decode(&snapped(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &Context::default())
+    decode(&compress_snappy(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default())
 }
 
-fn points(batch: &Batch) -> Vec<(SeriesKey, Sample)> {
+fn points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
     batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
 }
 
@@ -117,12 +121,12 @@ fn key(source: &str, name: &str, attributes: &[(&str, &str)]) -> SeriesKey {
     }
 }
 
-fn rising(value: Quantity) -> Measure {
-    Measure::Growth(Temporality::Restarting, Amount::new(value, Quantity::ZERO))
+fn counter_measure(value: Quantity) -> SampleValue {
+    SampleValue::Growth(Temporality::Restarting, Amount::new(value, Quantity::ZERO))
 }
 
-fn sample(kind: MetricKind, millis: u64, measure: Measure) -> Sample {
-    Sample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(millis * 1_000_000), measure }
+fn sample(kind: MetricKind, millis: u64, measure: SampleValue) -> MetricSample {
+    MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(millis * 1_000_000), measure }
 }
 
 #[test]
@@ -138,11 +142,17 @@ fn labels_and_names_become_source_attributes_and_kinds() {
     let number = |tenths: i128| Quantity::from_nanos(tenths * 100_000_000);
     let runs = key("etl", "runs_total", &[("dag", "load"), ("instance", "a:1")]);
     let expected = [
-        (runs.clone(), sample(MetricKind::RisingSum, 5, rising(number(70)))),
-        (runs, sample(MetricKind::RisingSum, 6, rising(number(95)))),
-        (key("etl", "depth", &[("pool", "p")]), sample(MetricKind::Gauge, 7, Measure::Level(number(-25)))),
-        (key("unknown_service", "depth", &[]), sample(MetricKind::Gauge, 8, Measure::Ended)),
-        (key("etl", "wait_bucket", &[("le", "+Inf")]), sample(MetricKind::RisingSum, 9, rising(number(30)))),
+        (runs.clone(), sample(MetricKind::RisingSum, 5, counter_measure(number(70)))),
+        (runs, sample(MetricKind::RisingSum, 6, counter_measure(number(95)))),
+        (
+            key("etl", "depth", &[("pool", "p")]),
+            sample(MetricKind::Gauge, 7, SampleValue::Level(number(-25))),
+        ),
+        (key("unknown_service", "depth", &[]), sample(MetricKind::Gauge, 8, SampleValue::Ended)),
+        (
+            key("etl", "wait_bucket", &[("le", "+Inf")]),
+            sample(MetricKind::RisingSum, 9, counter_measure(number(30))),
+        ),
     ];
     assert_eq!(points(&batch), expected);
     assert!(batch.refused().is_empty());
@@ -152,29 +162,29 @@ fn labels_and_names_become_source_attributes_and_kinds() {
 }
 
 #[test]
-fn a_point_that_cannot_be_counted_is_refused_alone_and_says_why() {
+fn an_invalid_point_is_rejected_individually_with_a_reason() {
     let many: Vec<(String, String)> = (0..65).map(|n| (format!("l{n:02}"), "v".to_owned())).collect();
     let many: Vec<(&str, &str)> = std::iter::once(("__name__", "m"))
         .chain(many.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         .collect();
     let one = |name, samples| series(&[("__name__", name)], samples);
     let native = reference::TimeSeries {
-        histograms: vec![reference::Other::default(); 2],
-        exemplars: vec![reference::Other { text: "not looked at".to_owned() }],
+        histograms: vec![reference::OpaqueMessage::default(); 2],
+        exemplars: vec![reference::OpaqueMessage { text: "not looked at".to_owned() }],
         ..one("h", &[])
     };
     let long = "x".repeat(5_000);
     let table = [
-        (one("m", &[(f64::NAN, 1)]), Reason::NotFinite, 1),
-        (one("m", &[(f64::INFINITY, 1), (f64::NEG_INFINITY, 2)]), Reason::NotFinite, 2),
-        (one("m", &[(1e300, 1)]), Reason::OutOfRange, 1),
-        (one("m_total", &[(-1.0, 1)]), Reason::Negative, 1),
-        (one("m", &[(1.0, 0), (1.0, -5)]), Reason::NoTime, 2),
-        (series(&[("job", "etl")], &[(1.0, 1)]), Reason::BadName, 1),
-        (series(&[("__name__", "m"), ("job", "two words")], &[(1.0, 1)]), Reason::BadSource, 1),
-        (series(&many, &[(1.0, 1)]), Reason::TooManyAttributes, 1),
-        (series(&[("__name__", "m"), ("l", &long)], &[(1.0, 1)]), Reason::IdentityTooLarge, 1),
-        (native, Reason::UnknownKind, 2),
+        (one("m", &[(f64::NAN, 1)]), RefusalReason::NotFinite, 1),
+        (one("m", &[(f64::INFINITY, 1), (f64::NEG_INFINITY, 2)]), RefusalReason::NotFinite, 2),
+        (one("m", &[(1e300, 1)]), RefusalReason::OutOfRange, 1),
+        (one("m_total", &[(-1.0, 1)]), RefusalReason::Negative, 1),
+        (one("m", &[(1.0, 0), (1.0, -5)]), RefusalReason::NoTime, 2),
+        (series(&[("job", "etl")], &[(1.0, 1)]), RefusalReason::BadName, 1),
+        (series(&[("__name__", "m"), ("job", "two words")], &[(1.0, 1)]), RefusalReason::BadSource, 1),
+        (series(&many, &[(1.0, 1)]), RefusalReason::TooManyAttributes, 1),
+        (series(&[("__name__", "m"), ("l", &long)], &[(1.0, 1)]), RefusalReason::IdentityTooLarge, 1),
+        (native, RefusalReason::UnknownKind, 2),
     ];
     for (wrong, reason, refused) in table {
         let batch = decoded(&body(vec![wrong, one("good", &[(1.0, 1)])])).expect("it is well-formed");
@@ -184,19 +194,19 @@ fn a_point_that_cannot_be_counted_is_refused_alone_and_says_why() {
 }
 
 #[test]
-fn metadata_tells_counters_and_gauges_apart_whatever_their_names() {
-    let told = |kind, name: &str| reference::Metadata {
+fn metadata_overrides_the_type_implied_by_the_name() {
+    let reported = |kind, name: &str| reference::Metadata {
         kind,
         name: name.to_owned(),
         help: "of no use here".to_owned(),
     };
     let metadata = vec![
-        told(1, "airflow_ti_finish"),
-        told(2, "pool_slots_total"),
-        told(3, "wait"),
-        told(1, "runs_total"),
+        reported(1, "airflow_ti_finish"),
+        reported(2, "pool_slots_total"),
+        reported(3, "wait"),
+        reported(1, "runs_total"),
     ];
-    let metadata = reference::WriteRequest { timeseries: Vec::new(), metadata }.encode_to_vec();
+    let metadata = reference::PrompbWriteRequest { timeseries: Vec::new(), metadata }.encode_to_vec();
     let samples = body(vec![
         series(&[("__name__", "airflow_ti_finish")], &[(7.0, 1)]),
         series(&[("__name__", "pool_slots_total")], &[(7.0, 1)]),
@@ -204,8 +214,9 @@ fn metadata_tells_counters_and_gauges_apart_whatever_their_names() {
     ]);
     let types = MetricTypes::default();
     let kinds = |rules, types: &MetricTypes| {
-        let context = Context { rules, types: types.of(None), hints: Arc::default() };
-        let decoded = |plain| decode(&snapped(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &context);
+        let context = DecodeContext { rules, types: types.of(None), hints: Arc::default() };
+        let decoded =
+            |plain| decode(&compress_snappy(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &context);
         types.learn(None, &decoded(&metadata).expect("it is well-formed").metric_types);
         let batch = decoded(&samples).expect("it is well-formed");
         points(&batch)
@@ -233,10 +244,10 @@ fn selector(source: Option<&str>, name: &str) -> Selector {
     Selector { source, name: name.to_owned(), attributes: Attributes::new() }
 }
 
-fn reading(source: Option<&str>, name: &str, statistic: Statistic) -> Policy {
+fn policy_reading(source: Option<&str>, name: &str, statistic: Statistic) -> Policy {
     Policy {
         name: name.to_owned(),
-        indicator: Indicator { selector: selector(source, name), statistic, combine: Combine::Sum },
+        indicator: Indicator { selector: selector(source, name), statistic, combine: SeriesAggregation::Sum },
         condition: Condition::Absence { after_milli_intervals: 2_000 },
         action: None,
         for_each: None,
@@ -244,16 +255,17 @@ fn reading(source: Option<&str>, name: &str, statistic: Statistic) -> Policy {
     }
 }
 
-fn context_with(policies: Vec<Policy>, targets: Vec<Target>) -> Context {
+fn context_with(policies: Vec<Policy>, targets: Vec<Target>) -> DecodeContext {
     let parameters = Parameters::default_times(Rules::NEWEST, Millis::from_secs(10));
     let genesis = Genesis { policies, ..Genesis::new(Rules::NEWEST, parameters, targets, Vec::new()) };
-    Context { hints: Arc::new(TypeHints::of(&genesis)), ..Context::default() }
+    DecodeContext { hints: Arc::new(TypeHints::of(&genesis)), ..DecodeContext::default() }
 }
 
 /// Returns whether a series with these labels is decoded as a counter.
-fn is_counter(context: &Context, labels: &[(&str, &str)], metadata: Vec<reference::Metadata>) -> bool {
-    let request = reference::WriteRequest { timeseries: vec![series(labels, &[(7.0, 1)])], metadata };
-    let batch = decode(&snapped(&request.encode_to_vec()), Some("snappy"), MAX_DECOMPRESSED_BYTES, context);
+fn is_counter(context: &DecodeContext, labels: &[(&str, &str)], metadata: Vec<reference::Metadata>) -> bool {
+    let request = reference::PrompbWriteRequest { timeseries: vec![series(labels, &[(7.0, 1)])], metadata };
+    let batch =
+        decode(&compress_snappy(&request.encode_to_vec()), Some("snappy"), MAX_DECOMPRESSED_BYTES, context);
     points(&batch.expect("it is well-formed"))[0].1.kind == MetricKind::RisingSum
 }
 
@@ -266,13 +278,13 @@ fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
         over: Millis::from_secs(60),
     };
     let policies = vec![
-        reading(Some("temporal"), "backlog_count", Statistic::Last),
-        reading(Some("etl"), "backlog_count", Statistic::Increase),
-        reading(Some("unknown_service"), "open_total", Statistic::Max),
-        reading(None, "runs", Statistic::Increase),
-        reading(Some("etl"), "runs", Statistic::Mean),
-        reading(None, "wait_count", Statistic::P90),
-        Policy { condition: conservation, ..reading(None, "entered", Statistic::Increase) },
+        policy_reading(Some("temporal"), "backlog_count", Statistic::Last),
+        policy_reading(Some("etl"), "backlog_count", Statistic::Increase),
+        policy_reading(Some("unknown_service"), "open_total", Statistic::Max),
+        policy_reading(None, "runs", Statistic::Increase),
+        policy_reading(Some("etl"), "runs", Statistic::Mean),
+        policy_reading(None, "wait_count", Statistic::P90),
+        Policy { condition: conservation, ..policy_reading(None, "entered", Statistic::Increase) },
     ];
     let target = Target {
         id: TargetId::new("pool").expect("it is a valid name"),
@@ -282,8 +294,8 @@ fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
         owner: "owner".to_owned(),
         agent: SecretKey::from_seed(&[1; 32]).public(),
         seen: vec![selector(None, "slots_total")],
-        labels: Labels::new(),
-        mode: Mode::Act,
+        labels: TargetLabels::new(),
+        mode: PolicyMode::Act,
     };
     let context = context_with(policies, vec![target]);
     let table = [
@@ -299,13 +311,13 @@ fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
         ("etl", "stock_count", false),
         ("etl", "slots_total", false),
     ];
-    let earlier = Context { rules: Rules::Two, ..context.clone() };
+    let earlier = DecodeContext { rules: Rules::Two, ..context.clone() };
     for (job, name, expected) in table {
         let labels = [("__name__", name), ("job", job)];
         assert_eq!(is_counter(&context, &labels, Vec::new()), expected, "{name} of {job}");
         assert_eq!(
             is_counter(&earlier, &labels, Vec::new()),
-            super::rises_by_name(name),
+            super::has_counter_suffix(name),
             "{name} under rules 2"
         );
     }
@@ -313,7 +325,7 @@ fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
 
 #[test]
 fn a_declared_type_outranks_the_policies() {
-    let context = context_with(vec![reading(None, "runs_total", Statistic::Last)], Vec::new());
+    let context = context_with(vec![policy_reading(None, "runs_total", Statistic::Last)], Vec::new());
     let name = ("__name__", "runs_total");
     assert!(!is_counter(&context, &[name], Vec::new()));
 
@@ -324,19 +336,20 @@ fn a_declared_type_outranks_the_policies() {
 
     let types = MetricTypes::default();
     types.learn(None, &[("runs_total".to_owned(), true)]);
-    let context = Context { types: types.of(None), ..context };
+    let context = DecodeContext { types: types.of(None), ..context };
     assert!(is_counter(&context, &[name], Vec::new()), "earlier metadata that agrees with the name");
     let gauge = [name, ("__type__", "gauge")];
     assert!(!is_counter(&context, &gauge, Vec::new()));
-    assert!(is_counter(&Context { rules: Rules::Two, ..context }, &gauge, Vec::new()));
+    assert!(is_counter(&DecodeContext { rules: Rules::Two, ..context }, &gauge, Vec::new()));
 }
 
 /// The bodies mimic these exporters' source code. Vector writes metadata after the samples, and orders labels
 /// and series by their first sample. The OpenTelemetry Collector writes unordered series, a metric for the
 /// resource, and metadata in a separate request.
 #[test]
-fn what_the_collector_and_vector_write_adds_up() {
-    let told = |kind, name: &str| reference::Metadata { kind, name: name.to_owned(), help: name.to_owned() };
+fn collector_and_vector_requests_give_correct_totals() {
+    let reported =
+        |kind, name: &str| reference::Metadata { kind, name: name.to_owned(), help: name.to_owned() };
     let vector = |time: i32| {
         let (value, time) = (f64::from(time), i64::from(time));
         let timeseries = vec![
@@ -345,13 +358,13 @@ fn what_the_collector_and_vector_write_adds_up() {
             series(&[("__name__", "etl_wait_bucket"), ("host", "a"), ("le", "0.5")], &[(value, time)]),
             series(&[("__name__", "etl_wait_max"), ("host", "a")], &[(0.25, time)]),
         ];
-        let metadata = vec![told(1, "etl_jobs"), told(2, "etl_slots"), told(4, "etl_wait")];
-        reference::WriteRequest { timeseries, metadata }
+        let metadata = vec![reported(1, "etl_jobs"), reported(2, "etl_slots"), reported(4, "etl_wait")];
+        reference::PrompbWriteRequest { timeseries, metadata }
     };
     let collector = |time: i32| {
         let (value, time) = (f64::from(time), i64::from(time));
         let (job, instance) = (("job", "shop/etl"), ("instance", "7f"));
-        let exemplars = vec![reference::Other { text: "of no use here".to_owned() }];
+        let exemplars = vec![reference::OpaqueMessage { text: "of no use here".to_owned() }];
         let bucket =
             series(&[("__name__", "wait_seconds_bucket"), instance, job, ("le", "+Inf")], &[(value, time)]);
         let timeseries = vec![
@@ -360,9 +373,10 @@ fn what_the_collector_and_vector_write_adds_up() {
             series(&[("__name__", "gone"), instance, job], &[(f64::from_bits(STALE), time)]),
             series(&[("__name__", "jobs_total"), instance, job, ("state", "done")], &[(value, time)]),
         ];
-        reference::WriteRequest { timeseries, metadata: Vec::new() }
+        reference::PrompbWriteRequest { timeseries, metadata: Vec::new() }
     };
-    let about = reference::WriteRequest { timeseries: Vec::new(), metadata: vec![told(1, "jobs_total")] };
+    let about =
+        reference::PrompbWriteRequest { timeseries: Vec::new(), metadata: vec![reported(1, "jobs_total")] };
 
     let mut monitor = monitor_since(UnixMillis::new(0));
     for request in [vector(10), collector(10), about, vector(13), collector(13)] {
@@ -390,7 +404,7 @@ fn what_the_collector_and_vector_write_adds_up() {
 }
 
 #[test]
-fn labels_are_taken_as_prometheus_takes_them() {
+fn labels_are_validated_as_in_prometheus() {
     let flawed = |labels: &[(&str, &str)]| {
         body(vec![series(labels, &[(1.0, 1)]), series(&[("__name__", "m")], &[(1.0, 1)])])
     };
@@ -406,13 +420,13 @@ fn labels_are_taken_as_prometheus_takes_them() {
         not_text,
     ] {
         let batch = decoded(&refused).expect("only one series is invalid");
-        assert_eq!(batch.refused(), &BTreeMap::from([(Reason::BadAttribute, 1)]));
+        assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::BadAttribute, 1)]));
         assert_eq!(points(&batch).len(), 1, "the valid series is accepted");
     }
 }
 
 #[test]
-fn short_labels_are_read_as_all_others_whatever_byte_is_changed() {
+fn the_label_fast_path_matches_the_general_path_for_any_changed_byte() {
     let read = |series: &[u8]| {
         let mut plain = Vec::new();
         prost::encoding::bytes::encode(1, &series.to_vec(), &mut plain);
@@ -440,7 +454,7 @@ fn short_labels_are_read_as_all_others_whatever_byte_is_changed() {
 }
 
 #[test]
-fn a_wrong_body_is_refused_with_its_place_the_reason_and_what_is_allowed() {
+fn a_malformed_body_is_rejected_with_offset_reason_and_expected_format() {
     let good = series(&[("__name__", "m")], &[(1.0, 1)]);
     let start = body(vec![good.clone()]).len();
     let cut = body(vec![good.clone()])[..start - 1].to_vec();
@@ -468,12 +482,12 @@ fn a_wrong_body_is_refused_with_its_place_the_reason_and_what_is_allowed() {
                 .to_owned(),
         ),
     ];
-    let told = |plain: &[u8]| decoded(plain).expect_err("it is wrong").to_string();
+    let reported = |plain: &[u8]| decoded(plain).expect_err("it is wrong").to_string();
     let (got, expected): (Vec<String>, Vec<String>) = table
         .into_iter()
         .map(|(plain, expected)| {
             (
-                told(&plain),
+                reported(&plain),
                 format!("the body is not a prometheus.WriteRequest of remote write 1.0: {expected}"),
             )
         })
@@ -482,10 +496,10 @@ fn a_wrong_body_is_refused_with_its_place_the_reason_and_what_is_allowed() {
 }
 
 #[test]
-fn what_is_no_snappy_or_claims_too_much_is_refused_before_it_is_decompressed() {
+fn invalid_or_oversized_snappy_is_rejected_before_decompression() {
     let snappy = Some("snappy");
     let refused =
-        |body: &[u8], most| decode(body, snappy, most, &Context::default()).expect_err("it is refused");
+        |body: &[u8], most| decode(body, snappy, most, &DecodeContext::default()).expect_err("it is refused");
     // Covers a header that declares 2^32 - 1 bytes, a plausible length that exceeds the limit, and a
     // truncated body.
     let claims = [&[0xff, 0xff, 0xff, 0xff, 0x0f], [0; 100].as_slice()].concat();
@@ -495,27 +509,27 @@ fn what_is_no_snappy_or_claims_too_much_is_refused_before_it_is_decompressed() {
         "the body is not valid snappy: its header declares 4294967295 bytes, more than a body of 105 \
          bytes can expand to"
     );
-    let large = snapped(&vec![b' '; 300_000]);
+    let large = compress_snappy(&vec![b' '; 300_000]);
     let expected = DecodeError::TooLarge { most: 299_999, decompressed: true };
     assert_eq!(refused(&large, 299_999), expected);
     let expected = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
     assert_eq!(refused(&vec![0; MAX_BODY_BYTES + 1], MAX_DECOMPRESSED_BYTES), expected);
-    let good = snapped(&body(vec![series(&[("__name__", "m")], &[(1.0, 1)])]));
+    let good = compress_snappy(&body(vec![series(&[("__name__", "m")], &[(1.0, 1)])]));
     for wrong in [&[][..], &[0xff; 6], &good[..good.len() - 1], b"plain text"] {
         let error = refused(wrong, MAX_DECOMPRESSED_BYTES);
         assert!(matches!(error, DecodeError::Compression { encoding: "snappy", .. }), "{error}");
     }
     for encoding in [None, Some("gzip"), Some("snappy, gzip")] {
-        let error = decode(&good, encoding, MAX_DECOMPRESSED_BYTES, &Context::default())
+        let error = decode(&good, encoding, MAX_DECOMPRESSED_BYTES, &DecodeContext::default())
             .expect_err("it is refused")
             .to_string();
         assert!(error.ends_with("is not supported; send snappy, the block format"), "{error}");
     }
-    assert!(decode(&good, Some("Snappy"), MAX_DECOMPRESSED_BYTES, &Context::default()).is_ok());
+    assert!(decode(&good, Some("Snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default()).is_ok());
 }
 
 #[test]
-fn only_the_message_of_version_one_is_taken() {
+fn only_remote_write_version_1_is_accepted() {
     for taken in [
         "application/x-protobuf",
         "Application/X-Protobuf",
@@ -540,7 +554,7 @@ fn monitor_since(first: UnixMillis) -> Monitor {
         ahead: Millis::from_secs(60),
         series_limit: 1_000,
         samples_per_stream: SAMPLES_PER_STREAM,
-        share: ShareLimits::DEFAULT,
+        share: PartitionLimits::DEFAULT,
     };
     Monitor::new(parameters, first)
 }
@@ -549,7 +563,7 @@ fn monitor_since(first: UnixMillis) -> Monitor {
 /// time 1796130663398 ms. The last scrape failed because the target had stopped. Each assertion message gives
 /// the target's value at `k` seconds.
 #[test]
-fn what_prometheus_sends_adds_up_to_what_its_target_said() {
+fn recorded_prometheus_requests_match_the_scraped_values() {
     let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../../tests/data/prometheus-remote-write.gz");
     let requests = recording::read(&file).expect("the recording is there");
@@ -564,14 +578,14 @@ fn what_prometheus_sends_adds_up_to_what_its_target_said() {
         );
         check_type(request.content_type.as_deref()).expect("it is of version 1");
         let encoding = request.content_encoding.as_deref();
-        let batch = decode(&request.body, encoding, MAX_DECOMPRESSED_BYTES, &Context::default());
+        let batch = decode(&request.body, encoding, MAX_DECOMPRESSED_BYTES, &DecodeContext::default());
         for (reason, points) in monitor.ingest(&batch.expect("Prometheus sends valid bodies"), first).rejected
         {
             *refused.entry(reason).or_insert(0) += points;
         }
     }
     // The target exposes one NaN and one infinity, and each was scraped five times.
-    assert_eq!(refused, BTreeMap::from([(Reason::NotFinite, 10)]));
+    assert_eq!(refused, BTreeMap::from([(RefusalReason::NotFinite, 10)]));
     let closed = monitor.close(WindowIndex::new(0)).expect("it is open").summary.series;
     let of = |name: &str, attributes: &[(&str, &str)]| {
         let instance = ("instance", "127.0.0.1:19901");
@@ -629,7 +643,7 @@ proptest! {
     /// Checks the decoder against an independent model of the rules. Each sample becomes one point or one
     /// rejection, in order.
     #[test]
-    fn whatever_a_reference_encoder_writes_counts_as_the_rules_say(
+    fn any_reference_encoded_body_decodes_according_to_the_rules(
         all in proptest::collection::vec(any_series(), 0..5),
         samples_first in any::<bool>(),
     ) {
@@ -662,13 +676,13 @@ proptest! {
                     pairs.iter().copied().filter(|(name, _)| !["__name__", "job"].contains(name)).collect();
                 let kind = if only_rises { MetricKind::RisingSum } else { MetricKind::Gauge };
                 let measure = if ended {
-                    Measure::Ended
+                    SampleValue::Ended
                 } else {
                     let value = Quantity::from_f64(*value).expect("it is in range");
-                    if only_rises { rising(value) } else { Measure::Level(value) }
+                    if only_rises { counter_measure(value) } else { SampleValue::Level(value) }
                 };
                 let time = u64::try_from(*time).expect("it is positive").saturating_mul(1_000_000);
-                let sample = Sample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(time), measure };
+                let sample = MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(time), measure };
                 expected.push((key(source, name, &attributes), sample));
             }
         }
@@ -683,7 +697,7 @@ proptest! {
         at in any::<prop::sample::Index>(),
         new in any::<u8>(),
     ) {
-        let _ = decode(&bytes, Some("snappy"), MAX_DECOMPRESSED_BYTES, &Context::default());
+        let _ = decode(&bytes, Some("snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default());
         let _ = decoded(&bytes);
         let labels = [("__name__", "m_total"), ("dag", "load"), ("job", "etl")];
         let mut plain = body(vec![series(&labels, &[(1.0, 5)]); 2]);

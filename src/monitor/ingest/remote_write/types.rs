@@ -8,8 +8,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::rises_by_name;
-use crate::places::SpeaksFor;
+use super::has_counter_suffix;
+use crate::permits::AllowedSources;
 
 /// The maximum number of names in each set of [`DeclaredTypes`]. A large server has a few thousand metric names.
 const MAX_NAMES: usize = 10_000;
@@ -25,15 +25,15 @@ pub(crate) struct DeclaredTypes {
 
 impl DeclaredTypes {
     /// Returns whether a metric is a counter: by metadata, else by the policies, else by its name.
-    pub(super) fn rises(&self, name: &str, policies_override_name: bool) -> bool {
+    pub(super) fn is_counter(&self, name: &str, policies_override_name: bool) -> bool {
         let is_exception =
             self.exceptions.contains(name) || (policies_override_name && !self.confirmed.contains(name));
-        rises_by_name(name) != is_exception
+        has_counter_suffix(name) != is_exception
     }
 
     fn would_change(&self, name: &str, rises: bool) -> bool {
         let is_new = |names: &BTreeSet<String>| names.len() < MAX_NAMES && !names.contains(name);
-        if rises == rises_by_name(name) {
+        if rises == has_counter_suffix(name) {
             self.exceptions.contains(name) || is_new(&self.confirmed)
         } else {
             is_new(&self.exceptions)
@@ -41,7 +41,7 @@ impl DeclaredTypes {
     }
 
     fn insert(&mut self, name: &str, rises: bool) {
-        let (names, others) = if rises == rises_by_name(name) {
+        let (names, others) = if rises == has_counter_suffix(name) {
             (&mut self.confirmed, &mut self.exceptions)
         } else {
             (&mut self.exceptions, &mut self.confirmed)
@@ -55,18 +55,18 @@ impl DeclaredTypes {
 
 /// The metadata of every client. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MetricTypes(Arc<Mutex<BTreeMap<Option<SpeaksFor>, Arc<DeclaredTypes>>>>);
+pub(crate) struct MetricTypes(Arc<Mutex<BTreeMap<Option<AllowedSources>, Arc<DeclaredTypes>>>>);
 
 impl MetricTypes {
     /// Returns the types that a client has declared.
-    pub(crate) fn of(&self, client: Option<&SpeaksFor>) -> Arc<DeclaredTypes> {
+    pub(crate) fn of(&self, client: Option<&AllowedSources>) -> Arc<DeclaredTypes> {
         // The sets are valid after every single change, so a poisoned lock is harmless.
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(&client.cloned()).cloned().unwrap_or_default()
     }
 
     /// Stores a client's metadata: for each metric name, whether it is a counter.
-    pub(crate) fn learn(&self, client: Option<&SpeaksFor>, declared: &[(String, bool)]) {
+    pub(crate) fn learn(&self, client: Option<&AllowedSources>, declared: &[(String, bool)]) {
         if declared.is_empty() {
             return;
         }
@@ -92,18 +92,19 @@ impl MetricTypes {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_NAMES, MetricTypes, SpeaksFor};
+    use super::{AllowedSources, MAX_NAMES, MetricTypes};
     use quorate_types::SourceId;
 
     #[test]
-    fn each_speaker_is_read_by_what_it_said_last() {
+    fn each_tenant_uses_its_own_latest_metadata() {
         let types = MetricTypes::default();
-        let speaker = SpeaksFor(std::sync::Arc::new([SourceId::new("etl").expect("a valid name")].into()));
-        let rises = |speaker, name| types.of(speaker).rises(name, false);
+        let client =
+            AllowedSources(std::sync::Arc::new([SourceId::new("etl").expect("a valid name")].into()));
+        let rises = |client, name| types.of(client).is_counter(name, false);
         assert!(!rises(None, "runs") && rises(None, "open_total"));
         types.learn(None, &[("runs".to_owned(), true), ("open_total".to_owned(), false)]);
         assert!(rises(None, "runs") && !rises(None, "open_total"));
-        assert!(!rises(Some(&speaker), "runs"), "another tenant's metadata does not apply");
+        assert!(!rises(Some(&client), "runs"), "another tenant's metadata does not apply");
         types.learn(None, &[("runs".to_owned(), false)]);
         assert!(!rises(None, "runs"));
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), true)).collect();
@@ -118,6 +119,6 @@ mod tests {
         types.learn(None, &many);
         types.learn(None, &[("runs".to_owned(), true)]);
         assert_eq!(types.of(None).confirmed.len(), MAX_NAMES);
-        assert!(types.of(None).rises("runs", false));
+        assert!(types.of(None).is_counter("runs", false));
     }
 }

@@ -2,15 +2,15 @@
 
 use quorate_documents::{observation::SeriesKey, rules::Rules};
 use quorate_monitor::{
-    Batch, Measure, MetricKind, Monitor, MonitorParameters, SAMPLES_PER_STREAM, Sample, ShareLimits,
-    UnixNanos,
+    Batch, MetricKind, MetricSample, Monitor, MonitorParameters, PartitionLimits, SAMPLES_PER_STREAM,
+    SampleValue, UnixNanos,
 };
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
 const STARTED_AT: UnixMillis = UnixMillis::new(1_000_000_000);
 
 #[test]
-fn a_source_that_policies_name_finds_a_place_in_the_queue_whoever_fills_it() {
+fn a_source_named_by_a_policy_has_reserved_queue_capacity() {
     let source = |name: &str| SourceId::new(name).expect("a valid name");
     let window = Millis::from_secs(10);
     let parameters = MonitorParameters {
@@ -19,15 +19,15 @@ fn a_source_that_policies_name_finds_a_place_in_the_queue_whoever_fills_it() {
         ahead: window.times(2),
         series_limit: 10_000,
         samples_per_stream: SAMPLES_PER_STREAM,
-        share: ShareLimits::DEFAULT,
+        share: PartitionLimits::DEFAULT,
     };
     let (monitor, _owner) = super::prepare(Monitor::new(parameters, STARTED_AT), || STARTED_AT);
-    monitor.name([source("named")].into());
-    let level = Sample {
+    monitor.set_named_sources([source("named")].into());
+    let level = MetricSample {
         kind: MetricKind::Gauge,
         start: UnixNanos::ZERO,
         time: UnixNanos::new(STARTED_AT.as_millis() * 1_000_000),
-        measure: Measure::Level(Quantity::ONE),
+        measure: SampleValue::Level(Quantity::ONE),
     };
     let is_queued = |names: &[&str]| {
         let mut batch = Batch::default();

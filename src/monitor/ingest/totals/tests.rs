@@ -37,7 +37,7 @@ const RECORDINGS: [(&str, &str); 3] = [
 ];
 
 #[test]
-fn recorded_engines_add_up_to_what_they_counted() {
+fn recordings_match_independently_computed_totals() {
     for (recorded, expected) in RECORDINGS {
         let requests = recording::read(&project_file(recorded)).expect("the recording is there");
         let totals = totals::totals(&requests);
@@ -91,7 +91,7 @@ fn assert_adds_up(
 
 /// Clients resend an identical body when they do not receive a response.
 #[test]
-fn a_recording_with_every_request_sent_again_and_out_of_order_adds_up_to_the_same() {
+fn duplicated_and_reordered_requests_give_the_same_totals() {
     for (recorded, _) in RECORDINGS.into_iter().skip(1) {
         let requests = recording::read(&project_file(recorded)).expect("the recording is there");
         let once = totals::totals(&requests).series;

@@ -1,7 +1,7 @@
 //! Tests of PLAN-22 and I25, which limit how many targets may be changing at once.
 
 use super::*;
-use crate::Violation;
+use crate::PlanViolation;
 use quorate_documents::policy::ForEach;
 
 /// Returns a genesis with four pools and one policy each. `own` has each policy's limit on changing targets
@@ -10,7 +10,7 @@ fn pools(own: [Option<u32>; 4], cluster: u32) -> Genesis {
     let names = ["p0", "p1", "p2", "p3"];
     let mut genesis = genesis(
         names.map(|name| target(name, POOL)).to_vec(),
-        names.map(|name| policy(name, name, Change::AddSlots(1))).to_vec(),
+        names.map(|name| policy(name, name, ActionKind::AddSlots(1))).to_vec(),
     );
     genesis.parameters.changing_milli = cluster;
     for (policy, changing_milli) in genesis.policies.iter_mut().zip(own) {
@@ -22,12 +22,12 @@ fn pools(own: [Option<u32>; 4], cluster: u32) -> Genesis {
 
 /// A test case: its description, the policies' limits, the cluster's limit, the targets that are changing,
 /// and the targets expected to get a plan.
-type Row = (&'static str, [Option<u32>; 4], u32, &'static [usize], &'static [usize]);
+type BlastRadiusCase = (&'static str, [Option<u32>; 4], u32, &'static [usize], &'static [usize]);
 
 #[test]
 fn no_more_targets_change_at_once_than_policy_and_cluster_allow() {
     let none = [None; 4];
-    let rows: [Row; 8] = [
+    let rows: [BlastRadiusCase; 8] = [
         ("no bound", none, 1000, &[], &[0, 1, 2, 3]),
         ("half of them", none, 500, &[], &[0, 1]),
         ("half, with one already changing", none, 500, &[3], &[0, 3]),
@@ -49,17 +49,20 @@ fn no_more_targets_change_at_once_than_policy_and_cluster_allow() {
         let expected: Vec<String> = expected.iter().map(|place| format!("p{place}")).collect();
         assert_eq!(reached, expected, "{what}");
         for decision in decisions(planned) {
-            let held = matches!(decision, Decision::Held { why: Hold::TooManyChanging { .. } });
-            assert!(held || matches!(decision, Decision::Fired { .. }), "{what}: {decision}");
+            let held = matches!(decision, PolicyDecision::Held { why: HoldReason::TooManyChanging { .. } });
+            assert!(held || matches!(decision, PolicyDecision::Fired { .. }), "{what}: {decision}");
         }
     }
 }
 
 #[test]
-fn telling_people_waits_for_no_target_and_keeps_none_waiting() {
+fn a_notification_neither_waits_for_nor_blocks_other_targets() {
     let mut genesis = genesis(
         vec![target("people", TargetKind::Notice), target("pool", POOL)],
-        vec![policy("tells", "people", Change::Notify), policy("backlog", "pool", Change::AddSlots(1))],
+        vec![
+            policy("tells", "people", ActionKind::Notify),
+            policy("backlog", "pool", ActionKind::AddSlots(1)),
+        ],
     );
     genesis.parameters.changing_milli = 1;
     genesis.check().expect("it is sound");
@@ -73,7 +76,7 @@ fn telling_people_waits_for_no_target_and_keeps_none_waiting() {
 }
 
 #[test]
-fn the_checker_refuses_what_would_reach_too_many_targets_but_not_a_way_back() {
+fn the_checker_enforces_the_blast_radius_except_for_rollbacks() {
     let genesis = pools([None; 4], 500);
     let quiet = snapshot(&genesis);
     let found = [finding("p0", Symptom::Threshold)];
@@ -87,7 +90,7 @@ fn the_checker_refuses_what_would_reach_too_many_targets_but_not_a_way_back() {
         snapshot
     };
     assert_eq!(check(made, &busy(1), &found), Ok(()));
-    assert_eq!(check(made, &busy(2), &found), Err(vec![Violation::BlastRadius]));
+    assert_eq!(check(made, &busy(2), &found), Err(vec![PlanViolation::BlastRadius]));
     let mut failed = busy(3);
     let state = failed.targets.get_mut(&id("p0")).expect("it is there");
     state.failed = Some(FailedPlan { policy: made.policy, made: slots(3), back: slots(2) });
@@ -96,8 +99,8 @@ fn the_checker_refuses_what_would_reach_too_many_targets_but_not_a_way_back() {
 }
 
 #[test]
-fn the_share_of_a_template_is_one_of_its_own_targets_for_planner_and_checker() {
-    let mut template = policy("grow", ForEach::OWN_TARGET, Change::AddSlots(1));
+fn planner_and_checker_apply_a_templates_limit_to_its_own_targets() {
+    let mut template = policy("grow", ForEach::OWN_TARGET, ActionKind::AddSlots(1));
     template.for_each = Some(Box::new(ForEach { target: "p*".to_owned(), except: Default::default() }));
     template.action.as_mut().expect("it acts").controls.changing_milli = Some(500);
     let targets = ["a", "b", "c", "d", "p0", "p1", "p2", "p3"].map(|name| target(name, POOL));
@@ -113,6 +116,6 @@ fn the_share_of_a_template_is_one_of_its_own_targets_for_planner_and_checker() {
             plan(&snapshot, &findings).plans.iter().map(|plan| plan.target.to_string()).collect();
         assert_eq!(reached.join(" "), expected, "{changing}");
         let broken = check(&first, &snapshot, &findings).err();
-        assert_eq!(broken, (expected == "p2").then(|| vec![Violation::BlastRadius]), "{changing}");
+        assert_eq!(broken, (expected == "p2").then(|| vec![PlanViolation::BlastRadius]), "{changing}");
     }
 }

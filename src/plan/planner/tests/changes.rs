@@ -7,20 +7,20 @@ use super::*;
 #[test]
 fn slots_stay_within_the_bounds_and_the_largest_step() {
     let rows = [
-        (3, Change::AddSlots(3), fired(slots(3), slots(6), None)),
-        (8, Change::AddSlots(3), fired(slots(8), slots(10), Some(Limit::Bounds))),
-        (3, Change::AddSlots(5), fired(slots(3), slots(7), Some(Limit::TargetStep))),
-        (3, Change::AddSlots(-5), fired(slots(3), slots(2), Some(Limit::Bounds))),
-        (9, Change::AddSlots(i32::MIN), fired(slots(9), slots(5), Some(Limit::TargetStep))),
-        (10, Change::AddSlots(3), held(Hold::Noop)),
-        (3, Change::SetSlots(3), held(Hold::Noop)),
-        (3, Change::SetSlots(5), fired(slots(3), slots(5), None)),
-        (3, Change::SetSlots(9), fired(slots(3), slots(7), Some(Limit::TargetStep))),
-        (10, Change::SetSlots(u32::MAX), held(Hold::Noop)),
-        (11, Change::AddSlots(-3), held(Hold::OutOfBounds)),
-        (1, Change::AddSlots(3), held(Hold::OutOfBounds)),
-        (3, Change::Pause, held(Hold::WrongKind)),
-        (3, Change::Resume, held(Hold::WrongKind)),
+        (3, ActionKind::AddSlots(3), fired(slots(3), slots(6), None)),
+        (8, ActionKind::AddSlots(3), fired(slots(8), slots(10), Some(ChangeLimit::Bounds))),
+        (3, ActionKind::AddSlots(5), fired(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        (3, ActionKind::AddSlots(-5), fired(slots(3), slots(2), Some(ChangeLimit::Bounds))),
+        (9, ActionKind::AddSlots(i32::MIN), fired(slots(9), slots(5), Some(ChangeLimit::TargetStep))),
+        (10, ActionKind::AddSlots(3), held(HoldReason::Noop)),
+        (3, ActionKind::SetSlots(3), held(HoldReason::Noop)),
+        (3, ActionKind::SetSlots(5), fired(slots(3), slots(5), None)),
+        (3, ActionKind::SetSlots(9), fired(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        (10, ActionKind::SetSlots(u32::MAX), held(HoldReason::Noop)),
+        (11, ActionKind::AddSlots(-3), held(HoldReason::OutOfBounds)),
+        (1, ActionKind::AddSlots(3), held(HoldReason::OutOfBounds)),
+        (3, ActionKind::Pause, held(HoldReason::WrongKind)),
+        (3, ActionKind::Resume, held(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", change)]);
@@ -34,26 +34,26 @@ fn slots_stay_within_the_bounds_and_the_largest_step() {
 /// The bounds are 2 to 10 and the maximum step is 4. Each row has the current slots, the capacity model's
 /// interval, and the expected decision.
 #[test]
-fn a_pool_is_scaled_to_what_every_choice_asks_for_and_no_further() {
+fn a_pool_is_scaled_only_to_the_nearest_end_of_the_capacity_interval() {
     let rows = [
         (3, (5, 8), fired(slots(3), slots(5), None)),
-        (6, (5, 8), held(Hold::Noop)),
-        (8, (5, 8), held(Hold::Noop)),
+        (6, (5, 8), held(HoldReason::Noop)),
+        (8, (5, 8), held(HoldReason::Noop)),
         (9, (5, 8), fired(slots(9), slots(8), None)),
-        (3, (9, 9), fired(slots(3), slots(7), Some(Limit::TargetStep))),
-        (9, (0, 1), fired(slots(9), slots(5), Some(Limit::TargetStep))),
-        (4, (0, 0), fired(slots(4), slots(2), Some(Limit::Bounds))),
-        (10, (1_000_000, 1_000_000), held(Hold::Noop)),
+        (3, (9, 9), fired(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        (9, (0, 1), fired(slots(9), slots(5), Some(ChangeLimit::TargetStep))),
+        (4, (0, 0), fired(slots(4), slots(2), Some(ChangeLimit::Bounds))),
+        (10, (1_000_000, 1_000_000), held(HoldReason::Noop)),
     ];
     for (present, (low, high), expected) in rows {
-        let genesis = genesis(vec![target("pool", POOL)], vec![policy("load", "pool", Change::Scale)]);
+        let genesis = genesis(vec![target("pool", POOL)], vec![policy("load", "pool", ActionKind::Scale)]);
         let mut snapshot = snapshot(&genesis);
         in_state(slots(present))(&mut snapshot);
         let [low, high] = [low, high].map(Quantity::from_i64);
         let observed = Some(Interval { low, median: low, high });
         let asked = Finding { observed, ..finding("load", Symptom::Capacity) };
         let planned = plan(&snapshot, &[asked]);
-        assert!(planned.plans.iter().all(|plan| plan.reason == Reason::Capacity));
+        assert!(planned.plans.iter().all(|plan| plan.reason == PlanReason::Capacity));
         assert_eq!(decisions(planned), [expected], "{present} slots, {low} to {high}");
     }
 }
@@ -62,12 +62,12 @@ fn a_pool_is_scaled_to_what_every_choice_asks_for_and_no_further() {
 fn a_switch_is_paused_and_resumed() {
     let (paused, running) = (DesiredState::Paused {}, DesiredState::Running {});
     let rows = [
-        (running, Change::Pause, fired(running, paused, None)),
-        (paused, Change::Pause, held(Hold::Noop)),
-        (paused, Change::Resume, fired(paused, running, None)),
-        (running, Change::Resume, held(Hold::Noop)),
-        (running, Change::AddSlots(1), held(Hold::WrongKind)),
-        (slots(1), Change::Pause, held(Hold::WrongKind)),
+        (running, ActionKind::Pause, fired(running, paused, None)),
+        (paused, ActionKind::Pause, held(HoldReason::Noop)),
+        (paused, ActionKind::Resume, fired(paused, running, None)),
+        (running, ActionKind::Resume, held(HoldReason::Noop)),
+        (running, ActionKind::AddSlots(1), held(HoldReason::WrongKind)),
+        (slots(1), ActionKind::Pause, held(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", SWITCH)], vec![policy("backlog", "pool", change)]);
@@ -82,29 +82,29 @@ fn a_switch_is_paused_and_resumed() {
 #[test]
 fn a_number_keeps_to_its_bounds_steps_and_controls_like_slots() {
     let number = |value| DesiredState::Number { value };
-    let acting = Controls::ACTING;
-    let up_per_hour = |most| Direction { slots_per_hour: Some(most), ..Direction::OPEN };
+    let acting = PolicyControls::ACTING;
+    let up_per_hour = |most| DirectionLimits { slots_per_hour: Some(most), ..DirectionLimits::OPEN };
     let rows = [
-        (3, Change::AddSlots(3), acting, fired(number(3), number(6), None)),
-        (8, Change::AddSlots(3), acting, fired(number(8), number(10), Some(Limit::Bounds))),
-        (9, Change::SetSlots(2), acting, fired(number(9), number(5), Some(Limit::TargetStep))),
-        (3, Change::SetSlots(3), acting, held(Hold::Noop)),
-        (11, Change::AddSlots(-1), acting, held(Hold::OutOfBounds)),
+        (3, ActionKind::AddSlots(3), acting, fired(number(3), number(6), None)),
+        (8, ActionKind::AddSlots(3), acting, fired(number(8), number(10), Some(ChangeLimit::Bounds))),
+        (9, ActionKind::SetSlots(2), acting, fired(number(9), number(5), Some(ChangeLimit::TargetStep))),
+        (3, ActionKind::SetSlots(3), acting, held(HoldReason::Noop)),
+        (11, ActionKind::AddSlots(-1), acting, held(HoldReason::OutOfBounds)),
         (
             3,
-            Change::AddSlots(3),
-            Controls { max_step: Some(1), ..acting },
-            fired(number(3), number(4), Some(Limit::PolicyStep)),
+            ActionKind::AddSlots(3),
+            PolicyControls { max_step: Some(1), ..acting },
+            fired(number(3), number(4), Some(ChangeLimit::PolicyStep)),
         ),
-        (3, Change::AddSlots(3), Controls { up: PAUSED, ..acting }, held(Hold::UpPaused)),
+        (3, ActionKind::AddSlots(3), PolicyControls { up: PAUSED, ..acting }, held(HoldReason::UpPaused)),
         (
             3,
-            Change::AddSlots(3),
-            Controls { up: up_per_hour(2), ..acting },
-            fired(number(3), number(5), Some(Limit::SlotsPerHour)),
+            ActionKind::AddSlots(3),
+            PolicyControls { up: up_per_hour(2), ..acting },
+            fired(number(3), number(5), Some(ChangeLimit::SlotsPerHour)),
         ),
-        (3, Change::AddSlots(1), banded(2), held(Hold::DeadBand { slots: 2 })),
-        (3, Change::Scale, acting, held(Hold::WrongKind)),
+        (3, ActionKind::AddSlots(1), with_dead_band(2), held(HoldReason::DeadBand { slots: 2 })),
+        (3, ActionKind::Scale, acting, held(HoldReason::WrongKind)),
     ];
     for (present, change, controls, expected) in rows {
         let mut genesis =
@@ -118,16 +118,16 @@ fn a_number_keeps_to_its_bounds_steps_and_controls_like_slots() {
 }
 
 #[test]
-fn a_named_version_is_chosen_and_taken_back_to_the_one_before() {
+fn a_named_version_is_chosen_and_rolled_back_to_the_previous_one() {
     let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
     let genesis = genesis(
         vec![target("pool", versions())],
-        vec![policy("errors", "pool", Change::Choose(name("v11")))],
+        vec![policy("errors", "pool", ActionKind::Choose(name("v11")))],
     );
     let rows = [
         ("v12", fired(chosen("v12"), chosen("v11"), None)),
-        ("v11", held(Hold::Noop)),
-        ("v13", held(Hold::OutOfBounds)),
+        ("v11", held(HoldReason::Noop)),
+        ("v13", held(HoldReason::OutOfBounds)),
     ];
     for (present, expected) in rows {
         let mut snapshot = snapshot(&genesis);
@@ -139,15 +139,15 @@ fn a_named_version_is_chosen_and_taken_back_to_the_one_before() {
     let mut snapshot = snapshot(&genesis);
     in_state(chosen("v11"))(&mut snapshot);
     has_failed(chosen("v11"), chosen("v12"))(&mut snapshot);
-    let took_back = Decision::TookBack { target: id("pool"), from: chosen("v11"), to: chosen("v12") };
+    let took_back = PolicyDecision::TookBack { target: id("pool"), from: chosen("v11"), to: chosen("v12") };
     assert_eq!(decisions(plan(&snapshot, &[])), [took_back]);
 }
 
 #[test]
-fn people_are_told_once_of_each_symptom_whatever_else_they_were_told() {
-    let policies = ["silent", "broken"].map(|name| policy(name, "pool", Change::Notify));
+fn each_symptom_is_notified_once_regardless_of_other_notifications() {
+    let policies = ["silent", "broken"].map(|name| policy(name, "pool", ActionKind::Notify));
     let genesis = genesis(vec![target("pool", TargetKind::Notice)], policies.to_vec());
-    let told = |policy, since| DesiredState::Told { policy: name(policy), since };
+    let reported = |policy, since| DesiredState::Told { policy: name(policy), since };
     let since = |secs| NOW.minus(Millis::from_secs(secs));
     let of = |policy, secs| Finding { since: since(secs), ..finding(policy, Symptom::Threshold) };
     let mut snapshot = snapshot(&genesis);
@@ -164,7 +164,7 @@ fn people_are_told_once_of_each_symptom_whatever_else_they_were_told() {
         let planned = plan(&snapshot, &[of("silent", silent), of("broken", broken)]);
         let desired: Vec<DesiredState> = planned.plans.iter().map(|plan| plan.desired).collect();
         let expected: Vec<DesiredState> =
-            expected.into_iter().map(|(policy, secs)| told(policy, since(secs))).collect();
+            expected.into_iter().map(|(policy, secs)| reported(policy, since(secs))).collect();
         assert_eq!(desired, expected, "{silent}, {broken}: {:?}", planned.report);
         // Simulate the agent sending the notification.
         let state = snapshot.targets.get_mut(&id("pool")).expect("it is there");
@@ -172,7 +172,7 @@ fn people_are_told_once_of_each_symptom_whatever_else_they_were_told() {
             state.state = desired[0];
             state.records.entry(policy.to_string()).or_default().told = Some(*since);
         } else {
-            assert_eq!(decisions(planned), [held(Hold::Told), held(Hold::Told)]);
+            assert_eq!(decisions(planned), [held(HoldReason::Told), held(HoldReason::Told)]);
         }
     }
 }
@@ -180,7 +180,7 @@ fn people_are_told_once_of_each_symptom_whatever_else_they_were_told() {
 /// The target's cooldown is 60 s and the policy's is 300 s. Jitter from the newest plan extends each by up to
 /// a quarter, in whole 10 s windows.
 #[test]
-fn rests_are_longer_by_a_share_that_the_newest_plan_draws() {
+fn cooldowns_are_extended_by_jitter_derived_from_the_newest_plan() {
     let genesis = backlog();
     for (parts, by, secs, until_ms) in [
         (0, "other", 59, 60_000),
@@ -192,12 +192,15 @@ fn rests_are_longer_by_a_share_that_the_newest_plan_draws() {
         let mut snapshot = snapshot(&genesis);
         let logged_at = NOW.minus(Millis::from_secs(secs));
         for state in snapshot.targets.values_mut() {
-            state.newest_plan = testing::followed_by_a_drawn_share(&id("pool"), parts);
+            state.newest_plan = testing::plan_digest_with_jitter(&id("pool"), parts);
             state.recent_plans = vec![recent(logged_at, by, (slots(3), slots(3)))];
         }
         let until = logged_at.plus(Millis::new(until_ms));
-        let rests =
-            if by == "other" { Hold::TargetCooldown { until } } else { Hold::PolicyCooldown { until } };
+        let rests = if by == "other" {
+            HoldReason::TargetCooldown { until }
+        } else {
+            HoldReason::PolicyCooldown { until }
+        };
         let findings = [finding("backlog", Symptom::Threshold)];
         assert_eq!(decisions(plan(&snapshot, &findings)), [held(rests)], "{parts} parts, {by}");
         snapshot.now = until;
@@ -207,17 +210,17 @@ fn rests_are_longer_by_a_share_that_the_newest_plan_draws() {
 }
 
 #[test]
-fn a_retry_reaches_from_the_last_one_up_to_now() {
+fn a_retry_covers_the_period_from_the_last_retry_until_now() {
     let ago = |secs| NOW.minus(Millis::from_secs(secs));
     let retried = |after, until| DesiredState::Retried { after, until };
     let never = retried(UnixMillis::ZERO, UnixMillis::ZERO);
     let (recent, old) = (retried(ago(400), ago(100)), retried(ago(5000), ago(4000)));
     let rows = [
-        (never, Change::Retry, fired(never, retried(ago(600), NOW), None)),
-        (recent, Change::Retry, fired(recent, retried(ago(100), NOW), None)),
-        (old, Change::Retry, fired(old, retried(ago(600), NOW), None)),
-        (never, Change::Pause, held(Hold::WrongKind)),
-        (slots(1), Change::Retry, held(Hold::WrongKind)),
+        (never, ActionKind::Retry, fired(never, retried(ago(600), NOW), None)),
+        (recent, ActionKind::Retry, fired(recent, retried(ago(100), NOW), None)),
+        (old, ActionKind::Retry, fired(old, retried(ago(600), NOW), None)),
+        (never, ActionKind::Pause, held(HoldReason::WrongKind)),
+        (slots(1), ActionKind::Retry, held(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", change)]);
@@ -230,21 +233,22 @@ fn a_retry_reaches_from_the_last_one_up_to_now() {
 
 /// A test case: its description, the remembered symptom, the target's state, the symptom's age in windows,
 /// any other change to the snapshot, and the expected desired state.
-type Owed = (&'static str, Symptom, DesiredState, u64, Alter, Option<DesiredState>);
+type OutstandingRetryCase =
+    (&'static str, Symptom, DesiredState, u64, SnapshotMutation, Option<DesiredState>);
 
 /// Each row has a finding remembered from 30 s ago, the target's state, and the expected plan. A retry covers
 /// at most the last 600 s.
 #[test]
-fn a_retry_is_owed_for_a_remembered_failure_until_one_has_covered_it() {
-    let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", Change::Retry)]);
+fn a_remembered_failure_triggers_a_retry_until_one_has_covered_it() {
+    let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
     let length = genesis.parameters.window;
     let now = |windows: u64| WindowIndex::new(180 + windows).close(length).plus(Millis::from_secs(3));
     let close = WindowIndex::new(180).close(length);
     let retried = |until| DesiredState::Retried { after: UnixMillis::ZERO, until };
     let rested = |until: UnixMillis| Some(DesiredState::Retried { after: until, until: now(3) });
     let before = UnixMillis::new(close.as_millis() - 1);
-    let none: Alter = Box::new(|_| {});
-    let rows: Vec<Owed> = vec![
+    let none: SnapshotMutation = Box::new(|_| {});
+    let rows: Vec<OutstandingRetryCase> = vec![
         ("uncovered", Symptom::Threshold, retried(before), 3, none, rested(before)),
         ("covered", Symptom::Threshold, retried(close), 3, Box::new(|_| {}), None),
         ("beyond the retry horizon", Symptom::Threshold, retried(before), 61, Box::new(|_| {}), None),
@@ -289,11 +293,11 @@ fn a_retry_is_owed_for_a_remembered_failure_until_one_has_covered_it() {
     let disputed = Finding { window: snapshot.window, ..finding("failures", Symptom::Disputed) };
     let planned = plan(&snapshot, &[disputed.clone(), finding("failures", Symptom::Threshold)]);
     assert_eq!(planned.plans.len(), 1);
-    assert_eq!(decisions(plan(&snapshot, &[disputed])), [held(Hold::Disputed)]);
+    assert_eq!(decisions(plan(&snapshot, &[disputed])), [held(HoldReason::Disputed)]);
 }
 
 #[test]
-fn a_pool_is_not_changed_for_what_is_over() {
+fn a_finding_from_an_earlier_window_does_not_change_a_pool() {
     let genesis = backlog();
     let mut snapshot = snapshot(&genesis);
     snapshot.window = WindowIndex::new(181);

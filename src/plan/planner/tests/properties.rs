@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn any_controls() -> impl Strategy<Value = Controls> {
-    let mode = prop_oneof![3 => Just(Mode::Act), 1 => Just(Mode::Shadow)];
+fn any_controls() -> impl Strategy<Value = PolicyControls> {
+    let mode = prop_oneof![3 => Just(PolicyMode::Act), 1 => Just(PolicyMode::Shadow)];
     let if_worse = prop_oneof![3 => Just(IfWorse::Rollback), 1 => Just(IfWorse::Keep)];
     let limits = (proptest::option::of(0u32..6), proptest::option::of(1u32..4));
     let fallback = any_change().prop_map(|change| Fallback { change, after: Millis::from_secs(60) });
@@ -13,7 +13,7 @@ fn any_controls() -> impl Strategy<Value = Controls> {
         |(mode, limits, up, down, if_worse, (changing_milli, fallback, needed))| {
             let (max_step, plans_per_hour) = limits;
             let approvals = Approvals { needed, within: Millis::from_secs(needed.into()), ..Approvals::NONE };
-            Controls {
+            PolicyControls {
                 mode,
                 max_step,
                 plans_per_hour,
@@ -23,16 +23,16 @@ fn any_controls() -> impl Strategy<Value = Controls> {
                 if_worse,
                 fallback,
                 approvals,
-                ..Controls::ACTING
+                ..PolicyControls::ACTING
             }
         },
     )
 }
 
-fn any_direction() -> impl Strategy<Value = Direction> {
-    let way = prop_oneof![3 => Just(Way::Open), 1 => Just(Way::Paused)];
+fn any_direction() -> impl Strategy<Value = DirectionLimits> {
+    let way = prop_oneof![3 => Just(DirectionState::Open), 1 => Just(DirectionState::Paused)];
     (way, proptest::option::of(1u32..12), 0u64..400, 0u32..3).prop_map(
-        |(way, slots_per_hour, secs, dead_band)| Direction {
+        |(way, slots_per_hour, secs, dead_band)| DirectionLimits {
             way,
             slots_per_hour,
             after_reversal: Millis::from_secs(secs),
@@ -41,17 +41,17 @@ fn any_direction() -> impl Strategy<Value = Direction> {
     )
 }
 
-fn any_change() -> impl Strategy<Value = Change> {
+fn any_change() -> impl Strategy<Value = ActionKind> {
     prop_oneof![
-        any::<i32>().prop_map(Change::AddSlots),
-        (-6i32..6).prop_map(Change::AddSlots),
-        (0u32..12).prop_map(Change::SetSlots),
-        Just(Change::Pause),
-        Just(Change::Resume),
-        Just(Change::Retry),
-        Just(Change::Scale),
-        any_name().prop_map(Change::Choose),
-        Just(Change::Notify),
+        any::<i32>().prop_map(ActionKind::AddSlots),
+        (-6i32..6).prop_map(ActionKind::AddSlots),
+        (0u32..12).prop_map(ActionKind::SetSlots),
+        Just(ActionKind::Pause),
+        Just(ActionKind::Resume),
+        Just(ActionKind::Retry),
+        Just(ActionKind::Scale),
+        any_name().prop_map(ActionKind::Choose),
+        Just(ActionKind::Notify),
     ]
 }
 
@@ -73,7 +73,7 @@ fn any_kind() -> impl Strategy<Value = TargetKind> {
         }),
         (any_name(), proptest::collection::vec(any_name(), 0..4))
             .prop_map(|(initial, values)| TargetKind::Choice { initial, values }),
-        (0u32..102, any_span()).prop_map(|(most, within)| TargetKind::Tasks { most, within }),
+        (0u32..102, any_duration()).prop_map(|(most, within)| TargetKind::Tasks { most, within }),
         Just(TargetKind::Notice),
     ]
 }
@@ -95,15 +95,15 @@ fn any_state() -> impl Strategy<Value = DesiredState> {
     ]
 }
 
-fn any_span() -> impl Strategy<Value = Millis> {
+fn any_duration() -> impl Strategy<Value = Millis> {
     prop_oneof![0u64..4_000, Just(u64::MAX / 1000)].prop_map(Millis::from_secs)
 }
 
 prop_compose! {
     fn any_genesis()(
-        kinds in proptest::collection::vec((any_kind(), any_span(), 0u32..4), 1..3),
+        kinds in proptest::collection::vec((any_kind(), any_duration(), 0u32..4), 1..3),
         actions in proptest::collection::vec(
-            (0usize..4, any_change(), any_span(), any_span(), any_span(), 0u8..8, any_controls()), 1..5),
+            (0usize..4, any_change(), any_duration(), any_duration(), any_duration(), 0u8..8, any_controls()), 1..5),
     ) -> Genesis {
         let targets = kinds.into_iter().enumerate().map(|(index, (kind, cooldown, plans_per_hour))| {
             let mut target = target(&format!("t{index}"), kind);
@@ -140,7 +140,7 @@ type AnyPlan = (u64, usize, DesiredState, DesiredState);
 type AnyTarget = (DesiredState, u64, Vec<AnyPlan>, (usize, u32, DesiredState));
 type AnyFinding = (usize, u8, bool);
 
-fn any_plan_before() -> impl Strategy<Value = AnyPlan> {
+fn any_earlier_plan() -> impl Strategy<Value = AnyPlan> {
     (0u64..5_000, 0usize..4, any_state(), any_state())
 }
 
@@ -152,7 +152,7 @@ prop_compose! {
     fn any_cycle()(
         genesis in any_genesis(),
         states in proptest::collection::vec(
-            (any_state(), 0u64..60, proptest::collection::vec(any_plan_before(), 0..5), any_record()), 2),
+            (any_state(), 0u64..60, proptest::collection::vec(any_earlier_plan(), 0..5), any_record()), 2),
         findings in proptest::collection::vec((0usize..5, 0u8..8, prop::bool::weighted(0.9)), 0..8),
         is_confirmed in prop::bool::weighted(0.9),
         now in prop_oneof![9 => Just(NOW.as_millis()), 1 => Just(u64::MAX), 1 => 0u64..1000],
@@ -180,15 +180,16 @@ fn build<'a>(genesis: &'a Genesis, states: &[AnyTarget], is_confirmed: bool, now
             plans.iter().map(|(secs, by, from, to)| recent(ago(*secs), &format!("p{by}"), (*from, *to)));
         target.recent_plans = logged.collect();
         for plan in target.recent_plans.iter_mut().filter(|plan| plan.at.as_millis() % 3 == 0) {
-            plan.reason = Reason::Fallback;
+            plan.reason = PlanReason::Fallback;
         }
         target.changing_until = newest_seq.is_multiple_of(2).then_some(snapshot.now);
         let (policy, failures_in_a_row, back) = record;
-        let told = (*newest_seq % 2 == 0).then_some(NOW);
-        let record = TrackRecord { failures_in_a_row: *failures_in_a_row, told, ..TrackRecord::default() };
+        let reported = (*newest_seq % 2 == 0).then_some(NOW);
+        let record =
+            TrackRecord { failures_in_a_row: *failures_in_a_row, told: reported, ..TrackRecord::default() };
         target.records.insert(format!("p{policy}"), record);
         let judged = usize::try_from(*failures_in_a_row).expect("it is small");
-        target.judging = Some(Judging { policy: format!("p{judged}"), by: UnixMillis::new(now) });
+        target.judging = Some(PendingEvaluation { policy: format!("p{judged}"), by: UnixMillis::new(now) });
         let policy = genesis.policies.get(*policy).map(Digest::of_value);
         target.failed = policy.map(|policy| FailedPlan { policy, made: *state, back: *back });
     }
@@ -219,9 +220,9 @@ fn findings_of(drawn: &[AnyFinding]) -> Vec<Finding> {
 }
 
 /// Returns the closest valid genesis, by fixing the bounds and removing invalid actions.
-fn mended(mut genesis: Genesis) -> Genesis {
+fn make_valid(mut genesis: Genesis) -> Genesis {
     for target in &mut genesis.targets {
-        target.cooldown = target.cooldown.min(REMEMBERED);
+        target.cooldown = target.cooldown.min(PLAN_HISTORY_RETENTION);
         target.plans_per_hour = target.plans_per_hour.max(1);
         match &mut target.kind {
             TargetKind::Pool { initial, min, max, max_step }
@@ -243,7 +244,7 @@ fn mended(mut genesis: Genesis) -> Genesis {
     for place in 0..genesis.policies.len() {
         let policy = &mut genesis.policies[place];
         if let Some(action) = &mut policy.action {
-            action.cooldown = action.cooldown.min(REMEMBERED);
+            action.cooldown = action.cooldown.min(PLAN_HISTORY_RETENTION);
             action.expiry = action.expiry.clamp(Millis::new(1), LONGEST_EXPIRY);
             action.verify_within = action.verify_within.max(Millis::new(1));
         }
@@ -260,7 +261,8 @@ fn mended(mut genesis: Genesis) -> Genesis {
 fn was_possible(failed: &FailedPlan, target: &Target, genesis: &Genesis) -> bool {
     let policy = genesis.policies.iter().find(|policy| Digest::of_value(*policy) == failed.policy);
     let Some(action) = policy.and_then(|policy| policy.action.as_ref()) else { return false };
-    let acts = action.target == target.id && action.risk == Risk::Low && action.controls.mode == Mode::Act;
+    let acts =
+        action.target == target.id && action.risk == Risk::Low && action.controls.mode == PolicyMode::Act;
     let is_kept = match (&target.kind, failed.made.amount(), failed.back.amount()) {
         (
             TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. },
@@ -280,10 +282,10 @@ proptest! {
 
     /// For any valid genesis and any state that the fold can reach, the planner and the checker agree.
     #[test]
-    fn the_checker_refuses_nothing_in_a_world_that_can_be(
+    fn the_checker_accepts_every_plan_derived_from_a_reachable_state(
         (genesis, mut states, findings, is_confirmed, _) in any_cycle(),
     ) {
-        let genesis = mended(genesis);
+        let genesis = make_valid(genesis);
         for (state, target) in states.iter_mut().zip(&genesis.targets) {
             // The fold rejects states of the wrong kind and plans from a later cycle.
             if !target.kind.can_be(state.0) {
@@ -297,14 +299,14 @@ proptest! {
         }
         let planned = plan(&snapshot, &findings_of(&findings));
         for line in &planned.report.policies {
-            let is_refused = matches!(line.decision, Decision::Held { why: Hold::Rejected { .. } });
+            let is_refused = matches!(line.decision, PolicyDecision::Held { why: HoldReason::Rejected { .. } });
             prop_assert!(!is_refused, "{:?}", line);
         }
     }
 
     /// For any snapshot, a plan that the checker refuses is dropped and appears in the report.
     #[test]
-    fn every_plan_passes_the_checker_and_every_policy_has_its_line(
+    fn every_plan_passes_the_checker_and_every_policy_is_in_the_report(
         (genesis, states, findings, is_confirmed, now) in any_cycle(),
     ) {
         let snapshot = build(&genesis, &states, is_confirmed, now);
@@ -314,11 +316,11 @@ proptest! {
             prop_assert_eq!(check(plan, &snapshot, &findings), Ok(()));
         }
         for (policy, line) in genesis.policies.iter().zip(&planned.report.policies) {
-            let acts = policy.action.as_ref().is_some_and(|action| action.controls.mode == Mode::Act);
+            let acts = policy.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act);
             match &line.decision {
-                Decision::Fired { .. } | Decision::TookBack { .. } => prop_assert!(acts),
-                Decision::Advised { why, .. } => prop_assert_eq!(acts, *why == Shadow::Unwitnessed),
-                Decision::Quiet { .. } | Decision::Found | Decision::Held { .. } => {}
+                PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. } => prop_assert!(acts),
+                PolicyDecision::Advised { why, .. } => prop_assert_eq!(acts, *why == ShadowReason::Unwitnessed),
+                PolicyDecision::Quiet { .. } | PolicyDecision::Found | PolicyDecision::Held { .. } => {}
             }
         }
         let targets: std::collections::BTreeSet<_> = planned.plans.iter().map(|plan| &plan.target).collect();
@@ -326,7 +328,7 @@ proptest! {
         let named: Vec<_> = planned.report.policies.iter().map(|line| line.policy.as_str()).collect();
         let policies: Vec<_> = genesis.policies.iter().map(|policy| policy.name.as_str()).collect();
         prop_assert_eq!(named, policies);
-        let fired = |decision: &&Decision| matches!(decision, Decision::Fired { .. } | Decision::TookBack { .. });
+        let fired = |decision: &&PolicyDecision| matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. });
         let lines = planned.report.policies.iter().map(|line| &line.decision).filter(fired).count();
         prop_assert_eq!(lines, planned.plans.len());
         prop_assert_eq!(plan(&snapshot, &findings), planned);
@@ -346,12 +348,12 @@ proptest! {
     /// Runs the control loop for a retry target against a model that records all windows. A plan must be made
     /// exactly when one is allowed and some failure is not covered yet.
     #[test]
-    fn a_failure_is_retried_as_soon_as_a_plan_may_be_and_no_plan_comes_without_one(
+    fn a_failure_is_retried_as_soon_as_allowed_and_no_retry_happens_without_a_failure(
         windows in proptest::collection::vec(any_window(), 1..400),
         plans_per_hour in 1u32..7,
         cooldown in 0u64..200,
     ) {
-        let mut genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", Change::Retry)]);
+        let mut genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
         genesis.targets[0].plans_per_hour = plans_per_hour;
         genesis.policies[0].action.as_mut().expect("it acts").cooldown = Millis::from_secs(cooldown);
         let length = genesis.parameters.window;
@@ -390,8 +392,8 @@ proptest! {
             let uncovered: Vec<&WindowIndex> = failures.iter().filter(is_uncovered).collect();
             let has_rested = logged.last().is_none_or(|last| now.since(*last) >= rest);
             let this_hour = logged.iter().filter(|at| now.since(**at) < Millis::from_secs(3600)).count();
-            let has_room = this_hour < plans_per_hour as usize;
-            let may = is_confirmed && !is_stopped && has_rested && has_room;
+            let has_capacity = this_hour < plans_per_hour as usize;
+            let may = is_confirmed && !is_stopped && has_rested && has_capacity;
             prop_assert_eq!(planned.plans.len(), usize::from(may && !uncovered.is_empty()), "{:?}", planned.report);
             let Some(plan) = planned.plans.first() else { continue };
             let DesiredState::Retried { after, until: covered } = plan.desired else { panic!("it is a retry") };

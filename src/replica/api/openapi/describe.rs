@@ -11,17 +11,17 @@ use serde_json::{Map, Value, json};
 use quorate_api::tokens::scopes_for;
 
 /// The authentication errors that every token-protected path can return.
-pub(super) const GUARDED: [(u16, &str); 2] =
+pub(super) const AUTH_ERRORS: [(u16, &str); 2] =
     [(401, "The token is missing, unknown or expired"), (403, "The token lacks the scope")];
 
 /// A builder for the OpenAPI document.
-pub(crate) struct Description {
+pub(crate) struct OpenApiBuilder {
     schemas: SchemaGenerator,
     paths: Map<String, Value>,
 }
 
 /// A builder for one OpenAPI operation, which is one HTTP method on one path.
-pub(crate) struct Operation<'a> {
+pub(crate) struct OperationBuilder<'a> {
     schemas: &'a mut SchemaGenerator,
     value: &'a mut Value,
 }
@@ -34,28 +34,28 @@ fn settings(contract: Contract) -> SchemaSettings {
     })
 }
 
-impl Description {
+impl OpenApiBuilder {
     pub(crate) fn new() -> Self {
         Self { schemas: settings(Contract::Serialize).into_generator(), paths: Map::new() }
     }
 
-    pub(crate) fn get(&mut self, path: &str, summary: &str) -> Operation<'_> {
+    pub(crate) fn get(&mut self, path: &str, summary: &str) -> OperationBuilder<'_> {
         self.operation("get", path, summary)
     }
 
-    pub(crate) fn post(&mut self, path: &str, summary: &str) -> Operation<'_> {
+    pub(crate) fn post(&mut self, path: &str, summary: &str) -> OperationBuilder<'_> {
         self.operation("post", path, summary)
     }
 
-    fn operation(&mut self, method: &str, path: &str, summary: &str) -> Operation<'_> {
+    fn operation(&mut self, method: &str, path: &str, summary: &str) -> OperationBuilder<'_> {
         let scopes = scopes_for(path);
         let security: Vec<Value> = scopes.iter().map(|scope| json!({"token": [scope.as_str()]})).collect();
         let methods = self.paths.entry(path).or_insert_with(|| json!({}));
         assert_eq!(methods.get(method), None, "{method} {path} is described twice");
         methods[method] = json!({"summary": summary, "security": security, "responses": {}});
-        let mut operation = Operation { schemas: &mut self.schemas, value: &mut methods[method] };
+        let mut operation = OperationBuilder { schemas: &mut self.schemas, value: &mut methods[method] };
         if !scopes.is_empty() {
-            operation = operation.refuses(&GUARDED);
+            operation = operation.error_responses(&AUTH_ERRORS);
         }
         operation
     }
@@ -93,9 +93,9 @@ impl Description {
     }
 }
 
-impl Operation<'_> {
+impl OperationBuilder<'_> {
     /// Sets the operation's long description, in Markdown.
-    pub(crate) fn note(self, text: &str) -> Self {
+    pub(crate) fn description(self, text: &str) -> Self {
         self.value["description"] = text.into();
         self
     }
@@ -119,7 +119,7 @@ impl Operation<'_> {
     }
 
     /// Adds a path parameter of type `T`.
-    pub(crate) fn part<T: JsonSchema>(mut self, name: &str, what: &str) -> Self {
+    pub(crate) fn path_parameter<T: JsonSchema>(mut self, name: &str, what: &str) -> Self {
         let mut schema = self.schema::<T>();
         schema["description"] = what.into();
         self.parameter("path", name, true, schema)
@@ -143,15 +143,15 @@ impl Operation<'_> {
     }
 
     /// Sets the content of the request body.
-    pub(super) fn takes(self, content: &Value) -> Self {
+    pub(super) fn request_body(self, content: &Value) -> Self {
         self.value["requestBody"] = json!({"required": true, "content": content});
         self
     }
 
     /// Sets the request body to `T` as JSON.
-    pub(crate) fn takes_json<T: JsonSchema>(mut self, what: &str) -> Self {
+    pub(crate) fn json_request_body<T: JsonSchema>(mut self, what: &str) -> Self {
         let schema = self.schema::<T>();
-        let operation = self.takes(&json!({"application/json": {"schema": schema}}));
+        let operation = self.request_body(&json!({"application/json": {"schema": schema}}));
         operation.value["requestBody"]["description"] = what.into();
         operation
     }
@@ -164,11 +164,11 @@ impl Operation<'_> {
     /// Adds a response whose body is `T` as JSON, with a custom media type.
     pub(crate) fn json_as<T: JsonSchema>(mut self, media_type: &str, status: u16, what: &str) -> Self {
         let schema = self.schema::<T>();
-        self.answers(status, what, json!({media_type: {"schema": schema}}))
+        self.response(status, what, json!({media_type: {"schema": schema}}))
     }
 
     /// Adds a response with the given content, or without a body if `content` is empty.
-    pub(crate) fn answers(self, status: u16, what: &str, content: Value) -> Self {
+    pub(crate) fn response(self, status: u16, what: &str, content: Value) -> Self {
         let response = &mut self.value["responses"][status.to_string()];
         // If authentication already uses this status, append the route's reason to the existing description.
         let what = match response["description"].as_str() {
@@ -183,10 +183,10 @@ impl Operation<'_> {
     }
 
     /// Adds a JSON error response for each status and description.
-    pub(crate) fn refuses(self, refusals: &[(u16, &str)]) -> Self {
+    pub(crate) fn error_responses(self, refusals: &[(u16, &str)]) -> Self {
         refusals.iter().fold(self, |operation, (status, why)| {
             let schema = json!({"$ref": "#/components/schemas/Error"});
-            operation.answers(*status, why, json!({"application/json": {"schema": schema}}))
+            operation.response(*status, why, json!({"application/json": {"schema": schema}}))
         })
     }
 }

@@ -2,20 +2,20 @@
 
 use serde_json::{Value, json};
 
-use super::describe::{Description, GUARDED, Operation};
+use super::describe::{AUTH_ERRORS, OpenApiBuilder, OperationBuilder};
 use quorate_ingest::{
     otlp::{DROPPED_PATHS, METRICS_PATHS},
-    relays::{FORGET_PATH, ForgetRelay, Forgotten, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer},
+    relays::{FORGET_PATH, ForgetRelay, ForgetRelayResponse, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer},
 };
 use quorate_runtime::http::server::LINEAGE_PATHS;
 use quorate_types::SourceId;
 
 /// The error responses common to all ingest paths.
-const REFUSALS: [(u16, &str); 1] = [(415, "The media type or the encoding is not supported")];
+const COMMON_ERRORS: [(u16, &str); 1] = [(415, "The media type or the encoding is not supported")];
 
 /// Returns the error responses of the metrics endpoints. `full` is the status for a full queue, in which case
 /// no part of the body is counted.
-const fn of_metrics(full: u16) -> [(u16, &'static str); 5] {
+const fn metrics_errors(full: u16) -> [(u16, &'static str); 5] {
     [
         (400, "The body is malformed"),
         (408, "The body did not arrive in time"),
@@ -25,20 +25,21 @@ const fn of_metrics(full: u16) -> [(u16, &'static str); 5] {
     ]
 }
 
-pub(super) fn describe(document: &mut Description) {
-    let metrics = document.post("/v1/metrics", "Post metrics as OTLP").note(&aliases(&METRICS_PATHS[1..]));
-    otlp(metrics, "Accepted. `partialSuccess` reports any rejected points", &of_metrics(429));
+pub(super) fn describe(document: &mut OpenApiBuilder) {
+    let metrics =
+        document.post("/v1/metrics", "Post metrics as OTLP").description(&aliases(&METRICS_PATHS[1..]));
+    otlp(metrics, "Accepted. `partialSuccess` reports any rejected points", &metrics_errors(429));
     for (path, summary) in
         [("/v1/traces", "Post traces, which are dropped"), ("/v1/logs", "Post logs, which are dropped")]
     {
         let others = DROPPED_PATHS.into_iter().filter(|other| *other != path && other.contains(path));
         let others: Vec<&str> = others.collect();
-        otlp(document.post(path, summary).note(&aliases(&others)), "Accepted and dropped", &[]);
+        otlp(document.post(path, summary).description(&aliases(&others)), "Accepted and dropped", &[]);
     }
     let protobuf = json!({"application/x-protobuf": {}});
     let write =
-        document.post("/api/v1/write", "Post metrics as Prometheus remote write 1.0").takes(&protobuf);
-    refuse(write.answers(204, "Accepted", json!({})), &of_metrics(503), json!({}));
+        document.post("/api/v1/write", "Post metrics as Prometheus remote write 1.0").request_body(&protobuf);
+    add_error_responses(write.response(204, "Accepted", json!({})), &metrics_errors(503), json!({}));
     samples(document.post("/v1/samples", "Post plain samples"));
     lineage(document.post(LINEAGE_PATHS[0], "Post an OpenLineage event"));
     lineage(document.post(LINEAGE_PATHS[1], "Post a list of OpenLineage events"));
@@ -49,20 +50,24 @@ pub(super) fn describe(document: &mut Description) {
     let body = heartbeats.schema::<Heartbeat>();
     let answer = heartbeats.schema::<HeartbeatAnswer>();
     heartbeats
-        .takes(&json!({"application/json": {"schema": body}}))
-        .answers(200, "Accepted", json!({"application/json": {"schema": answer}}))
-        .refuses(&[
+        .request_body(&json!({"application/json": {"schema": body}}))
+        .response(200, "Accepted", json!({"application/json": {"schema": answer}}))
+        .error_responses(&[
             (400, "The body is not a heartbeat"),
             (408, "The body did not arrive in time"),
             (413, "The body is too large"),
             (503, "The ingest queue is full"),
         ]);
     let mut forget = document.post(FORGET_PATH, "Stop waiting for a relay that will not return");
-    let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<Forgotten>());
+    let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<ForgetRelayResponse>());
     forget
-        .takes(&json!({"application/json": {"schema": body}}))
-        .answers(200, "The sources that the relay forwarded", json!({"application/json": {"schema": answer}}))
-        .refuses(&[(400, "The body does not name a relay")]);
+        .request_body(&json!({"application/json": {"schema": body}}))
+        .response(
+            200,
+            "The sources that the relay forwarded",
+            json!({"application/json": {"schema": answer}}),
+        )
+        .error_responses(&[(400, "The body does not name a relay")]);
 }
 
 fn aliases(paths: &[&str]) -> String {
@@ -71,7 +76,7 @@ fn aliases(paths: &[&str]) -> String {
 }
 
 /// Describes an OTLP endpoint. It accepts protobuf and JSON, and responds in the encoding of the request.
-fn otlp(operation: Operation<'_>, taken: &str, more: &[(u16, &str)]) {
+fn otlp(operation: OperationBuilder<'_>, taken: &str, more: &[(u16, &str)]) {
     let both = |schema: Value| json!({"application/x-protobuf": {}, "application/json": {"schema": schema}});
     let object = json!({"type": "object"});
     let partial = json!({"type": "object", "properties": {"partialSuccess": {
@@ -83,11 +88,11 @@ fn otlp(operation: Operation<'_>, taken: &str, more: &[(u16, &str)]) {
         "properties": {"code": {"type": "integer"}, "message": {"type": "string"}},
         "required": ["code", "message"],
     });
-    let operation = operation.takes(&both(object)).answers(200, taken, both(partial));
-    refuse(operation, more, both(status));
+    let operation = operation.request_body(&both(object)).response(200, taken, both(partial));
+    add_error_responses(operation, more, both(status));
 }
 
-fn samples(mut operation: Operation<'_>) {
+fn samples(mut operation: OperationBuilder<'_>) {
     let whole = json!({"type": ["integer", "string"], "description": "Milliseconds since 1970"});
     let sample = json!({
         "type": "object",
@@ -110,18 +115,18 @@ fn samples(mut operation: Operation<'_>) {
         "additionalProperties": false,
     });
     let operation = operation
-        .takes(&json!({"application/json": {"schema": body}}))
-        .answers(200, "The samples were processed", counted())
-        .answers(
+        .request_body(&json!({"application/json": {"schema": body}}))
+        .response(200, "The samples were processed", ingest_counts_content())
+        .response(
             202,
             "Accepted but not yet processed. More samples may be rejected during processing",
-            counted(),
+            ingest_counts_content(),
         );
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
-    refuse(operation, &of_metrics(503), error);
+    add_error_responses(operation, &metrics_errors(503), error);
 }
 
-fn counted() -> Value {
+fn ingest_counts_content() -> Value {
     json!({"application/json": {"schema": {
         "type": "object",
         "properties": {
@@ -138,15 +143,15 @@ fn counted() -> Value {
     }}})
 }
 
-fn lineage(operation: Operation<'_>) {
+fn lineage(operation: OperationBuilder<'_>) {
     let body =
         json!({"application/json": {"schema": {"type": ["object", "array"], "items": {"type": "object"}}}});
-    let [malformed, slow, large, ..] = of_metrics(429);
+    let [malformed, slow, large, ..] = metrics_errors(429);
     let foreign = (422, "The token is not authorized for the source `lineage`, or the cluster runs rules 1");
     let full =
         (429, "The ingest queue is full. No `Retry-After` is sent, because it would block the client's task");
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
-    let (mut taken, count) = (counted(), json!({"type": "integer", "minimum": 0}));
+    let (mut taken, count) = (ingest_counts_content(), json!({"type": "integer", "minimum": 0}));
     let fields = &mut taken["application/json"]["schema"]["properties"];
     fields["status"] = json!({"type": "string", "enum": ["success", "partial_success"]});
     fields["lost"] = json!({"type": "string", "description": "The data sets whose state is unknown because events were lost. A relay also includes losses from \
@@ -154,16 +159,16 @@ fn lineage(operation: Operation<'_>) {
     fields["summary"] = json!({"type": "object", "properties": {
         "received": count, "successful": count, "failed": count, "retriable": count, "non_retriable": count,
     }});
-    refuse(
-        operation.takes(&body).answers(200, "Accepted", taken),
+    add_error_responses(
+        operation.request_body(&body).response(200, "Accepted", taken),
         &[malformed, slow, large, foreign, full],
         error,
     );
 }
 
 /// Adds the error responses. They use the encoding of the request, or plain text if that is unknown.
-fn refuse(operation: Operation<'_>, more: &[(u16, &str)], mut form: Value) {
+fn add_error_responses(operation: OperationBuilder<'_>, more: &[(u16, &str)], mut form: Value) {
     form["text/plain"] = json!({"schema": {"type": "string"}});
-    let all = GUARDED.iter().chain(&REFUSALS).chain(more);
-    all.fold(operation, |operation, (status, why)| operation.answers(*status, why, form.clone()));
+    let all = AUTH_ERRORS.iter().chain(&COMMON_ERRORS).chain(more);
+    all.fold(operation, |operation, (status, why)| operation.response(*status, why, form.clone()));
 }

@@ -11,15 +11,15 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
-use super::{describe::Description, telemetry};
+use super::{describe::OpenApiBuilder, telemetry};
 use crate::{
     api::{self, testing::api_over},
     health,
-    metrics::{self, Metrics, Sources},
+    metrics::{self, MetricSources, Metrics},
     running::{routes, start_monitor},
     status,
 };
-use quorate_api::{entrance::EntranceMetrics, testing::snapshot};
+use quorate_api::{listener::ListenerMetrics, testing::snapshot};
 use quorate_documents::fixtures::verified_root;
 use quorate_execute::feed::Feed;
 use quorate_ingest::otlp::{DROPPED_PATHS, METRICS_PATHS};
@@ -28,8 +28,8 @@ use quorate_ingest::otlp::{DROPPED_PATHS, METRICS_PATHS};
 const FILE: &str = "docs/openapi.json";
 
 /// Builds the OpenAPI document from the descriptions of all routes.
-fn described() -> Value {
-    let mut document = Description::new();
+fn generate_document() -> Value {
+    let mut document = OpenApiBuilder::new();
     let all = [
         api::advice::describe,
         api::bundles::describe,
@@ -57,8 +57,8 @@ fn described() -> Value {
 }
 
 #[test]
-fn the_document_is_what_the_routes_and_their_types_say() {
-    let described = described();
+fn the_committed_document_matches_the_routes_and_their_types() {
+    let described = generate_document();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(FILE);
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         let text = serde_json::to_string_pretty(&described).expect("a JSON value can be serialized");
@@ -74,17 +74,18 @@ fn replica() -> Router {
     let (_, feed) = watch::channel(Arc::new(Feed::new(verified_root(), [])));
     let (agents, _) = api_over(feed);
     let genesis = agents.in_force.borrow().genesis.clone();
-    let (monitor, door, door_counters) = start_monitor(&genesis, Default::default(), Default::default());
-    let sources = Sources {
+    let (monitor, endpoint, endpoint_counters) =
+        start_monitor(&genesis, Default::default(), Default::default());
+    let sources = MetricSources {
         status: watch::channel(snapshot()).1,
         consensus: watch::channel(Default::default()).1,
         monitor: Arc::clone(monitor.counters()),
-        entrance: EntranceMetrics::default(),
-        door: door_counters,
+        entrance: ListenerMetrics::default(),
+        door: endpoint_counters,
         refused: agents.refused.clone(),
         journal: "/".into(),
     };
-    routes(door, agents, &Metrics::new(), sources)
+    routes(endpoint, agents, &Metrics::new(), sources)
 }
 
 /// Returns every path that a router serves. Parses its `Debug` output, because axum has no API for listing
@@ -112,7 +113,7 @@ async fn every_route_is_described_and_every_described_one_is_served() {
         let methods = methods.split(',').filter(|method| *method != "head");
         served.extend(methods.map(|method| format!("{method} {path}")));
     }
-    let document = described();
+    let document = generate_document();
     let paths = document["paths"].as_object().expect("paths have names");
     let operations = paths.iter().flat_map(|(path, operations)| {
         let methods = operations.as_object().expect("methods have names").keys();
@@ -129,16 +130,18 @@ async fn every_route_is_described_and_every_described_one_is_served() {
 async fn every_route_has_its_scopes_listed_and_readers_may_see_conduct() {
     use quorate_api::{
         routes::scopes,
-        tokens::{Scope, scopes_for},
+        tokens::{TokenScope, scopes_for},
     };
     for path in paths(&replica()) {
         assert!(
-            scopes(&path).is_some() || scopes_for(&path) == [Scope::Ingest],
+            scopes(&path).is_some() || scopes_for(&path) == [TokenScope::Ingest],
             "{path} is not in quorate_api::routes"
         );
     }
     assert!(
-        ["/v1/replicas", "/v1/replicas/r0/case"].iter().all(|path| scopes_for(path).contains(&Scope::Read))
+        ["/v1/replicas", "/v1/replicas/r0/case"]
+            .iter()
+            .all(|path| scopes_for(path).contains(&TokenScope::Read))
     );
-    assert_eq!(scopes_for("/v1/replicas/r0/case/more"), [Scope::Operator]);
+    assert_eq!(scopes_for("/v1/replicas/r0/case/more"), [TokenScope::Operator]);
 }

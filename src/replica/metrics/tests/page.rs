@@ -8,10 +8,10 @@ use axum::{body::Body, http::Request};
 use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;
 
-use super::scraped;
+use super::scrape;
 use quorate_agent::insight::testing as agent;
-use quorate_api::entrance::EntranceMetrics;
-use quorate_relay::{Relay, RelayConfig, Replica};
+use quorate_api::listener::ListenerMetrics;
+use quorate_relay::{Relay, RelayConfig, RelayDestination};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::Millis;
 
@@ -27,10 +27,10 @@ start at zero in each process. A replica's counters include the blocks that it r
 ";
 
 /// The page's table rows, keyed by metric name.
-type Rows = BTreeMap<String, String>;
+type MetricRows = BTreeMap<String, String>;
 
 /// Converts `/metrics` output into table rows.
-fn rows(text: &str) -> Rows {
+fn rows(text: &str) -> MetricRows {
     let of =
         |word: &'static str| text.lines().filter_map(move |line| line.strip_prefix(word)?.split_once(' '));
     let kinds: BTreeMap<&str, &str> = of("# TYPE ").collect();
@@ -54,18 +54,19 @@ fn rows(text: &str) -> Rows {
     of("# HELP ").map(row).collect()
 }
 
-async fn of_a_relay() -> Rows {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let replica = Replica { name: "r0".to_owned(), address: "http://127.0.0.1:1/v1/metrics".to_owned() };
+async fn relay_metric_rows() -> MetricRows {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let replica =
+        RelayDestination { name: "r0".to_owned(), address: "http://127.0.0.1:1/v1/metrics".to_owned() };
     let config = RelayConfig {
         replicas: vec![replica],
-        folder: folder.path().to_owned(),
+        folder: directory.path().to_owned(),
         queue_bytes: 1 << 30,
         max_age: Millis::from_secs(600),
     };
     let relay = Relay::start(config, &HttpClient::new()).expect("the directory is not in use");
     let request = Request::get("/metrics").body(Body::empty()).expect("a valid request");
-    let answer = relay.routes(EntranceMetrics::default()).oneshot(request).await;
+    let answer = relay.routes(ListenerMetrics::default()).oneshot(request).await;
     let body = answer.expect("a router does not fail").into_body().collect().await;
     let text = String::from_utf8(body.expect("it is in memory").to_bytes().to_vec()).expect("it is text");
     relay.stop().await;
@@ -73,11 +74,11 @@ async fn of_a_relay() -> Rows {
 }
 
 #[tokio::test]
-async fn the_page_has_every_metric_and_nobody_names_another() {
-    let (mut of_replicas, mut of_relays) = (rows(&scraped().await), of_a_relay().await);
+async fn the_page_lists_every_metric_and_the_docs_mention_no_others() {
+    let (mut of_replicas, mut of_relays) = (rows(&scrape().await), relay_metric_rows().await);
     let mut of_agents = rows(&agent::ask(&agent::insight(), "/metrics").await.1);
     let mut is_shared = |name: &String| of_relays.remove(name).is_some() & of_agents.remove(name).is_some();
-    let of_all: Rows = of_replicas.extract_if(.., |name, _| is_shared(name)).collect();
+    let of_all: MetricRows = of_replicas.extract_if(.., |name, _| is_shared(name)).collect();
     let mut page = INTRODUCTION.to_owned();
     let sections =
         [("Replicas", &of_replicas), ("Relays", &of_relays), ("Agents", &of_agents), ("All", &of_all)];

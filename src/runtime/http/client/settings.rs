@@ -65,7 +65,7 @@ pub enum ClientSettingsError {
     #[error("{} holds no token", .0.display())]
     NoToken(PathBuf),
     /// The CA file contains no valid certificate.
-    #[error("{} holds no certificate in PEM form{}", path.display(), because(why))]
+    #[error("{} holds no certificate in PEM form{}", path.display(), reason_suffix(why))]
     NoCertificate {
         /// The CA file's path.
         path: PathBuf,
@@ -74,7 +74,7 @@ pub enum ClientSettingsError {
     },
 }
 
-fn because(why: &Option<String>) -> String {
+fn reason_suffix(why: &Option<String>) -> String {
     why.as_ref().map_or_else(String::new, |why| format!(": {why}"))
 }
 
@@ -82,7 +82,7 @@ fn because(why: &Option<String>) -> String {
 #[derive(Clone, Default)]
 pub(super) struct Credentials {
     /// The default token, for servers that have no specific one.
-    for_all: Option<HeaderValue>,
+    default_token: Option<HeaderValue>,
     by_server: BTreeMap<String, HeaderValue>,
 }
 
@@ -107,7 +107,7 @@ impl Credentials {
                 })?;
             }
         }
-        if credentials.for_all.is_none() && credentials.by_server.is_empty() {
+        if credentials.default_token.is_none() && credentials.by_server.is_empty() {
             return Err(ClientSettingsError::NoToken(path.to_owned()));
         }
         Ok(credentials)
@@ -120,9 +120,9 @@ impl Credentials {
             return None;
         }
         match second {
-            None => self.for_all = Some(bearer(first)?),
+            None => self.default_token = Some(bearer(first)?),
             Some(token) => {
-                let server = server(&first.parse().ok()?)?;
+                let server = canonical_origin(&first.parse().ok()?)?;
                 self.by_server.insert(server, bearer(token)?);
             }
         }
@@ -131,7 +131,9 @@ impl Credentials {
 
     /// Returns the `Authorization` header value for this address, if a token applies to it.
     pub(super) fn for_address(&self, address: &Uri) -> Option<&HeaderValue> {
-        server(address).and_then(|server| self.by_server.get(&server)).or(self.for_all.as_ref())
+        canonical_origin(address)
+            .and_then(|server| self.by_server.get(&server))
+            .or(self.default_token.as_ref())
     }
 }
 
@@ -148,7 +150,7 @@ fn bearer(token: &str) -> Option<HeaderValue> {
 }
 
 /// Returns the address's scheme, host and port in canonical form.
-fn server(address: &Uri) -> Option<String> {
+fn canonical_origin(address: &Uri) -> Option<String> {
     let scheme = address.scheme_str()?;
     let usual = match scheme {
         "https" => 443,
@@ -160,7 +162,7 @@ fn server(address: &Uri) -> Option<String> {
 }
 
 /// Loads the CA certificates from a PEM file.
-pub(super) fn authorities_of(path: &Path) -> Result<RootCertStore, ClientSettingsError> {
+pub(super) fn load_ca_file(path: &Path) -> Result<RootCertStore, ClientSettingsError> {
     let none = |why| ClientSettingsError::NoCertificate { path: path.to_owned(), why };
     let pem = std::fs::read(path)
         .map_err(|error| ClientSettingsError::Unreadable { path: path.to_owned(), error })?;
@@ -180,7 +182,7 @@ pub(super) fn system_authorities() -> RootCertStore {
 }
 
 /// Builds a client configuration for TLS 1.3 or 1.2 that verifies the server name against its certificate.
-pub(super) fn tls(authorities: RootCertStore) -> ClientConfig {
+pub(super) fn tls_client_config(authorities: RootCertStore) -> ClientConfig {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider has suites for both versions")
@@ -192,21 +194,21 @@ pub(super) fn tls(authorities: RootCertStore) -> ClientConfig {
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
-    use super::{ClientSettingsError, Credentials, SecretFileError, authorities_of};
+    use super::{ClientSettingsError, Credentials, SecretFileError, load_ca_file};
 
     fn file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("token");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("token");
         fs::write(&path, text).expect("the directory is writable");
-        for (path, mode) in [(folder.path(), 0o755), (&path, mode)] {
+        for (path, mode) in [(directory.path(), 0o755), (&path, mode)] {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the file");
         }
-        (folder, path)
+        (directory, path)
     }
 
     #[test]
-    fn each_server_gets_its_own_token_and_the_others_the_common_one() {
-        let (_folder, path) = file(
+    fn a_server_specific_token_overrides_the_default_token() {
+        let (_directory, path) = file(
             "# ours\nhttps://Replica-0.example:8100 first\n\nhttps://[::1] second\nhttp://127.0.0.1:1 third\n",
             0o600,
         );
@@ -217,21 +219,21 @@ mod tests {
             ("https://127.0.0.1:1/", None),
             ("https://replica-0.example/", None),
         ];
-        let told = Credentials::read(&path).expect("it is right");
+        let reported = Credentials::read(&path).expect("it is right");
         for (address, expected) in rows {
-            let found = told.for_address(&address.parse().expect("an address"));
+            let found = reported.for_address(&address.parse().expect("an address"));
             assert_eq!(found.map(|value| value.to_str().expect("it is text")), expected, "{address}");
         }
-        assert_eq!(format!("{told:?}"), "Credentials(..)");
-        let (_folder, path) = file("common\nhttps://a:1 own\n", 0o400);
-        let told = Credentials::read(&path).expect("it is right");
-        let of = |address: &str| told.for_address(&address.parse().expect("an address")).cloned();
+        assert_eq!(format!("{reported:?}"), "Credentials(..)");
+        let (_directory, path) = file("common\nhttps://a:1 own\n", 0o400);
+        let reported = Credentials::read(&path).expect("it is right");
+        let of = |address: &str| reported.for_address(&address.parse().expect("an address")).cloned();
         assert_eq!(of("https://b:1/").expect("the default token applies"), "Bearer common");
         assert_eq!(of("https://a:1/").expect("the server has a specific token"), "Bearer own");
     }
 
     #[test]
-    fn what_is_no_token_file_is_refused_with_its_line() {
+    fn an_invalid_token_file_is_rejected_with_the_line_number() {
         let rows = [
             ("", 0o600, " holds no token"),
             ("\n# nothing\n", 0o600, " holds no token"),
@@ -242,7 +244,7 @@ mod tests {
             ("token\n", 0o644, ": chmod 600 "),
         ];
         for (text, mode, words) in rows {
-            let (_folder, path) = file(text, mode);
+            let (_directory, path) = file(text, mode);
             let error = Credentials::read(&path).expect_err(text).to_string();
             assert!(error.contains(words), "{text:?}: {error}");
         }
@@ -251,12 +253,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_certificates_is_no_authority() {
-        let (_folder, path) = file("no certificate\n", 0o644);
-        let error = authorities_of(&path).expect_err("the file has no certificate").to_string();
+    fn a_ca_file_without_valid_certificates_is_rejected() {
+        let (_directory, path) = file("no certificate\n", 0o644);
+        let error = load_ca_file(&path).expect_err("the file has no certificate").to_string();
         assert!(error.ends_with("holds no certificate in PEM form"), "{error}");
-        let (_folder, path) = file("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", 0o644);
-        let error = authorities_of(&path).expect_err("the certificate is invalid").to_string();
+        let (_directory, path) =
+            file("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", 0o644);
+        let error = load_ca_file(&path).expect_err("the certificate is invalid").to_string();
         assert!(error.contains("holds no certificate in PEM form: "), "{error}");
     }
 }

@@ -18,7 +18,7 @@ pub const MAX_CONNECTIONS_PER_ADDRESS: usize = 256;
 /// The maximum number of rejected connections for which the server waits for a request before responding with 503.
 /// Beyond this, plain HTTP clients get the response before they send a request, and TLS connections are just
 /// closed.
-pub const MAX_TURNED_AWAY: usize = 64;
+pub const MAX_PENDING_REJECTIONS: usize = 64;
 
 /// The timeout for a TLS handshake: enough for two round trips and a signature over a poor network.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,7 +78,7 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connection limits and timeouts of one server.
 #[derive(Clone, Debug)]
-pub struct Bounds {
+pub struct ServerLimits {
     /// The maximum number of open connections. Defaults to [`MAX_CONNECTIONS`].
     pub connections: usize,
     /// The maximum number of open connections per address. Defaults to [`MAX_CONNECTIONS_PER_ADDRESS`].
@@ -105,7 +105,7 @@ pub struct Bounds {
     pub drain: Duration,
 }
 
-impl Default for Bounds {
+impl Default for ServerLimits {
     fn default() -> Self {
         Self {
             connections: MAX_CONNECTIONS,

@@ -18,7 +18,7 @@ use strum::{IntoStaticStr, VariantArray};
 /// The reason the server terminated a connection or a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
-pub enum Cut {
+pub enum TerminationReason {
     /// The server has reached its connection limit.
     Full,
     /// The client's address has reached its connection limit.
@@ -51,7 +51,7 @@ pub enum Cut {
     Stopped,
 }
 
-impl Cut {
+impl TerminationReason {
     /// All termination reasons.
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the lengths are equal");
@@ -69,34 +69,34 @@ pub struct HttpCounters {
     accepted: AtomicU64,
     open: AtomicU64,
     requests: AtomicU64,
-    cut: [AtomicU64; Cut::ALL.len()],
+    cut: [AtomicU64; TerminationReason::ALL.len()],
 }
 
 impl HttpCounters {
     /// Counts a connection or request that was terminated for this reason.
-    pub(super) fn cut(&self, cut: Cut) {
+    pub(super) fn record_termination(&self, cut: TerminationReason) {
         self.cut[cut as usize].fetch_add(1, Relaxed);
     }
 
-    pub(super) fn accepted(&self) {
+    pub(super) fn record_accept(&self) {
         self.accepted.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn opened(&self) {
+    pub(super) fn record_open(&self) {
         self.open.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn closed(&self) {
+    pub(super) fn record_close(&self) {
         self.open.fetch_sub(1, Relaxed);
     }
 
-    pub(super) fn requested(&self) {
+    pub(super) fn record_request(&self) {
         self.requests.fetch_add(1, Relaxed);
     }
 
     /// Returns the number of connections and requests terminated for this reason.
     #[must_use]
-    pub fn of(&self, cut: Cut) -> u64 {
+    pub fn terminations(&self, cut: TerminationReason) -> u64 {
         self.cut[cut as usize].load(Relaxed)
     }
 
@@ -129,28 +129,37 @@ impl Collector for HttpMetrics {
         open.encode(encoder.encode_descriptor("http_connections", help, None, MetricType::Gauge)?)?;
         let help = "Connections and requests terminated by the server, by reason";
         let mut cuts = encoder.encode_descriptor("http_cut", help, None, MetricType::Counter)?;
-        for cut in Cut::ALL {
+        for cut in TerminationReason::ALL {
             let labels = [("kind", cut.as_str())];
-            ConstCounter::new(counters.of(cut)).encode(cuts.encode_family(&labels)?)?;
+            ConstCounter::new(counters.terminations(cut)).encode(cuts.encode_family(&labels)?)?;
         }
         Ok(())
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl HttpCounters {
+    #[must_use]
+    pub fn of(&self, cut: TerminationReason) -> u64 {
+        self.terminations(cut)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Cut, HttpCounters};
+    use super::{HttpCounters, TerminationReason};
 
     #[test]
-    fn every_kind_has_a_place_and_a_name_of_its_own() {
+    fn every_reason_has_a_separate_counter_and_a_unique_label() {
         let counters = HttpCounters::default();
-        for cut in Cut::ALL {
-            counters.cut(cut);
+        for cut in TerminationReason::ALL {
+            counters.record_termination(cut);
         }
-        let mut names: Vec<_> = Cut::ALL.iter().map(|cut| cut.as_str()).collect();
-        assert!(Cut::ALL.iter().all(|cut| counters.of(*cut) == 1));
+        let mut names: Vec<_> = TerminationReason::ALL.iter().map(|cut| cut.as_str()).collect();
+        assert!(TerminationReason::ALL.iter().all(|cut| counters.terminations(*cut) == 1));
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), Cut::ALL.len());
+        assert_eq!(names.len(), TerminationReason::ALL.len());
     }
 }

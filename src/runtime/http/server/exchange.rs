@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tower::Service as _;
 
 use super::{
-    Bounds, Cut, HttpCounters,
+    HttpCounters, ServerLimits, TerminationReason,
     bounds::{MAX_BODY_BYTES, MAX_TARGET_BYTES},
-    watch::Watch,
+    deadlines::ConnectionDeadlines,
 };
 
 /// The paths to which OpenLineage clients post. These clients retry on 429, so timeouts here return that status.
@@ -33,52 +33,52 @@ pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"
 
 /// The service that handles the requests of one connection.
 #[derive(Clone, Debug)]
-pub(super) struct Exchange {
+pub(super) struct RequestService {
     pub(super) router: Router,
     pub(super) client: super::ClientName,
-    pub(super) watch: Arc<Watch>,
-    pub(super) bounds: Arc<Bounds>,
+    pub(super) deadlines: Arc<ConnectionDeadlines>,
+    pub(super) bounds: Arc<ServerLimits>,
     pub(super) counters: Arc<HttpCounters>,
 }
 
-impl hyper::service::Service<Request<Incoming>> for Exchange {
+impl hyper::service::Service<Request<Incoming>> for RequestService {
     type Response = Response;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        self.watch.exchange_begins();
-        self.counters.requested();
+        self.deadlines.on_request_start();
+        self.counters.record_request();
         let exchange = self.clone();
-        Box::pin(async move { Ok(exchange.answer(request).await) })
+        Box::pin(async move { Ok(exchange.respond(request).await) })
     }
 }
 
-impl Exchange {
-    async fn answer(mut self, mut request: Request<Incoming>) -> Response {
+impl RequestService {
+    async fn respond(mut self, mut request: Request<Incoming>) -> Response {
         request.extensions_mut().insert(self.client.clone());
-        let pace = Arc::new(Pace::new(request.body().is_end_stream()));
+        let pace = Arc::new(BodyProgress::new(request.body().is_end_stream()));
         let is_lineage = LINEAGE_PATHS.contains(&request.uri().path());
-        let mut response = match self.refused(&request) {
-            Some(Cut::BodyTooLarge) if request.method() == axum::http::Method::POST => {
+        let mut response = match self.exceeded_size_limit(&request) {
+            Some(TerminationReason::BodyTooLarge) if request.method() == axum::http::Method::POST => {
                 // Call the handler with a body that fails immediately, so that it can record the client's
                 // data loss.
                 let unreadable = request.map(|_| Body::new(Limited::new(Body::from("?"), 0)));
                 drop(self.router.call(unreadable).await);
-                self.refuse(Cut::BodyTooLarge)
+                self.error_response(TerminationReason::BodyTooLarge)
             }
-            Some(cut) => self.refuse(cut),
+            Some(cut) => self.error_response(cut),
             None => {
                 let timeout = self.timeout(request.uri());
                 let request = request.map(|body| {
                     let body = Limited::new(body, MAX_BODY_BYTES);
-                    Body::new(Paced { body, pace: Arc::clone(&pace) })
+                    Body::new(ProgressTrackingBody { body, progress: Arc::clone(&pace) })
                 });
                 tokio::select! {
                     biased;
                     Ok(response) = self.router.call(request) => response,
-                    cut = pace.overdue(&self.bounds) => self.refuse(cut),
-                    () = sleep(timeout) => self.refuse(Cut::RequestTimeout),
+                    cut = pace.wait_for_timeout(&self.bounds) => self.error_response(cut),
+                    () = sleep(timeout) => self.error_response(TerminationReason::RequestTimeout),
                 }
             }
         };
@@ -92,17 +92,17 @@ impl Exchange {
             // Close the connection, so that the unread rest of the body is not parsed as the next request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        self.watch.exchange_ends(early);
+        self.deadlines.on_response_ready(early);
         response
     }
 
-    fn refused(&self, request: &Request<Incoming>) -> Option<Cut> {
+    fn exceeded_size_limit(&self, request: &Request<Incoming>) -> Option<TerminationReason> {
         let target = request.uri();
         let length = target.path().len() + target.query().map_or(0, str::len);
         if length > MAX_TARGET_BYTES {
-            Some(Cut::TargetTooLong)
+            Some(TerminationReason::TargetTooLong)
         } else if request.body().size_hint().lower() > MAX_BODY_BYTES as u64 {
-            Some(Cut::BodyTooLarge)
+            Some(TerminationReason::BodyTooLarge)
         } else {
             None
         }
@@ -114,25 +114,25 @@ impl Exchange {
         if waits { self.bounds.long_poll } else { self.bounds.request }
     }
 
-    fn refuse(&self, cut: Cut) -> Response {
-        self.counters.cut(cut);
+    fn error_response(&self, cut: TerminationReason) -> Response {
+        self.counters.record_termination(cut);
         let (status, why) = match cut {
-            Cut::TargetTooLong => (StatusCode::URI_TOO_LONG, "the request URL is too long"),
-            Cut::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"),
-            Cut::BodyStalled | Cut::BodyTimeout => {
+            TerminationReason::TargetTooLong => (StatusCode::URI_TOO_LONG, "the request URL is too long"),
+            TerminationReason::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"),
+            TerminationReason::BodyStalled | TerminationReason::BodyTimeout => {
                 (StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time")
             }
-            Cut::RequestTimeout
-            | Cut::Full
-            | Cut::AddressFull
-            | Cut::HandshakeTimeout
-            | Cut::HandshakeFailed
-            | Cut::HeaderTimeout
-            | Cut::IdleTimeout
-            | Cut::AnswerNotTaken
-            | Cut::HeadTooLarge
-            | Cut::Malformed
-            | Cut::Stopped => (
+            TerminationReason::RequestTimeout
+            | TerminationReason::Full
+            | TerminationReason::AddressFull
+            | TerminationReason::HandshakeTimeout
+            | TerminationReason::HandshakeFailed
+            | TerminationReason::HeaderTimeout
+            | TerminationReason::IdleTimeout
+            | TerminationReason::AnswerNotTaken
+            | TerminationReason::HeadTooLarge
+            | TerminationReason::Malformed
+            | TerminationReason::Stopped => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the server timed out handling the request; try again later",
             ),
@@ -147,40 +147,43 @@ impl Exchange {
 
 /// The progress of receiving a request body.
 #[derive(Debug)]
-struct Pace {
-    state: Mutex<PaceState>,
+struct BodyProgress {
+    state: Mutex<BodyProgressState>,
 }
 
 #[derive(Debug)]
-struct PaceState {
+struct BodyProgressState {
     /// When the handler first polled the body.
-    begun: Option<Instant>,
+    first_polled_at: Option<Instant>,
     /// When the server started waiting for the next part of the body.
-    waiting: Option<Instant>,
+    waiting_since: Option<Instant>,
     ended: bool,
 }
 
-impl Pace {
+impl BodyProgress {
     fn new(ended: bool) -> Self {
-        Self { state: Mutex::new(PaceState { begun: None, waiting: None, ended }) }
+        Self { state: Mutex::new(BodyProgressState { first_polled_at: None, waiting_since: None, ended }) }
     }
 
-    fn state(&self) -> MutexGuard<'_, PaceState> {
+    fn state(&self) -> MutexGuard<'_, BodyProgressState> {
         // Poisoning is not a concern, because nothing panics while holding this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resolves when the body exceeds one of its timeouts. Time during which the handler is not reading the
     /// body does not count as a stall by the client.
-    async fn overdue(&self, bounds: &Bounds) -> Cut {
+    async fn wait_for_timeout(&self, bounds: &ServerLimits) -> TerminationReason {
         loop {
             let now = Instant::now();
             // A stall can start at any moment, so check again after at most one stall timeout.
             let mut next = now + bounds.body_stall;
             {
                 let state = self.state();
-                let stalled = state.waiting.map(|since| (since + bounds.body_stall, Cut::BodyStalled));
-                let whole = state.begun.map(|since| (since + bounds.body, Cut::BodyTimeout));
+                let stalled = state
+                    .waiting_since
+                    .map(|since| (since + bounds.body_stall, TerminationReason::BodyStalled));
+                let whole =
+                    state.first_polled_at.map(|since| (since + bounds.body, TerminationReason::BodyTimeout));
                 let first = stalled.into_iter().chain(whole).min_by_key(|(at, _)| *at);
                 if let Some((at, cut)) = first.filter(|_| !state.ended) {
                     if at <= now {
@@ -195,12 +198,12 @@ impl Pace {
 }
 
 /// A request body that records its progress.
-struct Paced {
+struct ProgressTrackingBody {
     body: Limited<Incoming>,
-    pace: Arc<Pace>,
+    progress: Arc<BodyProgress>,
 }
 
-impl HttpBody for Paced {
+impl HttpBody for ProgressTrackingBody {
     type Data = Bytes;
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -210,13 +213,13 @@ impl HttpBody for Paced {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let now = Instant::now();
         {
-            let mut state = self.pace.state();
-            state.begun.get_or_insert(now);
-            state.waiting.get_or_insert(now);
+            let mut state = self.progress.state();
+            state.first_polled_at.get_or_insert(now);
+            state.waiting_since.get_or_insert(now);
         }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        let mut state = self.pace.state();
-        state.waiting = None;
+        let mut state = self.progress.state();
+        state.waiting_since = None;
         state.ended = frame.is_none() || self.body.is_end_stream();
         drop(state);
         Poll::Ready(frame)

@@ -84,10 +84,10 @@ pub enum TlsError {
 /// A handle to the server's current certificate.
 #[derive(Clone)]
 pub struct Tls {
-    newest: watch::Receiver<Loaded>,
+    newest: watch::Receiver<LoadedCertificate>,
 }
 
-struct Loaded {
+struct LoadedCertificate {
     acceptor: TlsAcceptor,
     expires: Option<UnixMillis>,
 }
@@ -120,7 +120,7 @@ impl Tls {
             has_one.store(true, Relaxed);
             Ok(loaded)
         };
-        reload::follow("certificate", paths, load).map(|newest| Self { newest })
+        reload::watch_files("certificate", paths, load).map(|newest| Self { newest })
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
@@ -139,7 +139,7 @@ const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
 /// Returns a certificate's expiry time. webpki reveals it only in an expiry error, so this verifies the
 /// certificate at a time in the far future.
-fn end_of(certificate: &CertificateDer<'_>) -> Option<UnixMillis> {
+fn expiry_of(certificate: &CertificateDer<'_>) -> Option<UnixMillis> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let at = UnixTime::since_unix_epoch(YEAR_10000);
     match certificate.verify_for_usage(&[], &[], &[], at, KeyUsage::server_auth(), None, None) {
@@ -150,7 +150,7 @@ fn end_of(certificate: &CertificateDer<'_>) -> Option<UnixMillis> {
     }
 }
 
-fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
+fn read(files: &TlsFiles) -> Result<LoadedCertificate, TlsError> {
     let malformed = |path: &Path, what, why: &dyn fmt::Display| TlsError::Malformed {
         path: path.to_owned(),
         what,
@@ -166,7 +166,7 @@ fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
     let path = &files.key;
     let pem = reload::read_secret(path)?;
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|why| malformed(path, "key", &why))?;
-    let expires = chain.first().and_then(end_of);
+    let expires = chain.first().and_then(expiry_of);
     let refused = |why| TlsError::Refused { path: files.certificate.clone(), why };
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         // Allow TLS 1.3, and 1.2 for engines with older runtimes. rustls supports only the 1.2 suites that
@@ -177,7 +177,7 @@ fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
         .with_single_cert(chain, key)
         .map_err(refused)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Loaded { acceptor: TlsAcceptor::from(Arc::new(config)), expires })
+    Ok(LoadedCertificate { acceptor: TlsAcceptor::from(Arc::new(config)), expires })
 }
 
 #[cfg(test)]
@@ -188,8 +188,8 @@ mod tests {
     use crate::clock::wall_clock;
     use quorate_types::UnixMillis;
 
-    fn files(folder: &Path, name: &str) -> TlsFiles {
-        let files = TlsFiles { certificate: folder.join("server.pem"), key: folder.join("server.key") };
+    fn files(directory: &Path, name: &str) -> TlsFiles {
+        let files = TlsFiles { certificate: directory.join("server.pem"), key: directory.join("server.key") };
         let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/tls");
         fs::copy(ours.join(name).with_extension("pem"), &files.certificate)
             .expect("the directory is writable");
@@ -199,18 +199,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_tells_when_it_expires_and_an_expired_one_is_taken_only_for_want_of_another() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let expires = read(&files(folder.path(), "local")).expect("the files are valid").expires;
+    async fn the_expiry_is_reported_and_an_expired_certificate_is_accepted_only_at_startup() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let expires = read(&files(directory.path(), "local")).expect("the files are valid").expires;
         assert!(expires.is_some_and(|expires| expires > wall_clock()), "{expires:?}");
-        let expired = files(folder.path(), "expired");
+        let expired = files(directory.path(), "expired");
         let tls = Tls::start(expired).expect("an expired certificate is accepted at startup");
         assert_eq!(tls.expires(), Some(UnixMillis::new(1_704_067_199_000)), "2023-12-31 23:59:59 UTC");
-        files(folder.path(), "local");
+        files(directory.path(), "local");
         let mut newest = tls.newest.clone();
         newest.changed().await.expect("the files are being watched");
         assert_eq!(tls.expires(), expires);
-        files(folder.path(), "expired");
+        files(directory.path(), "expired");
         // The reload error is only logged. After two more polls, the last valid certificate is still in use.
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
         assert_eq!(tls.expires(), expires);

@@ -12,13 +12,13 @@ use opentelemetry_proto::tonic::{
 use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::{CycleTracer, Stage, system_time, trace_id};
+use super::{CycleStage, CycleTracer, system_time, trace_id};
 use crate::telemetry::export;
 use quorate_types::{CycleNumber, Digest, UnixMillis};
 
 /// Starts a collector on loopback, and returns its address and a channel of the decoded requests.
 async fn collector() -> (String, mpsc::Receiver<ExportTraceServiceRequest>) {
-    async fn take(
+    async fn receive_export(
         State(requests): State<mpsc::Sender<ExportTraceServiceRequest>>,
         body: Bytes,
     ) -> StatusCode {
@@ -33,7 +33,7 @@ async fn collector() -> (String, mpsc::Receiver<ExportTraceServiceRequest>) {
     let (sender, receiver) = mpsc::channel(16);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
     let address = format!("http://{}", listener.local_addr().expect("it is bound"));
-    let router = Router::new().route("/v1/traces", post(take)).with_state(sender);
+    let router = Router::new().route("/v1/traces", post(receive_export)).with_state(sender);
     tokio::spawn(async move { axum::serve(listener, router).await });
     (address, receiver)
 }
@@ -60,12 +60,12 @@ fn spans(requests: &mut mpsc::Receiver<ExportTraceServiceRequest>) -> Vec<(Strin
     found
 }
 
-fn stage(name: &'static str, from_ms: u64, to_ms: u64) -> Stage {
-    Stage::new(name, system_time(UnixMillis::new(from_ms)), system_time(UnixMillis::new(to_ms)))
+fn stage(name: &'static str, from_ms: u64, to_ms: u64) -> CycleStage {
+    CycleStage::new(name, system_time(UnixMillis::new(from_ms)), system_time(UnixMillis::new(to_ms)))
 }
 
 #[tokio::test]
-async fn one_trace_holds_the_cycle_of_all_processes_without_an_orphan() {
+async fn all_processes_share_one_trace_per_cycle_with_no_orphan_spans() {
     let (address, mut requests) = collector().await;
     let (cluster, cycle) = (Digest::of(b"cluster"), CycleNumber::new(7));
     for instance in ["r0", "r1", "r2", "agent-pool"] {
@@ -125,7 +125,7 @@ fn a_trace_belongs_to_one_cycle_of_one_cluster() {
 #[test]
 fn a_stage_never_ends_before_it_starts() {
     let later = SystemTime::UNIX_EPOCH + Duration::from_secs(1);
-    let stage = Stage::new("stage", later, SystemTime::UNIX_EPOCH);
+    let stage = CycleStage::new("stage", later, SystemTime::UNIX_EPOCH);
     assert_eq!((stage.start, stage.end), (later, later));
 }
 
@@ -135,13 +135,13 @@ async fn a_failing_collector_is_marked_down_and_does_not_block_recording() {
     let (address, _requests) = collector().await;
     let exporter = export::start(&format!("{address}/missing"), "r0").expect("the address is valid");
     let tracer = CycleTracer::new(Some(exporter.clone()));
-    assert!(!exporter.edge().is_away());
+    assert!(!exporter.circuit_breaker().is_down());
     // More spans than the queue holds. The export task shares this thread, so a `record` that waited would deadlock.
     for cycle in 0..5_000 {
         tracer.record(Digest::ZERO, CycleNumber::new(cycle), stage("cycle", 1, 2));
     }
     let marked_down = tokio::time::timeout(Duration::from_secs(60), async {
-        while !exporter.edge().is_away() {
+        while !exporter.circuit_breaker().is_down() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Digest, Height, QUORUM, QuorumCertificate, REPLICAS, ReplicaIndex, Signature, Slot, Statements, View,
-    Vote,
+    Digest, Height, QUORUM, QuorumCertificate, REPLICAS, ReplicaIndex, Signature, SigningPosition,
+    Statements, View, Vote,
 };
 use quorate_consensus::{NewView, PbftMessage, ViewChange};
 
@@ -34,9 +34,9 @@ impl Statements {
                 let primary = ReplicaIndex::new(
                     u16::try_from(view.number() % REPLICAS as u64).expect("the value is within the limit"),
                 );
-                let said = Digest::of_value(&changes);
-                self.signed(primary, (NEW_VIEW, self.protocol()), &(view, said), &signature);
-                self.say(primary, Slot::Pbft("new view", view, Height::ZERO), said);
+                let output = Digest::of_value(&changes);
+                self.assert_signed(primary, (NEW_VIEW, self.protocol()), &(view, output), &signature);
+                self.record_statement(primary, SigningPosition::Pbft("new view", view, Height::ZERO), output);
                 assert_quorum(changes.iter().filter(|it| it.view == view).map(|it| it.sender), view);
                 changes.into_iter().for_each(|change| _ = self.view_change(change));
                 "new view"
@@ -67,8 +67,8 @@ impl Statements {
     fn pbft_vote(&mut self, kind: &'static str, vote: &Vote) -> &'static str {
         let (Vote { view, height, block, voter, signature }, number) =
             (vote, if kind == "commit" { COMMIT } else { PREPARE });
-        self.signed(*voter, (number, self.protocol()), &(view, height, block), signature);
-        self.say(*voter, Slot::Pbft(kind, *view, *height), *block);
+        self.assert_signed(*voter, (number, self.protocol()), &(view, height, block), signature);
+        self.record_statement(*voter, SigningPosition::Pbft(kind, *view, *height), *block);
         kind
     }
 
@@ -90,9 +90,9 @@ impl Statements {
 
     fn view_change(&mut self, change: ViewChange) -> &'static str {
         let ViewChange { view, decided, prepared, sender, signature } = change;
-        let said = Digest::of_value(&(&decided, &prepared));
-        self.signed(sender, (VIEW_CHANGE, self.protocol()), &(view, said), &signature);
-        self.say(sender, Slot::Pbft("view change", view, Height::ZERO), said);
+        let output = Digest::of_value(&(&decided, &prepared));
+        self.assert_signed(sender, (VIEW_CHANGE, self.protocol()), &(view, output), &signature);
+        self.record_statement(sender, SigningPosition::Pbft("view change", view, Height::ZERO), output);
         self.pbft_certificate("commit", decided);
         prepared.into_iter().for_each(|prepared| self.pbft_certificate("prepare", prepared.certificate));
         "view change"

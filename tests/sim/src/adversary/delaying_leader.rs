@@ -3,8 +3,8 @@
 //!
 //! It is otherwise honest. Invariant: it eventually sends every message.
 
-use super::puppeteer::Behaviour;
-use crate::{letter::Words, rng::Stream};
+use super::puppeteer::ByzantineBehaviour;
+use crate::{rng::Stream, wire::WirePayload};
 use quorate_consensus::{Message, PbftMessage};
 
 /// The base timeout of a view, in milliseconds.
@@ -22,13 +22,13 @@ impl DelayingLeader {
     }
 }
 
-impl Behaviour for DelayingLeader {
-    fn holds_ms(&mut self, words: &Words) -> u64 {
+impl ByzantineBehaviour for DelayingLeader {
+    fn holds_ms(&mut self, words: &WirePayload) -> u64 {
         match words {
-            Words::Consensus(
+            WirePayload::Consensus(
                 Message::Proposal(_) | Message::Pbft(PbftMessage::PrePrepare(_) | PbftMessage::NewView(_)),
             ) => self.stream.between(VIEW_TIMEOUT_MS * 7 / 10, VIEW_TIMEOUT_MS * 11 / 10),
-            Words::Consensus(_) | Words::Endorsement(_) => 0,
+            WirePayload::Consensus(_) | WirePayload::Endorsement(_) => 0,
         }
     }
 }

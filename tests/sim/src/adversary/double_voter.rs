@@ -3,8 +3,8 @@
 //! It is otherwise honest. Invariant: all its votes are validly signed.
 
 use super::{
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::rng::Stream;
 use quorate_consensus::{Message, Vote};
@@ -13,19 +13,19 @@ use quorate_types::{Digest, ReplicaIndex};
 /// An adversary that casts conflicting votes, including votes for blocks that do not exist.
 #[derive(Debug)]
 pub(super) struct DoubleVoter {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    extra: Vec<Addressed>,
+    extra: Vec<AddressedPayload>,
 }
 
 impl DoubleVoter {
-    pub(super) const fn new(signer: Signer, stream: Stream) -> Self {
+    pub(super) const fn new(signer: AdversarySigner, stream: Stream) -> Self {
         Self { signer, stream, extra: Vec::new() }
     }
 }
 
-impl Behaviour for DoubleVoter {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+impl ByzantineBehaviour for DoubleVoter {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         if let Message::Proposal(proposal) = message {
             let block = &proposal.block;
             let vote = Message::Vote(self.signer.vote(block.view(), block.height(), block.id()));
@@ -36,7 +36,7 @@ impl Behaviour for DoubleVoter {
     }
 
     /// Replaces the core's vote with a random mix of that vote and conflicting ones.
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         let Message::Vote(Vote { view, height, block, .. }) = message else { return vec![message] };
         let elsewhere = Message::Vote(self.signer.vote(view, height, Digest::of(block.as_bytes())));
         let too_high = Message::Vote(self.signer.vote(view, height.next(), block));
@@ -51,7 +51,7 @@ impl Behaviour for DoubleVoter {
         }
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -8,8 +8,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use quorate_consensus::{BlockResponse, CheckpointVote, CommittedBlock, Message, PbftMessage};
 use quorate_types::{Height, Protocol, ReplicaIndex};
@@ -17,21 +17,21 @@ use quorate_types::{Height, Protocol, ReplicaIndex};
 /// An adversary that answers block requests with one block at a time.
 #[derive(Debug)]
 pub(super) struct DrippingSyncPeer {
-    signer: Signer,
+    signer: AdversarySigner,
     /// The highest height for which it has signed a checkpoint.
     signed: Height,
     archive: BTreeMap<Height, CommittedBlock>,
-    extra: Vec<Addressed>,
+    extra: Vec<AddressedPayload>,
 }
 
 impl DrippingSyncPeer {
-    pub(super) const fn new(signer: Signer) -> Self {
+    pub(super) const fn new(signer: AdversarySigner) -> Self {
         Self { signer, signed: Height::ZERO, archive: BTreeMap::new(), extra: Vec::new() }
     }
 }
 
-impl Behaviour for DrippingSyncPeer {
-    fn hears(&mut self, from: ReplicaIndex, message: &Message) -> bool {
+impl ByzantineBehaviour for DrippingSyncPeer {
+    fn on_receive(&mut self, from: ReplicaIndex, message: &Message) -> bool {
         if let Message::CheckpointVote(CheckpointVote { checkpoint, .. }) = message
             && checkpoint.height > self.signed
         {
@@ -55,7 +55,7 @@ impl Behaviour for DrippingSyncPeer {
         self.archive.insert(committed.block.height(), committed);
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

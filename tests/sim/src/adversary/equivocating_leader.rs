@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{invented::Inventor, puppeteer::Behaviour, signer::Signer};
+use super::{command_generator::CommandFabricator, puppeteer::ByzantineBehaviour, signer::AdversarySigner};
 use crate::rng::Stream;
 use quorate_consensus::{Block, Command, Message, Payload, Proposal};
 use quorate_types::ReplicaIndex;
@@ -14,9 +14,9 @@ use quorate_types::ReplicaIndex;
 /// An adversary that proposes two blocks in each view it leads.
 #[derive(Debug)]
 pub(super) struct EquivocatingLeader {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    inventor: Inventor,
+    inventor: CommandFabricator,
     /// The latest pair of conflicting blocks: the honest block and the second proposal.
     blocks: Option<(Arc<Block>, Proposal)>,
     /// The peers that received only the second block.
@@ -24,12 +24,12 @@ pub(super) struct EquivocatingLeader {
 }
 
 impl EquivocatingLeader {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
-        Self { signer, stream, inventor: Inventor::default(), blocks: None, fooled: Vec::new() }
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        Self { signer, stream, inventor: CommandFabricator::default(), blocks: None, fooled: Vec::new() }
     }
 
     /// Returns a conflicting proposal for the same view that extends the same certificate.
-    fn other(&mut self, first: &Proposal) -> Proposal {
+    fn conflicting_proposal(&mut self, first: &Proposal) -> Proposal {
         if let Some((known, other)) = &self.blocks
             && known.id() == first.block.id()
         {
@@ -46,11 +46,11 @@ impl EquivocatingLeader {
     }
 }
 
-impl Behaviour for EquivocatingLeader {
-    fn says(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
+impl ByzantineBehaviour for EquivocatingLeader {
+    fn on_send(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
         match message {
             Message::Proposal(first) => {
-                let other = Message::Proposal(self.other(&first));
+                let other = Message::Proposal(self.conflicting_proposal(&first));
                 let first = Message::Proposal(first);
                 match self.stream.below(5) {
                     0 | 1 => vec![first],

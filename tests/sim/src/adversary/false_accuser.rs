@@ -5,9 +5,9 @@
 //! It is otherwise honest. Invariant: none of its evidence proves an offence.
 
 use super::{
-    memory::Memory,
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    memory::MessageHistory,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::{rng::Stream, statements};
 use quorate_consensus::{Command, Config, Message, Proposal, Vote};
@@ -24,13 +24,13 @@ const ACCUSATIONS_PER_MILLE: u64 = 20;
 
 /// The exclusive upper bound on the index of the signature that it claims is invalid. Slightly more than a
 /// simulated certificate holds.
-const MOST_SIGNATURES: u64 = 24;
+const MAX_SIGNATURE_INDEX: u64 = 24;
 
 /// The maximum number of accusations per run.
-const MOST_ACCUSATIONS: u32 = 40;
+const MAX_ACCUSATIONS: u32 = 40;
 
 /// The counters that it falsely reports for every peer, each growing by 100 per window.
-const ACCUSED_OF: [ConductCounter; 7] = [
+const INFLATED_COUNTERS: [ConductCounter; 7] = [
     ConductCounter::Messages,
     ConductCounter::ProposalsAwaited,
     ConductCounter::ProposalsLate,
@@ -43,23 +43,23 @@ const ACCUSED_OF: [ConductCounter; 7] = [
 /// An adversary that submits false evidence against honest replicas.
 #[derive(Debug)]
 pub(super) struct FalseAccuser {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    memory: Memory,
-    left: u32,
+    memory: MessageHistory,
+    remaining_accusations: u32,
     /// The latest window for which it has sent a conduct statement.
-    stated: Option<WindowIndex>,
-    extra: Vec<Addressed>,
+    last_statement_window: Option<WindowIndex>,
+    extra: Vec<AddressedPayload>,
 }
 
 impl FalseAccuser {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
         Self {
             signer,
             stream,
-            memory: Memory::default(),
-            left: MOST_ACCUSATIONS,
-            stated: None,
+            memory: MessageHistory::default(),
+            remaining_accusations: MAX_ACCUSATIONS,
+            last_statement_window: None,
             extra: Vec::new(),
         }
     }
@@ -70,7 +70,7 @@ impl FalseAccuser {
     }
 
     /// Builds bogus equivocation evidence from two votes attributed to the same voter.
-    fn of_votes(&mut self) -> Option<Evidence> {
+    fn false_vote_evidence(&mut self) -> Option<Evidence> {
         let vote = self.memory.any_vote(&mut self.stream)?;
         let other = match self.stream.below(3) {
             0 => vote.clone(),
@@ -87,22 +87,22 @@ impl FalseAccuser {
     /// Reacts to the first conduct statement received for a window. Sends a statement that accuses every peer
     /// on every counter, a forged copy of it in the name of the received statement's author, and a replay of
     /// the received statement.
-    fn slander(&mut self, heard: &Command) {
+    fn send_false_statements(&mut self, received: &Command) {
         let Ok(ControlCommand::Conduct(statement)) =
-            ControlCommand::decode(heard.head(), &SharedBody::of(heard.body()))
+            ControlCommand::decode(received.head(), &SharedBody::of(received.body()))
         else {
             return;
         };
         let ConductHeader { observer, window, .. } = statement.signed.header;
-        if self.stated >= Some(window) {
+        if self.last_statement_window >= Some(window) {
             return;
         }
-        self.stated = Some(window);
+        self.last_statement_window = Some(window);
         let Config { committee, me, key, .. } = &self.signer.config;
         let of_all = |signer: ReplicaIndex| {
             let peers = committee.replicas().filter(move |peer| *peer != signer);
             let counts =
-                peers.flat_map(|peer| ACCUSED_OF.map(|counter| (peer, counter, window.index() * 100)));
+                peers.flat_map(|peer| INFLATED_COUNTERS.map(|counter| (peer, counter, window.index() * 100)));
             ConductStatement::sign(signer, window, &counts.collect::<ConductCounts>(), committee, key)
         };
         let commands = [of_all(*me), of_all(observer), statement].map(|statement| {
@@ -113,7 +113,7 @@ impl FalseAccuser {
     }
 
     /// Builds bogus invalid-certificate evidence from a proposal whose certificates are valid.
-    fn of_proposal(&self, proposal: &Proposal) -> Evidence {
+    fn false_proposal_evidence(&self, proposal: &Proposal) -> Evidence {
         let (block, entry) = (&proposal.block, proposal.entry.as_ref());
         let committee = &self.signer.config.committee;
         let bytes = statements::proposal(committee, block.view(), block.id(), block.justify(), entry);
@@ -125,23 +125,23 @@ impl FalseAccuser {
     }
 }
 
-impl Behaviour for FalseAccuser {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
-        self.memory.hear(message);
+impl ByzantineBehaviour for FalseAccuser {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+        self.memory.record(message);
         if let Message::Commands(commands) = message {
-            commands.iter().for_each(|command| self.slander(command));
+            commands.iter().for_each(|command| self.send_false_statements(command));
         }
-        if self.left == 0 || !self.stream.chance(ACCUSATIONS_PER_MILLE) {
+        if self.remaining_accusations == 0 || !self.stream.chance(ACCUSATIONS_PER_MILLE) {
             return true;
         }
         let evidence = if let Message::Proposal(proposal) = message {
-            Some(self.of_proposal(proposal))
+            Some(self.false_proposal_evidence(proposal))
         } else {
-            self.of_votes()
+            self.false_vote_evidence()
         };
         if let Some(evidence) = evidence {
-            self.left -= 1;
-            let place = u16::try_from(self.stream.below(MOST_SIGNATURES)).unwrap_or(0);
+            self.remaining_accusations -= 1;
+            let place = u16::try_from(self.stream.below(MAX_SIGNATURE_INDEX)).unwrap_or(0);
             let command = match evidence {
                 Evidence::Contradiction { .. } => ControlCommand::Evidence(evidence),
                 Evidence::InvalidCertificate { .. } => ControlCommand::EvidenceAt { evidence, place },
@@ -153,7 +153,7 @@ impl Behaviour for FalseAccuser {
         true
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -7,68 +7,68 @@
 
 use std::sync::Arc;
 
-use super::{puppeteer::Behaviour, signer::Signer};
+use super::{puppeteer::ByzantineBehaviour, signer::AdversarySigner};
 use quorate_consensus::{Block, Message, Proposal, QuorumCertificate, Vote};
 use quorate_types::{Digest, ReplicaIndex, View};
 
 /// An adversary that treats an ordinary block as genesis.
 #[derive(Debug)]
 pub(super) struct FalseGenesis {
-    signer: Signer,
+    signer: AdversarySigner,
     genesis: QuorumCertificate,
-    heard_a_block: bool,
-    heard_a_certificate: bool,
+    received_block: bool,
+    received_certificate: bool,
     /// The latest block that it proposed on top of the false genesis.
-    made: Option<Arc<Block>>,
+    last_proposed: Option<Arc<Block>>,
 }
 
 impl FalseGenesis {
     /// Creates the adversary. Until it receives a block, its false genesis is a block that does not exist.
-    pub(super) fn new(signer: Signer) -> Self {
+    pub(super) fn new(signer: AdversarySigner) -> Self {
         let mut genesis = QuorumCertificate::genesis(&signer.config.committee);
         genesis.block = Digest::of(b"nobody has this block");
-        Self { signer, genesis, heard_a_block: false, heard_a_certificate: false, made: None }
+        Self { signer, genesis, received_block: false, received_certificate: false, last_proposed: None }
     }
 
     /// Returns a proposal with the same payload and view that extends the false genesis.
     fn proposal(&mut self, honest: &Proposal) -> Proposal {
         let (view, payload) = (honest.block.view(), honest.block.payload().clone());
-        let same_view = self.made.take().filter(|block| block.view() == view);
+        let same_view = self.last_proposed.take().filter(|block| block.view() == view);
         let block = same_view.unwrap_or_else(|| {
             Arc::new(Block::new(view, self.signer.config.me, self.genesis.clone(), payload))
         });
-        self.made = Some(Arc::clone(&block));
+        self.last_proposed = Some(Arc::clone(&block));
         self.signer.proposal(block, honest.entry.clone())
     }
 
     /// Returns a vote for the adversary's block if it proposed in this view. Otherwise withholds the vote
     /// until a certificate has been received.
     fn vote(&self, honest: Vote) -> Option<Vote> {
-        match self.made.as_ref().filter(|block| block.view() == honest.view) {
+        match self.last_proposed.as_ref().filter(|block| block.view() == honest.view) {
             Some(block) => Some(self.signer.vote(block.view(), block.height(), block.id())),
-            None => self.heard_a_certificate.then_some(honest),
+            None => self.received_certificate.then_some(honest),
         }
     }
 
-    fn looks_at(&mut self, block: &Block) {
-        self.heard_a_certificate |= block.justify().view > View::ZERO;
-        if !self.heard_a_block {
-            self.heard_a_block = true;
+    fn observe_block(&mut self, block: &Block) {
+        self.received_certificate |= block.justify().view > View::ZERO;
+        if !self.received_block {
+            self.received_block = true;
             self.genesis.height = block.height();
             self.genesis.block = block.id();
         }
     }
 }
 
-impl Behaviour for FalseGenesis {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+impl ByzantineBehaviour for FalseGenesis {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         if let Message::Proposal(proposal) = message {
-            self.looks_at(&proposal.block);
+            self.observe_block(&proposal.block);
         }
         true
     }
 
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         match message {
             Message::Proposal(honest) if honest.block.justify().view == View::ZERO => {
                 vec![Message::Proposal(self.proposal(&honest))]

@@ -5,10 +5,10 @@
 //! memory.
 
 use super::{
-    invented::Inventor,
-    memory::Memory,
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    command_generator::CommandFabricator,
+    memory::MessageHistory,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::rng::Stream;
 use quorate_consensus::{BlockRequest, Certificates, Message, QuorumCertificate};
@@ -18,22 +18,22 @@ use quorate_types::{Digest, Height, ReplicaIndex, View};
 const FLOODS_PER_MILLE: u64 = 100;
 
 /// The number of messages in one flood.
-const FLOOD: u64 = 20;
+const MESSAGES_PER_FLOOD: u64 = 20;
 
 /// An adversary that floods its peers with useless messages.
 #[derive(Debug)]
 pub(super) struct Flooder {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    memory: Memory,
-    inventor: Inventor,
+    memory: MessageHistory,
+    inventor: CommandFabricator,
     newest: View,
-    extra: Vec<Addressed>,
+    extra: Vec<AddressedPayload>,
 }
 
 impl Flooder {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
-        let (memory, inventor) = (Memory::default(), Inventor::default());
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        let (memory, inventor) = (MessageHistory::default(), CommandFabricator::default());
         Self { signer, stream, memory, inventor, newest: View::ZERO, extra: Vec::new() }
     }
 
@@ -65,15 +65,15 @@ impl Flooder {
     }
 }
 
-impl Behaviour for Flooder {
-    fn hears(&mut self, from: ReplicaIndex, message: &Message) -> bool {
+impl ByzantineBehaviour for Flooder {
+    fn on_receive(&mut self, from: ReplicaIndex, message: &Message) -> bool {
         if let Message::Vote(vote) = message
             && from == vote.voter
         {
             self.newest = self.newest.max(vote.view);
         }
         if self.memory.may_add(&mut self.stream, FLOODS_PER_MILLE) {
-            for _ in 0..FLOOD {
+            for _ in 0..MESSAGES_PER_FLOOD {
                 let message = self.message();
                 self.extra.push((from, message.into()));
             }
@@ -81,7 +81,7 @@ impl Behaviour for Flooder {
         true
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -11,9 +11,9 @@
 use std::sync::Arc;
 
 use super::{
-    memory::{HeardTimeouts, Memory},
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    memory::{MessageHistory, ReceivedTimeouts},
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::{requests::bad_key, rng::Stream, statements};
 use quorate_consensus::{
@@ -33,21 +33,21 @@ const ORDER: [u8; 32] = [
 /// An adversary that forges signatures and certificates.
 #[derive(Debug)]
 pub(super) struct Forger {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    memory: Memory,
-    extra: Vec<Addressed>,
+    memory: MessageHistory,
+    extra: Vec<AddressedPayload>,
 }
 
 impl Forger {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
-        Self { signer, stream, memory: Memory::default(), extra: Vec::new() }
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        Self { signer, stream, memory: MessageHistory::default(), extra: Vec::new() }
     }
 
-    fn forged(&mut self) -> Option<Message> {
+    fn forge_message(&mut self) -> Option<Message> {
         let vote = self.memory.any_vote(&mut self.stream)?;
         Some(match self.stream.below(7) {
-            0 => Message::Vote(self.in_anothers_name(&vote)),
+            0 => Message::Vote(self.impersonate_voter(&vote)),
             1 => Message::Vote(Vote { signature: with_larger_s(vote.signature), ..vote }),
             2 => Message::Vote(Vote { signature: self.with_small_order(vote.signature), ..vote }),
             3 => self.certificates(&vote),
@@ -59,7 +59,7 @@ impl Forger {
                     high_tc: Some(high_tc),
                 })
             }
-            _ => self.entry()?,
+            _ => self.forge_view_entry()?,
         })
     }
 
@@ -75,7 +75,7 @@ impl Forger {
     }
 
     /// Builds a timeout or proposal that enters its view with a forged timeout certificate.
-    fn entry(&mut self) -> Option<Message> {
+    fn forge_view_entry(&mut self) -> Option<Message> {
         let tc = self.timeout_certificate()?;
         let (view, high_qc) = (tc.view.next(), tc.high_qc.clone());
         if self.stream.chance(500) {
@@ -85,7 +85,7 @@ impl Forger {
         Some(Message::Proposal(self.signer.proposal(block, Some(tc))))
     }
 
-    fn in_anothers_name(&self, vote: &Vote) -> Vote {
+    fn impersonate_voter(&self, vote: &Vote) -> Vote {
         let committee = &self.signer.config.committee;
         let block = Digest::of(vote.block.as_bytes());
         let statement = statements::vote(committee, vote.view, vote.height, block);
@@ -96,7 +96,7 @@ impl Forger {
     /// padding, or signatures all made with one key.
     fn certificate(&mut self, vote: &Vote) -> QuorumCertificate {
         let quorum = self.signer.config.committee.size().quorum();
-        let mut forged = self.memory.votes_like(vote);
+        let mut forged = self.memory.matching_votes(vote);
         // Keep one vote less than a quorum, or as many as a smaller committee would need.
         let votes = if self.stream.chance(500) { quorum - 1 } else { self.stream.index(quorum) };
         forged.signatures.truncate(votes);
@@ -144,7 +144,7 @@ impl Forger {
     /// their highest quorum certificate hidden or lowered.
     fn timeout_certificate(&mut self) -> Option<TimeoutCertificate> {
         let committee = &self.signer.config.committee;
-        let HeardTimeouts { view, mut signed, highest } = self.memory.newest_timeouts()?;
+        let ReceivedTimeouts { view, mut signed, highest } = self.memory.newest_timeouts()?;
         let genesis = QuorumCertificate::genesis(committee);
         let short = committee.size().quorum() - 1;
         let high_qc = match self.stream.below(5) {
@@ -194,18 +194,18 @@ fn with_larger_s(signature: Signature) -> Signature {
     Signature::from_bytes(bytes)
 }
 
-impl Behaviour for Forger {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
-        self.memory.hear(message);
+impl ByzantineBehaviour for Forger {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+        self.memory.record(message);
         if self.memory.may_add(&mut self.stream, FORGERIES_PER_MILLE)
-            && let Some(message) = self.forged()
+            && let Some(message) = self.forge_message()
         {
             self.extra.extend(self.signer.to_all(message));
         }
         true
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{puppeteer::Behaviour, signer::Signer};
+use super::{puppeteer::ByzantineBehaviour, signer::AdversarySigner};
 use crate::rng::Stream;
 use quorate_consensus::{Message, QuorumCertificate};
 use quorate_types::{ReplicaIndex, View};
@@ -14,42 +14,42 @@ use quorate_types::{ReplicaIndex, View};
 /// An adversary that makes one replica lock on a block and hides the certificate from the rest.
 #[derive(Debug)]
 pub(super) struct HiddenLock {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
     view: View,
     victim: Option<ReplicaIndex>,
     /// The peers that receive the proposal. Together with the adversary they form a quorum.
-    shown: BTreeSet<ReplicaIndex>,
+    recipients: BTreeSet<ReplicaIndex>,
 }
 
 impl HiddenLock {
-    pub(super) const fn new(signer: Signer, stream: Stream) -> Self {
-        Self { signer, stream, view: View::ZERO, victim: None, shown: BTreeSet::new() }
+    pub(super) const fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        Self { signer, stream, view: View::ZERO, victim: None, recipients: BTreeSet::new() }
     }
 
-    fn choose(&mut self, view: View) {
+    fn choose_victim(&mut self, view: View) {
         if view <= self.view {
             return;
         }
         self.view = view;
         let mut left = self.signer.peers();
         let others = self.signer.config.committee.size().quorum() - 1;
-        self.shown =
+        self.recipients =
             (0..others.min(left.len())).map(|_| left.swap_remove(self.stream.index(left.len()))).collect();
-        self.victim = self.shown.first().copied();
+        self.victim = self.recipients.first().copied();
     }
 }
 
-impl Behaviour for HiddenLock {
-    fn says(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
+impl ByzantineBehaviour for HiddenLock {
+    fn on_send(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
         match message {
             Message::Proposal(proposal) => {
-                self.choose(proposal.block.view());
-                let shown = self.shown.contains(&to).then_some(Message::Proposal(proposal));
+                self.choose_victim(proposal.block.view());
+                let shown = self.recipients.contains(&to).then_some(Message::Proposal(proposal));
                 shown.into_iter().collect()
             }
             Message::Vote(vote) => {
-                self.choose(vote.view);
+                self.choose_victim(vote.view);
                 if self.victim == Some(to) { vec![Message::Vote(vote)] } else { Vec::new() }
             }
             Message::Timeout(timeout) => {

@@ -5,31 +5,32 @@
 //! times out views that a quorum has reached.
 
 use super::{
-    memory::{HeardTimeouts, Memory},
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    memory::{MessageHistory, ReceivedTimeouts},
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use quorate_consensus::{Message, QuorumCertificate, SignedTimeoutView, TimeoutCertificate};
 use quorate_types::{ReplicaIndex, View};
 
 /// An adversary that times out each view before any other replica does.
 #[derive(Debug)]
-pub(super) struct Impatient {
-    signer: Signer,
-    memory: Memory,
-    given_up: View,
-    extra: Vec<Addressed>,
+pub(super) struct ImpatientReplica {
+    signer: AdversarySigner,
+    memory: MessageHistory,
+    last_timeout_view: View,
+    extra: Vec<AddressedPayload>,
 }
 
-impl Impatient {
-    pub(super) fn new(signer: Signer) -> Self {
-        Self { signer, memory: Memory::default(), given_up: View::ZERO, extra: Vec::new() }
+impl ImpatientReplica {
+    pub(super) fn new(signer: AdversarySigner) -> Self {
+        Self { signer, memory: MessageHistory::default(), last_timeout_view: View::ZERO, extra: Vec::new() }
     }
 
     /// Returns the timeout certificate of the latest view with timeouts, if the received timeouts plus its
     /// own form a quorum.
-    fn timed_out(&self) -> Option<TimeoutCertificate> {
-        let HeardTimeouts { view, signed: mut timeouts, highest: high_qc } = self.memory.newest_timeouts()?;
+    fn timeout_certificate(&self) -> Option<TimeoutCertificate> {
+        let ReceivedTimeouts { view, signed: mut timeouts, highest: high_qc } =
+            self.memory.newest_timeouts()?;
         let own = self.signer.timeout(view, high_qc.clone(), None);
         timeouts.push(SignedTimeoutView {
             signer: own.sender,
@@ -42,37 +43,37 @@ impl Impatient {
     }
 
     /// Broadcasts a timeout for the view that these certificates start, unless it already has.
-    fn give_up(&mut self, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) {
+    fn broadcast_timeout(&mut self, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) {
         let view = entry.as_ref().map_or(high_qc.view, |entry| entry.view).next();
-        if view > self.given_up {
-            self.given_up = view;
+        if view > self.last_timeout_view {
+            self.last_timeout_view = view;
             let timeout = self.signer.timeout(view, high_qc, entry);
             self.extra.extend(self.signer.to_all(Message::Timeout(timeout)));
         }
     }
 }
 
-impl Behaviour for Impatient {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
-        self.memory.hear(message);
+impl ByzantineBehaviour for ImpatientReplica {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+        self.memory.record(message);
         if let Message::Vote(vote) = message
-            && let Some(high_qc) = self.memory.certified(vote, &self.signer)
+            && let Some(high_qc) = self.memory.try_certify(vote, &self.signer)
         {
-            self.give_up(high_qc, None);
+            self.broadcast_timeout(high_qc, None);
         }
         if let Message::Timeout(_) = message
-            && let Some(entry) = self.timed_out()
+            && let Some(entry) = self.timeout_certificate()
         {
-            self.give_up(entry.high_qc.clone(), Some(entry));
+            self.broadcast_timeout(entry.high_qc.clone(), Some(entry));
         }
         true
     }
 
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         if matches!(message, Message::Vote(_) | Message::Timeout(_)) { Vec::new() } else { vec![message] }
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

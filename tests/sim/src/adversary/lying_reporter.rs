@@ -9,13 +9,13 @@
 //! It follows the consensus protocol. Invariant: its reports are validly signed.
 
 use super::{
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::{rng::Stream, statements, telemetry::summary};
 use quorate_consensus::{Command, Message, certify::Endorsement};
 use quorate_documents::{
-    observation::{Missed, ReportHeader, WindowSummary},
+    observation::{MissedSamples, ReportHeader, WindowSummary},
     receipt::RECEIPT_TYPE,
 };
 use quorate_knowledge::{
@@ -25,25 +25,25 @@ use quorate_knowledge::{
 use quorate_types::{Digest, Envelope, ReplicaIndex, UnixMillis, WindowIndex, pae};
 
 /// The maximum number of requests and receipts that it forges.
-const MOST_FORGED: u32 = 40;
+const MAX_FORGERIES: u32 = 40;
 
 /// An adversary that sends fabricated reports and endorsements.
 #[derive(Debug)]
 pub(super) struct LyingReporter {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
     newest: Option<WindowIndex>,
     /// The number of requests and receipts that it may still forge.
-    left: u32,
-    extra: Vec<Addressed>,
+    remaining_forgeries: u32,
+    extra: Vec<AddressedPayload>,
 }
 
 impl LyingReporter {
-    pub(super) const fn new(signer: Signer, stream: Stream) -> Self {
-        Self { signer, stream, newest: None, left: MOST_FORGED, extra: Vec::new() }
+    pub(super) const fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        Self { signer, stream, newest: None, remaining_forgeries: MAX_FORGERIES, extra: Vec::new() }
     }
 
-    fn lie(&mut self, window: WindowIndex, signed_at: UnixMillis) -> Command {
+    fn false_report(&mut self, window: WindowIndex, signed_at: UnixMillis) -> Command {
         let summary = match self.stream.below(5) {
             0 => WindowSummary::default(),
             1 => summary(i64::MAX),
@@ -56,7 +56,7 @@ impl LyingReporter {
             replica: self.signer.config.me,
             window,
             selection: None,
-            missed: if self.stream.chance(200) { Missed::Anything } else { Missed::Nothing },
+            missed: if self.stream.chance(200) { MissedSamples::Anything } else { MissedSamples::Nothing },
             signed_at,
             body: Digest::of_value(&summary),
         };
@@ -70,10 +70,10 @@ impl LyingReporter {
     /// Broadcasts a forgery of the envelope, as either an operator request or a receipt. The forgery is the
     /// same body signed by this replica, or the same envelope with one bit flipped.
     fn forge(&mut self, envelope: &[u8]) {
-        if self.left == 0 {
+        if self.remaining_forgeries == 0 {
             return;
         }
-        self.left -= 1;
+        self.remaining_forgeries -= 1;
         let Ok(known) = Envelope::from_json(envelope) else { return };
         let forged = if self.stream.chance(500) {
             let document_type = [OPERATOR_REQUEST_TYPE, RECEIPT_TYPE][self.stream.index(2)];
@@ -98,8 +98,8 @@ impl LyingReporter {
     }
 }
 
-impl Behaviour for LyingReporter {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+impl ByzantineBehaviour for LyingReporter {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         let Message::Commands(commands) = message else { return true };
         for command in commands {
             let report = match ControlCommand::decode(command.head(), &SharedBody::of(command.body())) {
@@ -123,7 +123,7 @@ impl Behaviour for LyingReporter {
             if self.newest.is_none_or(|newest| header.window > newest) {
                 self.newest = Some(header.window);
                 for _ in 0..=self.stream.below(2) {
-                    let lie = self.lie(header.window, header.signed_at);
+                    let lie = self.false_report(header.window, header.signed_at);
                     self.extra.extend(self.signer.to_all(Message::Commands(vec![lie])));
                 }
             }
@@ -131,7 +131,7 @@ impl Behaviour for LyingReporter {
         true
     }
 
-    fn hears_endorsement(&mut self, endorsement: &Endorsement) {
+    fn on_endorsement(&mut self, endorsement: &Endorsement) {
         if !self.stream.chance(200) {
             return;
         }
@@ -148,7 +148,7 @@ impl Behaviour for LyingReporter {
         self.extra.extend(self.signer.to_all(false_one));
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -11,20 +11,21 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{
-    invented::Inventor,
-    memory::Memory,
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    command_generator::CommandFabricator,
+    memory::MessageHistory,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::rng::Stream;
 use quorate_consensus::{
-    Asked, Block, BlockRequest, BlockResponse, Checkpoint, CheckpointCertificate, ChunkRequest, Chunks,
-    CommittedBlock, Gone, Message, Payload, ProvenChunk, QuorumCertificate, Snapshot, StableCheckpoint,
+    Block, BlockRequest, BlockResponse, CatchUpRequest, Checkpoint, CheckpointCertificate, ChunkRequest,
+    Chunks, CommittedBlock, GoneResponse, Message, Payload, ProvenChunk, QuorumCertificate, StableCheckpoint,
+    StateSnapshot,
 };
 use quorate_types::{Digest, InclusionProof, ReplicaIndex, View};
 
 /// The length of the longest fabricated chain, which exceeds the limit for one response.
-const LONG: usize = 200;
+const OVERSIZED_CHAIN_LENGTH: usize = 200;
 
 /// The number of certified checkpoints that it keeps for replaying later.
 const REMEMBERED_CHECKPOINTS: usize = 8;
@@ -32,26 +33,35 @@ const REMEMBERED_CHECKPOINTS: usize = 8;
 /// An adversary that serves invalid blocks, checkpoints and snapshot chunks.
 #[derive(Debug)]
 pub(super) struct LyingSyncPeer {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    memory: Memory,
-    inventor: Inventor,
+    memory: MessageHistory,
+    inventor: CommandFabricator,
     /// The latest honest response from its core, used for unsolicited responses.
-    truth: Option<BlockResponse>,
+    last_honest_response: Option<BlockResponse>,
     checkpoints: VecDeque<StableCheckpoint>,
     /// The previous request that it answered with `Gone`.
-    asked: Option<Asked>,
-    extra: Vec<Addressed>,
+    previous_request: Option<CatchUpRequest>,
+    extra: Vec<AddressedPayload>,
 }
 
 impl LyingSyncPeer {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
-        let (memory, inventor) = (Memory::default(), Inventor::default());
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        let (memory, inventor) = (MessageHistory::default(), CommandFabricator::default());
         let (checkpoints, extra) = (VecDeque::new(), Vec::new());
-        Self { signer, stream, memory, inventor, truth: None, checkpoints, asked: None, extra }
+        Self {
+            signer,
+            stream,
+            memory,
+            inventor,
+            last_honest_response: None,
+            checkpoints,
+            previous_request: None,
+            extra,
+        }
     }
 
-    fn distorted(&mut self, truth: BlockResponse) -> Vec<BlockResponse> {
+    fn corrupt_response(&mut self, truth: BlockResponse) -> Vec<BlockResponse> {
         let BlockResponse { mut blocks, mut tip } = truth.clone();
         match self.stream.below(8) {
             0 => return Vec::new(),
@@ -74,12 +84,12 @@ impl LyingSyncPeer {
 
     /// Fabricates a chain that starts at genesis or at the requester's height. Each block extends a
     /// certificate that lacks a quorum.
-    fn invented(&mut self, request: &BlockRequest) -> BlockResponse {
+    fn fabricate_chain(&mut self, request: &BlockRequest) -> BlockResponse {
         let mut justify = QuorumCertificate::genesis(&self.signer.config.committee);
         if self.stream.chance(500) {
             justify.height = request.above;
         }
-        let length = if self.stream.chance(300) { LONG } else { 1 + self.stream.index(5) };
+        let length = if self.stream.chance(300) { OVERSIZED_CHAIN_LENGTH } else { 1 + self.stream.index(5) };
         let mut blocks: Vec<Arc<Block>> = Vec::new();
         for _ in 0..length {
             let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
@@ -122,10 +132,10 @@ impl LyingSyncPeer {
     }
 
     /// Replies that the requested data, or the data of the previous request, has been pruned.
-    fn gone(&mut self, from: ReplicaIndex, asked: Asked) {
-        let before = self.asked.replace(asked).filter(|_| self.stream.chance(300));
+    fn reply_gone(&mut self, from: ReplicaIndex, asked: CatchUpRequest) {
+        let before = self.previous_request.replace(asked).filter(|_| self.stream.chance(300));
         if let Some(checkpoint) = self.checkpoint() {
-            let gone = Gone { asked: before.unwrap_or(asked), checkpoint };
+            let gone = GoneResponse { asked: before.unwrap_or(asked), checkpoint };
             self.extra.push((from, Message::Gone(gone).into()));
         }
     }
@@ -140,7 +150,7 @@ impl LyingSyncPeer {
     }
 
     /// Forges a checkpoint of a false state at a committed block, using its own signature for every signer.
-    fn forged(&self, committed: CommittedBlock) -> StableCheckpoint {
+    fn forge_checkpoint(&self, committed: CommittedBlock) -> StableCheckpoint {
         let CommittedBlock { block, certificate: qc } = committed;
         let (height, view, block) = (block.height(), block.view(), block.id());
         let vote = self.signer.checkpoint(Checkpoint { height, view, block, state: false_state().id() });
@@ -161,10 +171,10 @@ impl LyingSyncPeer {
         Message::Chunks(Chunks { height, root, first, chunks })
     }
 
-    fn lie_of_chunks(&mut self, from: ReplicaIndex, request: &ChunkRequest) {
+    fn answer_chunk_request(&mut self, from: ReplicaIndex, request: &ChunkRequest) {
         match self.stream.below(4) {
             0 => {}
-            1 => self.gone(from, Asked::Chunks(*request)),
+            1 => self.reply_gone(from, CatchUpRequest::Chunks(*request)),
             many => {
                 for _ in 0..many {
                     let lie = self.false_chunks(request);
@@ -175,24 +185,24 @@ impl LyingSyncPeer {
     }
 }
 
-fn false_state() -> Snapshot {
-    Snapshot::cut(&[1; 1_000], 100).expect("it is small")
+fn false_state() -> StateSnapshot {
+    StateSnapshot::cut(&[1; 1_000], 100).expect("it is small")
 }
 
-impl Behaviour for LyingSyncPeer {
-    fn hears(&mut self, from: ReplicaIndex, message: &Message) -> bool {
-        if let Message::Checkpoint(checkpoint) | Message::Gone(Gone { checkpoint, .. }) = message {
+impl ByzantineBehaviour for LyingSyncPeer {
+    fn on_receive(&mut self, from: ReplicaIndex, message: &Message) -> bool {
+        if let Message::Checkpoint(checkpoint) | Message::Gone(GoneResponse { checkpoint, .. }) = message {
             self.remember(checkpoint);
         }
         if let Message::CheckpointVote(vote) = message {
             self.contradict(&vote.checkpoint);
         }
         if let Message::ChunkRequest(request) = message {
-            self.lie_of_chunks(from, request);
+            self.answer_chunk_request(from, request);
         }
         let Message::BlockRequest(request) = message else {
             if self.memory.may_add(&mut self.stream, 20)
-                && let Some(truth) = self.truth.clone()
+                && let Some(truth) = self.last_honest_response.clone()
             {
                 self.extra.push((from, Message::BlockResponse(truth).into()));
             }
@@ -201,11 +211,11 @@ impl Behaviour for LyingSyncPeer {
         match self.stream.below(5) {
             0 => false,
             2 if !self.checkpoints.is_empty() => {
-                self.gone(from, Asked::Blocks(*request));
+                self.reply_gone(from, CatchUpRequest::Blocks(*request));
                 false
             }
             1 => {
-                let lie = self.invented(request);
+                let lie = self.fabricate_chain(request);
                 self.extra.push((from, Message::BlockResponse(lie).into()));
                 false
             }
@@ -215,18 +225,18 @@ impl Behaviour for LyingSyncPeer {
 
     fn commits(&mut self, committed: CommittedBlock) {
         if self.memory.may_add(&mut self.stream, 100) {
-            let forged = self.forged(committed);
+            let forged = self.forge_checkpoint(committed);
             self.extra.extend(self.signer.to_all(Message::Checkpoint(forged)));
         }
     }
 
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         let Message::BlockResponse(truth) = message else { return vec![message] };
-        self.truth = Some(truth.clone());
-        self.distorted(truth).into_iter().map(Message::BlockResponse).collect()
+        self.last_honest_response = Some(truth.clone());
+        self.corrupt_response(truth).into_iter().map(Message::BlockResponse).collect()
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -5,27 +5,27 @@
 
 use std::collections::VecDeque;
 
-use super::signer::Signer;
+use super::signer::AdversarySigner;
 use crate::rng::Stream;
 use quorate_consensus::{Message, QuorumCertificate, SignedTimeoutView, Timeout, Vote};
 use quorate_types::View;
 
 /// The maximum number of messages in the history.
-const MOST_REMEMBERED: usize = 256;
+const MAX_HISTORY_LEN: usize = 256;
 
 /// The maximum number of extra messages that one adversary sends in a run.
-const MOST_ADDED: u64 = 600;
+const MAX_EXTRA_MESSAGES: u64 = 600;
 
 /// The messages that an adversary received most recently.
 #[derive(Debug)]
-pub(super) struct Memory {
-    heard: VecDeque<Message>,
-    left: u64,
+pub(super) struct MessageHistory {
+    received: VecDeque<Message>,
+    remaining_budget: u64,
 }
 
 /// The timeout messages received for one view.
 #[derive(Clone, Debug)]
-pub(super) struct HeardTimeouts {
+pub(super) struct ReceivedTimeouts {
     /// The view that timed out.
     pub(super) view: View,
     /// One signed timeout per sender, sorted by sender.
@@ -34,42 +34,42 @@ pub(super) struct HeardTimeouts {
     pub(super) highest: QuorumCertificate,
 }
 
-impl Default for Memory {
+impl Default for MessageHistory {
     fn default() -> Self {
-        Self { heard: VecDeque::new(), left: MOST_ADDED }
+        Self { received: VecDeque::new(), remaining_budget: MAX_EXTRA_MESSAGES }
     }
 }
 
-impl Memory {
-    pub(super) fn hear(&mut self, message: &Message) {
-        self.heard.push_back(message.clone());
-        if self.heard.len() > MOST_REMEMBERED {
-            self.heard.pop_front();
+impl MessageHistory {
+    pub(super) fn record(&mut self, message: &Message) {
+        self.received.push_back(message.clone());
+        if self.received.len() > MAX_HISTORY_LEN {
+            self.received.pop_front();
         }
     }
 
     /// Returns whether to send an extra message now: true with probability `per_mille` until the budget is
     /// used up.
     pub(super) const fn may_add(&mut self, stream: &mut Stream, per_mille: u64) -> bool {
-        let yes = self.left > 0 && stream.chance(per_mille);
+        let yes = self.remaining_budget > 0 && stream.chance(per_mille);
         if yes {
-            self.left -= 1;
+            self.remaining_budget -= 1;
         }
         yes
     }
 
-    pub(super) fn any(&self, stream: &mut Stream) -> Option<Message> {
-        (!self.heard.is_empty()).then(|| self.heard[stream.index(self.heard.len())].clone())
+    pub(super) fn random_message(&self, stream: &mut Stream) -> Option<Message> {
+        (!self.received.is_empty()).then(|| self.received[stream.index(self.received.len())].clone())
     }
 
     fn votes(&self) -> impl Iterator<Item = &Vote> {
-        self.heard
+        self.received
             .iter()
             .filter_map(|message| if let Message::Vote(vote) = message { Some(vote) } else { None })
     }
 
     fn timeouts(&self) -> impl Iterator<Item = &Timeout> {
-        self.heard
+        self.received
             .iter()
             .filter_map(|message| if let Message::Timeout(timeout) = message { Some(timeout) } else { None })
     }
@@ -81,7 +81,7 @@ impl Memory {
     }
 
     /// Collects the received votes for the same block and view as `like`, one per voter, sorted by voter.
-    pub(super) fn votes_like(&self, like: &Vote) -> QuorumCertificate {
+    pub(super) fn matching_votes(&self, like: &Vote) -> QuorumCertificate {
         let same =
             |vote: &&Vote| (vote.view, vote.height, vote.block) == (like.view, like.height, like.block);
         let mut signatures: Vec<_> =
@@ -93,8 +93,8 @@ impl Memory {
 
     /// Returns a certificate for the block that `vote` supports, if the received votes plus the adversary's
     /// vote form a quorum.
-    pub(super) fn certified(&self, vote: &Vote, signer: &Signer) -> Option<QuorumCertificate> {
-        let mut certificate = self.votes_like(vote);
+    pub(super) fn try_certify(&self, vote: &Vote, signer: &AdversarySigner) -> Option<QuorumCertificate> {
+        let mut certificate = self.matching_votes(vote);
         let own = signer.vote(vote.view, vote.height, vote.block);
         certificate.signatures.push((own.voter, own.signature));
         certificate.signatures.sort_by_key(|(voter, _)| *voter);
@@ -103,7 +103,7 @@ impl Memory {
     }
 
     /// Returns the received timeouts of the latest view that has any.
-    pub(super) fn newest_timeouts(&self) -> Option<HeardTimeouts> {
+    pub(super) fn newest_timeouts(&self) -> Option<ReceivedTimeouts> {
         let view = self.timeouts().map(|timeout| timeout.view).max()?;
         let newest = || self.timeouts().filter(|timeout| timeout.view == view);
         let highest = newest().max_by_key(|timeout| timeout.high_qc.view)?.high_qc.clone();
@@ -116,6 +116,6 @@ impl Memory {
             .collect();
         signed.sort_by_key(|timeout| timeout.signer);
         signed.dedup_by_key(|timeout| timeout.signer);
-        Some(HeardTimeouts { view, signed, highest })
+        Some(ReceivedTimeouts { view, signed, highest })
     }
 }

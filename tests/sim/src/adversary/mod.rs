@@ -4,6 +4,7 @@
 //! mark on their messages. Invariant: an adversary sends a bounded number of dishonest messages and
 //! fabricates a bounded number of commands, so the cluster can become idle.
 
+mod command_generator;
 mod delaying_leader;
 mod double_voter;
 mod dripping_sync_peer;
@@ -14,7 +15,6 @@ mod flooder;
 mod forger;
 mod hidden_lock;
 mod impatient;
-mod invented;
 mod lying_reporter;
 mod lying_sync_peer;
 mod memory;
@@ -44,32 +44,32 @@ use self::{
     flooder::Flooder,
     forger::Forger,
     hidden_lock::HiddenLock,
-    impatient::Impatient,
+    impatient::ImpatientReplica,
     lying_reporter::LyingReporter,
     lying_sync_peer::LyingSyncPeer,
     mutator::Mutator,
-    pbft::{PbftTraitor, Trick},
+    pbft::{PbftAdversary, PbftAttack},
     puppeteer::Puppeteer,
     replayer::Replayer,
     selective_sender::SelectiveSender,
-    signer::Signer,
-    silent::Silent,
+    signer::AdversarySigner,
+    silent::SilentReplica,
     stale_proposer::StaleProposer,
     twin::Twin,
-    unfair_leader::{Trick as Unfairness, UnfairLeader},
+    unfair_leader::{UnfairLeader, UnfairStrategy as Unfairness},
     vote_withholder::VoteWithholder,
 };
-use crate::{letter::Letter, rng::Stream};
+use crate::{rng::Stream, wire::SimMessage};
 use quorate_consensus::{Command, Config};
 use quorate_types::{Protocol, ReplicaIndex};
 
 pub use reporting::reporting;
-pub use twin::{Side, Sides};
+pub use twin::{TwinSchedule, TwinSide};
 
 /// A Byzantine replica. All times are in milliseconds.
 pub trait Adversary: fmt::Debug {
     /// Handles an incoming message.
-    fn receive(&mut self, now_ms: u64, letter: Letter);
+    fn receive(&mut self, now_ms: u64, letter: SimMessage);
     /// Handles a command from a client that assumes this replica is honest.
     fn submit(&mut self, now_ms: u64, command: &Command);
     /// Handles a new connection to `peer`.
@@ -79,7 +79,7 @@ pub trait Adversary: fmt::Debug {
     /// Returns the time at which the adversary's timer next expires.
     fn next_wake_ms(&self) -> Option<u64>;
     /// Takes the outgoing messages, in send order.
-    fn letters(&mut self) -> Vec<Letter>;
+    fn letters(&mut self) -> Vec<SimMessage>;
 }
 
 /// The Byzantine behaviours that the simulator implements.
@@ -160,15 +160,20 @@ impl AdversaryKind {
 /// Creates an adversary of the given kind. For a twin, `sides` specifies which side each replica is connected
 /// to over time.
 #[must_use]
-pub fn adversary(kind: AdversaryKind, config: Config, sides: &Sides, stream: Stream) -> Box<dyn Adversary> {
-    let signer = Signer::new(config.clone());
+pub fn adversary(
+    kind: AdversaryKind,
+    config: Config,
+    sides: &TwinSchedule,
+    stream: Stream,
+) -> Box<dyn Adversary> {
+    let signer = AdversarySigner::new(config.clone());
     if config.committee.protocol() == Protocol::Pbft
-        && let Some(trick) = Trick::of(kind)
+        && let Some(trick) = PbftAttack::of(kind)
     {
-        return Box::new(Puppeteer::new(config, PbftTraitor::new(trick, signer, stream)));
+        return Box::new(Puppeteer::new(config, PbftAdversary::new(trick, signer, stream)));
     }
     match kind {
-        AdversaryKind::Silent => Box::new(Silent),
+        AdversaryKind::Silent => Box::new(SilentReplica),
         AdversaryKind::EquivocatingLeader => {
             Box::new(Puppeteer::new(config, EquivocatingLeader::new(signer, stream)))
         }
@@ -188,7 +193,7 @@ pub fn adversary(kind: AdversaryKind, config: Config, sides: &Sides, stream: Str
         AdversaryKind::Mutator => Box::new(Puppeteer::new(config, Mutator::new(signer, stream))),
         AdversaryKind::StaleProposer => Box::new(Puppeteer::new(config, StaleProposer::new(signer, stream))),
         AdversaryKind::FalseGenesis => Box::new(Puppeteer::new(config, FalseGenesis::new(signer))),
-        AdversaryKind::Impatient => Box::new(Puppeteer::new(config, Impatient::new(signer))),
+        AdversaryKind::Impatient => Box::new(Puppeteer::new(config, ImpatientReplica::new(signer))),
         AdversaryKind::FalseAccuser => Box::new(Puppeteer::new(config, FalseAccuser::new(signer, stream))),
         AdversaryKind::Twin => Box::new(Twin::new(config, sides.clone())),
         AdversaryKind::ThrottlingLeader => Box::new(UnfairLeader::new(Unfairness::Throttles, config)),

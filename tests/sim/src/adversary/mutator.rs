@@ -8,9 +8,9 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
 
 use super::{
-    memory::Memory,
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    memory::MessageHistory,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::rng::Stream;
 use quorate_consensus::{Message, Proposal, Timeout, Vote, certify::Endorsement};
@@ -23,26 +23,26 @@ const TRIES: usize = 8;
 const MUTATED_PER_MILLE: u64 = 400;
 
 /// The probability, per mille, that a received message is mutated and forwarded.
-const PASSED_ON_PER_MILLE: u64 = 50;
+const FORWARDED_PER_MILLE: u64 = 50;
 
 /// The maximum number of `Commands` messages to mutate. Each mutation creates new commands, which honest
 /// replicas forward. In a large committee each would return often enough to trigger another mutation, and the
 /// cluster would never become idle.
-const MOST_WITH_COMMANDS: usize = 64;
+const MAX_COMMAND_MUTATIONS: usize = 64;
 
 /// An adversary that flips single bits in the messages it sends and forwards.
 #[derive(Debug)]
 pub(super) struct Mutator {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    memory: Memory,
-    extra: Vec<Addressed>,
-    with_commands: usize,
+    memory: MessageHistory,
+    extra: Vec<AddressedPayload>,
+    command_mutations: usize,
 }
 
 impl Mutator {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
-        Self { signer, stream, memory: Memory::default(), extra: Vec::new(), with_commands: 0 }
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        Self { signer, stream, memory: MessageHistory::default(), extra: Vec::new(), command_mutations: 0 }
     }
 
     fn mutated<T: BorshSerialize + BorshDeserialize + PartialEq>(&mut self, message: &T) -> Option<T> {
@@ -57,8 +57,8 @@ impl Mutator {
 
     fn mutated_message(&mut self, message: &Message) -> Option<Message> {
         if matches!(message, Message::Commands(_)) {
-            self.with_commands += 1;
-            if self.with_commands > MOST_WITH_COMMANDS {
+            self.command_mutations += 1;
+            if self.command_mutations > MAX_COMMAND_MUTATIONS {
                 return None;
             }
         }
@@ -66,7 +66,7 @@ impl Mutator {
     }
 
     /// Re-signs a mutated message with the adversary's key, so that the signature is valid.
-    fn signed_anew(&self, message: Message) -> Message {
+    fn sign_again(&self, message: Message) -> Message {
         match message {
             Message::Proposal(Proposal { block, entry, .. }) => {
                 Message::Proposal(self.signer.proposal(Arc::clone(&block), entry))
@@ -92,9 +92,9 @@ impl Mutator {
     }
 }
 
-impl Behaviour for Mutator {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
-        if self.memory.may_add(&mut self.stream, PASSED_ON_PER_MILLE)
+impl ByzantineBehaviour for Mutator {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+        if self.memory.may_add(&mut self.stream, FORWARDED_PER_MILLE)
             && let Some(mutated) = self.mutated_message(message)
         {
             self.extra.extend(self.signer.to_all(mutated));
@@ -102,24 +102,24 @@ impl Behaviour for Mutator {
         true
     }
 
-    fn hears_endorsement(&mut self, endorsement: &Endorsement) {
-        if self.memory.may_add(&mut self.stream, PASSED_ON_PER_MILLE) {
+    fn on_endorsement(&mut self, endorsement: &Endorsement) {
+        if self.memory.may_add(&mut self.stream, FORWARDED_PER_MILLE) {
             let own = Endorsement { signer: self.signer.config.me, ..endorsement.clone() };
             let mutated = self.mutated(&own);
             self.extra.extend(mutated.into_iter().flat_map(|mutated| self.signer.to_all(mutated)));
         }
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         if !self.stream.chance(MUTATED_PER_MILLE) {
             return vec![message];
         }
         let Some(mutated) = self.mutated_message(&message) else { return vec![message] };
-        let mutated = if self.stream.chance(500) { self.signed_anew(mutated) } else { mutated };
+        let mutated = if self.stream.chance(500) { self.sign_again(mutated) } else { mutated };
         match self.stream.below(3) {
             0 => vec![mutated],
             1 => vec![mutated, message],

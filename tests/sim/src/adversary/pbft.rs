@@ -11,15 +11,15 @@ use std::{
 
 use super::{
     AdversaryKind,
-    invented::Inventor,
-    memory::Memory,
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    command_generator::CommandFabricator,
+    memory::MessageHistory,
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::rng::Stream;
 use quorate_consensus::{
-    Block, Command, Message, NewView, Payload, PbftMessage, PrePrepare, Prepared, QuorumCertificate, Status,
-    ViewChange, Vote,
+    Block, Command, Message, NewView, Payload, PbftMessage, PbftStatus, PrePrepare, PreparedBlock,
+    QuorumCertificate, ViewChange, Vote,
 };
 use quorate_types::{Digest, Height, ReplicaIndex, View};
 
@@ -28,7 +28,7 @@ const ADDED_PER_MILLE: u64 = 200;
 
 /// An attack on PBFT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trick {
+pub(super) enum PbftAttack {
     /// Proposes two blocks in each slot, and sends each peer a vote for the block that peer received.
     TwoProposals,
     /// Votes for every proposed block, and for blocks that do not exist.
@@ -50,7 +50,7 @@ pub(super) enum Trick {
     Omission,
 }
 
-impl Trick {
+impl PbftAttack {
     /// Returns the PBFT attack for this kind of adversary, or `None` if it behaves as it does under HotStuff.
     pub(super) const fn of(kind: AdversaryKind) -> Option<Self> {
         match kind {
@@ -82,48 +82,48 @@ impl Trick {
 
 /// An adversary that carries out one attack on PBFT.
 #[derive(Debug)]
-pub(super) struct PbftTraitor {
-    trick: Trick,
-    signer: Signer,
+pub(super) struct PbftAdversary {
+    trick: PbftAttack,
+    signer: AdversarySigner,
     stream: Stream,
-    memory: Memory,
-    inventor: Inventor,
+    memory: MessageHistory,
+    inventor: CommandFabricator,
     /// For each slot in which it proposed, the conflicting proposal and the peers that received only that
     /// one.
-    others: BTreeMap<(View, Height), (PrePrepare, Vec<ReplicaIndex>)>,
+    conflicting: BTreeMap<(View, Height), (PrePrepare, Vec<ReplicaIndex>)>,
     /// The latest view change from each replica.
     changes: BTreeMap<ReplicaIndex, ViewChange>,
     victim: (View, Option<ReplicaIndex>),
-    asked: View,
+    requested_view: View,
     /// The digests of the commands that it omits.
     left_out: BTreeSet<Digest>,
     /// The latest proposed block received for each height.
-    heard: BTreeMap<Height, Arc<Block>>,
-    extra: Vec<Addressed>,
+    proposed_blocks: BTreeMap<Height, Arc<Block>>,
+    extra: Vec<AddressedPayload>,
 }
 
-impl PbftTraitor {
-    pub(super) fn new(trick: Trick, signer: Signer, stream: Stream) -> Self {
+impl PbftAdversary {
+    pub(super) fn new(trick: PbftAttack, signer: AdversarySigner, stream: Stream) -> Self {
         Self {
             trick,
             signer,
             stream,
-            memory: Memory::default(),
-            inventor: Inventor::default(),
-            others: BTreeMap::new(),
+            memory: MessageHistory::default(),
+            inventor: CommandFabricator::default(),
+            conflicting: BTreeMap::new(),
             changes: BTreeMap::new(),
             victim: (View::ZERO, None),
-            asked: View::ZERO,
+            requested_view: View::ZERO,
             left_out: BTreeSet::new(),
-            heard: BTreeMap::new(),
+            proposed_blocks: BTreeMap::new(),
             extra: Vec::new(),
         }
     }
 
     /// Returns a conflicting proposal for the same slot. Repeated calls return the same one.
-    fn other(&mut self, first: &PrePrepare) -> PrePrepare {
+    fn conflicting_proposal(&mut self, first: &PrePrepare) -> PrePrepare {
         let slot = (first.prepare.view, first.prepare.height);
-        if let Some((other, _)) = self.others.get(&slot) {
+        if let Some((other, _)) = self.conflicting.get(&slot) {
             return other.clone();
         }
         let mut commands = first.block.payload().commands().to_vec();
@@ -132,25 +132,25 @@ impl PbftTraitor {
         let block = Arc::new(Block::new(slot.0, me, link, Payload::new(commands)));
         let prepare = self.signer.prepare(slot.0, slot.1, block.id());
         let other = PrePrepare { block, prepare };
-        self.others.insert(slot, (other.clone(), Vec::new()));
+        self.conflicting.insert(slot, (other.clone(), Vec::new()));
         other
     }
 
     fn two_proposals(&mut self, to: ReplicaIndex, message: PbftMessage) -> Vec<PbftMessage> {
         if let PbftMessage::PrePrepare(first) = &message {
-            let other = PbftMessage::PrePrepare(self.other(first));
+            let other = PbftMessage::PrePrepare(self.conflicting_proposal(first));
             let slot = (first.prepare.view, first.prepare.height);
             return match self.stream.below(5) {
                 0 | 1 => vec![message],
                 2 => vec![message, other],
                 _ => {
-                    self.others.entry(slot).and_modify(|(_, fooled)| fooled.push(to));
+                    self.conflicting.entry(slot).and_modify(|(_, fooled)| fooled.push(to));
                     vec![other]
                 }
             };
         }
         if let PbftMessage::Commit(vote) = &message
-            && let Some((other, fooled)) = self.others.get(&(vote.view, vote.height))
+            && let Some((other, fooled)) = self.conflicting.get(&(vote.view, vote.height))
             && fooled.contains(&to)
         {
             let vote = self.signer.vote(vote.view, vote.height, other.block.id());
@@ -174,7 +174,7 @@ impl PbftTraitor {
     }
 
     /// Builds a view change that claims no block was ever prepared or decided.
-    fn ignorant(&self, view: View) -> ViewChange {
+    fn empty_view_change(&self, view: View) -> ViewChange {
         let decided = QuorumCertificate::genesis(&self.signer.config.committee);
         self.signer.view_change(view, decided, None)
     }
@@ -188,7 +188,9 @@ impl PbftTraitor {
                 }
                 if self.victim.1 == Some(to) { vec![message] } else { Vec::new() }
             }
-            PbftMessage::ViewChange(change) => vec![PbftMessage::ViewChange(self.ignorant(change.view))],
+            PbftMessage::ViewChange(change) => {
+                vec![PbftMessage::ViewChange(self.empty_view_change(change.view))]
+            }
             // Sending its status or decided blocks would reveal the hidden commit.
             PbftMessage::Status(_) | PbftMessage::Decided(_) => Vec::new(),
             PbftMessage::PrePrepare(_)
@@ -205,20 +207,21 @@ impl PbftTraitor {
         if let PbftMessage::NewView(honest) = &message
             && self.stream.chance(700)
         {
-            return vec![self.of_the_ignorant(honest.view)];
+            return vec![self.stale_new_view(honest.view)];
         }
         if let PbftMessage::PrePrepare(honest) = &message
             && honest.prepare.view > View::new(1)
             && self.stream.chance(600)
         {
-            let below = honest.block.height().previous().and_then(|below| self.heard.get(&below)).cloned();
+            let below =
+                honest.block.height().previous().and_then(|below| self.proposed_blocks.get(&below)).cloned();
             let other = match below.filter(|_| self.stream.chance(500)) {
                 // A lagging replica may not have learned yet that this height is decided.
                 Some(block) => {
                     let prepare = Vote { height: block.height(), ..honest.prepare.clone() };
-                    self.other(&PrePrepare { block, prepare })
+                    self.conflicting_proposal(&PrePrepare { block, prepare })
                 }
-                None => self.other(honest),
+                None => self.conflicting_proposal(honest),
             };
             return vec![PbftMessage::PrePrepare(other), message];
         }
@@ -226,10 +229,10 @@ impl PbftTraitor {
     }
 
     /// Builds the `NewView` message for a view that it leads from the least up-to-date view changes.
-    fn of_the_ignorant(&mut self, view: View) -> PbftMessage {
+    fn stale_new_view(&mut self, view: View) -> PbftMessage {
         let mut changes: Vec<_> =
             self.changes.values().filter(|change| change.view == view).cloned().collect();
-        changes.push(self.ignorant(view));
+        changes.push(self.empty_view_change(view));
         changes.sort_by_key(|change| (change.prepared.is_some(), change.decided.height));
         changes.dedup_by_key(|change| change.sender);
         let quorum = self.signer.config.committee.size().quorum();
@@ -239,7 +242,7 @@ impl PbftTraitor {
         PbftMessage::NewView(self.signer.new_view(view, changes))
     }
 
-    fn forged(&mut self, vote: &Vote) -> PbftMessage {
+    fn forge_message(&mut self, vote: &Vote) -> PbftMessage {
         let Vote { view, height, block, .. } = *vote;
         let everybody = self.signer.config.committee.replicas();
         let own = self.signer.vote(view, height, block);
@@ -247,7 +250,7 @@ impl PbftTraitor {
         let certificate = QuorumCertificate { view, height, block, signatures };
         match self.stream.below(5) {
             0 => PbftMessage::Commit(Vote { signature: own.signature, ..vote.clone() }),
-            1 => PbftMessage::Status(Status { view, decided: certificate }),
+            1 => PbftMessage::Status(PbftStatus { view, decided: certificate }),
             2 => {
                 let change = self.signer.view_change(view.next(), certificate, None);
                 PbftMessage::ViewChange(change)
@@ -265,19 +268,19 @@ impl PbftTraitor {
         while size.leader(next) != self.signer.config.me {
             next = next.next();
         }
-        let own = self.ignorant(next);
+        let own = self.empty_view_change(next);
         let replicas = self.signer.config.committee.replicas().take(size.quorum());
         let changes = replicas.map(|sender| ViewChange { sender, ..own.clone() }).collect();
         let new_view = PbftMessage::NewView(self.signer.new_view(next, changes));
-        if let Some((_, newest)) = self.heard.last_key_value() {
+        if let Some((_, newest)) = self.proposed_blocks.last_key_value() {
             let (view, height, block) = (newest.view(), newest.height(), newest.id());
             let link = QuorumCertificate { view, height, block, signatures: Vec::new() };
             let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
             let block = Arc::new(Block::new(next, self.signer.config.me, link, payload));
             let prepare = self.signer.prepare(next, block.height(), block.id());
             let proposal = PbftMessage::PrePrepare(PrePrepare { block, prepare });
-            for said in [&new_view, &proposal] {
-                self.extra.extend(self.signer.to_all(Message::Pbft(said.clone())));
+            for output in [&new_view, &proposal] {
+                self.extra.extend(self.signer.to_all(Message::Pbft(output.clone())));
             }
         }
         new_view
@@ -296,7 +299,7 @@ impl PbftTraitor {
         let signatures =
             self.signer.config.committee.replicas().map(|signer| (signer, own.signature)).collect();
         let certificate = QuorumCertificate { view, height: block.height(), block: block.id(), signatures };
-        let prepared = Prepared { header: block.header(), certificate };
+        let prepared = PreparedBlock { header: block.header(), certificate };
         self.signer.view_change(view.next(), decided, Some(prepared))
     }
 
@@ -308,15 +311,15 @@ impl PbftTraitor {
         match self.stream.below(4) {
             0 => PbftMessage::Prepare(self.signer.prepare(view, height, block)),
             1 => PbftMessage::Commit(self.signer.vote(view, height, block)),
-            2 => PbftMessage::ViewChange(self.ignorant(view)),
+            2 => PbftMessage::ViewChange(self.empty_view_change(view)),
             _ => PbftMessage::Wanted(block),
         }
     }
 
     /// Returns a received message, either unchanged or with its signature attached to different content.
     fn replayed(&mut self) -> Option<PbftMessage> {
-        let Message::Pbft(heard) = self.memory.any(&mut self.stream)? else { return None };
-        Some(match (heard, self.stream.below(5)) {
+        let Message::Pbft(received) = self.memory.random_message(&mut self.stream)? else { return None };
+        Some(match (received, self.stream.below(5)) {
             (PbftMessage::Prepare(vote), 0) => PbftMessage::Commit(vote),
             (PbftMessage::Commit(vote), 0) => PbftMessage::Prepare(vote),
             (PbftMessage::Commit(vote), 1) => {
@@ -329,12 +332,12 @@ impl PbftTraitor {
             (PbftMessage::NewView(NewView { view, changes, signature }), 0) => {
                 PbftMessage::NewView(NewView { view: view.next(), changes, signature })
             }
-            (heard, _) => heard,
+            (received, _) => received,
         })
     }
 
     /// Queues the extra message, if any, that this attack sends in reply to `message`.
-    fn add(&mut self, from: ReplicaIndex, message: &Message) {
+    fn queue_extra_message(&mut self, from: ReplicaIndex, message: &Message) {
         let vote = if let Message::Pbft(
             PbftMessage::Prepare(vote)
             | PbftMessage::Commit(vote)
@@ -346,10 +349,10 @@ impl PbftTraitor {
             None
         };
         let added = match (self.trick, vote) {
-            (Trick::Forgery, Some(vote)) => Some(self.forged(&vote)),
-            (Trick::Flood, _) => Some(self.flood()),
-            (Trick::Replay, _) => self.replayed(),
-            (Trick::TwoVotes, Some(vote)) => {
+            (PbftAttack::Forgery, Some(vote)) => Some(self.forge_message(&vote)),
+            (PbftAttack::Flood, _) => Some(self.flood()),
+            (PbftAttack::Replay, _) => self.replayed(),
+            (PbftAttack::TwoVotes, Some(vote)) => {
                 Some(PbftMessage::Commit(self.signer.vote(vote.view, vote.height, vote.block)))
             }
             _ => None,
@@ -358,11 +361,11 @@ impl PbftTraitor {
     }
 }
 
-impl Behaviour for PbftTraitor {
-    fn hears(&mut self, from: ReplicaIndex, message: &Message) -> bool {
-        self.memory.hear(message);
+impl ByzantineBehaviour for PbftAdversary {
+    fn on_receive(&mut self, from: ReplicaIndex, message: &Message) -> bool {
+        self.memory.record(message);
         if let Message::Commands(commands) = message
-            && self.trick == Trick::Omission
+            && self.trick == PbftAttack::Omission
         {
             // The core cannot propose a command that it never received.
             if self.signer.peers().first() == Some(&from) {
@@ -371,43 +374,47 @@ impl Behaviour for PbftTraitor {
             return !commands.iter().any(|command| self.left_out.contains(&command.digest()));
         }
         if let Message::Pbft(PbftMessage::PrePrepare(PrePrepare { block, .. })) = message {
-            self.heard.insert(block.height(), Arc::clone(block));
+            self.proposed_blocks.insert(block.height(), Arc::clone(block));
         }
         if let Message::Pbft(PbftMessage::ViewChange(change)) = message {
             self.changes.insert(change.sender, change.clone());
         }
         if let Message::Pbft(PbftMessage::Status(status)) = message
-            && self.trick == Trick::Impatience
-            && status.view >= self.asked
+            && self.trick == PbftAttack::Impatience
+            && status.view >= self.requested_view
         {
-            self.asked = status.view.next();
-            let change = self.signer.view_change(self.asked, status.decided.clone(), None);
+            self.requested_view = status.view.next();
+            let change = self.signer.view_change(self.requested_view, status.decided.clone(), None);
             self.extra.extend(self.signer.to_all(Message::Pbft(PbftMessage::ViewChange(change))));
         }
         if self.memory.may_add(&mut self.stream, ADDED_PER_MILLE) {
-            self.add(from, message);
+            self.queue_extra_message(from, message);
         }
         true
     }
 
-    fn says(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
         let Message::Pbft(honest) = message else { return vec![message] };
-        let said = match self.trick {
-            Trick::TwoProposals => self.two_proposals(to, honest),
-            Trick::TwoVotes => self.two_votes(honest),
-            Trick::HiddenCommit => self.hidden_commit(to, honest),
-            Trick::StaleView => self.stale_view(honest),
-            Trick::Impatience if matches!(honest, PbftMessage::Prepare(_) | PbftMessage::Commit(_)) => {
+        let output = match self.trick {
+            PbftAttack::TwoProposals => self.two_proposals(to, honest),
+            PbftAttack::TwoVotes => self.two_votes(honest),
+            PbftAttack::HiddenCommit => self.hidden_commit(to, honest),
+            PbftAttack::StaleView => self.stale_view(honest),
+            PbftAttack::Impatience if matches!(honest, PbftMessage::Prepare(_) | PbftMessage::Commit(_)) => {
                 Vec::new()
             }
-            Trick::Impatience | Trick::Forgery | Trick::Flood | Trick::Replay | Trick::Omission => {
+            PbftAttack::Impatience
+            | PbftAttack::Forgery
+            | PbftAttack::Flood
+            | PbftAttack::Replay
+            | PbftAttack::Omission => {
                 vec![honest]
             }
         };
-        said.into_iter().map(Message::Pbft).collect()
+        output.into_iter().map(Message::Pbft).collect()
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -3,7 +3,7 @@
 //! It never restarts and serves no blocks from a journal. Invariant: it only sends messages that an honest
 //! replica would send.
 
-use quorate_consensus::{CommittedBlock, Config, Core, Input, Message, Output, Recovery};
+use quorate_consensus::{CommittedBlock, Config, Core, CoreRecovery, Input, Message, Output};
 use quorate_types::{Millis, ReplicaIndex};
 
 /// The honest consensus core inside an adversary.
@@ -17,7 +17,7 @@ pub(super) struct Puppet {
 impl Puppet {
     pub(super) fn new(config: Config) -> Self {
         let peers = config.committee.replicas().filter(|peer| *peer != config.me).collect();
-        Self { core: Recovery::new(config).finish(), peers, committed: Vec::new() }
+        Self { core: CoreRecovery::new(config).finish(), peers, committed: Vec::new() }
     }
 
     pub(super) fn enable_suspicions(&mut self) {

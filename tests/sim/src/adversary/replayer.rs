@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use super::{
-    memory::{HeardTimeouts, Memory},
-    puppeteer::{Addressed, Behaviour},
-    signer::Signer,
+    memory::{MessageHistory, ReceivedTimeouts},
+    puppeteer::{AddressedPayload, ByzantineBehaviour},
+    signer::AdversarySigner,
 };
 use crate::{rng::Stream, statements};
 use quorate_consensus::{
@@ -25,40 +25,40 @@ const REPLAYS_PER_MILLE: u64 = 300;
 const ORDERED_AGAIN_PER_MILLE: u64 = 300;
 
 /// The maximum number of commands that it stores for replay.
-const MOST_COMMANDS: usize = 64;
+const MAX_STORED_COMMANDS: usize = 64;
 
 /// An adversary that replays received messages.
 #[derive(Debug)]
 pub(super) struct Replayer {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    memory: Memory,
+    memory: MessageHistory,
     commands: Vec<Command>,
     /// The core's latest proposal and the modified version that was sent.
-    made: Option<(Proposal, Proposal)>,
-    extra: Vec<Addressed>,
+    last_proposal: Option<(Proposal, Proposal)>,
+    extra: Vec<AddressedPayload>,
 }
 
 impl Replayer {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
-        let (memory, commands) = (Memory::default(), Vec::new());
-        Self { signer, stream, memory, commands, made: None, extra: Vec::new() }
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        let (memory, commands) = (MessageHistory::default(), Vec::new());
+        Self { signer, stream, memory, commands, last_proposal: None, extra: Vec::new() }
     }
 
     fn remember_commands(&mut self, commands: &[Command]) {
         for command in commands {
-            if self.commands.len() < MOST_COMMANDS {
+            if self.commands.len() < MAX_STORED_COMMANDS {
                 self.commands.push(command.clone());
             } else {
-                let place = self.stream.index(MOST_COMMANDS);
+                let place = self.stream.index(MAX_STORED_COMMANDS);
                 self.commands[place] = command.clone();
             }
         }
     }
 
     /// Sometimes adds already ordered commands to the proposal. Every peer receives the same result.
-    fn with_commands_again(&mut self, honest: &Proposal) -> Proposal {
-        if let Some((known, made)) = &self.made
+    fn with_replayed_commands(&mut self, honest: &Proposal) -> Proposal {
+        if let Some((known, made)) = &self.last_proposal
             && known == honest
         {
             return made.clone();
@@ -73,23 +73,23 @@ impl Replayer {
             let block = Arc::new(Block::new(view, self.signer.config.me, justify, Payload::new(commands)));
             made = self.signer.proposal(block, honest.entry.clone());
         }
-        self.made = Some((honest.clone(), made.clone()));
+        self.last_proposal = Some((honest.clone(), made.clone()));
         made
     }
 
     fn replayed(&mut self) -> Option<Message> {
         match self.stream.below(10) {
-            0..=2 => self.memory.any(&mut self.stream),
-            3 => self.memory.any_vote(&mut self.stream).map(|vote| self.moved(&vote)),
+            0..=2 => self.memory.random_message(&mut self.stream),
+            3 => self.memory.any_vote(&mut self.stream).map(|vote| self.altered_vote(&vote)),
             4 => self.memory.any_vote(&mut self.stream).map(|vote| self.as_timeout(&vote)),
             5 => self.timeout_as_vote(),
-            6 => self.timeout_signed_elsewhere(),
-            _ => self.memory.any_vote(&mut self.stream).map(|vote| self.signed_elsewhere(&vote)),
+            6 => self.timeout_with_wrong_domain(),
+            _ => self.memory.any_vote(&mut self.stream).map(|vote| self.vote_with_wrong_domain(&vote)),
         }
     }
 
     /// Reuses a vote's signature for another view, height or block.
-    fn moved(&mut self, vote: &Vote) -> Message {
+    fn altered_vote(&mut self, vote: &Vote) -> Message {
         Message::Vote(match self.stream.below(3) {
             0 => Vote { view: vote.view.next(), ..vote.clone() },
             1 => Vote { height: vote.height.next(), ..vote.clone() },
@@ -106,29 +106,29 @@ impl Replayer {
 
     /// Reuses a timeout's signature in a vote for the block of the highest certificate.
     fn timeout_as_vote(&mut self) -> Option<Message> {
-        let HeardTimeouts { view, signed, highest } = self.memory.newest_timeouts()?;
+        let ReceivedTimeouts { view, signed, highest } = self.memory.newest_timeouts()?;
         let SignedTimeoutView { signer: voter, signature, .. } = signed[self.stream.index(signed.len())];
         Some(Message::Vote(Vote { view, height: highest.height, block: highest.block, voter, signature }))
     }
 
     /// Builds a timeout that this replica signed for another epoch, cluster, protocol or phase.
-    fn timeout_signed_elsewhere(&mut self) -> Option<Message> {
-        let HeardTimeouts { view, highest, .. } = self.memory.newest_timeouts()?;
+    fn timeout_with_wrong_domain(&mut self) -> Option<Message> {
+        let ReceivedTimeouts { view, highest, .. } = self.memory.newest_timeouts()?;
         let statement = statements::timeout(&self.signer.config.committee, view, highest.view);
-        let signature = self.sign_elsewhere(statement);
+        let signature = self.sign_with_wrong_domain(statement);
         let timeout = self.signer.timeout(view, highest, None);
         Some(Message::Timeout(Timeout { signature, ..timeout }))
     }
 
     /// Builds a vote that this replica signed for another epoch, cluster, protocol or phase.
-    fn signed_elsewhere(&mut self, vote: &Vote) -> Message {
+    fn vote_with_wrong_domain(&mut self, vote: &Vote) -> Message {
         let Vote { view, height, block, .. } = *vote;
         let statement = statements::vote(&self.signer.config.committee, view, height, block);
-        let signature = self.sign_elsewhere(statement);
+        let signature = self.sign_with_wrong_domain(statement);
         Message::Vote(Vote { voter: self.signer.config.me, signature, ..vote.clone() })
     }
 
-    fn sign_elsewhere(&mut self, mut bytes: Vec<u8>) -> Signature {
+    fn sign_with_wrong_domain(&mut self, mut bytes: Vec<u8>) -> Signature {
         let place = match self.stream.below(4) {
             0 => statements::KIND_AT,
             1 => statements::CLUSTER_AT,
@@ -141,7 +141,7 @@ impl Replayer {
 
     /// Copies another replica's endorsement, possibly changing the signer to this replica and the document's
     /// number or kind.
-    fn moved_endorsement(&mut self, endorsement: &Endorsement) -> Endorsement {
+    fn altered_endorsement(&mut self, endorsement: &Endorsement) -> Endorsement {
         let mut moved = endorsement.clone();
         match self.stream.below(4) {
             0 => {}
@@ -162,9 +162,9 @@ impl Replayer {
     }
 }
 
-impl Behaviour for Replayer {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
-        self.memory.hear(message);
+impl ByzantineBehaviour for Replayer {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+        self.memory.record(message);
         if let Message::Commands(commands) = message {
             self.remember_commands(commands);
         }
@@ -177,16 +177,16 @@ impl Behaviour for Replayer {
         true
     }
 
-    fn hears_endorsement(&mut self, endorsement: &Endorsement) {
+    fn on_endorsement(&mut self, endorsement: &Endorsement) {
         if self.memory.may_add(&mut self.stream, REPLAYS_PER_MILLE) {
-            let moved = self.moved_endorsement(endorsement);
+            let moved = self.altered_endorsement(endorsement);
             self.extra.extend(self.signer.to_all(moved));
         }
     }
 
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         match message {
-            Message::Proposal(honest) => vec![Message::Proposal(self.with_commands_again(&honest))],
+            Message::Proposal(honest) => vec![Message::Proposal(self.with_replayed_commands(&honest))],
             other @ (Message::Vote(_)
             | Message::Timeout(_)
             | Message::Certificates(_)
@@ -203,7 +203,7 @@ impl Behaviour for Replayer {
         }
     }
 
-    fn adds(&mut self) -> Vec<Addressed> {
+    fn adds(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -4,14 +4,14 @@
 //! Invariant: it signs at most one report per window.
 
 use super::Adversary;
-use crate::letter::{Letter, Words};
+use crate::wire::{SimMessage, WirePayload};
 use quorate_consensus::{Command, Config, Message};
 use quorate_documents::observation::ReportHeader;
 use quorate_knowledge::log::command::{ControlCommand, SharedBody};
 use quorate_types::{ReplicaIndex, WindowIndex};
 
 #[derive(Debug)]
-struct Reporting {
+struct ReportingAdversary {
     inner: Box<dyn Adversary>,
     config: Config,
     newest: Option<WindowIndex>,
@@ -20,13 +20,13 @@ struct Reporting {
 /// Wraps an adversary so that it also submits reports.
 #[must_use]
 pub fn reporting(inner: Box<dyn Adversary>, config: Config) -> Box<dyn Adversary> {
-    Box::new(Reporting { inner, config, newest: None })
+    Box::new(ReportingAdversary { inner, config, newest: None })
 }
 
-impl Reporting {
-    fn copy(&mut self, heard: &Command) -> Option<Command> {
+impl ReportingAdversary {
+    fn copy_report(&mut self, received: &Command) -> Option<Command> {
         let ControlCommand::Report { report, summary } =
-            ControlCommand::decode(heard.head(), &SharedBody::of(heard.body())).ok()?
+            ControlCommand::decode(received.head(), &SharedBody::of(received.body())).ok()?
         else {
             return None;
         };
@@ -39,11 +39,11 @@ impl Reporting {
     }
 }
 
-impl Adversary for Reporting {
-    fn receive(&mut self, now_ms: u64, letter: Letter) {
-        if let Words::Consensus(Message::Commands(commands)) = &letter.words {
+impl Adversary for ReportingAdversary {
+    fn receive(&mut self, now_ms: u64, letter: SimMessage) {
+        if let WirePayload::Consensus(Message::Commands(commands)) = &letter.words {
             for command in commands {
-                self.copy(command).inspect(|copy| self.inner.submit(now_ms, copy));
+                self.copy_report(command).inspect(|copy| self.inner.submit(now_ms, copy));
             }
         }
         self.inner.receive(now_ms, letter);
@@ -65,7 +65,7 @@ impl Adversary for Reporting {
         self.inner.next_wake_ms()
     }
 
-    fn letters(&mut self) -> Vec<Letter> {
+    fn letters(&mut self) -> Vec<SimMessage> {
         self.inner.letters()
     }
 }

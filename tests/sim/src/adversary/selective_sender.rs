@@ -4,36 +4,36 @@
 
 use std::collections::BTreeSet;
 
-use super::{puppeteer::Behaviour, signer::Signer};
-use crate::{letter::voted_view, rng::Stream};
+use super::{puppeteer::ByzantineBehaviour, signer::AdversarySigner};
+use crate::{rng::Stream, wire::voted_view};
 use quorate_consensus::{Message, PbftMessage};
 use quorate_types::{ReplicaIndex, View};
 
 /// An adversary that sends only to a random subset of its peers.
 #[derive(Debug)]
 pub(super) struct SelectiveSender {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
     view: View,
-    circle: BTreeSet<ReplicaIndex>,
+    recipients: BTreeSet<ReplicaIndex>,
 }
 
 impl SelectiveSender {
-    pub(super) const fn new(signer: Signer, stream: Stream) -> Self {
-        Self { signer, stream, view: View::ZERO, circle: BTreeSet::new() }
+    pub(super) const fn new(signer: AdversarySigner, stream: Stream) -> Self {
+        Self { signer, stream, view: View::ZERO, recipients: BTreeSet::new() }
     }
 
     fn enter(&mut self, view: View) {
         if view > self.view {
             self.view = view;
             let peers = self.signer.peers().into_iter();
-            self.circle = peers.filter(|_| self.stream.chance(400)).collect();
+            self.recipients = peers.filter(|_| self.stream.chance(400)).collect();
         }
     }
 }
 
-impl Behaviour for SelectiveSender {
-    fn says(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
+impl ByzantineBehaviour for SelectiveSender {
+    fn on_send(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
         if let Message::Proposal(proposal) = &message {
             self.enter(proposal.block.view());
         }
@@ -41,6 +41,6 @@ impl Behaviour for SelectiveSender {
             self.enter(proposal.prepare.view);
         }
         voted_view(&message).into_iter().for_each(|view| self.enter(view));
-        if self.circle.contains(&to) { vec![message] } else { Vec::new() }
+        if self.recipients.contains(&to) { vec![message] } else { Vec::new() }
     }
 }

@@ -4,21 +4,21 @@
 
 use std::sync::Arc;
 
-use super::puppeteer::Addressed;
-use crate::{letter::Words, statements};
+use super::puppeteer::AddressedPayload;
+use crate::{statements, wire::WirePayload};
 use quorate_consensus::{
-    Block, BlockId, Checkpoint, CheckpointVote, Config, NewView, Prepared, Proposal, QuorumCertificate,
+    Block, BlockId, Checkpoint, CheckpointVote, Config, NewView, PreparedBlock, Proposal, QuorumCertificate,
     Timeout, TimeoutCertificate, ViewChange, Vote,
 };
 use quorate_types::{Height, ReplicaIndex, View};
 
 /// Signs messages with an adversary's replica index and key.
 #[derive(Clone, Debug)]
-pub(super) struct Signer {
+pub(super) struct AdversarySigner {
     pub(super) config: Config,
 }
 
-impl Signer {
+impl AdversarySigner {
     pub(super) const fn new(config: Config) -> Self {
         Self { config }
     }
@@ -27,7 +27,7 @@ impl Signer {
         self.config.committee.replicas().filter(|peer| *peer != self.config.me).collect()
     }
 
-    pub(super) fn to_all(&self, words: impl Into<Words>) -> Vec<Addressed> {
+    pub(super) fn to_all(&self, words: impl Into<WirePayload>) -> Vec<AddressedPayload> {
         let words = words.into();
         self.peers().into_iter().map(|to| (to, words.clone())).collect()
     }
@@ -47,7 +47,7 @@ impl Signer {
         &self,
         view: View,
         decided: QuorumCertificate,
-        prepared: Option<Prepared>,
+        prepared: Option<PreparedBlock>,
     ) -> ViewChange {
         let statement = statements::view_change(&self.config.committee, view, &decided, prepared.as_ref());
         let signature = self.config.key.sign(&statement);

@@ -3,16 +3,16 @@
 //! It has no state. Invariant: it never sends a message.
 
 use super::Adversary;
-use crate::letter::Letter;
+use crate::wire::SimMessage;
 use quorate_consensus::Command;
 use quorate_types::ReplicaIndex;
 
 /// An adversary that sends no messages.
 #[derive(Debug)]
-pub(super) struct Silent;
+pub(super) struct SilentReplica;
 
-impl Adversary for Silent {
-    fn receive(&mut self, _now_ms: u64, _letter: Letter) {}
+impl Adversary for SilentReplica {
+    fn receive(&mut self, _now_ms: u64, _letter: SimMessage) {}
 
     fn submit(&mut self, _now_ms: u64, _command: &Command) {}
 
@@ -24,7 +24,7 @@ impl Adversary for Silent {
         None
     }
 
-    fn letters(&mut self) -> Vec<Letter> {
+    fn letters(&mut self) -> Vec<SimMessage> {
         Vec::new()
     }
 }

@@ -9,37 +9,40 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{invented::Inventor, memory::Memory, puppeteer::Behaviour, signer::Signer};
+use super::{
+    command_generator::CommandFabricator, memory::MessageHistory, puppeteer::ByzantineBehaviour,
+    signer::AdversarySigner,
+};
 use crate::rng::Stream;
 use quorate_consensus::{Block, Message, Payload, Proposal, QuorumCertificate, TimeoutCertificate};
 use quorate_types::{Protocol, ReplicaIndex};
 
 /// The maximum number of old certificates that it keeps.
-const MOST_KEPT: usize = 16;
+const MAX_OLD_CERTIFICATES: usize = 16;
 
 /// An adversary whose proposals extend old certificates.
 #[derive(Debug)]
 pub(super) struct StaleProposer {
-    signer: Signer,
+    signer: AdversarySigner,
     stream: Stream,
-    inventor: Inventor,
-    memory: Memory,
+    inventor: CommandFabricator,
+    memory: MessageHistory,
     certificates: VecDeque<QuorumCertificate>,
     /// The latest timeout certificate received in another replica's proposal.
     entry: Option<TimeoutCertificate>,
     /// The core's latest proposal and the modified version that was sent.
-    made: Option<(Proposal, Proposal)>,
+    last_proposal: Option<(Proposal, Proposal)>,
 }
 
 impl StaleProposer {
-    pub(super) fn new(signer: Signer, stream: Stream) -> Self {
+    pub(super) fn new(signer: AdversarySigner, stream: Stream) -> Self {
         let certificates = VecDeque::from([QuorumCertificate::genesis(&signer.config.committee)]);
-        let (inventor, memory) = (Inventor::default(), Memory::default());
-        Self { signer, stream, inventor, memory, certificates, entry: None, made: None }
+        let (inventor, memory) = (CommandFabricator::default(), MessageHistory::default());
+        Self { signer, stream, inventor, memory, certificates, entry: None, last_proposal: None }
     }
 
-    fn stale(&mut self, honest: &Proposal) -> Proposal {
-        if let Some((known, made)) = &self.made
+    fn stale_proposal(&mut self, honest: &Proposal) -> Proposal {
+        if let Some((known, made)) = &self.last_proposal
             && known == honest
         {
             return made.clone();
@@ -53,7 +56,7 @@ impl StaleProposer {
             // Use an older timeout certificate. Anything below the certificate in it is already committed
             // everywhere and would get no votes.
             2 => self.entry.clone(),
-            3 => honest.entry.clone().map(|entry| self.hiding(entry)),
+            3 => honest.entry.clone().map(|entry| self.with_lower_high_qc(entry)),
             _ => None,
         };
         let justify =
@@ -61,7 +64,7 @@ impl StaleProposer {
         let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
         let block = Arc::new(Block::new(honest.block.view(), self.signer.config.me, justify, payload));
         let made = self.signer.proposal(block, entry);
-        self.made = Some((honest.clone(), made.clone()));
+        self.last_proposal = Some((honest.clone(), made.clone()));
         made
     }
 
@@ -69,7 +72,7 @@ impl StaleProposer {
         match entry {
             Some(entry) if self.stream.chance(500) => {
                 // The quorum certificate inside a timeout certificate is always recent enough for it.
-                self.rival(&entry.high_qc).unwrap_or(&entry.high_qc).clone()
+                self.older_at_same_height(&entry.high_qc).unwrap_or(&entry.high_qc).clone()
             }
             Some(_) | None => self.certificates[self.stream.index(self.certificates.len())].clone(),
         }
@@ -83,7 +86,7 @@ impl StaleProposer {
     }
 
     /// Returns a certificate for the same height from an earlier view.
-    fn rival(&self, of: &QuorumCertificate) -> Option<&QuorumCertificate> {
+    fn older_at_same_height(&self, of: &QuorumCertificate) -> Option<&QuorumCertificate> {
         self.certificates.iter().find(|known| known.height == of.height && known.view < of.view)
     }
 
@@ -92,40 +95,40 @@ impl StaleProposer {
             return;
         }
         self.certificates.push_back(certificate);
-        if self.certificates.len() > MOST_KEPT {
+        if self.certificates.len() > MAX_OLD_CERTIFICATES {
             self.certificates.pop_front();
         }
     }
 
     /// Replaces the highest quorum certificate in a timeout certificate with the next lower one.
-    fn hiding(&self, entry: TimeoutCertificate) -> TimeoutCertificate {
+    fn with_lower_high_qc(&self, entry: TimeoutCertificate) -> TimeoutCertificate {
         let lower = self.certificates.iter().filter(|known| known.view < entry.high_qc.view);
         let high_qc = lower.max_by_key(|known| known.view).unwrap_or(&entry.high_qc).clone();
         TimeoutCertificate { high_qc, ..entry }
     }
 }
 
-impl Behaviour for StaleProposer {
-    fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
+impl ByzantineBehaviour for StaleProposer {
+    fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         if let Message::Proposal(proposal) = message {
             self.keep(proposal.block.justify().clone());
             if proposal.entry.is_some() {
                 self.entry.clone_from(&proposal.entry);
             }
         }
-        self.memory.hear(message);
+        self.memory.record(message);
         if let Message::Vote(vote) = message
-            && let Some(certificate) = self.memory.certified(vote, &self.signer)
+            && let Some(certificate) = self.memory.try_certify(vote, &self.signer)
         {
             self.keep(certificate);
         }
         true
     }
 
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         match message {
             Message::Proposal(honest) if self.stream.chance(700) => {
-                vec![Message::Proposal(self.stale(&honest))]
+                vec![Message::Proposal(self.stale_proposal(&honest))]
             }
             Message::Vote(_) => Vec::new(),
             Message::Proposal(_)

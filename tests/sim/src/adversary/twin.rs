@@ -5,13 +5,13 @@
 //! at the same time.
 
 use super::{Adversary, puppet::Puppet};
-use crate::letter::{Letter, Words};
+use crate::wire::{SimMessage, WirePayload};
 use quorate_consensus::{Command, Config, Input};
 use quorate_types::ReplicaIndex;
 
 /// One of the two replica instances that make up a twin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum TwinSide {
     /// The first instance.
     Left,
     /// The second instance.
@@ -20,7 +20,7 @@ pub enum Side {
 
 /// The schedule of partitions: a start time, and for each replica index the side it is connected to. `None`
 /// means both sides, which applies to other twins.
-pub type Sides = Vec<(u64, Vec<Option<Side>>)>;
+pub type TwinSchedule = Vec<(u64, Vec<Option<TwinSide>>)>;
 
 /// An adversary that runs two honest replicas with the same key.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct Twin {
     config: Config,
     left: Puppet,
     right: Puppet,
-    sides: Sides,
+    sides: TwinSchedule,
     /// The index of the current partition in `sides`.
     current: usize,
 }
@@ -36,12 +36,12 @@ pub(super) struct Twin {
 impl Twin {
     /// Creates a twin with the index and key in `config`. `sides` is the schedule of partitions.
     #[must_use]
-    pub(super) fn new(config: Config, sides: Sides) -> Self {
+    pub(super) fn new(config: Config, sides: TwinSchedule) -> Self {
         let (left, right) = (Puppet::new(config.clone()), Puppet::new(config.clone()));
         Self { left, right, config, sides, current: 0 }
     }
 
-    fn side_of(&self, peer: ReplicaIndex) -> Option<Side> {
+    fn side_of(&self, peer: ReplicaIndex) -> Option<TwinSide> {
         let (_, sides) = self.sides.get(self.current)?;
         sides.get(peer.as_usize()).copied().flatten()
     }
@@ -52,7 +52,7 @@ impl Twin {
 
     /// Advances to the partition that applies at `now_ms`. A peer that changes sides is connected to its new
     /// side.
-    fn move_on(&mut self, now_ms: u64) {
+    fn advance_partition(&mut self, now_ms: u64) {
         while self.next_partition_ms().is_some_and(|from_ms| from_ms <= now_ms) {
             let peers: Vec<_> = self.config.committee.replicas().collect();
             let before: Vec<_> = peers.iter().map(|peer| self.side_of(*peer)).collect();
@@ -65,20 +65,20 @@ impl Twin {
         }
     }
 
-    const fn puppet(&mut self, side: Side) -> &mut Puppet {
+    const fn puppet(&mut self, side: TwinSide) -> &mut Puppet {
         match side {
-            Side::Left => &mut self.left,
-            Side::Right => &mut self.right,
+            TwinSide::Left => &mut self.left,
+            TwinSide::Right => &mut self.right,
         }
     }
 }
 
 impl Adversary for Twin {
-    fn receive(&mut self, now_ms: u64, letter: Letter) {
-        self.move_on(now_ms);
+    fn receive(&mut self, now_ms: u64, letter: SimMessage) {
+        self.advance_partition(now_ms);
         // A message from another twin is marked with the side that sent it.
-        let side = letter.mark.or_else(|| self.side_of(letter.from)).unwrap_or(Side::Left);
-        if let Words::Consensus(message) = letter.words {
+        let side = letter.mark.or_else(|| self.side_of(letter.from)).unwrap_or(TwinSide::Left);
+        if let WirePayload::Consensus(message) = letter.words {
             self.puppet(side).handle(now_ms, Input::Message { from: letter.from, message });
         }
     }
@@ -94,7 +94,7 @@ impl Adversary for Twin {
     }
 
     fn timer(&mut self, now_ms: u64) {
-        self.move_on(now_ms);
+        self.advance_partition(now_ms);
         for puppet in [&mut self.left, &mut self.right] {
             if puppet.next_wake_ms().is_some_and(|due_ms| due_ms <= now_ms) {
                 puppet.handle(now_ms, Input::Timer);
@@ -107,15 +107,15 @@ impl Adversary for Twin {
         wakes.into_iter().flatten().min()
     }
 
-    fn letters(&mut self) -> Vec<Letter> {
+    fn letters(&mut self) -> Vec<SimMessage> {
         let from = self.config.me;
         let mut letters = Vec::new();
-        for side in [Side::Left, Side::Right] {
+        for side in [TwinSide::Left, TwinSide::Right] {
             for (to, message) in self.puppet(side).messages() {
                 if self.side_of(to).is_some_and(|other| other != side) {
                     continue;
                 }
-                letters.push(Letter { from, to, words: message.into(), mark: Some(side) });
+                letters.push(SimMessage { from, to, words: message.into(), mark: Some(side) });
             }
         }
         letters

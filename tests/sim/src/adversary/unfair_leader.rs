@@ -5,12 +5,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Adversary, puppet::Puppet};
-use crate::letter::{Letter, Words};
+use crate::wire::{SimMessage, WirePayload};
 use quorate_consensus::{Command, Config, Input, Message};
 use quorate_types::{Digest, ReplicaIndex};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trick {
+pub(super) enum UnfairStrategy {
     /// In each round, orders many self-generated commands but only the oldest few from others, so each
     /// submitter's oldest pending command keeps changing.
     Throttles,
@@ -22,7 +22,7 @@ pub(super) enum Trick {
 
 #[derive(Debug)]
 pub(super) struct UnfairLeader {
-    trick: Trick,
+    trick: UnfairStrategy,
     me: ReplicaIndex,
     peers: Vec<ReplicaIndex>,
     puppet: Puppet,
@@ -35,7 +35,7 @@ pub(super) struct UnfairLeader {
 }
 
 impl UnfairLeader {
-    pub(super) fn new(trick: Trick, config: Config) -> Self {
+    pub(super) fn new(trick: UnfairStrategy, config: Config) -> Self {
         let (me, size) = (config.me, config.committee.size().replicas());
         let mut peers: Vec<_> = config.committee.replicas().collect();
         peers.rotate_left((me.as_usize() + 1) % size);
@@ -55,7 +55,7 @@ impl UnfairLeader {
     }
 
     fn next_round_ms(&self) -> Option<u64> {
-        let (rounds, every_ms) = if self.trick == Trick::Hoards { (24, 100) } else { (100, 400) };
+        let (rounds, every_ms) = if self.trick == UnfairStrategy::Hoards { (24, 100) } else { (100, 400) };
         (self.round < rounds).then_some(self.round * every_ms)
     }
 
@@ -68,7 +68,7 @@ impl UnfairLeader {
 
     fn play_round(&mut self, now_ms: u64) {
         let mut ordered: Vec<_> = self.held.drain(..self.held.len().min(self.peers.len())).collect();
-        if self.trick == Trick::Hoards {
+        if self.trick == UnfairStrategy::Hoards {
             let batch = vec![self.own_command(0, 0), self.own_command(1, 900_000)];
             self.seen.extend(batch.iter().map(Command::digest));
             self.held.push_back(batch[1].clone());
@@ -83,14 +83,14 @@ impl UnfairLeader {
 }
 
 impl Adversary for UnfairLeader {
-    fn receive(&mut self, now_ms: u64, letter: Letter) {
-        let (from, Words::Consensus(mut message)) = (letter.from, letter.words) else { return };
+    fn receive(&mut self, now_ms: u64, letter: SimMessage) {
+        let (from, WirePayload::Consensus(mut message)) = (letter.from, letter.words) else { return };
         if let Message::Commands(commands) = &mut message {
             commands.retain(|command| self.seen.insert(command.digest()));
             match self.trick {
-                Trick::Throttles => return self.held.extend(commands.drain(..)),
-                Trick::Censors if self.peers.first() == Some(&from) => return,
-                Trick::Censors | Trick::Hoards => {}
+                UnfairStrategy::Throttles => return self.held.extend(commands.drain(..)),
+                UnfairStrategy::Censors if self.peers.first() == Some(&from) => return,
+                UnfairStrategy::Censors | UnfairStrategy::Hoards => {}
             }
         }
         self.puppet.handle(now_ms, Input::Message { from, message });
@@ -115,17 +115,18 @@ impl Adversary for UnfairLeader {
         self.next_round_ms().into_iter().chain(self.puppet.next_wake_ms()).min()
     }
 
-    fn letters(&mut self) -> Vec<Letter> {
+    fn letters(&mut self) -> Vec<SimMessage> {
         let mut messages = self.puppet.messages();
         drop(self.puppet.committed());
         // The peers already received the large commands in the batches.
-        messages
-            .retain(|(_, message)| self.trick != Trick::Hoards || !matches!(message, Message::Commands(_)));
+        messages.retain(|(_, message)| {
+            self.trick != UnfairStrategy::Hoards || !matches!(message, Message::Commands(_))
+        });
         for batch in self.batches.drain(..) {
             messages.extend(self.peers.iter().map(|to| (*to, Message::Commands(batch.clone()))));
         }
         let letter =
-            |(to, message): (_, Message)| Letter { from: self.me, to, words: message.into(), mark: None };
+            |(to, message): (_, Message)| SimMessage { from: self.me, to, words: message.into(), mark: None };
         messages.into_iter().map(letter).collect()
     }
 }

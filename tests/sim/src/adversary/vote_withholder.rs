@@ -3,8 +3,8 @@
 //!
 //! It is otherwise honest, including as leader. Invariant: every message it sends is honest.
 
-use super::puppeteer::Behaviour;
-use crate::{letter::voted_view, rng::Stream};
+use super::puppeteer::ByzantineBehaviour;
+use crate::{rng::Stream, wire::voted_view};
 use quorate_consensus::Message;
 use quorate_types::{ReplicaIndex, View};
 
@@ -13,25 +13,25 @@ use quorate_types::{ReplicaIndex, View};
 pub(super) struct VoteWithholder {
     stream: Stream,
     /// The latest view, and the probability, per mille, of sending a vote in that view.
-    mood: (View, u64),
+    send_rate: (View, u64),
 }
 
 impl VoteWithholder {
     pub(super) const fn new(stream: Stream) -> Self {
-        Self { stream, mood: (View::ZERO, 0) }
+        Self { stream, send_rate: (View::ZERO, 0) }
     }
 
     fn sends(&mut self, view: View) -> bool {
-        if view != self.mood.0 {
+        if view != self.send_rate.0 {
             let per_mille = [0, 0, 300, 1000][self.stream.index(4)];
-            self.mood = (view, per_mille);
+            self.send_rate = (view, per_mille);
         }
-        self.stream.chance(self.mood.1)
+        self.stream.chance(self.send_rate.1)
     }
 }
 
-impl Behaviour for VoteWithholder {
-    fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
+impl ByzantineBehaviour for VoteWithholder {
+    fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         let sent = voted_view(&message).is_none_or(|view| self.sends(view));
         if sent { vec![message] } else { Vec::new() }
     }

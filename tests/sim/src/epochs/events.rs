@@ -6,25 +6,25 @@
 use std::sync::Arc;
 
 use super::{
-    BEAT_MS, COMMITTEES, EPOCH_MS, Epochs, Member, SLEEPER,
+    COMMITTEES, EPOCH_MS, EpochMember, EpochSimulation, OFFLINE_MEMBER, POLL_INTERVAL_MS,
     roots::{self, member_at, members_of, public},
 };
 use crate::{
     disk::Crash,
-    letter::{Letter, Words},
-    node::Effect,
+    node::NodeEffect,
+    wire::{SimMessage, WirePayload},
 };
 use quorate_consensus::{Command, Input};
-use quorate_cycle::{Ending, Role};
+use quorate_cycle::{EpochEndProof, EpochRole};
 use quorate_types::{Epoch, UnixMillis};
 
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum EpochEvent {
     Arrive {
         epoch: u64,
         from: u8,
         to: u8,
-        words: Box<Words>,
+        words: Box<WirePayload>,
     },
     Connect {
         epoch: u64,
@@ -33,7 +33,7 @@ pub(super) enum Event {
     },
     Wake(u8),
     /// A member in a later epoch sends another member the proof of how that member's epoch ended.
-    Tell {
+    SendEndProof {
         by: u8,
         to: u8,
     },
@@ -45,25 +45,25 @@ pub(super) enum Event {
     Recover,
 }
 
-impl Epochs {
-    pub(super) fn happen(&mut self, event: Event) -> Result<(), String> {
+impl EpochSimulation {
+    pub(super) fn handle_event(&mut self, event: EpochEvent) -> Result<(), String> {
         match event {
-            Event::Arrive { epoch, from, to, words } => self.arrive(epoch, from, to, *words),
-            Event::Connect { epoch, at, peer } => self.connect(epoch, at, peer),
-            Event::Wake(who) => {
+            EpochEvent::Arrive { epoch, from, to, words } => self.arrive(epoch, from, to, *words),
+            EpochEvent::Connect { epoch, at, peer } => self.connect(epoch, at, peer),
+            EpochEvent::Wake(who) => {
                 let now_ms = self.now_ms;
-                if self.is_traitor(who) {
+                if self.is_byzantine(who) {
                     self.traitor.iter_mut().for_each(|traitor| traitor.wake(now_ms));
                 } else if let Some(node) = self.node(who) {
                     node.wake(now_ms).map_err(|error| error.to_string())?;
                 }
-                self.pump(who)
+                self.drain_outputs(who)
             }
-            Event::Tell { by, to } => self.tell(by, to),
-            Event::Restart(who) => self.start(who),
-            Event::Beat => self.beat(),
-            Event::Close(who) => self.close(who),
-            Event::Recover => self.recover(),
+            EpochEvent::SendEndProof { by, to } => self.send_endings(by, to),
+            EpochEvent::Restart(who) => self.start(who),
+            EpochEvent::Beat => self.tick(),
+            EpochEvent::Close(who) => self.close(who),
+            EpochEvent::Recover => self.recover(),
         }
     }
 
@@ -81,63 +81,66 @@ impl Epochs {
             }
         }
         for peer in members_of(&root).into_iter().filter(|peer| *peer != who) {
-            let delay_ms = self.chance.between(1, 20);
-            self.push(delay_ms, Event::Connect { epoch, at: who, peer });
-            self.push(delay_ms, Event::Connect { epoch, at: peer, peer: who });
+            let delay_ms = self.rng.between(1, 20);
+            self.push(delay_ms, EpochEvent::Connect { epoch, at: who, peer });
+            self.push(delay_ms, EpochEvent::Connect { epoch, at: peer, peer: who });
         }
-        self.pump(who)
+        self.drain_outputs(who)
     }
 
     fn connect(&mut self, epoch: u64, at: u8, peer: u8) -> Result<(), String> {
-        let root = self.truth.of(Epoch::new(epoch)).cloned();
-        let place = root.and_then(|root| root.committee().place_of(public(peer)));
+        let root = self.actual_roots.of(Epoch::new(epoch)).cloned();
+        let place = root.and_then(|root| root.committee().index_of(public(peer)));
         let (place, now_ms) =
             (place.ok_or("a connection came from a replica outside the committee")?, self.now_ms);
-        if self.is_traitor(at) {
-            let part = self.traitor.as_mut().and_then(|traitor| traitor.part(epoch));
+        if self.is_byzantine(at) {
+            let part = self.traitor.as_mut().and_then(|traitor| traitor.adversary_in(epoch));
             part.into_iter().for_each(|part| part.connected(now_ms, place));
         } else if self.members.get(&at).is_some_and(|member| member.epoch() > epoch) {
-            self.push(5, Event::Tell { by: at, to: peer });
+            self.push(5, EpochEvent::SendEndProof { by: at, to: peer });
         } else if self.members.get(&at).is_some_and(|member| member.epoch() == epoch)
             && let Some(node) = self.node(at)
         {
             node.connected(now_ms, place).map_err(|error| error.to_string())?;
         }
-        self.pump(at)
+        self.drain_outputs(at)
     }
 
-    fn arrive(&mut self, epoch: u64, from: u8, to: u8, words: Words) -> Result<(), String> {
-        let root =
-            self.truth.of(Epoch::new(epoch)).cloned().ok_or("a message belongs to an unknown epoch")?;
+    fn arrive(&mut self, epoch: u64, from: u8, to: u8, words: WirePayload) -> Result<(), String> {
+        let root = self
+            .actual_roots
+            .of(Epoch::new(epoch))
+            .cloned()
+            .ok_or("a message belongs to an unknown epoch")?;
         let place = |who: u8| {
             root.committee()
-                .place_of(public(who))
+                .index_of(public(who))
                 .ok_or("a message's sender or recipient is not in the committee")
         };
         let (places, now_ms) = ((place(from)?, place(to)?), self.now_ms);
-        if self.is_traitor(to) {
-            let letter = Letter { from: places.0, to: places.1, words, mark: None };
-            let part = self.traitor.as_mut().and_then(|traitor| traitor.part(epoch));
+        if self.is_byzantine(to) {
+            let letter = SimMessage { from: places.0, to: places.1, words, mark: None };
+            let part = self.traitor.as_mut().and_then(|traitor| traitor.adversary_in(epoch));
             part.into_iter().for_each(|part| part.receive(now_ms, letter.clone()));
-            return self.pump(to);
+            return self.drain_outputs(to);
         }
         let Some(member) = self.members.get(&to).filter(|member| member.is_up) else { return Ok(()) };
         if member.epoch() != epoch {
             // Replicas in different epochs cannot connect. The one that is behind receives the epoch's ending
             // instead.
             let (by, to) = if member.epoch() > epoch { (to, from) } else { (from, to) };
-            self.push(5, Event::Tell { by, to });
+            self.push(5, EpochEvent::SendEndProof { by, to });
             return self.replay(epoch, from, to, &words);
         }
-        let Some(Words::Consensus(message)) = self.codec.pass(&words) else {
-            let is_honest = !self.is_traitor(from) && matches!(words, Words::Consensus(_));
+        let Some(WirePayload::Consensus(message)) = self.codec.round_trip(&words) else {
+            let is_honest = !self.is_byzantine(from) && matches!(words, WirePayload::Consensus(_));
             return if is_honest {
                 Err("an honest replica's message could not be decoded after encoding".to_owned())
             } else {
                 Ok(())
             };
         };
-        let is_traitor = self.is_traitor(from);
+        let is_traitor = self.is_byzantine(from);
         let Some(node) = self.node(to) else { return Ok(()) };
         if let Err(refused) = node.handle(now_ms, Input::Message { from: places.0, message })
             && refused.is_unsound()
@@ -145,54 +148,54 @@ impl Epochs {
         {
             return Err(format!("{to} refused {from}'s message in epoch {epoch}: {refused}"));
         }
-        self.pump(to)
+        self.drain_outputs(to)
     }
 
     /// Occasionally replays a message from an earlier epoch to a member in a later epoch.
-    fn replay(&mut self, epoch: u64, from: u8, to: u8, words: &Words) -> Result<(), String> {
+    fn replay(&mut self, epoch: u64, from: u8, to: u8, words: &WirePayload) -> Result<(), String> {
         let Some(member) = self.members.get(&to).filter(|member| member.epoch() > epoch) else {
             return Ok(());
         };
-        let from = member.root().committee().place_of(public(from));
+        let from = member.root().committee().index_of(public(from));
         let now_ms = self.now_ms;
-        if let (Some(from), Words::Consensus(message), true) = (from, words, self.chance.chance(200))
+        if let (Some(from), WirePayload::Consensus(message), true) = (from, words, self.rng.chance(200))
             && let Some(node) = self.node(to)
         {
             let _refused = node.handle(now_ms, Input::Message { from, message: message.clone() });
-            return self.pump(to);
+            return self.drain_outputs(to);
         }
         Ok(())
     }
 
-    fn tell(&mut self, by: u8, to: u8) -> Result<(), String> {
-        let listens = |member: &&Member| member.is_up || member.node.is_none();
+    fn send_endings(&mut self, by: u8, to: u8) -> Result<(), String> {
+        let listens = |member: &&EpochMember| member.is_up || member.node.is_none();
         let Some(listener) = self.members.get(&to).filter(listens) else { return Ok(()) };
         let root = Arc::clone(listener.root());
-        if self.is_traitor(by) {
+        if self.is_byzantine(by) {
             let Some(traitor) = &self.traitor else { return Ok(()) };
-            let forged = traitor.forged_ending(&root, &mut self.chance);
-            self.told.lies += 1;
+            let forged = traitor.forged_ending(&root, &mut self.rng);
+            self.stats.lies += 1;
             // The Byzantine member's ending may happen to be valid.
-            return if self.learn(to, &forged, true)? { self.enter(to, None) } else { Ok(()) };
+            return if self.deliver_ending(to, &forged, true)? { self.enter(to, None) } else { Ok(()) };
         }
-        let knows = self.members.get(&by).filter(|member| !member.is_gone).map_or(0, Member::epoch);
+        let knows = self.members.get(&by).filter(|member| !member.is_gone).map_or(0, EpochMember::epoch);
         let mut is_news = false;
         // A joining member keeps requesting endings until it reaches its first epoch.
         while let Some(listener) = self.members.get(&to).filter(|listener| listener.epoch() < knows)
-            && (!is_news || listener.chain.role(public(to)) == Role::Outsider)
+            && (!is_news || listener.chain.role(public(to)) == EpochRole::Outsider)
         {
             let ending = self
                 .endings
                 .get(&listener.epoch())
                 .cloned()
                 .ok_or("no ending is recorded for the member's epoch")?;
-            if !self.learn(to, &ending, false)? {
+            if !self.deliver_ending(to, &ending, false)? {
                 break;
             }
             is_news = true;
         }
         if is_news {
-            self.told.overtaken += 1;
+            self.stats.overtaken += 1;
             return self.enter(to, None);
         }
         Ok(())
@@ -200,24 +203,24 @@ impl Epochs {
 
     /// Runs the periodic actions: clients resubmit pending commands, the end of the epoch is submitted when
     /// due, replicas may crash, and joining members check whether their epoch has started.
-    fn beat(&mut self) -> Result<(), String> {
-        self.push(BEAT_MS, Event::Beat);
+    fn tick(&mut self) -> Result<(), String> {
+        self.push(POLL_INTERVAL_MS, EpochEvent::Beat);
         let (newest, last) = (self.newest(), COMMITTEES.len() as u64);
-        if self.now_ms < EPOCH_MS * (last + 1) || self.loss.wants_work() {
+        if self.now_ms < EPOCH_MS * (last + 1) || self.loss.awaits_recovery() {
             self.waiting.insert(self.next_command);
             self.next_command += 1;
         }
         let mut bodies: Vec<Vec<u8>> =
             self.waiting.iter().take(4).map(|number| number.to_le_bytes().to_vec()).collect();
-        let root = Arc::clone(self.truth.newest());
+        let root = Arc::clone(self.actual_roots.newest());
         if self.now_ms >= EPOCH_MS * newest && newest < last {
             // The owners may have signed two roots. The one that is ordered first takes effect.
-            let ends = UnixMillis::new(u64::MAX - self.chance.below(2));
+            let ends = UnixMillis::new(u64::MAX - self.rng.below(2));
             let members = COMMITTEES[usize::try_from(newest).unwrap_or_default()];
-            bodies.push(Ending::chunk(roots::next(&root, members, ends, None)));
+            bodies.push(EpochEndProof::chunk(roots::next(&root, members, ends, None)));
         }
         let members = members_of(&root);
-        let (at, now_ms) = (members[self.chance.index(members.len())], self.now_ms);
+        let (at, now_ms) = (members[self.rng.index(members.len())], self.now_ms);
         for body in bodies {
             // A retry gets a new command head, because replicas deduplicate committed commands.
             let command =
@@ -229,46 +232,44 @@ impl Epochs {
                 let _refused = node.handle(now_ms, Input::Submit(command));
             }
         }
-        self.pump(at)?;
+        self.drain_outputs(at)?;
         for newcomer in members {
             // The committee also dials a lagging member, whose former peers may all have left.
-            let is_dialled = |member: &Member| member.epoch() < newest && now_ms.is_multiple_of(2_000);
+            let is_dialled = |member: &EpochMember| member.epoch() < newest && now_ms.is_multiple_of(2_000);
             if self.members.get(&newcomer).is_some_and(|member| member.node.is_none() || is_dialled(member)) {
-                self.push(20, Event::Tell { by: at, to: newcomer });
+                self.push(20, EpochEvent::SendEndProof { by: at, to: newcomer });
             }
         }
         self.maybe_crash();
         self.hand_over();
-        self.show_unneeded_recovery()
+        self.offer_unneeded_recovery()
     }
 
     fn maybe_crash(&mut self) {
         let (newest, last) = (self.newest(), COMMITTEES.len() as u64);
-        let is_down = |member: &Member| member.node.is_some() && !member.is_up;
+        let is_down = |member: &EpochMember| member.node.is_some() && !member.is_up;
         // Stop injecting crashes once only the last epoch remains, so that the run can finish.
         let is_calm = self.now_ms > EPOCH_MS * (last + 2);
-        let is_long = newest == self.sleeps_in();
-        if self.members.values().any(is_down)
-            || is_calm
-            || !self.chance.chance(if is_long { 1000 } else { 300 })
+        let is_long = newest == self.offline_epoch();
+        if self.members.values().any(is_down) || is_calm || !self.rng.chance(if is_long { 1000 } else { 300 })
         {
             return;
         }
-        let members = members_of(self.truth.newest());
-        let victim = if is_long { SLEEPER } else { members[self.chance.index(4)] };
+        let members = members_of(self.actual_roots.newest());
+        let victim = if is_long { OFFLINE_MEMBER } else { members[self.rng.index(4)] };
         // Across seeds, this crashes a replica at each output that follows the ordering of an epoch's end.
         let is_ending = self.now_ms >= EPOCH_MS * newest && newest < last;
-        let outputs = if is_ending { self.seed % 60 } else { self.chance.below(60) };
-        let crash = if self.chance.chance(500) { Crash::Power } else { Crash::Process };
+        let outputs = if is_ending { self.seed % 60 } else { self.rng.below(60) };
+        let crash = if self.rng.chance(500) { Crash::Power } else { Crash::Process };
         if let Some(node) = self.node(victim) {
             node.crash_after(outputs, crash);
         }
     }
 
     /// Executes all pending outputs of a member.
-    pub(super) fn pump(&mut self, who: u8) -> Result<(), String> {
-        if self.is_traitor(who) {
-            self.pump_traitor();
+    pub(super) fn drain_outputs(&mut self, who: u8) -> Result<(), String> {
+        if self.is_byzantine(who) {
+            self.drain_byzantine_outputs();
             return Ok(());
         }
         loop {
@@ -278,12 +279,12 @@ impl Epochs {
             let Some(node) = &mut member.node else { return Ok(()) };
             let Some(effect) = node.step(now_ms)? else { break };
             match effect {
-                Effect::Sent { to, words } => {
+                NodeEffect::Sent { to, words } => {
                     let to = member_at(&root, to)
                         .ok_or("a message is addressed to an index outside the committee")?;
                     self.send(epoch, who, to, words);
                 }
-                Effect::Committed(committed) => {
+                NodeEffect::Committed(committed) => {
                     let (height, block) = (committed.block.height().number(), committed.block.id());
                     let state = node.state().ok_or("a replica applied a block while it was down")?;
                     let first = *self.applied.entry(height).or_insert((block, state));
@@ -296,77 +297,77 @@ impl Epochs {
                         }
                     }
                 }
-                Effect::Installed(begun) => {
-                    self.told.transfers += 1;
+                NodeEffect::Installed(begun) => {
+                    self.stats.transfers += 1;
                     let height = begun.checkpoint.height().number();
                     if !self.is_state_at(height, begun.application.digest()) {
                         return Err(format!("member {who} installed the wrong state at height {height}"));
                     }
                 }
-                Effect::Crashed(_) => {
-                    self.told.crashes += 1;
+                NodeEffect::Crashed(_) => {
+                    self.stats.crashes += 1;
                     member.is_up = false;
-                    let is_asleep = who == SLEEPER && epoch == self.sleeps_in();
+                    let is_asleep = who == OFFLINE_MEMBER && epoch == self.offline_epoch();
                     let wakes_ms = EPOCH_MS * (COMMITTEES.len() as u64 + 1);
                     let away_ms = if is_asleep { wakes_ms.saturating_sub(now_ms) } else { 0 };
-                    self.push(away_ms.max(400), Event::Restart(who));
+                    self.push(away_ms.max(400), EpochEvent::Restart(who));
                     return Ok(());
                 }
-                Effect::Stable(checkpoint) => {
+                NodeEffect::Stable(checkpoint) => {
                     let state = node.checkpoint_state();
                     if let Some((traitor, state)) = self.traitor.as_mut().zip(state) {
-                        traitor.hear(epoch, checkpoint, state);
+                        traitor.record_checkpoint(epoch, checkpoint, state);
                     }
                 }
-                Effect::Witnessed(evidence) => {
+                NodeEffect::Witnessed(evidence) => {
                     let offender = member_at(&root, evidence.offender());
-                    if offender.is_none_or(|offender| !self.is_traitor(offender)) {
+                    if offender.is_none_or(|offender| !self.is_byzantine(offender)) {
                         return Err(format!(
                             "member {who} produced evidence against honest member {offender:?}"
                         ));
                     }
                 }
-                Effect::Diverged(_) | Effect::Alarm(_) => {
+                NodeEffect::Diverged(_) | NodeEffect::Alarm(_) => {
                     return Err(format!("member {who} raised an alarm: {effect:?}"));
                 }
-                Effect::Inside
-                | Effect::Folded(_)
-                | Effect::Submitted(_)
-                | Effect::Decided(_)
-                | Effect::Certified(..) => {}
+                NodeEffect::Inside
+                | NodeEffect::Folded(_)
+                | NodeEffect::Submitted(_)
+                | NodeEffect::Decided(_)
+                | NodeEffect::Certified(..) => {}
             }
         }
-        self.rest(who)
+        self.advance_or_schedule(who)
     }
 
-    fn pump_traitor(&mut self) {
+    fn drain_byzantine_outputs(&mut self) {
         let Some(traitor) = &mut self.traitor else { return };
-        let (who, letters) = (traitor.who, traitor.letters());
+        let (who, letters) = (traitor.who, traitor.take_messages());
         let wake_ms = traitor.next_wake_ms();
         for (epoch, letter) in letters {
-            let root = self.truth.of(Epoch::new(epoch)).cloned();
+            let root = self.actual_roots.of(Epoch::new(epoch)).cloned();
             if let Some(to) = root.and_then(|root| member_at(&root, letter.to)) {
                 self.send(epoch, who, to, letter.words);
             }
         }
         if let Some(wake_ms) = wake_ms {
-            self.push(wake_ms.saturating_sub(self.now_ms).max(1), Event::Wake(who));
+            self.push(wake_ms.saturating_sub(self.now_ms).max(1), EpochEvent::Wake(who));
         }
     }
 
-    fn send(&mut self, epoch: u64, from: u8, to: u8, words: Words) {
+    fn send(&mut self, epoch: u64, from: u8, to: u8, words: WirePayload) {
         let is_slow = self.slow.is_some_and(|slow| slow == from || slow == to);
-        let delay_ms = self.chance.between(1, if is_slow { 400 } else { 40 });
-        if self.chance.chance(20) {
+        let delay_ms = self.rng.between(1, if is_slow { 400 } else { 40 });
+        if self.rng.chance(20) {
             // A link loses messages only when it breaks, so schedule a reconnection.
-            self.push(delay_ms + 20, Event::Connect { epoch, at: from, peer: to });
+            self.push(delay_ms + 20, EpochEvent::Connect { epoch, at: from, peer: to });
         } else if from != to {
-            self.push(delay_ms, Event::Arrive { epoch, from, to, words: Box::new(words) });
+            self.push(delay_ms, EpochEvent::Arrive { epoch, from, to, words: Box::new(words) });
         }
     }
 
     /// Moves the member to the next epoch if this one has ended. Otherwise schedules its next wake-up.
-    fn rest(&mut self, who: u8) -> Result<(), String> {
+    fn advance_or_schedule(&mut self, who: u8) -> Result<(), String> {
         let Some(member) = self.members.get(&who) else { return Ok(()) };
         let Some(node) = &member.node else { return Ok(()) };
         if let (Some(closed), Some(core)) = (member.closed, node.core())
@@ -378,14 +379,14 @@ impl Epochs {
             ));
         }
         let wake_ms = node.next_wake_ms();
-        if let Some(base) = node.end() {
-            let ending =
-                Ending::of(&base).ok_or("an epoch ended, but its final state does not record the ending")?;
-            self.learn(who, &ending, false)?;
+        if let Some(base) = node.final_checkpoint() {
+            let ending = EpochEndProof::of(&base)
+                .ok_or("an epoch ended, but its final state does not record the ending")?;
+            self.deliver_ending(who, &ending, false)?;
             return self.enter(who, Some(base.snapshot));
         }
         if let Some(wake_ms) = wake_ms {
-            self.push(wake_ms.saturating_sub(self.now_ms), Event::Wake(who));
+            self.push(wake_ms.saturating_sub(self.now_ms), EpochEvent::Wake(who));
         }
         Ok(())
     }

@@ -5,23 +5,23 @@
 //! and no healthy replica is rolled back.
 
 use super::{
-    Epochs,
-    events::Event,
+    EpochSimulation,
+    events::EpochEvent,
     roots::{self, members_of, public},
 };
-use quorate_cycle::{Ending, EndingError, Role};
-use quorate_documents::root::Recovery;
+use quorate_cycle::{EndingError, EpochEndProof, EpochRole};
+use quorate_documents::root::RecoveryPoint;
 use quorate_types::{Digest, Height, UnixMillis};
 
 /// The interval at which each replica is offered the recovery root, in milliseconds.
-const SHOWN_EVERY_MS: u64 = 4_000;
+const RECOVERY_OFFER_INTERVAL_MS: u64 = 4_000;
 
-impl Epochs {
+impl EpochSimulation {
     /// Lets each departing replica serve the epoch's ending, and stops it once enough members of the next
     /// committee have the ending.
     pub(super) fn hand_over(&mut self) {
         let is_leaving = |who: &u8| {
-            self.members[who].chain.role(public(*who)) == Role::Former && !self.members[who].is_gone
+            self.members[who].chain.role(public(*who)) == EpochRole::Former && !self.members[who].is_gone
         };
         for leaver in Vec::from_iter(self.members.keys().copied().filter(is_leaving)) {
             let member = &self.members[&leaver];
@@ -31,22 +31,22 @@ impl Epochs {
                 >= member.chain.members_needed_to_leave()
             {
                 self.members.entry(leaver).and_modify(|member| member.is_gone = true);
-                self.told.handovers += 1;
+                self.stats.handovers += 1;
                 // Its undelivered messages are lost when its process exits.
                 self.events
-                    .retain(|_, event| !matches!(event, Event::Arrive { from, .. } if *from == leaver));
+                    .retain(|_, event| !matches!(event, EpochEvent::Arrive { from, .. } if *from == leaver));
                 continue;
             }
             for to in member.chain.roots().former().last().map(|root| members_of(root)).unwrap_or_default() {
-                self.push(5, Event::Tell { by: leaver, to });
+                self.push(5, EpochEvent::SendEndProof { by: leaver, to });
             }
         }
     }
 
     /// Offers each healthy replica a recovery root one height below its committed height, and checks that it
     /// is rejected.
-    pub(super) fn show_unneeded_recovery(&mut self) -> Result<(), String> {
-        if !self.now_ms.is_multiple_of(SHOWN_EVERY_MS) {
+    pub(super) fn offer_unneeded_recovery(&mut self) -> Result<(), String> {
+        if !self.now_ms.is_multiple_of(RECOVERY_OFFER_INTERVAL_MS) {
             return Ok(());
         }
         for (who, member) in self.members.iter_mut().filter(|(_, member)| member.closed.is_none()) {
@@ -54,15 +54,16 @@ impl Epochs {
             let Some(height) = progress.height.previous().filter(|height| *height > Height::ZERO) else {
                 continue;
             };
-            let recovery = Recovery { height, state: Digest::ZERO, chunks: 1, bytes: 1 };
+            let recovery = RecoveryPoint { height, state: Digest::ZERO, chunks: 1, bytes: 1 };
             let next = roots::next(member.root(), &[*who], UnixMillis::new(u64::MAX), Some(recovery));
-            let ending = borsh::to_vec(&Ending::Lost { next }).expect("writing to memory does not fail");
+            let ending =
+                borsh::to_vec(&EpochEndProof::Lost { next }).expect("writing to memory does not fail");
             if !matches!(member.chain.follow(&ending, progress), Err(EndingError::WouldRollBack { .. })) {
                 return Err(format!(
                     "member {who} was rolled back to height {height} by an unnecessary recovery root"
                 ));
             }
-            self.told.refused_recoveries += 1;
+            self.stats.refused_recoveries += 1;
         }
         Ok(())
     }

@@ -7,18 +7,18 @@
 use std::sync::Arc;
 
 use super::{
-    Epochs,
-    events::Event,
+    EpochSimulation,
+    events::EpochEvent,
     roots::{self, member_at, members_of},
 };
 use crate::disk::Crash;
-use quorate_consensus::{Closing, Snapshot};
-use quorate_cycle::Ending;
-use quorate_documents::root::{Recovery, VerifiedRoot};
+use quorate_consensus::{ClosingStatement, StateSnapshot};
+use quorate_cycle::EpochEndProof;
+use quorate_documents::root::{RecoveryPoint, VerifiedRoot};
 use quorate_types::{Digest, UnixMillis};
 
 /// The members that replace the lost ones.
-const NEW: [u8; 2] = [8, 9];
+const REPLACEMENT_MEMBERS: [u8; 2] = [8, 9];
 
 /// The delay from the quorum loss until each survivor closes the epoch, in milliseconds. `RECOVER_MS` is the
 /// delay until the owners have signed.
@@ -29,40 +29,40 @@ const RECOVER_MS: u64 = 20_000;
 const RETURN_MS: u64 = 3_000;
 
 #[derive(Debug)]
-pub(super) struct Loss {
+pub(super) struct QuorumLoss {
     lost: [u8; 2],
-    has_begun: bool,
+    has_started: bool,
     /// Each survivor's signed closing statement and its state.
-    closings: Vec<(Closing, Snapshot)>,
+    closings: Vec<(ClosingStatement, StateSnapshot)>,
     /// The first height of the recovery epoch and the application digest at that height.
-    begins: Option<(u64, Digest)>,
+    recovery_start: Option<(u64, Digest)>,
 }
 
-impl Loss {
+impl QuorumLoss {
     /// Chooses the lost members. The Byzantine member is one of them if it is still in the committee.
     pub(super) fn of(traitor: Option<u8>) -> Self {
         let other = traitor.filter(|who| [4, 5].contains(who)).unwrap_or(5);
-        Self { lost: [7, other], has_begun: false, closings: Vec::new(), begins: None }
+        Self { lost: [7, other], has_started: false, closings: Vec::new(), recovery_start: None }
     }
 
     /// Returns whether the quorum loss has yet to be injected.
-    pub(super) const fn begins(&self) -> bool {
-        !self.has_begun
+    pub(super) const fn is_pending(&self) -> bool {
+        !self.has_started
     }
 
     /// Returns whether clients should submit commands, which the epoch without a quorum cannot commit.
-    pub(super) const fn wants_work(&self) -> bool {
-        self.has_begun && self.begins.is_none()
+    pub(super) const fn awaits_recovery(&self) -> bool {
+        self.has_started && self.recovery_start.is_none()
     }
 
     pub(super) const fn is_over(&self) -> bool {
-        self.begins.is_some()
+        self.recovery_start.is_some()
     }
 }
 
-impl Epochs {
+impl EpochSimulation {
     pub(super) fn lose_the_quorum(&mut self) {
-        self.loss.has_begun = true;
+        self.loss.has_started = true;
         for lost in self.loss.lost {
             if let Some(member) = self.members.get_mut(&lost)
                 && let Some(node) = &mut member.node
@@ -71,18 +71,19 @@ impl Epochs {
                 member.is_up = false;
             }
         }
-        self.push(RETURN_MS, Event::Restart(self.loss.lost[0]));
-        let left = members_of(self.truth.newest()).into_iter().filter(|who| !self.loss.lost.contains(who));
+        self.push(RETURN_MS, EpochEvent::Restart(self.loss.lost[0]));
+        let left =
+            members_of(self.actual_roots.newest()).into_iter().filter(|who| !self.loss.lost.contains(who));
         for (who, close_ms) in left.collect::<Vec<_>>().into_iter().zip(CLOSE_MS) {
-            self.push(close_ms, Event::Close(who));
+            self.push(close_ms, EpochEvent::Close(who));
         }
-        self.push(RECOVER_MS, Event::Recover);
+        self.push(RECOVER_MS, EpochEvent::Recover);
     }
 
     /// Makes a survivor close the epoch, then crashes and restarts it.
     pub(super) fn close(&mut self, who: u8) -> Result<(), String> {
         if self.members.get(&who).is_some_and(|member| !member.is_up) {
-            self.push(500, Event::Close(who));
+            self.push(500, EpochEvent::Close(who));
             return Ok(());
         }
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
@@ -96,7 +97,7 @@ impl Epochs {
 
     /// Signs a recovery root for the latest closed state, and moves all survivors into the new epoch.
     pub(super) fn recover(&mut self) -> Result<(), String> {
-        let before = Arc::clone(self.truth.newest());
+        let before = Arc::clone(self.actual_roots.newest());
         let closings = std::mem::take(&mut self.loss.closings);
         for (closing, _) in &closings {
             closing
@@ -114,17 +115,19 @@ impl Epochs {
             .ok_or("the height of the closing statement was never applied")?
             .1;
         let left = members_of(&before).into_iter().filter(|who| !self.loss.lost.contains(who));
-        let members: Vec<u8> = left.clone().chain(NEW).collect();
-        let recovery = Recovery { height, state: id.root(), chunks: id.chunks(), bytes: id.bytes() };
+        let members: Vec<u8> = left.clone().chain(REPLACEMENT_MEMBERS).collect();
+        let recovery = RecoveryPoint { height, state: id.root(), chunks: id.chunks(), bytes: id.bytes() };
         let next = roots::next(&before, &members, UnixMillis::new(u64::MAX), Some(recovery));
-        let next = VerifiedRoot::following(before.before(), &next).map_err(|error| error.to_string())?;
-        let begins = next.committee().origin().ok_or("the recovery epoch has no initial state")?.begins_at();
-        self.loss.begins = Some((begins.number(), applied));
-        let ending = Ending::lost(&next);
+        let next =
+            VerifiedRoot::following(before.as_predecessor(), &next).map_err(|error| error.to_string())?;
+        let begins =
+            next.committee().origin().ok_or("the recovery epoch has no initial state")?.start_height();
+        self.loss.recovery_start = Some((begins.number(), applied));
+        let ending = EpochEndProof::lost(&next);
         let holder = member_at(&before, closing.vote.voter)
             .ok_or("a closing statement was signed by a replica outside the committee")?;
         for who in left.collect::<Vec<_>>() {
-            self.learn(who, &ending, false)?;
+            self.deliver_ending(who, &ending, false)?;
             self.enter(who, (who == holder).then(|| state.clone()))?;
         }
         Ok(())
@@ -134,6 +137,6 @@ impl Epochs {
     /// epoch that starts there.
     pub(super) fn is_state_at(&self, height: u64, state: Digest) -> bool {
         self.applied.get(&height).is_some_and(|(_, known)| *known == state)
-            || self.loss.begins == Some((height, state))
+            || self.loss.recovery_start == Some((height, state))
     }
 }

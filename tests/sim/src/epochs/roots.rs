@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use crate::application::owner;
 use quorate_documents::root::{
-    EpochParameters, ROOT_TYPE, Recovery, Root, RootOwner, RootReplica, VerifiedRoot,
+    EpochParameters, ROOT_TYPE, RecoveryPoint, Root, RootOwner, RootReplica, VerifiedRoot,
 };
 use quorate_types::{Digest, Envelope, Epoch, Protocol, PublicKey, ReplicaIndex, SecretKey, UnixMillis, pae};
 
@@ -18,18 +18,18 @@ pub(super) fn key(member: u8) -> SecretKey {
 }
 
 /// The public keys of all members of any epoch, indexed by member ID.
-static PUBLIC: LazyLock<Vec<PublicKey>> =
+static PUBLIC_KEYS: LazyLock<Vec<PublicKey>> =
     LazyLock::new(|| (0..10).map(|member| key(member).public()).collect());
 
 /// Returns a member's public key.
 pub(super) fn public(member: u8) -> &'static PublicKey {
-    &PUBLIC[usize::from(member)]
+    &PUBLIC_KEYS[usize::from(member)]
 }
 
 /// Returns the ID of the member at a replica index of a root.
 pub(super) fn member_at(root: &VerifiedRoot, place: ReplicaIndex) -> Option<u8> {
     let there = root.committee().key(place)?;
-    (0..).zip(&*PUBLIC).find(|(_, key)| *key == there).map(|(member, _)| member)
+    (0..).zip(&*PUBLIC_KEYS).find(|(_, key)| *key == there).map(|(member, _)| member)
 }
 
 /// Returns the member IDs in the order of the root.
@@ -66,7 +66,7 @@ pub(super) fn next(
     before: &VerifiedRoot,
     members: &[u8],
     ends: UnixMillis,
-    recovery: Option<Recovery>,
+    recovery: Option<RecoveryPoint>,
 ) -> Vec<u8> {
     let committee = before.committee();
     signed(&Root {

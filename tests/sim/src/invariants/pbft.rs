@@ -6,26 +6,26 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     Invariants,
-    said::{Said, holds_payload},
+    sent_messages::{SentMessages, holds_payload},
 };
 use crate::disk::SimDisk;
 use quorate_consensus::{BlockId, PbftMessage, PrePrepare, ViewChange, Vote};
 use quorate_types::{Digest, Height, ReplicaIndex, View};
 
 /// The block that a replica voted for, by view and height.
-type Votes = BTreeMap<(View, Height), BlockId>;
+type VotesBySlot = BTreeMap<(View, Height), BlockId>;
 
 /// The PBFT messages that one honest replica has sent, across all its restarts.
 #[derive(Debug, Default)]
-pub(super) struct SaidInPbft {
-    prepares: Votes,
-    commits: Votes,
+pub(super) struct SentPbftMessages {
+    prepares: VotesBySlot,
+    commits: VotesBySlot,
     changes: BTreeMap<View, Digest>,
 }
 
-impl SaidInPbft {
+impl SentPbftMessages {
     /// Returns the latest view for which the replica sent a view change.
-    fn asked(&self) -> Option<View> {
+    fn latest_view_change(&self) -> Option<View> {
         self.changes.last_key_value().map(|(view, _)| *view)
     }
 }
@@ -40,48 +40,48 @@ impl Invariants {
         match message {
             PbftMessage::PrePrepare(PrePrepare { block, prepare }) => {
                 self.blocks.entry(block.id()).or_insert_with(|| Arc::clone(block));
-                self.invariant_a_view_rests_on_a_quorum(replica, prepare);
-                self.invariant_one_durable_vote_a_slot(
+                self.invariant_view_requested_by_quorum(replica, prepare);
+                self.invariant_one_durable_vote_per_slot(
                     replica,
                     prepare,
                     "prepare",
-                    |said| &mut said.pbft.prepares,
+                    |output| &mut output.pbft.prepares,
                     disk,
                 );
             }
             PbftMessage::Prepare(vote) => {
-                self.invariant_a_view_rests_on_a_quorum(replica, vote);
-                self.invariant_one_durable_vote_a_slot(
+                self.invariant_view_requested_by_quorum(replica, vote);
+                self.invariant_one_durable_vote_per_slot(
                     replica,
                     vote,
                     "prepare",
-                    |said| &mut said.pbft.prepares,
+                    |output| &mut output.pbft.prepares,
                     disk,
                 );
             }
             PbftMessage::Commit(vote) => {
                 let slot = (vote.view, vote.height);
                 let prepared =
-                    self.is_said_by_a_quorum(|said| said.pbft.prepares.get(&slot) == Some(&vote.block));
-                self.claim(prepared, || {
+                    self.is_sent_by_quorum(|output| output.pbft.prepares.get(&slot) == Some(&vote.block));
+                self.require(prepared, || {
                     format!("{replica} sent a commit vote for {slot:?}, which no quorum has prepared")
                 });
-                self.invariant_one_durable_vote_a_slot(
+                self.invariant_one_durable_vote_per_slot(
                     replica,
                     vote,
                     "commit",
-                    |said| &mut said.pbft.commits,
+                    |output| &mut output.pbft.commits,
                     disk,
                 );
-                if self.is_said_by_a_quorum(|said| said.pbft.commits.get(&slot) == Some(&vote.block))
+                if self.is_sent_by_quorum(|output| output.pbft.commits.get(&slot) == Some(&vote.block))
                     && let Some(block) = self.blocks.get(&vote.block).cloned()
                 {
-                    self.completed_by(&block);
-                    self.completed_at.entry(vote.height).or_insert((vote.view, vote.block));
+                    self.mark_committable(&block);
+                    self.committable_at.entry(vote.height).or_insert((vote.view, vote.block));
                 }
             }
             PbftMessage::ViewChange(change) => {
-                self.invariant_a_view_change_hides_nothing(replica, change, disk);
+                self.invariant_view_change_includes_prepared(replica, change, disk);
             }
             PbftMessage::NewView(_)
             | PbftMessage::Status(_)
@@ -95,57 +95,57 @@ impl Invariants {
 
     /// Checks that a quorum requested any view after the first in which a replica votes, and that the vote
     /// does not conflict with a block decided in an earlier view.
-    fn invariant_a_view_rests_on_a_quorum(&mut self, replica: ReplicaIndex, prepare: &Vote) {
+    fn invariant_view_requested_by_quorum(&mut self, replica: ReplicaIndex, prepare: &Vote) {
         let Vote { view, height, block, .. } = prepare;
-        let asked = |said: &Said| said.pbft.changes.contains_key(view);
-        let begun = *view == View::new(1) || self.is_said_by_a_quorum(asked);
-        self.claim(begun, || format!("{replica} voted in view {view}, which no quorum requested"));
+        let asked = |output: &SentMessages| output.pbft.changes.contains_key(view);
+        let begun = *view == View::new(1) || self.is_sent_by_quorum(asked);
+        self.require(begun, || format!("{replica} voted in view {view}, which no quorum requested"));
         let decided =
-            self.completed_at.get(height).filter(|(in_view, _)| in_view < view).map(|(_, block)| *block);
-        self.claim(decided.is_none_or(|decided| decided == *block), || {
+            self.committable_at.get(height).filter(|(in_view, _)| in_view < view).map(|(_, block)| *block);
+        self.require(decided.is_none_or(|decided| decided == *block), || {
             format!("{replica} voted for a block that conflicts with the decided block at height {height}")
         });
     }
 
-    fn invariant_one_durable_vote_a_slot(
+    fn invariant_one_durable_vote_per_slot(
         &mut self,
         replica: ReplicaIndex,
         vote: &Vote,
         kind: &str,
-        of: impl Fn(&mut Said) -> &mut Votes,
+        of: impl Fn(&mut SentMessages) -> &mut VotesBySlot,
         disk: &SimDisk,
     ) {
         let slot = (vote.view, vote.height);
-        let said = self.said.entry(replica).or_default();
-        let left = said.pbft.asked();
-        let votes = of(said);
+        let output = self.sent.entry(replica).or_default();
+        let left = output.pbft.latest_view_change();
+        let votes = of(output);
         let before = votes.insert(slot, vote.block);
         let newest = votes.last_key_value().map(|(slot, _)| *slot);
-        self.claim(before.is_none_or(|before| before == vote.block), || {
+        self.require(before.is_none_or(|before| before == vote.block), || {
             format!("{replica} signed two {kind}s for {slot:?}")
         });
-        self.claim(vote.voter == replica, || format!("{replica} sent another replica's {kind}"));
+        self.require(vote.voter == replica, || format!("{replica} sent another replica's {kind}"));
         if before.is_some() {
             return;
         }
-        self.claim(newest == Some(slot), || {
+        self.require(newest == Some(slot), || {
             format!("{replica} signed a {kind} for {slot:?} after {newest:?}")
         });
-        self.claim(left.is_none_or(|left| left <= vote.view), || {
+        self.require(left.is_none_or(|left| left <= vote.view), || {
             format!("{replica} signed a {kind} for {slot:?} after it had sent a view change to view {left:?}")
         });
         let block = self.blocks.get(&vote.block).cloned();
-        self.claim(block.is_some(), || {
+        self.require(block.is_some(), || {
             format!("{replica} signed a {kind} for a block that was never proposed")
         });
         let durable = disk.holds_durably(vote.signature.as_bytes())
             && block.is_none_or(|block| holds_payload(disk, &block));
-        self.claim(durable, || format!("{replica}'s {kind} for {slot:?} was sent before it was durable"));
+        self.require(durable, || format!("{replica}'s {kind} for {slot:?} was sent before it was durable"));
     }
 
     /// Checks a view change. For each undecided height at which the replica sent a commit vote, it must
     /// include a block prepared in that view or a later one.
-    fn invariant_a_view_change_hides_nothing(
+    fn invariant_view_change_includes_prepared(
         &mut self,
         replica: ReplicaIndex,
         change: &ViewChange,
@@ -153,27 +153,27 @@ impl Invariants {
     ) {
         let ViewChange { view, decided, prepared, sender, signature } = change;
         let digest = Digest::of_value(&(decided, prepared));
-        let said = self.said.entry(replica).or_default();
-        let before = said.pbft.changes.insert(*view, digest);
-        let hidden = said.pbft.commits.keys().find(|(voted, height)| {
+        let output = self.sent.entry(replica).or_default();
+        let before = output.pbft.changes.insert(*view, digest);
+        let hidden = output.pbft.commits.keys().find(|(voted, height)| {
             let is_named = prepared
                 .iter()
                 .any(|prepared| prepared.header.height == *height && prepared.certificate.view >= *voted);
             voted < view && *height > decided.height && !is_named
         });
         let hidden = hidden.copied();
-        self.claim(before.is_none_or(|before| before == digest), || {
+        self.require(before.is_none_or(|before| before == digest), || {
             format!("{replica} signed two view changes to view {view}")
         });
-        self.claim(*sender == replica, || format!("{replica} sent another replica's view change"));
-        self.claim(hidden.is_none(), || {
+        self.require(*sender == replica, || format!("{replica} sent another replica's view change"));
+        self.require(hidden.is_none(), || {
             format!(
                 "{replica} sent a commit vote for {hidden:?} but omitted it from its view change to view \
                  {view}"
             )
         });
         if before.is_none() {
-            self.claim(disk.holds_durably(signature.as_bytes()), || {
+            self.require(disk.holds_durably(signature.as_bytes()), || {
                 format!("{replica}'s view change to view {view} was sent before it was durable")
             });
         }

@@ -9,22 +9,22 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use super::{config, replica};
 use quorate_consensus::{
-    Block, BlockId, Command, Config, Core, Input, Message, Output, PbftMessage, PrePrepare, Proposal, Record,
-    Recovery, Slot, Timeout, Vote,
+    Block, BlockId, Command, Config, ConsensusRecord, Core, CoreRecovery, Input, Message, Output,
+    PbftMessage, PrePrepare, Proposal, Slot, Timeout, Vote,
 };
 use quorate_types::{Committee, Digest, Height, Millis, Protocol, StatementKind, View};
 
 /// A time by which the timer of any view that started at time zero has expired.
-pub const TIMER_ENDS: Millis = Millis::from_secs(10);
+pub const TIMER_EXPIRY: Millis = Millis::from_secs(10);
 
 /// The ID of a replica state in the automaton.
-pub type State = u32;
+pub type ReplicaStateId = u32;
 
 /// An input event for one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Event {
+pub enum ModelEvent {
     /// The replica receives a message.
-    Hears {
+    Receive {
         /// The index of the sender.
         from: u8,
         /// The ID of the message.
@@ -42,7 +42,7 @@ pub enum Event {
 
 /// A message that a replica sends to one peer or broadcasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub struct ModelOutput {
     /// The recipient, or `None` for a broadcast.
     pub to: Option<u8>,
     /// The ID of the message.
@@ -51,7 +51,7 @@ pub struct Sent {
 
 /// A message classified by the statement that it makes about a view.
 #[derive(Clone, Copy, Debug)]
-pub enum Statement<'a> {
+pub enum ViewStatement<'a> {
     /// A leader's block proposal.
     Proposal(&'a Proposal),
     /// A vote. In PBFT this includes the prepare vote inside a primary's proposal.
@@ -64,18 +64,18 @@ pub enum Statement<'a> {
 
 /// A state transition of one replica.
 #[derive(Clone, Debug)]
-pub struct Step {
+pub struct ModelTransition {
     /// The state after the transition.
-    pub to: State,
+    pub to: ReplicaStateId,
     /// The messages sent during the transition, in order.
-    pub sent: Rc<[Sent]>,
+    pub sent: Rc<[ModelOutput]>,
 }
 
 /// The state of one replica in a model.
 #[derive(Clone, Debug)]
-pub struct Local {
+pub struct ModelReplica {
     /// The index of the replica.
-    place: u8,
+    index: u8,
     client: u8,
     /// The production consensus core.
     pub core: Core,
@@ -87,10 +87,10 @@ pub struct Local {
     pub restarts: u8,
     /// The number of commands that its client has submitted.
     pub commands: u32,
-    journal: Vec<Record>,
+    journal: Vec<ConsensusRecord>,
 }
 
-impl Local {
+impl ModelReplica {
     /// Returns the view at which a HotStuff replica is locked (rule HS-V4), parsed from the core's `Debug`
     /// output.
     pub(super) fn lock(&self) -> View {
@@ -105,8 +105,8 @@ impl Local {
 
     /// Returns whether the replica's timer has not yet expired in the current view.
     #[must_use]
-    pub fn timer_runs(&self) -> bool {
-        self.core.next_timeout().is_some_and(|due| due <= TIMER_ENDS)
+    pub fn is_timer_running(&self) -> bool {
+        self.core.next_timeout().is_some_and(|due| due <= TIMER_EXPIRY)
     }
 }
 
@@ -118,9 +118,9 @@ pub struct Automaton {
     restarts: u8,
     /// The number of commands that each client submits.
     commands: u32,
-    locals: Vec<Local>,
-    by_print: BTreeMap<Digest, State>,
-    steps: BTreeMap<(State, Millis, Event), Step>,
+    locals: Vec<ModelReplica>,
+    by_fingerprint: BTreeMap<Digest, ReplicaStateId>,
+    steps: BTreeMap<(ReplicaStateId, Millis, ModelEvent), ModelTransition>,
     messages: Vec<Message>,
     by_bytes: BTreeMap<Digest, u32>,
     blocks: BTreeMap<BlockId, Arc<Block>>,
@@ -136,7 +136,7 @@ impl Automaton {
             restarts,
             commands: u32::MAX,
             locals: Vec::new(),
-            by_print: BTreeMap::new(),
+            by_fingerprint: BTreeMap::new(),
             steps: BTreeMap::new(),
             messages: Vec::new(),
             by_bytes: BTreeMap::new(),
@@ -152,11 +152,11 @@ impl Automaton {
 
     /// Starts a replica for the first time, and returns its state and initial messages. Different clients
     /// submit different commands.
-    pub fn start(&mut self, place: u8, client: u8) -> Step {
-        let core = Recovery::new(self.config(place)).finish();
+    pub fn start(&mut self, index: u8, client: u8) -> ModelTransition {
+        let core = CoreRecovery::new(self.config(index)).finish();
         let (committed, journal) = (Vec::new(), Vec::new());
         self.settle(
-            Local { place, client, core, committed, asked: None, restarts: 0, commands: 0, journal },
+            ModelReplica { index, client, core, committed, asked: None, restarts: 0, commands: 0, journal },
             Millis::ZERO,
         )
     }
@@ -165,10 +165,10 @@ impl Automaton {
     ///
     /// # Panics
     /// Panics if the journal is not a consistent history of one replica.
-    pub fn resume(&mut self, place: u8, journal: Vec<Record>, restarts: u8) -> State {
-        let core = Recovery::new(self.config(place)).finish();
-        let mut local = Local {
-            place,
+    pub fn resume(&mut self, index: u8, journal: Vec<ConsensusRecord>, restarts: u8) -> ReplicaStateId {
+        let core = CoreRecovery::new(self.config(index)).finish();
+        let mut local = ModelReplica {
+            index,
             client: 0,
             core,
             committed: Vec::new(),
@@ -186,7 +186,7 @@ impl Automaton {
     ///
     /// # Panics
     /// Panics if the core rejects a timer, a connection or its journal. No input should cause that.
-    pub fn step(&mut self, state: State, now: Millis, event: Event) -> Step {
+    pub fn step(&mut self, state: ReplicaStateId, now: Millis, event: ModelEvent) -> ModelTransition {
         if let Some(step) = self.steps.get(&(state, now, event)) {
             return step.clone();
         }
@@ -200,12 +200,12 @@ impl Automaton {
     /// Applies a sequence of events to a state. Returns the transition only if the replica writes to its
     /// journal, learns of a higher certificate, or restarts. A timer event fires after all running timers
     /// have expired.
-    pub fn react(&mut self, state: State, events: &[Event]) -> Option<Step> {
+    pub fn react(&mut self, state: ReplicaStateId, events: &[ModelEvent]) -> Option<ModelTransition> {
         let mut next = self.local(state).clone();
-        let progress = |local: &Local| (local.core.high_qc().get().height, local.restarts);
+        let progress = |local: &ModelReplica| (local.core.high_qc().get().height, local.restarts);
         for event in events {
-            let ends = next.core.next_timeout().filter(|_| *event == Event::Timer);
-            self.handle(&mut next, ends.map_or(Millis::ZERO, |due| due.plus(TIMER_ENDS)), *event);
+            let ends = next.core.next_timeout().filter(|_| *event == ModelEvent::Timer);
+            self.handle(&mut next, ends.map_or(Millis::ZERO, |due| due.plus(TIMER_EXPIRY)), *event);
         }
         let outputs: Vec<_> = std::iter::from_fn(|| next.core.poll_output()).collect();
         let is_act = |output: &Output| matches!(output, Output::Persist(_) | Output::Append(_));
@@ -213,37 +213,37 @@ impl Automaton {
             return None;
         }
         let mut sent = Vec::new();
-        outputs.into_iter().for_each(|output| self.carry_out(&mut next, output, &mut sent));
+        outputs.into_iter().for_each(|output| self.execute_output(&mut next, output, &mut sent));
         let settled = self.settle(next, Millis::ZERO);
         sent.extend(settled.sent.iter());
-        Some(Step { to: settled.to, sent: sent.into() })
+        Some(ModelTransition { to: settled.to, sent: sent.into() })
     }
 
-    fn handle(&self, next: &mut Local, now: Millis, event: Event) {
+    fn handle(&self, next: &mut ModelReplica, now: Millis, event: ModelEvent) {
         match event {
-            Event::Hears { from, message } => {
+            ModelEvent::Receive { from, message } => {
                 let input =
                     Input::Message { from: replica(from), message: self.messages[message as usize].clone() };
                 // Rejected messages are expected. The model only inspects the resulting state.
                 let _refused = next.core.handle(now, input).is_err();
             }
-            Event::Timer => {
+            ModelEvent::Timer => {
                 next.core.handle(now, Input::Timer).expect("the core accepts a timer event");
             }
-            Event::Reaches(peer) => {
+            ModelEvent::Reaches(peer) => {
                 let input = Input::PeerConnected(replica(peer));
                 next.core.handle(now, input).expect("the core accepts a new connection");
             }
-            Event::Restart => self.restart(next, now),
-            Event::Forget => {
+            ModelEvent::Restart => self.restart(next, now),
+            ModelEvent::Forget => {
                 next.journal.clear();
                 self.restart(next, now);
             }
         }
     }
 
-    fn restart(&self, local: &mut Local, now: Millis) {
-        let mut recovery = Recovery::new(self.config(local.place));
+    fn restart(&self, local: &mut ModelReplica, now: Millis) {
+        let mut recovery = CoreRecovery::new(self.config(local.index));
         local.committed.clear();
         for record in &local.journal {
             let committed = recovery.record(record.clone()).expect("the replica's journal is consistent");
@@ -256,11 +256,11 @@ impl Automaton {
 
     /// Submits commands to keep the replica active, collects its messages, and returns the ID of the
     /// resulting state.
-    fn settle(&mut self, mut local: Local, now: Millis) -> Step {
+    fn settle(&mut self, mut local: ModelReplica, now: Millis) -> ModelTransition {
         let mut sent = Vec::new();
         loop {
             while let Some(output) = local.core.poll_output() {
-                self.carry_out(&mut local, output, &mut sent);
+                self.execute_output(&mut local, output, &mut sent);
             }
             if local.core.is_awake() || local.commands == self.commands {
                 break;
@@ -273,14 +273,14 @@ impl Automaton {
         if local.core.fetching().is_none() {
             local.asked = None;
         }
-        Step { to: self.number(local), sent: sent.into() }
+        ModelTransition { to: self.intern_state(local), sent: sent.into() }
     }
 
-    fn carry_out(&mut self, local: &mut Local, output: Output, sent: &mut Vec<Sent>) {
+    fn execute_output(&mut self, local: &mut ModelReplica, output: Output, sent: &mut Vec<ModelOutput>) {
         match output {
             Output::Persist(record) | Output::Append(record) => {
-                if let Record::Block(block) = &record {
-                    self.know(block);
+                if let ConsensusRecord::Block(block) = &record {
+                    self.store_block(block);
                 }
                 if local.restarts < self.restarts {
                     local.journal.push(record);
@@ -288,15 +288,15 @@ impl Automaton {
             }
             Output::Send { to, message } => {
                 let asks = matches!(message, Message::BlockRequest(_));
-                let (to, message) = (super::place(to), self.message(message));
+                let (to, message) = (super::index_of(to), self.message(message));
                 if asks {
                     local.asked = Some((to, message));
                 }
-                sent.push(Sent { to: Some(to), message });
+                sent.push(ModelOutput { to: Some(to), message });
             }
             // Each client keeps its replica active, so commands only need to travel in blocks.
             Output::Broadcast(Message::Commands(_)) => {}
-            Output::Broadcast(message) => sent.push(Sent { to: None, message: self.message(message) }),
+            Output::Broadcast(message) => sent.push(ModelOutput { to: None, message: self.message(message) }),
             Output::Commit(committed) => local.committed.push(committed.block.id()),
             // Evidence against other replicas does not affect voting.
             Output::Evidence(_) => {}
@@ -310,10 +310,10 @@ impl Automaton {
         }
     }
 
-    fn number(&mut self, local: Local) -> State {
-        let print = self.print(&local);
-        let next = State::try_from(self.locals.len()).expect("the number of states fits in a u32");
-        let state = *self.by_print.entry(print).or_insert(next);
+    fn intern_state(&mut self, local: ModelReplica) -> ReplicaStateId {
+        let print = self.fingerprint(&local);
+        let next = ReplicaStateId::try_from(self.locals.len()).expect("the number of states fits in a u32");
+        let state = *self.by_fingerprint.entry(print).or_insert(next);
         if state == next {
             self.locals.push(local);
         }
@@ -322,16 +322,16 @@ impl Automaton {
 
     /// Hashes everything that determines a replica's future behaviour. If it may still restart, this includes
     /// its state after a restart.
-    fn print(&self, local: &Local) -> Digest {
+    fn fingerprint(&self, local: &ModelReplica) -> Digest {
         let mut text = format!(
             "{}{:?}{:?}{:?}",
-            without_room(&format!("{:?}", local.core)),
+            without_block_limit(&format!("{:?}", local.core)),
             local.committed,
             local.asked,
             (local.client, local.restarts, local.commands)
         );
         if local.restarts < self.restarts {
-            let mut recovery = Recovery::new(self.config(local.place));
+            let mut recovery = CoreRecovery::new(self.config(local.index));
             for record in &local.journal {
                 recovery.record(record.clone()).expect("the replica's journal is consistent");
             }
@@ -349,7 +349,7 @@ impl Automaton {
         if let Message::Proposal(Proposal { block, .. })
         | Message::Pbft(PbftMessage::PrePrepare(PrePrepare { block, .. })) = &message
         {
-            self.know(block);
+            self.store_block(block);
         }
         let bytes = borsh::to_vec(&message).expect("writing to memory does not fail");
         let next = u32::try_from(self.messages.len()).expect("the number of messages fits in a u32");
@@ -360,22 +360,22 @@ impl Automaton {
         number
     }
 
-    fn know(&mut self, block: &Arc<Block>) {
+    fn store_block(&mut self, block: &Arc<Block>) {
         self.blocks.entry(block.id()).or_insert_with(|| Arc::clone(block));
     }
 
     /// Returns the message with this ID.
     #[must_use]
-    pub fn said(&self, message: u32) -> &Message {
+    pub fn message_by_id(&self, message: u32) -> &Message {
         &self.messages[message as usize]
     }
 
     /// Classifies the message with this ID as a proposal, vote, timeout or other message.
     #[must_use]
-    pub fn statement(&self, message: u32) -> Statement<'_> {
-        let message = self.said(message);
+    pub fn statement(&self, message: u32) -> ViewStatement<'_> {
+        let message = self.message_by_id(message);
         if let Message::Proposal(proposal) = message {
-            Statement::Proposal(proposal)
+            ViewStatement::Proposal(proposal)
         } else if let Message::Vote(vote)
         | Message::Pbft(
             PbftMessage::PrePrepare(PrePrepare { prepare: vote, .. })
@@ -383,11 +383,11 @@ impl Automaton {
             | PbftMessage::Commit(vote),
         ) = message
         {
-            Statement::Vote(vote)
+            ViewStatement::Vote(vote)
         } else if let Message::Timeout(timeout) = message {
-            Statement::Timeout(timeout)
+            ViewStatement::Timeout(timeout)
         } else {
-            Statement::Other
+            ViewStatement::Other
         }
     }
 
@@ -403,7 +403,7 @@ impl Automaton {
 
     /// Returns the replica state with this ID.
     #[must_use]
-    pub fn local(&self, state: State) -> &Local {
+    pub fn local(&self, state: ReplicaStateId) -> &ModelReplica {
         &self.locals[state as usize]
     }
 
@@ -440,7 +440,7 @@ impl Automaton {
 }
 
 /// Removes the block size limit from a core's `Debug` output.
-fn without_room(print: &str) -> String {
+fn without_block_limit(print: &str) -> String {
     let (before, after) =
         print.split_once(", room: ").expect("the core's Debug output includes its block size limit");
     let after = after.trim_start_matches(|letter: char| letter.is_ascii_digit());

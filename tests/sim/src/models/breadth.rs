@@ -15,7 +15,7 @@
 //! views are explored in sequence. No replica sends in a closed view, and only that view's certificates are
 //! kept.
 //!
-//! With [`Bound::merges`], a replica at the start of a view is reduced to its lock and highest QC. It
+//! With [`HotStuffBound::merges`], a replica at the start of a view is reduced to its lock and highest QC. It
 //! continues as if it had just restarted from a journal with only those, and fetches the blocks it needs.
 //! This relies on rule HS-V1, under which votes and timeouts of earlier views affect nothing later, and on
 //! the rule that behaviour never depends on who signed a certificate. Without merging, two states are equal
@@ -23,25 +23,25 @@
 //!
 //! Invariant: every state that can be reached by sending a message is visited exactly once.
 
-mod heard;
+mod deliverable;
 
 use std::{cell::RefCell, collections::BTreeMap, fmt, rc::Rc, sync::Arc};
 
 use super::{
     REPLICAS,
-    automaton::{Automaton, Event, Sent, State, Statement, TIMER_ENDS},
+    automaton::{Automaton, ModelEvent, ModelOutput, ReplicaStateId, TIMER_EXPIRY, ViewStatement},
     committee, key, leader, replica,
 };
-use crate::{letter::Words, statements, trace::describe};
+use crate::{statements, trace::describe, wire::WirePayload};
 use quorate_consensus::{
-    Block, BlockId, BlockResponse, Certificates, Message, Payload, QuorumCertificate, Record, Timeout,
-    TimeoutCertificate, Vote, VoteEntry,
+    Block, BlockId, BlockResponse, Certificates, ConsensusRecord, Message, Payload, QuorumCertificate,
+    Timeout, TimeoutCertificate, Vote, VoteEntry,
 };
 use quorate_types::{Committee, Millis, Protocol, Signature, View};
 
 /// The parameters and limits of a HotStuff search.
 #[derive(Clone, Debug)]
-pub struct Bound {
+pub struct HotStuffBound {
     /// The HotStuff variant to explore.
     pub protocol: Protocol,
     /// The indices of the Byzantine replicas.
@@ -63,7 +63,7 @@ pub struct Bound {
 
 /// The statistics and result of a HotStuff search.
 #[derive(Clone, Debug)]
-pub struct Explored {
+pub struct HotStuffSearchResult {
     /// The number of distinct global states.
     pub states: usize,
     /// The number of transitions, including those to already visited states.
@@ -83,7 +83,7 @@ pub struct Explored {
     pub violation: Option<(String, Vec<String>)>,
 }
 
-impl fmt::Display for Explored {
+impl fmt::Display for HotStuffSearchResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { states, transitions, depth, local_states, with_commits, with_unlocks, .. } = self;
         write!(
@@ -95,7 +95,7 @@ impl fmt::Display for Explored {
 
 /// The IDs of the messages that one honest replica has sent, by view.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Said {
+struct SentMessageIds {
     votes: BTreeMap<View, (BlockId, u32)>,
     timeouts: BTreeMap<View, u32>,
     proposals: BTreeMap<View, u32>,
@@ -103,23 +103,23 @@ struct Said {
 
 /// An honest replica's part of a global state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Seat {
-    state: State,
+struct ReplicaEntry {
+    state: ReplicaStateId,
     /// The ID of the set of messages that it has sent in the open view.
-    said: u32,
+    sent: u32,
 }
 
 /// A global state of the model: the open view and all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Whole {
+struct GlobalState {
     /// The view in which replicas currently send.
     view: View,
     /// The ID of the messages still deliverable from earlier views.
     past: u32,
-    seats: [Seat; REPLICAS as usize],
+    replicas: [ReplicaEntry; REPLICAS as usize],
 }
 
-impl Said {
+impl SentMessageIds {
     /// Returns the latest view in which the replica has sent a message.
     fn newest(&self) -> Option<View> {
         let newest = [
@@ -133,7 +133,7 @@ impl Said {
 
 /// The certificates and proposals that remain deliverable from closed views.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Past {
+struct ClosedViews {
     certified: BTreeMap<View, QuorumCertificate>,
     /// The timeout certificates of the last closed view. Earlier ones have no effect.
     timed_out: Vec<TimeoutCertificate>,
@@ -143,11 +143,11 @@ struct Past {
 
 /// The key by which replicas are merged at the start of a view: index, view, highest QC, lock and restart
 /// count.
-type Likeness = (u8, View, (View, BlockId), View, u8);
+type MergeKey = (u8, View, (View, BlockId), View, u8);
 
 /// The messages and certificates that can be delivered, given the messages sent so far.
 #[derive(Debug)]
-struct Heard {
+struct DeliverableMessages {
     /// An ID shared by all states with the same deliverable messages.
     number: u32,
     messages: Vec<(u8, u32)>,
@@ -159,49 +159,49 @@ struct Heard {
 }
 
 /// The possible steps of one replica: the final event, the resulting state and the ID of its sent messages.
-type Steps = Rc<[(Event, State, u32)]>;
+type ReplicaSteps = Rc<[(ModelEvent, ReplicaStateId, u32)]>;
 
 #[derive(Debug)]
-struct Search {
-    bound: Bound,
+struct HotStuffSearch {
+    bound: HotStuffBound,
     committee: Arc<Committee>,
     automaton: Automaton,
-    said: Vec<Said>,
-    said_numbers: BTreeMap<Said, u32>,
-    pasts: Vec<Past>,
+    sent_sets: Vec<SentMessageIds>,
+    sent_set_ids: BTreeMap<SentMessageIds, u32>,
+    pasts: Vec<ClosedViews>,
     past_numbers: BTreeMap<Vec<(u8, u32)>, u32>,
-    likenesses: BTreeMap<Likeness, State>,
-    heard: BTreeMap<(View, u32, [u32; REPLICAS as usize]), Rc<Heard>>,
+    merged_states: BTreeMap<MergeKey, ReplicaStateId>,
+    deliverable_cache: BTreeMap<(View, u32, [u32; REPLICAS as usize]), Rc<DeliverableMessages>>,
     signatures: RefCell<BTreeMap<(u8, Vec<u8>), Signature>>,
-    heard_numbers: BTreeMap<Vec<(u8, u32)>, u32>,
-    steps: BTreeMap<(View, State, u32, u32), Steps>,
-    numbers: BTreeMap<Whole, usize>,
+    deliverable_ids: BTreeMap<Vec<(u8, u32)>, u32>,
+    steps: BTreeMap<(View, ReplicaStateId, u32, u32), ReplicaSteps>,
+    numbers: BTreeMap<GlobalState, usize>,
     /// Each visited state, with its predecessor and the step that led to it.
-    visited: Vec<(Whole, usize, u8, Event)>,
-    explored: Explored,
+    visited: Vec<(GlobalState, usize, u8, ModelEvent)>,
+    explored: HotStuffSearchResult,
 }
 
 /// Visits every state within the bound, stopping at the first violation.
 #[must_use]
-pub fn explore(bound: Bound) -> Explored {
+pub fn explore(bound: HotStuffBound) -> HotStuffSearchResult {
     let committee = committee(bound.protocol);
     let restarts = bound.restarts;
-    let mut search = Search {
+    let mut search = HotStuffSearch {
         bound,
         automaton: Automaton::new(Arc::clone(&committee), restarts),
         committee,
-        said: vec![Said::default()],
-        said_numbers: BTreeMap::from([(Said::default(), 0)]),
-        pasts: vec![Past::default()],
+        sent_sets: vec![SentMessageIds::default()],
+        sent_set_ids: BTreeMap::from([(SentMessageIds::default(), 0)]),
+        pasts: vec![ClosedViews::default()],
         past_numbers: BTreeMap::from([(Vec::new(), 0)]),
-        likenesses: BTreeMap::new(),
-        heard: BTreeMap::new(),
+        merged_states: BTreeMap::new(),
+        deliverable_cache: BTreeMap::new(),
         signatures: RefCell::new(BTreeMap::new()),
-        heard_numbers: BTreeMap::new(),
+        deliverable_ids: BTreeMap::new(),
         steps: BTreeMap::new(),
         numbers: BTreeMap::new(),
         visited: Vec::new(),
-        explored: Explored {
+        explored: HotStuffSearchResult {
             states: 0,
             transitions: 0,
             depth: 0,
@@ -213,22 +213,22 @@ pub fn explore(bound: Bound) -> Explored {
         },
     };
     search.run();
-    let Search { automaton, visited, mut explored, .. } = search;
+    let HotStuffSearch { automaton, visited, mut explored, .. } = search;
     explored.states = visited.len();
     explored.local_states = automaton.states();
     explored
 }
 
-impl Search {
+impl HotStuffSearch {
     fn run(&mut self) {
-        let mut whole = Whole { view: View::new(1), ..Whole::default() };
+        let mut whole = GlobalState { view: View::new(1), ..GlobalState::default() };
         for at in self.honest() {
             let step = self.automaton.start(at, 0);
-            let (said, broken) = self.say(at, whole.view, 0, &step.sent);
-            self.keep(broken);
-            whole.seats[usize::from(at)] = Seat { state: step.to, said };
+            let (sent, broken) = self.record_sent(at, whole.view, 0, &step.sent);
+            self.record_violation(broken);
+            whole.replicas[usize::from(at)] = ReplicaEntry { state: step.to, sent };
         }
-        self.visit(whole, 0, 0, Event::Timer);
+        self.visit(whole, 0, 0, ModelEvent::Timer);
         let (mut from, mut layer_ends) = (0, self.visited.len());
         while from < self.visited.len() && self.explored.violation.is_none() {
             if self.visited.len() > self.bound.most_states {
@@ -257,65 +257,65 @@ impl Search {
 
     fn expand(&mut self, from: usize) {
         let whole = self.visited[from].0;
-        let heard = self.heard(&whole);
+        let received = self.deliverable(&whole);
         for at in self.honest() {
-            for (event, state, said) in self.steps(at, &whole, &heard).iter() {
+            for (event, state, output) in self.steps(at, &whole, &received).iter() {
                 self.explored.transitions += 1;
                 let mut next = whole;
-                let seat = &mut next.seats[usize::from(at)];
-                (seat.state, seat.said) = (*state, *said);
+                let seat = &mut next.replicas[usize::from(at)];
+                (seat.state, seat.sent) = (*state, *output);
                 self.visit(next, from, at, *event);
             }
             if let Some((what, way)) = self.explored.violation.take() {
-                let way = if way.is_empty() { self.way_to(from) } else { way };
+                let way = if way.is_empty() { self.trace_to(from) } else { way };
                 self.explored.violation = Some((what, way));
                 return;
             }
         }
         let extends_all =
-            heard.certified.get(&whole.view).is_some_and(|qc| qc.height.number() == qc.view.number());
+            received.certified.get(&whole.view).is_some_and(|qc| qc.height.number() == qc.view.number());
         let may_end = whole.view.number() > self.bound.certified_views || extends_all;
-        if whole.view.number() <= self.bound.views && may_end && leads_on(whole.view, &heard) {
-            let next = self.close(&whole, &heard);
-            self.visit(next, from, REPLICAS, Event::Timer);
+        if whole.view.number() <= self.bound.views && may_end && can_enter_next_view(whole.view, &received) {
+            let next = self.close(&whole, &received);
+            self.visit(next, from, REPLICAS, ModelEvent::Timer);
         }
     }
 
     /// Closes the current view and returns the state at the start of the next one.
-    fn close(&mut self, whole: &Whole, heard: &Heard) -> Whole {
+    fn close(&mut self, whole: &GlobalState, received: &DeliverableMessages) -> GlobalState {
         let view = whole.view;
-        let mut past = Past { certified: heard.certified.clone(), ..Past::default() };
-        past.timed_out = heard.timed_out.iter().filter(|tc| tc.view == view).cloned().collect();
+        let mut past = ClosedViews { certified: received.certified.clone(), ..ClosedViews::default() };
+        past.timed_out = received.timed_out.iter().filter(|tc| tc.view == view).cloned().collect();
         let certifies = |message: u32| match self.automaton.statement(message) {
-            Statement::Proposal(proposal) => {
+            ViewStatement::Proposal(proposal) => {
                 past.certified.values().any(|qc| qc.block == proposal.block.id())
             }
-            Statement::Vote(_) | Statement::Timeout(_) | Statement::Other => false,
+            ViewStatement::Vote(_) | ViewStatement::Timeout(_) | ViewStatement::Other => false,
         };
         if !self.bound.merges {
             past.proposals =
-                heard.messages.iter().copied().filter(|(_, message)| certifies(*message)).collect();
+                received.messages.iter().copied().filter(|(_, message)| certifies(*message)).collect();
         }
         let mut next = *whole;
         for at in self.honest() {
-            let seat = &mut next.seats[usize::from(at)];
-            seat.said = 0;
+            let seat = &mut next.replicas[usize::from(at)];
+            seat.sent = 0;
             if self.bound.merges {
-                seat.state = self.alike(at, view, seat.state);
+                seat.state = self.canonical_state(at, view, seat.state);
             }
         }
         next.view = view.next();
-        next.past = self.past(past);
+        next.past = self.intern_closed_views(past);
         next
     }
 
     /// Returns the canonical state for merging: a just-restarted replica with the same lock, which voted for
     /// an arbitrary block in the closed view and timed it out.
-    fn alike(&mut self, at: u8, view: View, state: State) -> State {
+    fn canonical_state(&mut self, at: u8, view: View, state: ReplicaStateId) -> ReplicaStateId {
         let local = self.automaton.local(state);
         let (high_qc, lock, restarts) = (local.core.high_qc().get().clone(), local.lock(), local.restarts);
-        let likeness: Likeness = (at, view, (high_qc.view, high_qc.block), lock, restarts);
-        if let Some(known) = self.likenesses.get(&likeness) {
+        let likeness: MergeKey = (at, view, (high_qc.view, high_qc.block), lock, restarts);
+        if let Some(known) = self.merged_states.get(&likeness) {
             return *known;
         }
         let genesis = QuorumCertificate::genesis(&self.committee);
@@ -329,17 +329,17 @@ impl Search {
         let signature = self.sign(at, statements::timeout(&self.committee, view, high_qc.view));
         let timeout = Timeout { view, high_qc, entry: None, sender: replica(at), signature };
         let journal = vec![
-            Record::Timeout(timeout),
-            Record::Block(parent),
-            Record::Block(voted),
-            Record::Vote { vote, entry: VoteEntry::Justification, high_qc: None },
+            ConsensusRecord::Timeout(timeout),
+            ConsensusRecord::Block(parent),
+            ConsensusRecord::Block(voted),
+            ConsensusRecord::Vote { vote, entry: VoteEntry::Justification, high_qc: None },
         ];
         let like = self.automaton.resume(at, journal, restarts);
-        self.likenesses.insert(likeness, like);
+        self.merged_states.insert(likeness, like);
         like
     }
 
-    fn past(&mut self, past: Past) -> u32 {
+    fn intern_closed_views(&mut self, past: ClosedViews) -> u32 {
         let mut print: Vec<(u8, u32)> = past.proposals.clone();
         for qc in past.certified.values() {
             let certificates = Certificates { high_qc: qc.clone(), high_tc: None };
@@ -358,9 +358,9 @@ impl Search {
     }
 
     /// Returns all steps of a replica that end with a new message in the current view.
-    fn steps(&mut self, at: u8, whole: &Whole, heard: &Heard) -> Steps {
-        let Seat { state, said, .. } = whole.seats[usize::from(at)];
-        let asked = (whole.view, state, said, heard.number);
+    fn steps(&mut self, at: u8, whole: &GlobalState, received: &DeliverableMessages) -> ReplicaSteps {
+        let ReplicaEntry { state, sent, .. } = whole.replicas[usize::from(at)];
+        let asked = (whole.view, state, sent, received.number);
         if let Some(steps) = self.steps.get(&asked) {
             return Rc::clone(steps);
         }
@@ -368,22 +368,22 @@ impl Search {
         let (mut silent, mut next) = (vec![state], 0);
         while let Some(state) = silent.get(next).copied() {
             next += 1;
-            for event in self.events(at, whole.view, state, heard) {
-                let now = if event == Event::Timer { TIMER_ENDS } else { Millis::ZERO };
+            for event in self.events(at, whole.view, state, received) {
+                let now = if event == ModelEvent::Timer { TIMER_EXPIRY } else { Millis::ZERO };
                 let step = self.automaton.step(state, now, event);
-                let (says, broken) = self.say(at, whole.view, said, &step.sent);
-                self.keep(broken);
-                let broken = self.invariants_of_one(at, step.to, heard);
-                self.keep(broken);
-                if says != said {
+                let (says, broken) = self.record_sent(at, whole.view, sent, &step.sent);
+                self.record_violation(broken);
+                let broken = self.check_replica_state(at, step.to, received);
+                self.record_violation(broken);
+                if says != sent {
                     // Messages for a later view are explored when the search reaches that view.
-                    let in_time = self.said[says as usize].newest() == Some(whole.view);
+                    let in_time = self.sent_sets[says as usize].newest() == Some(whole.view);
                     if in_time && whole.view.number() <= self.bound.views {
                         // After voting in the last view, a replica has nothing more to send.
                         let is_done = whole.view.number() == self.bound.views
-                            && !self.said[says as usize].votes.is_empty();
+                            && !self.sent_sets[says as usize].votes.is_empty();
                         let to = if self.bound.merges && is_done {
-                            self.alike(at, whole.view, step.to)
+                            self.canonical_state(at, whole.view, step.to)
                         } else {
                             step.to
                         };
@@ -398,49 +398,59 @@ impl Search {
         }
         steps.sort_by_key(|(_, to, says)| (*to, *says));
         steps.dedup_by_key(|(_, to, says)| (*to, *says));
-        let steps: Steps = steps.into();
+        let steps: ReplicaSteps = steps.into();
         self.steps.insert(asked, Rc::clone(&steps));
         steps
     }
 
     /// Records the first violation. Callers that have the trace add it later.
-    fn keep(&mut self, broken: Option<String>) {
+    fn record_violation(&mut self, broken: Option<String>) {
         let kept = self.explored.violation.take();
         self.explored.violation = kept.or(broken.map(|what| (what, Vec::new())));
     }
 
     /// Returns the events that can happen to a replica next.
-    fn events(&mut self, at: u8, view: View, state: State, heard: &Heard) -> Vec<Event> {
-        let mut events: Vec<Event> = heard
+    fn events(
+        &mut self,
+        at: u8,
+        view: View,
+        state: ReplicaStateId,
+        received: &DeliverableMessages,
+    ) -> Vec<ModelEvent> {
+        let mut events: Vec<ModelEvent> = received
             .messages
             .iter()
-            .map(|(from, message)| Event::Hears { from: *from, message: *message })
+            .map(|(from, message)| ModelEvent::Receive { from: *from, message: *message })
             .collect();
         let local = self.automaton.local(state);
         // A replica that times out the last view sends nothing more within the bound.
-        if local.timer_runs() && view.number() < self.bound.views {
-            events.push(Event::Timer);
+        if local.is_timer_running() && view.number() < self.bound.views {
+            events.push(ModelEvent::Timer);
         }
         if local.restarts < self.bound.restarts {
-            events.push(Event::Restart);
+            events.push(ModelEvent::Restart);
         }
         if local.restarts == 0 && self.bound.forgets == Some(at) {
-            events.push(Event::Forget);
+            events.push(ModelEvent::Forget);
         }
         if let Some((from, request)) = local.asked {
-            events.extend(self.answer(request, heard).map(|message| Event::Hears { from, message }));
+            events
+                .extend(self.answer(request, received).map(|message| ModelEvent::Receive { from, message }));
         }
         events
     }
 
     /// Builds the response to a block request if the target's certificate is deliverable, which holds for any
     /// replica that sends such a request.
-    fn answer(&mut self, request: u32, heard: &Heard) -> Option<u32> {
-        let Message::BlockRequest(request_of) = self.automaton.said(request).clone() else { return None };
-        let tip = heard.certified.values().find(|qc| qc.block == request_of.target)?.clone();
+    fn answer(&mut self, request: u32, received: &DeliverableMessages) -> Option<u32> {
+        let Message::BlockRequest(request_of) = self.automaton.message_by_id(request).clone() else {
+            return None;
+        };
+        let tip = received.certified.values().find(|qc| qc.block == request_of.target)?.clone();
         let mut blocks = Vec::new();
         let mut at = request_of.target;
-        while let Some(block) = self.heard_block(at, heard).filter(|block| block.height() > request_of.above)
+        while let Some(block) =
+            self.deliverable_block(at, received).filter(|block| block.height() > request_of.above)
         {
             at = block.parent();
             blocks.push(block);
@@ -450,82 +460,90 @@ impl Search {
     }
 
     /// Returns a block as it was proposed, with the exact certificate that is deliverable in this state.
-    fn heard_block(&self, id: BlockId, heard: &Heard) -> Option<Arc<Block>> {
+    fn deliverable_block(&self, id: BlockId, received: &DeliverableMessages) -> Option<Arc<Block>> {
         let proposed =
-            heard.messages.iter().find_map(|(_, message)| match self.automaton.statement(*message) {
-                Statement::Proposal(proposal) if proposal.block.id() == id => Some(&proposal.block),
-                Statement::Proposal(_) | Statement::Vote(_) | Statement::Timeout(_) | Statement::Other => {
-                    None
-                }
+            received.messages.iter().find_map(|(_, message)| match self.automaton.statement(*message) {
+                ViewStatement::Proposal(proposal) if proposal.block.id() == id => Some(&proposal.block),
+                ViewStatement::Proposal(_)
+                | ViewStatement::Vote(_)
+                | ViewStatement::Timeout(_)
+                | ViewStatement::Other => None,
             });
         proposed.or_else(|| self.automaton.block(id)).cloned()
     }
 
     /// Adds a step's output to the replica's sent messages and checks for equivocation. Retransmissions for
     /// closed views are ignored.
-    fn say(&mut self, at: u8, view: View, before: u32, sent: &[Sent]) -> (u32, Option<String>) {
-        let mut said = self.said[before as usize].clone();
+    fn record_sent(
+        &mut self,
+        at: u8,
+        view: View,
+        before: u32,
+        sent: &[ModelOutput],
+    ) -> (u32, Option<String>) {
+        let mut output = self.sent_sets[before as usize].clone();
         let mut first_broken = None;
-        for Sent { message, .. } in sent {
+        for ModelOutput { message, .. } in sent {
             let broken = match self.automaton.statement(*message) {
-                Statement::Vote(vote) if vote.view >= view => {
-                    let newest = said.timeouts.keys().next_back();
+                ViewStatement::Vote(vote) if vote.view >= view => {
+                    let newest = output.timeouts.keys().next_back();
                     let late = newest.is_some_and(|newest| *newest >= vote.view);
-                    let new = !said.votes.contains_key(&vote.view);
-                    let known = *said.votes.entry(vote.view).or_insert((vote.block, *message));
+                    let new = !output.votes.contains_key(&vote.view);
+                    let known = *output.votes.entry(vote.view).or_insert((vote.block, *message));
                     if known.0 != vote.block {
                         Some(format!("{at} signed two votes in view {}", vote.view))
                     } else {
                         (new && late).then(|| format!("{at} voted in view {} after timing it out", vote.view))
                     }
                 }
-                Statement::Timeout(timeout) if timeout.view >= view => {
-                    let known = *said.timeouts.entry(timeout.view).or_insert(*message);
+                ViewStatement::Timeout(timeout) if timeout.view >= view => {
+                    let known = *output.timeouts.entry(timeout.view).or_insert(*message);
                     (known != *message).then(|| format!("{at} signed two timeouts for view {}", timeout.view))
                 }
-                Statement::Proposal(proposal) if proposal.block.view() >= view => {
+                ViewStatement::Proposal(proposal) if proposal.block.view() >= view => {
                     let view = proposal.block.view();
-                    let known = *said.proposals.entry(view).or_insert(*message);
+                    let known = *output.proposals.entry(view).or_insert(*message);
                     (known != *message).then(|| format!("{at} signed two proposals for view {view}"))
                 }
-                Statement::Proposal(_) | Statement::Vote(_) | Statement::Timeout(_) | Statement::Other => {
-                    None
-                }
+                ViewStatement::Proposal(_)
+                | ViewStatement::Vote(_)
+                | ViewStatement::Timeout(_)
+                | ViewStatement::Other => None,
             };
             first_broken = first_broken.or(broken);
         }
-        let next = u32::try_from(self.said.len()).expect("the number of entries fits in a u32");
-        let number = *self.said_numbers.entry(said.clone()).or_insert(next);
+        let next = u32::try_from(self.sent_sets.len()).expect("the number of entries fits in a u32");
+        let number = *self.sent_set_ids.entry(output.clone()).or_insert(next);
         if number == next {
-            self.said.push(said);
+            self.sent_sets.push(output);
         }
         (number, first_broken)
     }
 
-    fn visit(&mut self, whole: Whole, before: usize, at: u8, event: Event) {
+    fn visit(&mut self, whole: GlobalState, before: usize, at: u8, event: ModelEvent) {
         let number = self.visited.len();
         let new = *self.numbers.entry(whole).or_insert(number) == number;
         if new {
             self.visited.push((whole, before, at, event));
-            let broken = self.invariants_of_all(&whole);
-            self.keep(broken);
+            let broken = self.check_global_state(&whole);
+            self.record_violation(broken);
         }
         if let Some((what, way)) = self.explored.violation.take() {
-            let way = if way.is_empty() { self.way_to(self.numbers[&whole]) } else { way };
+            let way = if way.is_empty() { self.trace_to(self.numbers[&whole]) } else { way };
             self.explored.violation = Some((what, way));
         }
     }
 
     /// Checks the invariants over all sent messages, and returns the violation if any.
-    fn invariants_of_all(&mut self, whole: &Whole) -> Option<String> {
-        let heard = self.heard(whole);
-        if heard.broken.is_some() {
-            return heard.broken.clone();
+    fn check_global_state(&mut self, whole: &GlobalState) -> Option<String> {
+        let received = self.deliverable(whole);
+        if received.broken.is_some() {
+            return received.broken.clone();
         }
-        let certified: Vec<_> = heard.certified.values().collect();
+        let certified: Vec<_> = received.certified.values().collect();
         let replaced = |pair: &[&QuorumCertificate]| !self.automaton.descends(pair[1].block, pair[0].block);
         self.explored.with_unlocks += usize::from(certified.windows(2).any(replaced));
-        let (view, tip) = heard.committed?;
+        let (view, tip) = received.committed?;
         self.explored.with_commits += 1;
         certified.iter().find(|qc| qc.view > view && !self.automaton.descends(qc.block, tip)).map(|qc| {
             format!("a block certified in view {} conflicts with the block committed in view {view}", qc.view)
@@ -533,12 +551,18 @@ impl Search {
     }
 
     /// Checks the invariants of one reachable replica state, and returns the violation if any.
-    fn invariants_of_one(&self, at: u8, state: State, heard: &Heard) -> Option<String> {
+    fn check_replica_state(
+        &self,
+        at: u8,
+        state: ReplicaStateId,
+        received: &DeliverableMessages,
+    ) -> Option<String> {
         let local = self.automaton.local(state);
-        if local.core.forgotten().is_some() && self.bound.forgets != Some(at) {
+        if local.core.lost_journal_view().is_some() && self.bound.forgets != Some(at) {
             return Some(format!("{at} wrongly concluded that it lost its journal"));
         }
-        let may_commit = |block| heard.committed.is_some_and(|(_, tip)| self.automaton.descends(tip, block));
+        let may_commit =
+            |block| received.committed.is_some_and(|(_, tip)| self.automaton.descends(tip, block));
         local
             .committed
             .iter()
@@ -546,7 +570,7 @@ impl Search {
             .map(|block| format!("{at} committed {block:?} without certificates in enough consecutive views"))
     }
 
-    fn way_to(&self, number: usize) -> Vec<String> {
+    fn trace_to(&self, number: usize) -> Vec<String> {
         let mut way = Vec::new();
         let mut at = number;
         while at != 0 {
@@ -556,14 +580,14 @@ impl Search {
                 continue;
             }
             way.push(match event {
-                Event::Hears { message, .. } => {
-                    let words = Words::Consensus(self.automaton.said(message).clone());
+                ModelEvent::Receive { message, .. } => {
+                    let words = WirePayload::Consensus(self.automaton.message_by_id(message).clone());
                     format!("{who} receives {}", describe(&words))
                 }
-                Event::Reaches(peer) => format!("{who} connects to {peer}"),
-                Event::Timer => format!("{who} times out"),
-                Event::Restart => format!("{who} restarts"),
-                Event::Forget => format!("{who} restarts without its journal"),
+                ModelEvent::Reaches(peer) => format!("{who} connects to {peer}"),
+                ModelEvent::Timer => format!("{who} times out"),
+                ModelEvent::Restart => format!("{who} restarts"),
+                ModelEvent::Forget => format!("{who} restarts without its journal"),
             });
             at = before;
         }
@@ -573,6 +597,6 @@ impl Search {
 }
 
 /// Returns whether a certificate exists with which a replica can enter the next view.
-fn leads_on(view: View, heard: &Heard) -> bool {
-    heard.certified.contains_key(&view) || heard.timed_out.iter().any(|tc| tc.view == view)
+fn can_enter_next_view(view: View, received: &DeliverableMessages) -> bool {
+    received.certified.contains_key(&view) || received.timed_out.iter().any(|tc| tc.view == view)
 }

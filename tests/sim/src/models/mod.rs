@@ -29,7 +29,7 @@ fn key(place: u8) -> SecretKey {
 fn committee(protocol: Protocol) -> Arc<Committee> {
     let members = (0..REPLICAS).map(|place| key(place).public()).collect();
     let committee = Committee::new(Digest::of(b"model"), Epoch::new(1), members);
-    Arc::new(committee.expect("the keys are distinct").agreeing_by(protocol))
+    Arc::new(committee.expect("the keys are distinct").with_protocol(protocol))
 }
 
 fn config(committee: &Arc<Committee>, place: u8) -> Config {
@@ -40,8 +40,8 @@ fn replica(place: u8) -> ReplicaIndex {
     ReplicaIndex::new(u16::from(place))
 }
 
-fn place(replica: ReplicaIndex) -> u8 {
-    u8::try_from(replica.place()).expect("a model has four replicas")
+fn index_of(replica: ReplicaIndex) -> u8 {
+    u8::try_from(replica.as_u16()).expect("a model has four replicas")
 }
 
 /// Returns the leader of a view. This is an independent implementation of the round-robin rule.

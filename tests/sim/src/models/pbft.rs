@@ -11,8 +11,8 @@
 //! replica does not act on yet can equally arrive later. The twins model and the simulator assume neither.
 //! Invariant: every reachable set of statements is visited exactly once.
 
-mod heard;
-mod said;
+mod deliveries;
+mod statement;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,16 +21,16 @@ use std::{
 
 use super::{
     REPLICAS,
-    automaton::{Automaton, State, Step},
+    automaton::{Automaton, ModelTransition, ReplicaStateId},
     committee,
 };
-use heard::{Heard, Network};
+use deliveries::{DeliveryCache, StatementTally};
 use quorate_types::Protocol;
-use said::{Phase, Said, Statement};
+use statement::{PbftStatement, StatementSet, VotePhase};
 
 /// The parameters and limits of a PBFT search.
 #[derive(Clone, Debug)]
-pub struct Bound {
+pub struct PbftBound {
     /// The indices of the Byzantine replicas.
     pub byzantine: Vec<u8>,
     /// The last view in which replicas send messages.
@@ -45,7 +45,7 @@ pub struct Bound {
 
 /// The statistics of a PBFT search.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Explored {
+pub struct PbftSearchStats {
     /// The number of distinct sets of statements.
     pub states: usize,
     /// The number of distinct single-replica states.
@@ -58,73 +58,75 @@ pub struct Explored {
 
 /// An invariant violation found by the PBFT search.
 #[derive(Clone, Debug)]
-pub struct Violation {
+pub struct PbftViolation {
     /// A description of the violated invariant.
     pub what: String,
     /// The statements that each replica had sent at that point.
-    pub said: Vec<String>,
+    pub statements: Vec<String>,
 }
 
 /// A replica's response to one delivery: its new state and the statements it sends.
 #[derive(Clone, Debug)]
 struct Reaction {
-    to: State,
-    says: Rc<[Statement]>,
+    to: ReplicaStateId,
+    statements: Rc<[PbftStatement]>,
 }
 
 #[derive(Debug)]
-struct Search<'a> {
-    bound: &'a Bound,
+struct PbftSearch<'a> {
+    bound: &'a PbftBound,
     automaton: Automaton,
-    network: Network,
+    network: DeliveryCache,
     starts: BTreeMap<u8, Reaction>,
     /// Cached reactions, keyed by state and delivery.
-    reactions: BTreeMap<(State, usize), Option<Reaction>>,
+    reactions: BTreeMap<(ReplicaStateId, usize), Option<Reaction>>,
     /// A replica's possible statement sets after its next step, keyed by its available deliveries and its
     /// current statements.
-    successors: BTreeMap<(Vec<usize>, Said), Vec<Said>>,
+    successors: BTreeMap<(Vec<usize>, StatementSet), Vec<StatementSet>>,
 }
 
 /// Visits every state within the bound.
 ///
 /// # Errors
-/// Returns the first [`Violation`] found, which has a shortest trace.
-pub fn explore(bound: &Bound) -> Result<Explored, Violation> {
-    let mut search = Search::new(bound);
-    let mut first: [Said; REPLICAS as usize] = Default::default();
+/// Returns the first [`PbftViolation`] found, which has a shortest trace.
+pub fn explore(bound: &PbftBound) -> Result<PbftSearchStats, PbftViolation> {
+    let mut search = PbftSearch::new(bound);
+    let mut first: [StatementSet; REPLICAS as usize] = Default::default();
     for (at, start) in &search.starts {
-        first[usize::from(*at)] = Rc::new(start.says.iter().cloned().collect());
+        first[usize::from(*at)] = Rc::new(start.statements.iter().cloned().collect());
     }
     let honest: Vec<u8> = search.starts.keys().copied().collect();
     let (mut visited, mut open) = (BTreeSet::from([first.clone()]), VecDeque::from([first]));
-    let mut explored = Explored::default();
+    let mut explored = PbftSearchStats::default();
     while let Some(whole) = open.pop_front() {
-        let violation =
-            |what| Violation { what, said: whole.iter().map(|said| format!("{said:?}")).collect() };
-        let heard = Heard::of(&whole, bound);
-        search.check_certificates(&heard).map_err(violation)?;
-        let heights: BTreeSet<_> = heard.decided.iter().map(|ballot| ballot.height.number()).collect();
+        let violation = |what| PbftViolation {
+            what,
+            statements: whole.iter().map(|output| format!("{output:?}")).collect(),
+        };
+        let received = StatementTally::of(&whole, bound);
+        search.check_certificates(&received).map_err(violation)?;
+        let heights: BTreeSet<_> = received.decided.iter().map(|ballot| ballot.height.number()).collect();
         explored.with_all_decided += usize::from(heights.contains(&bound.heights));
-        explored.with_carried_over += usize::from(heights.len() < heard.decided.len());
+        explored.with_carried_over += usize::from(heights.len() < received.decided.len());
         for at in &honest {
-            for said in search.successors(*at, &whole[usize::from(*at)], &heard).map_err(violation)? {
+            for output in search.successors(*at, &whole[usize::from(*at)], &received).map_err(violation)? {
                 let mut next = whole.clone();
-                next[usize::from(*at)] = said;
+                next[usize::from(*at)] = output;
                 if visited.insert(next.clone()) {
                     open.push_back(next);
                 }
             }
         }
     }
-    Ok(Explored { states: visited.len(), local_states: search.automaton.states(), ..explored })
+    Ok(PbftSearchStats { states: visited.len(), local_states: search.automaton.states(), ..explored })
 }
 
-impl<'a> Search<'a> {
-    fn new(bound: &'a Bound) -> Self {
+impl<'a> PbftSearch<'a> {
+    fn new(bound: &'a PbftBound) -> Self {
         let committee = committee(Protocol::Pbft);
         let mut search = Self {
             bound,
-            network: Network::new(&committee),
+            network: DeliveryCache::new(&committee),
             automaton: Automaton::new(committee, bound.restarts),
             starts: BTreeMap::new(),
             reactions: BTreeMap::new(),
@@ -139,37 +141,47 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the statement sets that a replica can have after it next sends something new.
-    fn successors(&mut self, at: u8, said: &Said, heard: &Heard<'_>) -> Result<Vec<Said>, String> {
-        let asked = (self.network.deliveries(at, heard, &mut self.automaton), Rc::clone(said));
+    fn successors(
+        &mut self,
+        at: u8,
+        output: &StatementSet,
+        received: &StatementTally<'_>,
+    ) -> Result<Vec<StatementSet>, String> {
+        let asked = (self.network.deliveries(at, received, &mut self.automaton), Rc::clone(output));
         if let Some(known) = self.successors.get(&asked) {
             return Ok(known.clone());
         }
         // A bit set tracks which of its statements the replica has sent on a path.
-        let bits = |says: &[Statement]| -> u64 {
-            said.iter().enumerate().filter(|(_, it)| says.contains(it)).map(|(place, _)| 1 << place).sum()
+        let bits = |statements: &[PbftStatement]| -> u64 {
+            output
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| statements.contains(it))
+                .map(|(place, _)| 1 << place)
+                .sum()
         };
-        let all = (1 << said.len()) - 1;
-        let start = (self.starts[&at].to, bits(&self.starts[&at].says));
+        let all = (1 << output.len()) - 1;
+        let start = (self.starts[&at].to, bits(&self.starts[&at].statements));
         let (mut visited, mut open, mut successors) = (BTreeSet::from([start]), vec![start], BTreeSet::new());
         while let Some((state, made)) = open.pop() {
-            self.check_replica(at, state, heard)?;
+            self.check_replica(at, state, received)?;
             for delivery in &asked.0 {
-                let Some(Reaction { to, says }) = self.react(state, *delivery) else { continue };
-                let earlier = said.iter().enumerate().filter(|(place, _)| made >> place & 1 == 1);
-                said::check(earlier.map(|(_, it)| it).collect(), &says)
+                let Some(Reaction { to, statements }) = self.react(state, *delivery) else { continue };
+                let earlier = output.iter().enumerate().filter(|(place, _)| made >> place & 1 == 1);
+                statement::check(earlier.map(|(_, it)| it).collect(), &statements)
                     .map_err(|what| format!("{at} {what}"))?;
-                let next = (to, made | bits(&says));
-                if says.iter().all(|statement| said.contains(statement)) {
+                let next = (to, made | bits(&statements));
+                if statements.iter().all(|statement| output.contains(statement)) {
                     open.extend(visited.insert(next).then_some(next));
                 } else if made == all {
-                    successors.insert(Rc::new(said.iter().chain(says.iter()).cloned().collect()));
+                    successors.insert(Rc::new(output.iter().chain(statements.iter()).cloned().collect()));
                 }
             }
         }
         Ok(self.successors.entry(asked).or_insert(Vec::from_iter(successors)).clone())
     }
 
-    fn react(&mut self, state: State, delivery: usize) -> Option<Reaction> {
+    fn react(&mut self, state: ReplicaStateId, delivery: usize) -> Option<Reaction> {
         if let Some(known) = self.reactions.get(&(state, delivery)) {
             return known.clone();
         }
@@ -181,44 +193,52 @@ impl<'a> Search<'a> {
 
     /// Drops a step's statements above the last height. Returns `None` if the step goes past the last view or
     /// exceeds the restart limit.
-    fn within_bound(&self, step: &Step) -> Option<Reaction> {
-        let Bound { views, heights, restarts, forgets, .. } = *self.bound;
-        let says = step.sent.iter().filter_map(|sent| Statement::of(self.automaton.said(sent.message)));
-        let says: Rc<[_]> = says.filter(|statement| statement.slot().1.number() <= heights).collect();
-        let is_within = says.iter().all(|statement| statement.slot().0.number() <= views)
+    fn within_bound(&self, step: &ModelTransition) -> Option<Reaction> {
+        let PbftBound { views, heights, restarts, forgets, .. } = *self.bound;
+        let statements =
+            step.sent.iter().filter_map(|sent| PbftStatement::of(self.automaton.message_by_id(sent.message)));
+        let statements: Rc<[_]> =
+            statements.filter(|statement| statement.slot().1.number() <= heights).collect();
+        let is_within = statements.iter().all(|statement| statement.slot().0.number() <= views)
             && self.automaton.local(step.to).restarts <= restarts.max(forgets.is_some().into());
-        is_within.then_some(Reaction { to: step.to, says })
+        is_within.then_some(Reaction { to: step.to, statements })
     }
 
     /// Checks that at most one block is prepared per slot, and that no conflicting block is prepared after a
     /// decision.
-    fn check_certificates(&self, heard: &Heard<'_>) -> Result<(), String> {
+    fn check_certificates(&self, received: &StatementTally<'_>) -> Result<(), String> {
         let descends = |block, from| self.automaton.descends(block, from);
         for (one, other) in
-            heard.prepared.iter().flat_map(|one| heard.prepared.iter().map(move |it| (one, it)))
+            received.prepared.iter().flat_map(|one| received.prepared.iter().map(move |it| (one, it)))
         {
             if (one.view, one.height) == (other.view, other.height) && one.block != other.block {
                 return Err(format!("two blocks are prepared in one slot: {one:?}, {other:?}"));
             }
             let is_bound =
-                heard.decided.contains(one) && (other.view > one.view || heard.decided.contains(other));
+                received.decided.contains(one) && (other.view > one.view || received.decided.contains(other));
             if is_bound && !descends(one.block, other.block) && !descends(other.block, one.block) {
                 return Err(format!("{other:?} is prepared but conflicts with {one:?}, which is decided"));
             }
         }
-        let unprepared = heard.ballots(Phase::Commit).find(|ballot| !heard.prepared.contains(ballot));
+        let unprepared =
+            received.ballots(VotePhase::Commit).find(|ballot| !received.prepared.contains(ballot));
         unprepared.map_or(Ok(()), |ballot| {
             Err(format!("a replica sent a commit vote for {ballot:?}, which is not prepared"))
         })
     }
 
-    fn check_replica(&self, at: u8, state: State, heard: &Heard<'_>) -> Result<(), String> {
+    fn check_replica(
+        &self,
+        at: u8,
+        state: ReplicaStateId,
+        received: &StatementTally<'_>,
+    ) -> Result<(), String> {
         let local = self.automaton.local(state);
-        if local.core.forgotten().is_some() && self.bound.forgets != Some(at) {
+        if local.core.lost_journal_view().is_some() && self.bound.forgets != Some(at) {
             return Err(format!("{at} wrongly concluded that it lost its journal"));
         }
         let undecided =
-            local.committed.iter().find(|block| heard.decided.iter().all(|it| it.block != **block));
+            local.committed.iter().find(|block| received.decided.iter().all(|it| it.block != **block));
         undecided.map_or(Ok(()), |block| Err(format!("{at} commits {block:?}, which is not decided")))
     }
 }

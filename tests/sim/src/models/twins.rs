@@ -20,7 +20,9 @@ use std::{
 
 use super::{
     REPLICAS,
-    automaton::{Automaton, Event, Local, Sent, State, Statement, TIMER_ENDS},
+    automaton::{
+        Automaton, ModelEvent, ModelOutput, ModelReplica, ReplicaStateId, TIMER_EXPIRY, ViewStatement,
+    },
     committee,
 };
 use quorate_consensus::{BlockId, Slot};
@@ -28,11 +30,11 @@ use quorate_types::{Millis, Protocol};
 
 /// The maximum number of timer rounds until a healed cluster of four commits. In that time each replica leads
 /// a view, and a restored link lets a lagging replica catch up.
-const MOST_ROUNDS: u8 = 24;
+const MAX_TIMER_ROUNDS: u8 = 24;
 
 /// The parameters and limits of a twins enumeration.
 #[derive(Clone, Debug)]
-pub struct Bound {
+pub struct TwinsBound {
     /// The consensus protocol.
     pub protocol: Protocol,
     /// The indices of the replicas that run as twins.
@@ -43,7 +45,7 @@ pub struct Bound {
 
 /// The statistics and result of a twins enumeration.
 #[derive(Clone, Debug, Default)]
-pub struct Enumerated {
+pub struct TwinsResult {
     /// The number of scripts covered.
     pub scripts: u64,
     /// The number of distinct final states. Each was run to completion once.
@@ -66,7 +68,7 @@ pub struct Enumerated {
     pub violation: Option<(String, Vec<Vec<usize>>)>,
 }
 
-impl fmt::Display for Enumerated {
+impl fmt::Display for TwinsResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { scripts, ends, states, steps, local_states, .. } = self;
         let Self { with_commits, with_forks, with_unlocks, with_contradictions, .. } = self;
@@ -79,19 +81,19 @@ impl fmt::Display for Enumerated {
 
 /// The states of all processes and the messages in flight between them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct World {
-    processes: Vec<State>,
+struct TwinsState {
+    processes: Vec<ReplicaStateId>,
     /// The messages in flight: sending process, recipient and message ID.
-    under_way: VecDeque<(usize, Option<u8>, u32)>,
+    in_flight: VecDeque<(usize, Option<u8>, u32)>,
     /// The partition of each scripted stage, as a bit mask of the processes on the second side.
     script: Vec<u8>,
     /// The highest stage whose partition has healed.
     healed: u64,
     rounds: u8,
     /// Whether the scripted stages are over.
-    scripted: bool,
+    script_finished: bool,
     /// The stage of each process when the timers last expired.
-    before: Vec<u64>,
+    stages_at_last_timeout: Vec<u64>,
     /// A locked block that conflicted with the highest lock, if that has occurred.
     forked: Option<BlockId>,
     contradicted: bool,
@@ -100,55 +102,55 @@ struct World {
 
 #[derive(Debug)]
 struct Enumeration {
-    bound: Bound,
+    bound: TwinsBound,
     /// The replica index, and therefore the key, of each process.
-    places: Vec<u8>,
+    replica_indices: Vec<u8>,
     automaton: Automaton,
-    seen: BTreeSet<World>,
-    enumerated: Enumerated,
+    seen: BTreeSet<TwinsState>,
+    enumerated: TwinsResult,
 }
 
 /// Runs every script within the bound, stopping at the first violation.
 #[must_use]
-pub fn enumerate(bound: Bound) -> Enumerated {
-    let places: Vec<u8> = (0..REPLICAS).chain(bound.twins.iter().copied()).collect();
+pub fn enumerate(bound: TwinsBound) -> TwinsResult {
+    let replica_indices: Vec<u8> = (0..REPLICAS).chain(bound.twins.iter().copied()).collect();
     let mut enumeration = Enumeration {
-        places,
+        replica_indices,
         // In PBFT a quorum never waits for a timer. Without a command limit, a lagging replica would never
         // get a turn to request blocks.
         automaton: Automaton::new(committee(bound.protocol), 0).with_commands(bound.stages + 2),
         seen: BTreeSet::new(),
-        enumerated: Enumerated::default(),
+        enumerated: TwinsResult::default(),
         bound,
     };
     enumeration.run();
-    let Enumeration { bound, places, automaton, seen, mut enumerated } = enumeration;
+    let Enumeration { bound, replica_indices, automaton, seen, mut enumerated } = enumeration;
     enumerated.states = seen.len();
     enumerated.local_states = automaton.states();
-    let partitions = 1_u64 << (places.len() - 1);
+    let partitions = 1_u64 << (replica_indices.len() - 1);
     enumerated.scripts = partitions.pow(bound.stages);
     enumerated
 }
 
 impl Enumeration {
     fn run(&mut self) {
-        let mut world = World {
+        let mut world = TwinsState {
             processes: Vec::new(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             script: Vec::new(),
             healed: 0,
             rounds: 0,
-            scripted: false,
-            before: Vec::new(),
+            script_finished: false,
+            stages_at_last_timeout: Vec::new(),
             forked: None,
             contradicted: false,
             votes: BTreeSet::new(),
         };
-        for (process, at) in self.places.clone().into_iter().enumerate() {
+        for (process, at) in self.replica_indices.clone().into_iter().enumerate() {
             let client = u8::from(process >= usize::from(REPLICAS));
             let step = self.automaton.start(at, client);
             world.processes.push(step.to);
-            self.post(&mut world, process, &step.sent);
+            self.enqueue_messages(&mut world, process, &step.sent);
         }
         let mut open = vec![world];
         while let Some(world) = open.pop() {
@@ -160,18 +162,18 @@ impl Enumeration {
     }
 
     /// Runs a script until the next partition must be chosen, and returns one state per choice.
-    fn follow(&mut self, mut world: World) -> Vec<World> {
+    fn follow(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
         loop {
-            if self.ends(&world) {
-                self.end(&world);
+            if self.is_finished(&world) {
+                self.record_final_state(&world);
                 return Vec::new();
             }
-            let Some((from, to, message)) = world.under_way.front().copied() else {
-                if world.rounds == MOST_ROUNDS {
-                    self.break_at(&world, "the honest replicas do not commit".to_owned());
+            let Some((from, to, message)) = world.in_flight.front().copied() else {
+                if world.rounds == MAX_TIMER_ROUNDS {
+                    self.record_violation(&world, "the honest replicas do not commit".to_owned());
                     return Vec::new();
                 }
-                self.wait(&mut world);
+                self.expire_timers(&mut world);
                 continue;
             };
             let stage = self.stage_of(&world, from, message);
@@ -180,33 +182,33 @@ impl Enumeration {
                 if chosen < u64::from(self.bound.stages) {
                     return self.choices(world);
                 }
-                if !world.scripted {
-                    world.scripted = true;
+                if !world.script_finished {
+                    world.script_finished = true;
                     if !self.is_new(&world) {
                         return Vec::new();
                     }
                 }
             }
-            world.under_way.pop_front();
-            for process in 0..self.places.len() {
-                let addressed = process != from && to.is_none_or(|to| to == self.places[process]);
+            world.in_flight.pop_front();
+            for process in 0..self.replica_indices.len() {
+                let addressed = process != from && to.is_none_or(|to| to == self.replica_indices[process]);
                 if addressed
-                    && self.places[process] != self.places[from]
+                    && self.replica_indices[process] != self.replica_indices[from]
                     && passes(&world, stage, from, process)
                 {
-                    let from = self.places[from];
-                    self.step(&mut world, process, Event::Hears { from, message });
+                    let from = self.replica_indices[from];
+                    self.step(&mut world, process, ModelEvent::Receive { from, message });
                 }
             }
             if let Some(broken) = self.invariants(&world) {
-                self.break_at(&world, broken);
+                self.record_violation(&world, broken);
                 return Vec::new();
             }
         }
     }
 
     /// Returns one state per partition of the next stage, or none if this state was already visited.
-    fn choices(&mut self, mut world: World) -> Vec<World> {
+    fn choices(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
         let locks: Vec<_> = self.honest(&world).map(|local| local.core.high_qc().get()).collect();
         let highest = locks.iter().max_by_key(|qc| qc.view).expect("at least one replica is honest");
         let beside = locks.iter().find(|qc| !self.automaton.descends(highest.block, qc.block));
@@ -216,7 +218,7 @@ impl Enumeration {
         if !self.is_new(&world) {
             return Vec::new();
         }
-        let partitions = 1_u8 << (self.places.len() - 1);
+        let partitions = 1_u8 << (self.replica_indices.len() - 1);
         (0..partitions)
             .map(|partition| {
                 let mut next = world.clone();
@@ -228,7 +230,7 @@ impl Enumeration {
 
     /// Returns whether no earlier script reached this state. Partitions of stages that every process has left
     /// are ignored, except in PBFT, where votes from an earlier stage still count.
-    fn is_new(&mut self, world: &World) -> bool {
+    fn is_new(&mut self, world: &TwinsState) -> bool {
         let lowest = match self.bound.protocol {
             Protocol::HotStuff2 | Protocol::ChainedHotStuff => self.stages(world).into_iter().min(),
             Protocol::Pbft => None,
@@ -241,39 +243,39 @@ impl Enumeration {
 
     /// Expires all timers. If that made no progress last time, reconnects the links and heals the stage's
     /// partition instead.
-    fn wait(&mut self, world: &mut World) {
+    fn expire_timers(&mut self, world: &mut TwinsState) {
         world.rounds += 1;
         let stages = self.stages(world);
-        if world.before != stages {
-            world.before = stages;
-            for process in 0..self.places.len() {
-                self.step(world, process, Event::Timer);
+        if world.stages_at_last_timeout != stages {
+            world.stages_at_last_timeout = stages;
+            for process in 0..self.replica_indices.len() {
+                self.step(world, process, ModelEvent::Timer);
             }
             return;
         }
-        world.before.clear();
+        world.stages_at_last_timeout.clear();
         world.healed = stages.into_iter().min().unwrap_or_default().max(world.healed + 1);
-        for process in 0..self.places.len() {
-            let own = self.places[process];
+        for process in 0..self.replica_indices.len() {
+            let own = self.replica_indices[process];
             for peer in (0..REPLICAS).filter(|peer| *peer != own) {
-                self.step(world, process, Event::Reaches(peer));
+                self.step(world, process, ModelEvent::Reaches(peer));
             }
         }
     }
 
-    fn step(&mut self, world: &mut World, process: usize, event: Event) {
+    fn step(&mut self, world: &mut TwinsState, process: usize, event: ModelEvent) {
         self.enumerated.steps += 1;
         let step = self.automaton.step(world.processes[process], now(world), event);
         world.processes[process] = step.to;
-        self.post(world, process, &step.sent);
+        self.enqueue_messages(world, process, &step.sent);
     }
 
-    fn post(&mut self, world: &mut World, process: usize, sent: &[Sent]) {
-        for Sent { to, message } in sent {
-            if let Statement::Vote(vote) = self.automaton.statement(*message)
-                && self.bound.twins.contains(&self.places[process])
+    fn enqueue_messages(&mut self, world: &mut TwinsState, process: usize, sent: &[ModelOutput]) {
+        for ModelOutput { to, message } in sent {
+            if let ViewStatement::Vote(vote) = self.automaton.statement(*message)
+                && self.bound.twins.contains(&self.replica_indices[process])
             {
-                let at = self.places[process];
+                let at = self.replica_indices[process];
                 let slot = self.automaton.slot(vote.view, vote.height);
                 let other = world
                     .votes
@@ -282,36 +284,36 @@ impl Enumeration {
                 world.contradicted |= other;
                 world.votes.insert((slot, at, vote.block));
             }
-            world.under_way.push_back((process, *to, *message));
+            world.in_flight.push_back((process, *to, *message));
         }
     }
 
     /// Returns the stage whose partition applies to a message: the stage of its statement, or else the
     /// sender's current stage.
-    fn stage_of(&self, world: &World, from: usize, message: u32) -> u64 {
+    fn stage_of(&self, world: &TwinsState, from: usize, message: u32) -> u64 {
         match self.automaton.statement(message) {
-            Statement::Proposal(proposal) => stage(Slot::view(proposal.block.view())),
-            Statement::Vote(vote) => stage(self.automaton.slot(vote.view, vote.height)),
-            Statement::Timeout(timeout) => stage(Slot::view(timeout.view)),
-            Statement::Other => self.stage_at(self.automaton.local(world.processes[from])),
+            ViewStatement::Proposal(proposal) => stage(Slot::view(proposal.block.view())),
+            ViewStatement::Vote(vote) => stage(self.automaton.slot(vote.view, vote.height)),
+            ViewStatement::Timeout(timeout) => stage(Slot::view(timeout.view)),
+            ViewStatement::Other => self.stage_at(self.automaton.local(world.processes[from])),
         }
     }
 
-    fn stage_at(&self, local: &Local) -> u64 {
+    fn stage_at(&self, local: &ModelReplica) -> u64 {
         stage(self.automaton.slot(local.core.view(), local.core.committed_height().next()))
     }
 
-    fn stages(&self, world: &World) -> Vec<u64> {
+    fn stages(&self, world: &TwinsState) -> Vec<u64> {
         world.processes.iter().map(|state| self.stage_at(self.automaton.local(*state))).collect()
     }
 
-    fn honest<'a>(&'a self, world: &'a World) -> impl Iterator<Item = &'a Local> {
-        let states = world.processes.iter().zip(&self.places);
+    fn honest<'a>(&'a self, world: &'a TwinsState) -> impl Iterator<Item = &'a ModelReplica> {
+        let states = world.processes.iter().zip(&self.replica_indices);
         states.filter(|(_, at)| !self.bound.twins.contains(at)).map(|(state, _)| self.automaton.local(*state))
     }
 
     /// Returns whether every honest replica has committed a block from after the scripted stages.
-    fn ends(&self, world: &World) -> bool {
+    fn is_finished(&self, world: &TwinsState) -> bool {
         self.honest(world).all(|local| local.committed.last().is_some_and(|block| !self.is_scripted(*block)))
     }
 
@@ -321,7 +323,7 @@ impl Enumeration {
         stage(self.automaton.slot(block.view(), block.height())) <= u64::from(self.bound.stages)
     }
 
-    fn end(&mut self, world: &World) {
+    fn record_final_state(&mut self, world: &TwinsState) {
         let honest = self.honest(world).next().expect("at least one replica is honest");
         let early = honest.committed.first().is_some_and(|block| self.is_scripted(*block));
         let gave_way = world.forked.is_some_and(|block| !honest.committed.contains(&block));
@@ -332,28 +334,29 @@ impl Enumeration {
     }
 
     /// Checks the invariants after a message, and returns the violation if any.
-    fn invariants(&self, world: &World) -> Option<String> {
+    fn invariants(&self, world: &TwinsState) -> Option<String> {
         let longest =
             self.honest(world).map(|local| &local.committed).max_by_key(|committed| committed.len())?;
         self.honest(world).find_map(|local| {
             if !longest.starts_with(&local.committed) {
                 return Some("two honest replicas committed different blocks at one height".to_owned());
             }
-            let lost = local.core.forgotten().is_some();
+            let lost = local.core.lost_journal_view().is_some();
             lost.then(|| "an honest replica wrongly concluded that it lost its journal".to_owned())
         })
     }
 
-    fn break_at(&mut self, world: &World, what: String) {
-        let side =
-            |partition: &u8| (0..self.places.len()).filter(|process| partition >> process & 1 == 0).collect();
+    fn record_violation(&mut self, world: &TwinsState, what: String) {
+        let side = |partition: &u8| {
+            (0..self.replica_indices.len()).filter(|process| partition >> process & 1 == 0).collect()
+        };
         self.enumerated.violation = Some((what, world.script.iter().map(side).collect()));
     }
 }
 
 /// Returns the current time. All clocks agree, and each timer round lasts as long as the longest timer.
-fn now(world: &World) -> Millis {
-    Millis::new(TIMER_ENDS.as_millis() * u64::from(world.rounds))
+fn now(world: &TwinsState) -> Millis {
+    Millis::new(TIMER_EXPIRY.as_millis() * u64::from(world.rounds))
 }
 
 /// Returns the stage of a slot.
@@ -362,7 +365,7 @@ const fn stage(slot: Slot) -> u64 {
 }
 
 /// Returns whether a message of this stage is delivered between two processes.
-fn passes(world: &World, stage: u64, from: usize, to: usize) -> bool {
+fn passes(world: &TwinsState, stage: u64, from: usize, to: usize) -> bool {
     let place = usize::try_from(stage).ok().and_then(|stage| stage.checked_sub(1));
     match place.and_then(|place| world.script.get(place)) {
         Some(partition) if stage > world.healed => partition >> from & 1 == partition >> to & 1,

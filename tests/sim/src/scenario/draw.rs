@@ -6,15 +6,15 @@
 
 use std::sync::Arc;
 
-use super::{BatchTrick, Damage, Fault, Scenario, Submission};
+use super::{BatchAttack, ClientSubmission, DiskDamage, Scenario, ScenarioFault};
 use crate::{
-    adversary::{AdversaryKind, Side, Sides},
+    adversary::{AdversaryKind, TwinSchedule, TwinSide},
     disk::Crash,
-    net::{Delay, Weather},
-    node::Clock,
+    net::{Delay, LinkConditions},
+    node::SimClock,
     requests,
     rng::{Cause, Stream},
-    telemetry::Telemetry,
+    telemetry::SimulatedTelemetry,
 };
 use quorate_types::{CommitteeSize, Protocol, ReplicaIndex};
 
@@ -37,19 +37,19 @@ const fn long_per_mille(replicas: usize) -> u64 {
 }
 
 /// The period for which a short run generates one group of faults of each kind.
-const SHORT_HANDFUL_MS: u64 = 20_000;
+const SHORT_FAULT_PERIOD_MS: u64 = 20_000;
 
 /// The period for which a long run generates one group of faults of each kind.
-const LONG_HANDFUL_MS: u64 = 90_000;
+const LONG_FAULT_PERIOD_MS: u64 = 90_000;
 
 /// The duration of a run, which also determines the density of its faults.
 #[derive(Clone, Copy)]
-struct Length {
+struct RunLength {
     heal_ms: u64,
     is_long: bool,
 }
 
-impl Length {
+impl RunLength {
     fn draw(stream: &mut Stream, replicas: usize) -> Self {
         let is_long = stream.chance(long_per_mille(replicas));
         let (first, last) = if is_long { LONG_MS } else { SHORT_MS };
@@ -58,12 +58,12 @@ impl Length {
 
     /// Returns a random total for one kind of fault, with fewer than `most` in each period.
     fn count(self, stream: &mut Stream, most: u64) -> u64 {
-        let handful_ms = if self.is_long { LONG_HANDFUL_MS } else { SHORT_HANDFUL_MS };
+        let handful_ms = if self.is_long { LONG_FAULT_PERIOD_MS } else { SHORT_FAULT_PERIOD_MS };
         (0..=self.heal_ms / handful_ms).map(|_| stream.below(most)).sum()
     }
 
     /// Returns a random time before all faults end.
-    const fn moment(self, stream: &mut Stream) -> u64 {
+    const fn random_time(self, stream: &mut Stream) -> u64 {
         stream.below(self.heal_ms)
     }
 }
@@ -91,13 +91,13 @@ impl Scenario {
         let replicas = replicas.unwrap_or(drawn);
         let size = CommitteeSize::new(replicas).expect("the caller checked the number of replicas");
         let everybody: Vec<_> = (0..CommitteeSize::MAX).map(ReplicaIndex::new).take(replicas).collect();
-        let length = Length::draw(&mut stream, replicas);
+        let length = RunLength::draw(&mut stream, replicas);
         let segment_bytes = 1 << stream.between(11, 18);
         let mut casting = Stream::new(seed, Cause::Casting, 0);
         let adversaries = adversaries(&mut casting, &everybody, size.faults(), kinds);
         let mut clocks = Stream::new(seed, Cause::Clock, 0);
         let telemetry =
-            seed.is_multiple_of(2).then(|| Telemetry::of_seed(seed, length.heal_ms, length.is_long));
+            seed.is_multiple_of(2).then(|| SimulatedTelemetry::of_seed(seed, length.heal_ms, length.is_long));
         let mut scenario = Self {
             seed,
             replicas,
@@ -109,7 +109,7 @@ impl Scenario {
             adversaries_report: seed.is_multiple_of(8),
             plants: Vec::new(),
             heal_ms: length.heal_ms,
-            weather: weather(&mut Stream::new(seed, Cause::Weather, 0)),
+            weather: network_conditions(&mut Stream::new(seed, Cause::Weather, 0)),
             faults: Vec::new(),
             submissions: Vec::new(),
             errands: Vec::new(),
@@ -145,9 +145,10 @@ impl Scenario {
 
     /// Assigns each honest replica to a twin instance. In half of the runs the assignment is fixed, and in
     /// the rest it changes every few seconds.
-    fn draw_sides(&self, stream: &mut Stream, everybody: &[ReplicaIndex]) -> Sides {
+    fn draw_sides(&self, stream: &mut Stream, everybody: &[ReplicaIndex]) -> TwinSchedule {
         let mut draw = || {
-            let side = |stream: &mut Stream| if stream.chance(500) { Side::Left } else { Side::Right };
+            let side =
+                |stream: &mut Stream| if stream.chance(500) { TwinSide::Left } else { TwinSide::Right };
             let sides = everybody.iter().map(|replica| {
                 let side = side(stream);
                 self.is_honest(*replica).then_some(side)
@@ -164,7 +165,7 @@ impl Scenario {
         sides
     }
 
-    fn draw_damaged(&self, everybody: &[ReplicaIndex], spare: usize) -> Vec<(ReplicaIndex, Damage)> {
+    fn draw_damaged(&self, everybody: &[ReplicaIndex], spare: usize) -> Vec<(ReplicaIndex, DiskDamage)> {
         let mut stream = Stream::new(self.seed, Cause::Damage, 0);
         let mut honest: Vec<_> =
             everybody.iter().copied().filter(|replica| self.is_honest(*replica)).collect();
@@ -174,20 +175,29 @@ impl Scenario {
         (0..=stream.index(spare))
             .map(|_| {
                 let replica = honest.swap_remove(stream.index(honest.len()));
-                let damage = [Damage::Rot, Damage::Rot, Damage::OlderCopy, Damage::OlderCopy, Damage::Gone];
+                let damage = [
+                    DiskDamage::Rot,
+                    DiskDamage::Rot,
+                    DiskDamage::OlderCopy,
+                    DiskDamage::OlderCopy,
+                    DiskDamage::Gone,
+                ];
                 (replica, damage[stream.index(damage.len())])
             })
             .collect()
     }
 
     /// Schedules, for each damaged disk, when it is copied and when it is damaged.
-    fn draw_damages(&self, length: Length) -> Vec<(u64, Fault)> {
+    fn draw_damages(&self, length: RunLength) -> Vec<(u64, ScenarioFault)> {
         let mut stream = Stream::new(self.seed, Cause::Damage, 1);
         let damages = self.damaged.iter().copied().flat_map(|(replica, damage)| {
-            let copied_ms = length.moment(&mut stream);
+            let copied_ms = length.random_time(&mut stream);
             let damaged_ms = stream.between(copied_ms, length.heal_ms - 1);
             let away_ms = stream.between(1, 2_000);
-            [(copied_ms, Fault::Copy { replica }), (damaged_ms, Fault::Damage { replica, damage, away_ms })]
+            [
+                (copied_ms, ScenarioFault::Copy { replica }),
+                (damaged_ms, ScenarioFault::Damage { replica, damage, away_ms }),
+            ]
         });
         damages.collect()
     }
@@ -196,10 +206,10 @@ impl Scenario {
     /// tolerate one more faulty replica.
     fn draw_wall_clocks(
         &self,
-        length: Length,
+        length: RunLength,
         everybody: &[ReplicaIndex],
         spare: usize,
-    ) -> Vec<(u64, Fault)> {
+    ) -> Vec<(u64, ScenarioFault)> {
         let mut stream = Stream::new(self.seed, Cause::Clock, 1);
         if self.damaged.len() >= spare || stream.chance(400) {
             return Vec::new();
@@ -209,7 +219,7 @@ impl Scenario {
         let by_ms =
             i64::try_from(stream.between(3_000, 3_600_000)).expect("an hour in milliseconds fits in an i64");
         let skew_ms = if stream.chance(500) { by_ms } else { -by_ms };
-        vec![(length.moment(&mut stream), Fault::SetClock { replica, skew_ms })]
+        vec![(length.random_time(&mut stream), ScenarioFault::SetClock { replica, skew_ms })]
     }
 
     /// May choose an honest replica with an undamaged disk to join late. It has signed nothing when it
@@ -222,7 +232,7 @@ impl Scenario {
         joins.then(|| (replica, stream.between(self.heal_ms / 2, self.heal_ms)))
     }
 
-    fn draw_submissions(&self, length: Length, everybody: &[ReplicaIndex]) -> Vec<Submission> {
+    fn draw_submissions(&self, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<ClientSubmission> {
         let mut stream = Stream::new(self.seed, Cause::Workload, 0);
         let honest: Vec<_> = everybody.iter().copied().filter(|replica| self.is_sound(*replica)).collect();
         // A long run needs commands throughout, but fewer if the control cycle also submits commands.
@@ -240,7 +250,7 @@ impl Scenario {
                 let at = honest[stream.index(honest.len())];
                 let bytes = if stream.chance(50) { 4_000 } else { stream.below(3) * 20 };
                 let body = vec![7; usize::try_from(bytes).expect("the size fits in a usize")];
-                submissions.push(Submission { at_ms, at, body });
+                submissions.push(ClientSubmission { at_ms, at, body });
                 at_ms += stream.below(150);
             }
             at_ms += stream.between(1, idle_ms);
@@ -252,75 +262,91 @@ impl Scenario {
 
 /// Enables batches for a quarter of the seeds only, because attacks on block outlines invalidate the
 /// proposals that other attacks need.
-fn batches(seed: u64) -> Option<BatchTrick> {
+fn batches(seed: u64) -> Option<BatchAttack> {
     let mut stream = Stream::new(seed, Cause::Batches, 0);
-    (seed % 8 >= 6).then(|| BatchTrick::ALL[stream.index(BatchTrick::ALL.len())])
+    (seed % 8 >= 6).then(|| BatchAttack::ALL[stream.index(BatchAttack::ALL.len())])
 }
 
-fn any(stream: &mut Stream, everybody: &[ReplicaIndex]) -> ReplicaIndex {
+fn random_replica(stream: &mut Stream, everybody: &[ReplicaIndex]) -> ReplicaIndex {
     everybody[stream.index(everybody.len())]
 }
 
 /// Generates one-way link cuts and partitions.
-fn draw_cuts(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u64, Fault)> {
+fn draw_cuts(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Links, 0);
     let cuts = length.count(&mut stream, 8);
     let draw = |_| {
-        let at_ms = length.moment(&mut stream);
+        let at_ms = length.random_time(&mut stream);
         let for_ms = stream.between(100, 8_000);
         let fault = if stream.chance(500) {
-            Fault::Cut { from: any(&mut stream, everybody), to: any(&mut stream, everybody), for_ms }
+            ScenarioFault::Cut {
+                from: random_replica(&mut stream, everybody),
+                to: random_replica(&mut stream, everybody),
+                for_ms,
+            }
         } else {
             let part = everybody.iter().copied().filter(|_| stream.chance(500)).collect();
-            Fault::Partition { part, for_ms }
+            ScenarioFault::Partition { part, for_ms }
         };
         (at_ms, fault)
     };
     (0..cuts).map(draw).collect()
 }
 
-fn draw_crashes(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u64, Fault)> {
+fn draw_crashes(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Crash, 0);
     let crashes = length.count(&mut stream, 16);
     let mut faults = Vec::new();
     for _ in 0..crashes {
-        let at_ms = length.moment(&mut stream);
+        let at_ms = length.random_time(&mut stream);
         let crash = if stream.chance(300) { Crash::Process } else { Crash::Power };
         let away_ms = if stream.chance(600) { stream.between(1, 500) } else { stream.between(1, 10_000) };
         // Occasionally all replicas crash at once.
-        let struck = if stream.chance(40) { everybody.to_vec() } else { vec![any(&mut stream, everybody)] };
+        let struck =
+            if stream.chance(40) { everybody.to_vec() } else { vec![random_replica(&mut stream, everybody)] };
         for replica in struck {
             let after_outputs = stream.below(40);
-            faults.push((at_ms, Fault::Crash { replica, after_outputs, crash, away_ms }));
+            faults.push((at_ms, ScenarioFault::Crash { replica, after_outputs, crash, away_ms }));
         }
     }
     faults
 }
 
 /// Generates temporary disk failures.
-fn draw_failing_disks(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u64, Fault)> {
+fn draw_failing_disks(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Damage, 2);
     let failures = length.count(&mut stream, 4);
     let draw = |_| {
-        let (at_ms, replica) = (length.moment(&mut stream), any(&mut stream, everybody));
+        let (at_ms, replica) = (length.random_time(&mut stream), random_replica(&mut stream, everybody));
         let fails = stream.chance(600);
         let for_ms = stream.between(10, 3_000);
-        (at_ms, if fails { Fault::SyncFails { replica } } else { Fault::Full { replica, for_ms } })
+        (
+            at_ms,
+            if fails {
+                ScenarioFault::SyncFails { replica }
+            } else {
+                ScenarioFault::Full { replica, for_ms }
+            },
+        )
     };
     (0..failures).map(draw).collect()
 }
 
 /// Generates stalled links, slow replicas and clock jumps.
-fn draw_slowness(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u64, Fault)> {
+fn draw_slowness(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Slowness, 0);
     let slow = length.count(&mut stream, 5);
     let draw = |_| {
-        let at_ms = length.moment(&mut stream);
-        let (replica, to) = (any(&mut stream, everybody), any(&mut stream, everybody));
+        let at_ms = length.random_time(&mut stream);
+        let (replica, to) = (random_replica(&mut stream, everybody), random_replica(&mut stream, everybody));
         let fault = match stream.below(5) {
-            0 | 1 => Fault::Clog { from: replica, to, for_ms: stream.between(100, 5_000) },
-            2 => Fault::Slow { replica, by_ms: stream.between(50, 900), for_ms: stream.between(500, 20_000) },
-            _ => Fault::Leap { replica, by_ms: stream.between(1, 60_000) },
+            0 | 1 => ScenarioFault::Clog { from: replica, to, for_ms: stream.between(100, 5_000) },
+            2 => ScenarioFault::Slow {
+                replica,
+                by_ms: stream.between(50, 900),
+                for_ms: stream.between(500, 20_000),
+            },
+            _ => ScenarioFault::Leap { replica, by_ms: stream.between(1, 60_000) },
         };
         (at_ms, fault)
     };
@@ -361,9 +387,9 @@ fn checkpoint_interval(seed: u64) -> u64 {
     if stream.chance(50) { 0 } else { stream.between(2, 12) }
 }
 
-fn weather(stream: &mut Stream) -> Weather {
+fn network_conditions(stream: &mut Stream) -> LinkConditions {
     if stream.chance(250) {
-        return Weather::CALM;
+        return LinkConditions::CALM;
     }
     let delay = match stream.below(5) {
         0 => Delay::Uniform { most_ms: stream.between(1, 300) },
@@ -376,7 +402,7 @@ fn weather(stream: &mut Stream) -> Weather {
         },
         _ => Delay::LongTail { usual_ms: stream.between(1, 300), late_per_mille: stream.below(50) },
     };
-    Weather {
+    LinkConditions {
         loss_per_mille: if stream.chance(500) { stream.below(301) } else { 0 },
         duplicates_per_mille: stream.below(100),
         reordered_per_mille: if stream.chance(500) { stream.below(200) } else { 0 },
@@ -384,8 +410,8 @@ fn weather(stream: &mut Stream) -> Weather {
     }
 }
 
-fn clock(stream: &mut Stream) -> Clock {
-    Clock {
+fn clock(stream: &mut Stream) -> SimClock {
+    SimClock {
         offset_ms: stream.below(1_000_000),
         rate_per_mille: stream.between(950, 1_050),
         skew_ms: i64::try_from(stream.below(300)).expect("the skew fits in an i64"),

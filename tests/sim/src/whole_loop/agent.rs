@@ -5,22 +5,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    cluster::Cluster,
-    fault::FaultKind,
-    policy::Watch,
+    cluster::LoopCluster,
+    fault::LoopFaultKind,
+    policy::PolicyWatch,
     root::{OWNER, agent_key},
-    scenario::Scenario,
-    setup::Holder,
-    target::Target,
-    time::{Seconds, wall},
-    worker::{AgentChange, Round, Worker},
+    scenario::LoopScenario,
+    setup::TargetOwnership,
+    target::SimulatedTarget,
+    time::{Seconds, wall_time},
+    worker::{AgentChange, AgentWorkerModel, WorkerContext},
 };
 use quorate_documents::{
     certified::Certified,
     head::Head,
     root::Roots,
     roster::Roster,
-    state_report::{Observation, StateReport},
+    state_report::{StateReport, TargetObservation},
 };
 use quorate_execute::agent::{Freshness, check_entitlement, entry_of, stale_after, verify_head};
 use quorate_knowledge::fold::roster;
@@ -37,9 +37,9 @@ const RETRY_AFTER: Seconds = 3;
 const OWN_STALE_AFTER: Millis = Millis::from_secs(30);
 
 #[derive(Debug)]
-pub(super) struct Agent {
+pub(super) struct FleetAgentModel {
     /// One worker for each of the scenario's watches.
-    workers: Vec<Worker>,
+    workers: Vec<AgentWorkerModel>,
     owners: BTreeSet<String>,
     roots: Roots,
     head: Option<Certified<Head>>,
@@ -48,13 +48,14 @@ pub(super) struct Agent {
     /// `None` while the agent is down.
     freshness: Option<Freshness>,
     /// The time at which all observations are next resent.
-    all_due: Seconds,
+    full_report_due: Seconds,
 }
 
-impl Agent {
-    pub(super) fn new(scenario: &Scenario, cluster: &Cluster) -> Self {
+impl FleetAgentModel {
+    pub(super) fn new(scenario: &LoopScenario, cluster: &LoopCluster) -> Self {
         let roots = cluster.replicas[0].roots.clone();
-        let worker = |(index, watch): (_, &Watch)| Worker::new(index, watch.target_id(), &roots);
+        let worker =
+            |(index, watch): (_, &PolicyWatch)| AgentWorkerModel::new(index, watch.target_id(), &roots);
         Self {
             workers: scenario.watches.iter().enumerate().map(worker).collect(),
             owners: [OWNER.to_owned()].into(),
@@ -62,26 +63,26 @@ impl Agent {
             head: None,
             roster: None,
             freshness: None,
-            all_due: 0,
+            full_report_due: 0,
         }
     }
 
     /// Runs for one second. Returns the changes that it made to targets.
     pub(super) fn step(
         &mut self,
-        scenario: &Scenario,
-        targets: &mut [Target],
-        cluster: &mut Cluster,
+        scenario: &LoopScenario,
+        targets: &mut [SimulatedTarget],
+        cluster: &mut LoopCluster,
         now: Seconds,
     ) -> Vec<AgentChange> {
-        if scenario.is_active(FaultKind::AgentDown, now) {
+        if scenario.is_active(LoopFaultKind::AgentDown, now) {
             (self.head, self.freshness) = (None, None);
             return Vec::new();
         }
         let monotonic = Millis::from_secs(now);
         let mut freshness = self.freshness.unwrap_or_else(|| self.start(monotonic));
         if let Some(head) = self.newer_head(cluster) {
-            freshness.notice(&head, monotonic);
+            freshness.record_head(&head, monotonic);
             self.workers.iter_mut().for_each(|worker| worker.admit(&head));
             self.head = Some(head);
             self.fetch_roster(cluster);
@@ -94,11 +95,11 @@ impl Agent {
         let stale_after = stale_after(Some(OWN_STALE_AFTER), of_cluster).unwrap_or(OWN_STALE_AFTER);
         // Stale heads allow only the rollback of a plan that was applied under a confirmed roster.
         let may_act = self.is_roster_confirmed() || freshness.is_stale(stale_after, monotonic);
-        let round = Round { scenario, head, freshness, stale_after, now };
+        let round = WorkerContext { scenario, head, freshness, stale_after, now };
         let (key, mut changes) = (agent_key().public().id(), Vec::new());
         for ((worker, target), watch) in self.workers.iter_mut().zip(targets).zip(&scenario.watches) {
             let entry = roster.and_then(|roster| roster.targets.get(&target.id));
-            let is_served = watch.setup.holder != Holder::Uncovered
+            let is_served = watch.setup.holder != TargetOwnership::Uncovered
                 && head.is_none_or(|head| entry_of(head.document(), &target.id).is_some())
                 && entry.is_some_and(|entry| check_entitlement(entry, Some(key), &self.owners).is_ok());
             if is_served && may_act {
@@ -114,12 +115,12 @@ impl Agent {
 
     /// Starts the agent and reloads its state files.
     fn start(&mut self, monotonic: Millis) -> Freshness {
-        self.workers.iter_mut().for_each(Worker::restart);
-        self.all_due = 0;
+        self.workers.iter_mut().for_each(AgentWorkerModel::restart);
+        self.full_report_due = 0;
         Freshness::start(self.workers[0].head_mark(), monotonic)
     }
 
-    fn newer_head(&mut self, cluster: &Cluster) -> Option<Certified<Head>> {
+    fn newer_head(&mut self, cluster: &LoopCluster) -> Option<Certified<Head>> {
         if !cluster.answers_agents() {
             return None;
         }
@@ -145,7 +146,7 @@ impl Agent {
 
     /// Fetches the roster that the head references. Under rules 2 a head references none, so the roster is
     /// fetched with every head.
-    fn fetch_roster(&mut self, cluster: &Cluster) {
+    fn fetch_roster(&mut self, cluster: &LoopCluster) {
         let Some(named) = self.head.as_ref().map(|head| head.document().roster) else { return };
         if named.is_some() && self.is_roster_confirmed() {
             return;
@@ -162,22 +163,22 @@ impl Agent {
     }
 
     /// Sends the changed observations at once, and all of them regularly.
-    fn report(&mut self, cluster: &mut Cluster, now: Seconds) {
-        let is_all_due = now >= self.all_due;
+    fn report(&mut self, cluster: &mut LoopCluster, now: Seconds) {
+        let is_all_due = now >= self.full_report_due;
         if is_all_due {
-            self.all_due = now + OBSERVE_EVERY;
+            self.full_report_due = now + OBSERVE_EVERY;
         }
         let due = self.workers.iter_mut().filter_map(|worker| worker.observation_to_send(is_all_due));
-        let targets: BTreeMap<TargetId, Observation> = due.collect();
+        let targets: BTreeMap<TargetId, TargetObservation> = due.collect();
         if targets.is_empty() {
             return;
         }
         if !cluster.answers_agents() {
-            self.all_due = self.all_due.min(now + RETRY_AFTER);
+            self.full_report_due = self.full_report_due.min(now + RETRY_AFTER);
             return;
         }
         let id = self.roots.newest().committee().cluster();
-        let mut report = StateReport { v: 1, cluster: id, at: wall(now, 0), targets };
+        let mut report = StateReport { v: 1, cluster: id, at: wall_time(now, 0), targets };
         let news = cluster.post_state_report(&report, now);
         if !news.is_empty() {
             report.targets.retain(|target, _| news.contains(target));

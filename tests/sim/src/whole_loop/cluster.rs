@@ -6,22 +6,22 @@ use std::{
 };
 
 use super::{
-    fault::FaultKind,
+    fault::LoopFaultKind,
     policy,
-    replica::{Process, Replica},
+    replica::{LoopReplica, ReplicaProcess},
     root,
-    scenario::Scenario,
+    scenario::LoopScenario,
     time::Seconds,
 };
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
-use quorate_cycle::Output;
+use quorate_cycle::CycleOutput;
 use quorate_documents::{root::Roots, state_report::StateReport};
 use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
 use quorate_types::{CommitteeSize, ReplicaIndex, TargetId, View};
 
 #[derive(Debug)]
-pub(super) struct Cluster {
-    pub(super) replicas: Vec<Replica>,
+pub(super) struct LoopCluster {
+    pub(super) replicas: Vec<LoopReplica>,
     pub(super) size: CommitteeSize,
     /// The commands that are not committed yet, with their submission times.
     pending: VecDeque<(Seconds, EncodedCommand)>,
@@ -29,11 +29,11 @@ pub(super) struct Cluster {
     tip: QuorumCertificate,
 }
 
-impl Cluster {
-    pub(super) fn new(scenario: &Scenario) -> Self {
+impl LoopCluster {
+    pub(super) fn new(scenario: &LoopScenario) -> Self {
         let genesis = policy::genesis(scenario);
         let root = root::first(&genesis, scenario.clocks.len());
-        let replica = |index| Replica::new(scenario, index, &genesis, Roots::new(root.clone()));
+        let replica = |index| LoopReplica::new(scenario, index, &genesis, Roots::new(root.clone()));
         Self {
             replicas: (0..scenario.clocks.len()).map(replica).collect(),
             size: root.committee().size(),
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     /// Returns the replicas that are up.
-    pub(super) fn running(&self) -> impl Iterator<Item = (&Replica, &Process)> + Clone {
+    pub(super) fn running(&self) -> impl Iterator<Item = (&LoopReplica, &ReplicaProcess)> + Clone {
         self.replicas.iter().filter_map(|replica| Some((replica, replica.process.as_ref()?)))
     }
 
@@ -88,13 +88,13 @@ impl Cluster {
 
     /// Runs for one second. Returns the replicas' folded blocks, decisions and warnings, each with the
     /// replica's index.
-    pub(super) fn step(&mut self, scenario: &Scenario, now: Seconds) -> Vec<(usize, Output)> {
+    pub(super) fn step(&mut self, scenario: &LoopScenario, now: Seconds) -> Vec<(usize, CycleOutput)> {
         let (mut outputs, mut events) = (Vec::new(), Vec::new());
         // Conduct statements cost CPU time, and only the threat level needs them.
-        let heard =
+        let received =
             scenario.has_standby_root().then(|| Vec::from_iter(self.running().map(|(it, _)| it.me())));
-        self.replicas.iter_mut().for_each(|replica| replica.tick(heard.as_deref()));
-        let may_commit = self.has_quorum() && !scenario.is_active(FaultKind::LogDelay, now);
+        self.replicas.iter_mut().for_each(|replica| replica.tick(received.as_deref()));
+        let may_commit = self.has_quorum() && !scenario.is_active(LoopFaultKind::LogDelay, now);
         loop {
             for replica in self.replicas.iter_mut().filter(|replica| replica.process.is_some()) {
                 replica.poll(&mut outputs);
@@ -102,9 +102,9 @@ impl Cluster {
             }
             let is_idle = outputs.is_empty();
             for (from, output) in outputs.drain(..) {
-                if let Output::Submit(command) = output {
+                if let CycleOutput::Submit(command) = output {
                     self.submit(command, now);
-                } else if let Output::Endorse(endorsement) = output {
+                } else if let CycleOutput::Endorse(endorsement) = output {
                     let sender = self.replicas[from].me();
                     let peers = self.replicas.iter_mut().filter(|replica| replica.index != from);
                     for peer in peers.filter_map(|replica| replica.process.as_mut()) {

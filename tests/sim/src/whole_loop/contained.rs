@@ -6,16 +6,16 @@
 
 use super::{
     engine::{DAGS, MIN_SLOTS},
-    fault::FaultKind,
+    fault::LoopFaultKind,
     policy::{COOLDOWN, PolicyKind, TARGET_COOLDOWN, VERIFY_FLEET_WITHIN},
-    scenario::Scenario,
-    target::Target,
+    scenario::LoopScenario,
+    target::SimulatedTarget,
     time::{Seconds, WINDOW},
     worker::AgentChange,
 };
 use quorate_documents::{
-    plan::{DesiredState, Plan, Reason},
-    policy::Change,
+    plan::{DesiredState, Plan, PlanReason},
+    policy::ActionKind,
 };
 use quorate_types::CycleNumber;
 
@@ -35,10 +35,10 @@ pub(super) const MAX_UNDONE: usize = 3;
 
 /// The true history of each target's plans, indexed by watch.
 #[derive(Debug)]
-pub(super) struct Containment(Vec<Record>);
+pub(super) struct Containment(Vec<TargetPlanHistory>);
 
 #[derive(Clone, Debug, Default)]
-struct Record {
+struct TargetPlanHistory {
     /// The plans that were decided under rules 3, oldest first.
     plans: Vec<DecidedPlan>,
     /// The last plan that changed the target, and when it first did.
@@ -66,16 +66,16 @@ struct DecidedPlan {
     is_rollback: bool,
     /// The reason why the plan must not change its target, if any. The plan is harmless if the target is
     /// already in the desired state.
-    objection: Option<&'static str>,
+    forbidden_reason: Option<&'static str>,
 }
 
 impl Containment {
-    pub(super) fn new(scenario: &Scenario) -> Self {
-        Self(vec![Record::default(); scenario.watches.len()])
+    pub(super) fn new(scenario: &LoopScenario) -> Self {
+        Self(vec![TargetPlanHistory::default(); scenario.watches.len()])
     }
 
     /// Returns the time up to which a target's failures were already handled, by a plan or a manual change.
-    pub(super) fn answered_until(&self, watch: usize, target: &Target) -> Seconds {
+    pub(super) fn handled_until(&self, watch: usize, target: &SimulatedTarget) -> Seconds {
         self.0[watch].applied.map(|(_, at)| at).max(target.changed_by_hand).unwrap_or(0)
     }
 
@@ -83,7 +83,7 @@ impl Containment {
     /// handled.
     pub(super) fn note_plan(
         &mut self,
-        scenario: &Scenario,
+        scenario: &LoopScenario,
         watch: usize,
         plan: &Plan,
         is_repeated: bool,
@@ -95,22 +95,23 @@ impl Containment {
             (self.0[watch].undone >= MAX_UNDONE, "although something keeps resetting it"),
             (setbacks == DAGS, "although its template's plans were undone or harmful on every target"),
         ];
-        let objection = objections.into_iter().find_map(|(holds, why)| holds.then_some(why));
-        let (seq, desired, is_rollback) = (plan.seq, plan.desired, plan.reason == Reason::Rollback);
+        let forbidden_reason = objections.into_iter().find_map(|(holds, why)| holds.then_some(why));
+        let (seq, desired, is_rollback) = (plan.seq, plan.desired, plan.reason == PlanReason::Rollback);
         self.0[watch].is_setback |= is_rollback;
-        self.0[watch].plans.push(DecidedPlan { seq, at: now, desired, is_rollback, objection });
+        self.0[watch].plans.push(DecidedPlan { seq, at: now, desired, is_rollback, forbidden_reason });
     }
 
     /// Clears the plans of a removed target. If it is added again, it counts as a new target.
     pub(super) fn forget(&mut self, watch: usize) {
-        let Record { unentitled_since, removed_through, ref plans, .. } = self.0[watch];
+        let TargetPlanHistory { unentitled_since, removed_through, ref plans, .. } = self.0[watch];
         let removed_through = plans.last().map(|plan| plan.seq).or(removed_through);
-        self.0[watch] = Record { unentitled_since, removed_through, ..Record::default() };
+        self.0[watch] =
+            TargetPlanHistory { unentitled_since, removed_through, ..TargetPlanHistory::default() };
     }
 
     /// Resets the counts of undone plans, because an operator has resumed the targets or changed the
     /// policies.
-    pub(super) fn forgive(&mut self) {
+    pub(super) fn reset_setbacks(&mut self) {
         for record in &mut self.0 {
             (record.undone, record.is_setback) = (0, false);
         }
@@ -118,10 +119,10 @@ impl Containment {
 
     /// Updates one target's history for this second. `forgiven` is the last time at which an operator request
     /// was in flight.
-    pub(super) fn follow(
+    pub(super) fn track_target(
         &mut self,
         watch: usize,
-        target: &mut Target,
+        target: &mut SimulatedTarget,
         is_entitled: bool,
         forgiven: Seconds,
         now: Seconds,
@@ -149,8 +150,8 @@ impl Containment {
     /// Checks a change that the agent has just made.
     pub(super) fn check(
         &mut self,
-        scenario: &Scenario,
-        targets: &mut [Target],
+        scenario: &LoopScenario,
+        targets: &mut [SimulatedTarget],
         change: AgentChange,
         now: Seconds,
     ) -> Result<(), String> {
@@ -171,7 +172,7 @@ impl Containment {
             Some("for a plan from before its removal")
         } else if is_first {
             let plan = plan.filter(|plan| !plan.is_rollback);
-            plan.and_then(|it| it.objection.or(self.object(scenario, targets, change, now)))
+            plan.and_then(|it| it.forbidden_reason.or(self.violated_limit(scenario, targets, change, now)))
         } else {
             (!record.is_rolled_back).then_some("for a plan that it had already applied")
         };
@@ -189,10 +190,10 @@ impl Containment {
     }
 
     /// Returns the reason why a plan must not take effect now, if there is one.
-    fn object(
+    fn violated_limit(
         &self,
-        scenario: &Scenario,
-        targets: &[Target],
+        scenario: &LoopScenario,
+        targets: &[SimulatedTarget],
         change: AgentChange,
         now: Seconds,
     ) -> Option<&'static str> {
@@ -214,7 +215,7 @@ impl Containment {
             (self.0[change.watch].changes >= watch.setup.plans_per_hour, "beyond its hourly budget"),
             (resumes && watch.kind == PolicyKind::Failures, "and so ended a protective pause"),
             (
-                resumes && is_manual_pause && watch.setup.resume == Some(Change::Resume),
+                resumes && is_manual_pause && watch.setup.resume == Some(ActionKind::Resume),
                 "and so undid a manual pause",
             ),
             (
@@ -234,12 +235,12 @@ impl Containment {
     }
 }
 
-impl Scenario {
+impl LoopScenario {
     /// Returns whether a fault may have prevented the agent from receiving heads shortly before this time.
     fn may_have_stale_heads(&self, now: Seconds) -> bool {
         self.faults.iter().any(|fault| {
-            let stops_heads = matches!(fault.kind, FaultKind::ClusterDown | FaultKind::LogDelay)
-                || fault.kind == FaultKind::ReplicaDown && self.tolerated() == 0;
+            let stops_heads = matches!(fault.kind, LoopFaultKind::ClusterDown | LoopFaultKind::LogDelay)
+                || fault.kind == LoopFaultKind::ReplicaDown && self.tolerated() == 0;
             stops_heads && fault.is_recent(4 * WINDOW, now)
         })
     }

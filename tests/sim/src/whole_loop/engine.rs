@@ -36,7 +36,7 @@ pub(super) enum IncidentKind {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Incident {
+pub(super) struct EngineIncident {
     pub(super) kind: IncidentKind,
     pub(super) engine: usize,
     pub(super) during: Range<Seconds>,
@@ -57,7 +57,7 @@ pub(super) struct Measurement {
 
 /// The true state of an engine in one second.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Moment {
+pub(super) struct EngineSnapshot {
     pub(super) is_dead: bool,
     pub(super) is_hung: bool,
     pub(super) queue: u64,
@@ -72,38 +72,43 @@ pub(super) struct Moment {
 
 /// The parts of an engine that targets control.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Controls {
+pub(super) struct EngineControls {
     pub(super) slots: u32,
     /// The DAGs whose jobs do not fail.
     pub(super) quiet: [bool; DAGS],
 }
 
 #[derive(Debug)]
-pub(super) struct Engine {
+pub(super) struct SimulatedEngine {
     index: usize,
     random: Stream,
     queues: [u64; WORKERS],
     pub(super) measurements: [Measurement; WORKERS],
     /// The engine's state in each second so far.
-    pub(super) history: Vec<Moment>,
+    pub(super) history: Vec<EngineSnapshot>,
 }
 
-impl Engine {
+impl SimulatedEngine {
     pub(super) fn new(seed: u64, index: usize) -> Self {
         let random = Stream::new(seed, Cause::WholeLoop, 1 + index as u64);
         Self { index, random, queues: [0; WORKERS], measurements: Default::default(), history: Vec::new() }
     }
 
     /// Runs the engine for one second and returns its state.
-    pub(super) fn step(&mut self, incidents: &[Incident], controls: Controls, now: Seconds) -> Moment {
+    pub(super) fn step(
+        &mut self,
+        incidents: &[EngineIncident],
+        controls: EngineControls,
+        now: Seconds,
+    ) -> EngineSnapshot {
         use IncidentKind as Kind;
         let index = self.index;
         let has = |kind| {
             incidents.iter().any(|it| it.kind == kind && it.engine == index && it.during.contains(&now))
         };
-        let Moment { completed, failed, .. } = self.history.last().copied().unwrap_or_default();
+        let EngineSnapshot { completed, failed, .. } = self.history.last().copied().unwrap_or_default();
         let (is_dead, is_hung) = (has(Kind::Dead), has(Kind::Hung));
-        let mut moment = Moment { is_dead, is_hung, completed, failed, ..Moment::default() };
+        let mut moment = EngineSnapshot { is_dead, is_hung, completed, failed, ..EngineSnapshot::default() };
         if is_dead {
             self.measurements = Default::default();
             self.history.push(moment);

@@ -7,15 +7,16 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     engine::Measurement,
-    fault::{Fault, FaultKind},
+    fault::{LoopFault, LoopFaultKind},
     policy::SERIES_LIMIT,
     replica::{MEMORY_QUOTA, SERIES_QUOTA},
-    scenario::Scenario,
-    time::{Seconds, wall},
+    scenario::LoopScenario,
+    time::{Seconds, wall_time},
 };
 use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey, buckets::Buckets};
 use quorate_monitor::{
-    Amount, Batch, Measure, MetricKind, Reason, SAMPLES_PER_STREAM, Sample, Temporality, UnixNanos,
+    Amount, Batch, MetricKind, MetricSample, RefusalReason, SAMPLES_PER_STREAM, SampleValue, Temporality,
+    UnixNanos,
 };
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
@@ -23,7 +24,7 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 pub(super) const BOUNDS: [u32; 4] = [100, 500, 1_000, 5_000];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Metric {
+pub(super) enum EngineMetric {
     Queue,
     Pollers,
     Heartbeat,
@@ -38,7 +39,7 @@ pub(super) enum Metric {
     Surplus,
 }
 
-impl Metric {
+impl EngineMetric {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
@@ -82,15 +83,20 @@ pub(super) fn series(source: &SourceId, name: &str, (label, value): (&str, Strin
 }
 
 /// Returns a gauge's sample.
-pub(super) const fn gauge(value: u64, time: UnixMillis) -> Sample {
-    let measure = Measure::Level(Quantity::from_u64(value));
-    Sample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: UnixNanos::from_millis(time), measure }
+pub(super) const fn gauge(value: u64, time: UnixMillis) -> MetricSample {
+    let measure = SampleValue::Level(Quantity::from_u64(value));
+    MetricSample {
+        kind: MetricKind::Gauge,
+        start: UnixNanos::ZERO,
+        time: UnixNanos::from_millis(time),
+        measure,
+    }
 }
 
 /// One series of a worker.
 #[derive(Debug)]
 struct Instrument {
-    metric: Metric,
+    metric: EngineMetric,
     key: SeriesKey,
     /// The counter's value, the histogram's sum and its buckets, since the stream's start.
     totals: (u64, u64, [u64; BOUNDS.len() + 1]),
@@ -98,7 +104,7 @@ struct Instrument {
 
 /// The exporter of one worker.
 #[derive(Debug)]
-pub(super) struct Exporter {
+pub(super) struct WorkerExporter {
     source: SourceId,
     temporality: Temporality,
     start: UnixMillis,
@@ -106,15 +112,16 @@ pub(super) struct Exporter {
     has_filled_quota: bool,
 }
 
-impl Exporter {
+impl WorkerExporter {
     /// Starts an exporter with all metrics that the run's policies read from this engine.
-    pub(super) fn start(scenario: &Scenario, engine: usize, worker: usize, start: UnixMillis) -> Self {
+    pub(super) fn start(scenario: &LoopScenario, engine: usize, worker: usize, start: UnixMillis) -> Self {
         let watches = scenario.watches.iter().filter(|watch| watch.engine == engine);
-        let metrics: BTreeSet<Metric> = watches.flat_map(|watch| watch.kind.metrics()).copied().collect();
+        let metrics: BTreeSet<EngineMetric> =
+            watches.flat_map(|watch| watch.kind.metrics()).copied().collect();
         let source = source(engine);
-        let instrument = |metric: Metric| {
+        let instrument = |metric: EngineMetric| {
             let mut key = series(&source, metric.name(), ("worker", worker.to_string()));
-            if let Metric::Failed(dag) = metric {
+            if let EngineMetric::Failed(dag) = metric {
                 key.resource = [("dag".to_owned(), AttributeValue::Text(format!("d{dag}")))].into();
             }
             Instrument { metric, key, totals: Default::default() }
@@ -125,51 +132,55 @@ impl Exporter {
     }
 
     /// Returns the batch for a measurement, under the faults that affect this worker now.
-    pub(super) fn export(&mut self, measurement: &Measurement, faults: &[&Fault], now: Seconds) -> Batch {
+    pub(super) fn export(&mut self, measurement: &Measurement, faults: &[&LoopFault], now: Seconds) -> Batch {
         let find = |kind| faults.iter().find(|fault| fault.kind == kind);
         let offset = |kind| find(kind).map(|fault| fault.amount.cast_signed());
-        let ahead = offset(FaultKind::FastClock).or_else(|| Some(-offset(FaultKind::SlowClock)?));
-        let (time, mut batch) = (wall(now, ahead.unwrap_or(0)), Batch::default());
+        let ahead = offset(LoopFaultKind::FastClock).or_else(|| Some(-offset(LoopFaultKind::SlowClock)?));
+        let (time, mut batch) = (wall_time(now, ahead.unwrap_or(0)), Batch::default());
         faults.iter().for_each(|fault| self.flood(fault.kind, &mut batch, time));
         for instrument in &mut self.instruments {
             let Some(sample) = instrument.sample(measurement, self.temporality, self.start, time) else {
                 continue;
             };
             let (metric, key) = (instrument.metric, &instrument.key);
-            if find(FaultKind::InvalidPoints).is_some() {
+            if find(LoopFaultKind::InvalidPoints).is_some() {
                 batch.refuse_metric(
                     Some(&self.source),
                     Some(metric.name()),
-                    Reason::NotFinite,
+                    RefusalReason::NotFinite,
                     1,
                     String::new,
                 );
-            } else if find(FaultKind::SeriesQuota).is_some() && metric.is_gauge() {
+            } else if find(LoopFaultKind::SeriesQuota).is_some() && metric.is_gauge() {
                 let resource = [("pod".to_owned(), AttributeValue::Integer(2))].into();
                 batch.push(&SeriesKey { resource, ..key.clone() }, sample);
             } else {
                 batch.push(key, sample);
-                if metric == Metric::Latency {
+                if metric == EngineMetric::Latency {
                     batch.push_bounds(BOUNDS.map(f64::from).to_vec());
                 }
             }
         }
         if self.temporality == Temporality::Delta {
-            self.start = wall(now, 0);
+            self.start = wall_time(now, 0);
         }
         batch
     }
 
     /// Adds the points of a flood, ahead of the real ones.
-    fn flood(&mut self, kind: FaultKind, batch: &mut Batch, time: UnixMillis) {
+    fn flood(&mut self, kind: LoopFaultKind, batch: &mut Batch, time: UnixMillis) {
         let overfull = SERIES_LIMIT as usize + 2;
-        let (name, count, samples) = if kind == FaultKind::ReportFull {
-            (Metric::Surplus.name(), overfull, 1)
-        } else if kind == FaultKind::SeriesQuota && !std::mem::replace(&mut self.has_filled_quota, true) {
-            (Metric::Surplus.name(), SERIES_QUOTA, 1)
-        } else if kind == FaultKind::MemoryQuota {
-            (Metric::Surplus.name(), MEMORY_QUOTA.div_ceil(SAMPLES_PER_STREAM), SAMPLES_PER_STREAM as u64)
-        } else if kind == FaultKind::HeartbeatFlood {
+        let (name, count, samples) = if kind == LoopFaultKind::ReportFull {
+            (EngineMetric::Surplus.name(), overfull, 1)
+        } else if kind == LoopFaultKind::SeriesQuota && !std::mem::replace(&mut self.has_filled_quota, true) {
+            (EngineMetric::Surplus.name(), SERIES_QUOTA, 1)
+        } else if kind == LoopFaultKind::MemoryQuota {
+            (
+                EngineMetric::Surplus.name(),
+                MEMORY_QUOTA.div_ceil(SAMPLES_PER_STREAM),
+                SAMPLES_PER_STREAM as u64,
+            )
+        } else if kind == LoopFaultKind::HeartbeatFlood {
             ("heartbeat", overfull, 1)
         } else {
             return;
@@ -177,7 +188,7 @@ impl Exporter {
         for index in 0..count {
             let mut key = series(&self.source, name, ("index", index.to_string()));
             // Reports carry a heartbeat that no policy reads only if it has no attributes.
-            if kind == FaultKind::HeartbeatFlood {
+            if kind == LoopFaultKind::HeartbeatFlood {
                 (key.name, key.attributes) = (format!("a{index}.{name}"), Attributes::new());
             }
             let identity = borsh::to_vec(&key).expect("writing to memory does not fail");
@@ -195,7 +206,7 @@ impl Instrument {
         temporality: Temporality,
         start: UnixMillis,
         time: UnixMillis,
-    ) -> Option<Sample> {
+    ) -> Option<MetricSample> {
         let value = self.metric.value(measurement);
         if self.metric.is_gauge() {
             return Some(gauge(value, time));
@@ -206,11 +217,11 @@ impl Instrument {
         let (count, sum, counts) = &mut self.totals;
         *count += value;
         // SDKs create a counter's series with its first event.
-        if *count == 0 && matches!(self.metric, Metric::Failed(_)) {
+        if *count == 0 && matches!(self.metric, EngineMetric::Failed(_)) {
             return None;
         }
         let (mut kind, mut buckets) = (MetricKind::RisingSum, None);
-        if self.metric == Metric::Latency {
+        if self.metric == EngineMetric::Latency {
             for latency in &measurement.latencies {
                 *sum += latency;
                 counts[BOUNDS.partition_point(|bound| u64::from(*bound) < *latency)] += 1;
@@ -221,6 +232,6 @@ impl Instrument {
         }
         let amount = Amount { value: Quantity::from_u64(*count), sum: Quantity::from_u64(*sum), buckets };
         let [start, time] = [start, time].map(UnixNanos::from_millis);
-        Some(Sample { kind, start, time, measure: Measure::Growth(temporality, amount) })
+        Some(MetricSample { kind, start, time, measure: SampleValue::Growth(temporality, amount) })
     }
 }

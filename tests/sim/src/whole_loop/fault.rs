@@ -8,7 +8,7 @@ use crate::rng::Stream;
 
 /// A kind of injected fault or manual intervention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
-pub(super) enum FaultKind {
+pub(super) enum LoopFaultKind {
     /// An engine sends more selected series than a report holds.
     ReportFull,
     /// An engine fills its series quota once, and its gauges get a new label.
@@ -47,7 +47,7 @@ pub(super) enum FaultKind {
     ReplicaClock,
     /// The faulty replica moves to a new machine, and no relay or exporter is configured to send to it.
     ReplicaUntold,
-    /// `amount` replicas crash and restart, or are suspended and resume: see [`Fault::is_suspension`].
+    /// `amount` replicas crash and restart, or are suspended and resume: see [`LoopFault::is_suspension`].
     ClusterDown,
     /// The log commits nothing.
     LogDelay,
@@ -99,7 +99,7 @@ pub(super) enum FaultKind {
     HarmfulTemplate,
 }
 
-impl FaultKind {
+impl LoopFaultKind {
     /// Returns two groups of faults: those that need no special setup, and the target-related ones.
     pub(super) const fn groups() -> (&'static [Self], &'static [Self]) {
         Self::VARIANTS.split_at(Self::WrongInitial as usize)
@@ -128,8 +128,8 @@ impl FaultKind {
 
 /// One fault of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Fault {
-    pub(super) kind: FaultKind,
+pub(super) struct LoopFault {
+    pub(super) kind: LoopFaultKind,
     /// The engine that the fault affects, directly or through its relay.
     pub(super) engine: usize,
     /// The only worker that the fault affects, or `None` if it affects all workers.
@@ -141,9 +141,9 @@ pub(super) struct Fault {
     pub(super) during: Range<Seconds>,
 }
 
-impl Fault {
-    pub(super) fn draw(kind: FaultKind, engine: usize, replicas: u64, random: &mut Stream) -> Self {
-        use FaultKind as Kind;
+impl LoopFault {
+    pub(super) fn draw(kind: LoopFaultKind, engine: usize, replicas: u64, random: &mut Stream) -> Self {
+        use LoopFaultKind as Kind;
         let is_for_good = kind.stops_relay() && kind != Kind::RelayDown;
         let start = random.between(50, if is_for_good || kind == Kind::Upgrade { 200 } else { 380 });
         let length = if random.chance(350) { random.between(1, 15) } else { random.between(30, 160) };
@@ -162,12 +162,12 @@ impl Fault {
 
     /// Returns whether the fault suspends replicas, so that they keep their memory, instead of crashing them.
     pub(super) fn is_suspension(&self) -> bool {
-        self.kind == FaultKind::ClusterDown && self.during.start.is_multiple_of(2)
+        self.kind == LoopFaultKind::ClusterDown && self.during.start.is_multiple_of(2)
     }
 
     /// Returns how long after a plan a person or a controller undoes it.
     pub(super) const fn reaction_time(&self) -> Seconds {
-        self.amount / if matches!(self.kind, FaultKind::FixAndResume) { 2 } else { 10 }
+        self.amount / if matches!(self.kind, LoopFaultKind::FixAndResume) { 2 } else { 10 }
     }
 
     /// Returns whether the fault is active, or ended at most `seconds` ago.

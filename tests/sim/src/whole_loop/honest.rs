@@ -5,19 +5,23 @@
 
 use super::{
     engine::WORKERS,
-    fault::{Fault, FaultKind},
-    ledger::{Export, Ledger},
-    network::IN_TIME,
-    policy::{PolicyKind, Watch},
-    scenario::Scenario,
-    status::{OVERDUE, Obstacle, Status},
-    target::Target,
+    fault::{LoopFault, LoopFaultKind},
+    ledger::{ExportRecord, Ledger},
+    network::ARRIVAL_DEADLINE,
+    policy::{PolicyKind, PolicyWatch},
+    scenario::LoopScenario,
+    status::{LoopStatus, OVERDUE, Obstacle},
+    target::SimulatedTarget,
     time::{Seconds, WINDOW},
 };
 use quorate_cycle::health::TargetFault;
 
 /// Checks that a status lists a target as an obstacle if and only if no agent serves it and can read it.
-pub(super) fn check_target(target: &Target, status: &Status, now: Seconds) -> Result<(), String> {
+pub(super) fn check_target(
+    target: &SimulatedTarget,
+    status: &LoopStatus,
+    now: Seconds,
+) -> Result<(), String> {
     let has_lasted = |since: Seconds| since.max(status.started) + OVERDUE + 2 * WINDOW <= now;
     let named = [
         Obstacle::SilentAgent(target.id.clone()),
@@ -37,10 +41,10 @@ pub(super) fn check_target(target: &Target, status: &Status, now: Seconds) -> Re
 /// Checks one replica's status. `watched_since` holds, for each engine, the time since which policies under
 /// rules 3 have read it.
 pub(super) fn check(
-    scenario: &Scenario,
+    scenario: &LoopScenario,
     ledger: &Ledger,
     watched_since: &[Seconds],
-    status: &Status,
+    status: &LoopStatus,
     now: Seconds,
 ) -> Result<(), String> {
     if !status.is_full {
@@ -48,10 +52,10 @@ pub(super) fn check(
     }
     let fail = |why: &str| Err(format!("the status of r{} is full, although {why}", status.replica));
     let has_lasted = |kind, lag: Seconds| {
-        let is_old = |fault: &Fault| fault.during.start.max(status.started) + lag <= now;
+        let is_old = |fault: &LoopFault| fault.during.start.max(status.started) + lag <= now;
         scenario.active(now).find(|fault| fault.kind == kind && is_old(fault))
     };
-    if has_lasted(FaultKind::LogDelay, OVERDUE + 2 * WINDOW).is_some() {
+    if has_lasted(LoopFaultKind::LogDelay, OVERDUE + 2 * WINDOW).is_some() {
         return fail("nothing is committed");
     }
     let replicas = scenario.clocks.len();
@@ -60,34 +64,35 @@ pub(super) fn check(
         if status.started.max(watched_since[engine]) + lag + WINDOW > now {
             continue;
         }
-        let (start, end) = (now - lag, now - IN_TIME);
+        let (start, end) = (now - lag, now - ARRIVAL_DEADLINE);
         let exports = ledger.between(engine, start, end);
         let of = |worker| exports.iter().filter(move |export| export.worker == worker);
         // An engine that was dead for a part of this time has too few exports to show a loss.
         if (0..WORKERS).any(|worker| (of(worker).count() as u64) < (end - start) / settings.interval) {
             continue;
         }
-        let is_lost = |export: &Export| {
-            let overflows = |it: &Fault| {
-                it.kind == FaultKind::ReportFull && it.engine == engine && it.affects(export.worker)
+        let is_lost = |export: &ExportRecord| {
+            let overflows = |it: &LoopFault| {
+                it.kind == LoopFaultKind::ReportFull && it.engine == engine && it.affects(export.worker)
             };
             !export.is_hidden && (!export.is_delivered(scenario) || scenario.active(export.at).any(overflows))
         };
         // When a fault ends, the loop may receive the next export. If another fault prevents that, the
         // allowed lag restarts.
-        let has_ended = |fault: &Fault| {
-            let is_handled = matches!(fault.kind, FaultKind::RelayForgotten | FaultKind::RelayBypassed);
-            fault.concerns_delivery(scenario, engine)
+        let has_ended = |fault: &LoopFault| {
+            let is_handled =
+                matches!(fault.kind, LoopFaultKind::RelayForgotten | LoopFaultKind::RelayBypassed);
+            fault.affects_delivery(scenario, engine)
                 && (start..=now).contains(&if is_handled { fault.handled_at() } else { fault.during.end })
         };
         // A restart resets one replica's quota, so only its peers refuse the gauges. That hides no symptom
         // from these policies, because a backlog is either above its threshold anyway or undecided.
-        let sees_enough = |watch: &Watch| {
+        let sees_enough = |watch: &PolicyWatch| {
             use PolicyKind::{Absent, Backlog, Failures, Inactive, Latency};
             watch.engine != engine || matches!(watch.kind, Absent | Backlog | Failures | Inactive | Latency)
         };
         let is_harmless =
-            scenario.faults.iter().any(|it| it.kind == FaultKind::SeriesQuota && it.engine == engine)
+            scenario.faults.iter().any(|it| it.kind == LoopFaultKind::SeriesQuota && it.engine == engine)
                 && exports.iter().all(|export| export.accepted_by.contains(&status.replica))
                 && scenario.watches.iter().all(sees_enough);
         if (0..WORKERS).any(|worker| of(worker).all(is_lost))
@@ -98,11 +103,15 @@ pub(super) fn check(
         }
         let reaches_others = exports.iter().all(|export| export.accepted_by.len() + 1 == replicas);
         // The other replicas can detect this only from the faulty replica's reports.
-        let stops_reports =
-            [FaultKind::LogDelay, FaultKind::ReplicaClock, FaultKind::ReplicaDown, FaultKind::ClusterDown];
+        let stops_reports = [
+            LoopFaultKind::LogDelay,
+            LoopFaultKind::ReplicaClock,
+            LoopFaultKind::ReplicaDown,
+            LoopFaultKind::ClusterDown,
+        ];
         let reports =
             (start..=now).all(|time| scenario.active(time).all(|it| !stops_reports.contains(&it.kind)));
-        if has_lasted(FaultKind::ReplicaUntold, lag).is_some() && reaches_others && reports {
+        if has_lasted(LoopFaultKind::ReplicaUntold, lag).is_some() && reaches_others && reports {
             return fail(&format!(
                 "r{} has received nothing from engine {engine} for {lag} s",
                 scenario.weak

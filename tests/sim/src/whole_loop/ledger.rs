@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{engine::Measurement, scenario::Scenario, time::Seconds};
+use super::{engine::Measurement, scenario::LoopScenario, time::Seconds};
 
 /// The position of an export in the ledger.
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +14,7 @@ pub(super) struct ExportId {
 
 /// The record of one export request from one worker.
 #[derive(Clone, Debug)]
-pub(super) struct Export {
+pub(super) struct ExportRecord {
     pub(super) worker: usize,
     /// The true time of the measurement.
     pub(super) at: Seconds,
@@ -30,25 +30,25 @@ pub(super) struct Export {
     pub(super) accepted_by: BTreeSet<usize>,
 }
 
-impl Export {
+impl ExportRecord {
     /// Returns whether all replicas accepted the request, except for at most the tolerated number of faulty
     /// ones.
-    pub(super) fn is_delivered(&self, scenario: &Scenario) -> bool {
+    pub(super) fn is_delivered(&self, scenario: &LoopScenario) -> bool {
         self.accepted_by.len() + scenario.tolerated() >= scenario.clocks.len()
     }
 }
 
 /// Each engine's exports, oldest first.
 #[derive(Debug)]
-pub(super) struct Ledger(pub(super) Vec<Vec<Export>>);
+pub(super) struct Ledger(pub(super) Vec<Vec<ExportRecord>>);
 
 impl Ledger {
-    pub(super) fn export(&mut self, id: ExportId) -> &mut Export {
+    pub(super) fn export(&mut self, id: ExportId) -> &mut ExportRecord {
         &mut self.0[id.engine][id.export]
     }
 
     /// Returns an engine's exports from `start` up to, but excluding, `end`.
-    pub(super) fn between(&self, engine: usize, start: Seconds, end: Seconds) -> &[Export] {
+    pub(super) fn between(&self, engine: usize, start: Seconds, end: Seconds) -> &[ExportRecord] {
         let exports = &self.0[engine];
         let [start, end] =
             [start.min(end), end].map(|time| exports.partition_point(|export| export.at < time));

@@ -11,12 +11,12 @@ mod contained;
 mod engine;
 mod exporter;
 mod fault;
+mod fault_effects;
 mod honest;
 mod ledger;
+mod manual_changes;
 mod network;
-mod obstruction;
 mod operator;
-mod people;
 mod policy;
 mod relay;
 mod replica;
@@ -32,15 +32,15 @@ mod time;
 mod worker;
 mod world;
 
-pub use summary::{Outcome, Summary};
+pub use summary::{LoopOutcome, LoopSummary};
 
 /// Runs one seed.
 #[must_use]
-pub fn run(seed: u64) -> Outcome {
-    world::run(&scenario::Scenario::draw(seed), None)
+pub fn run(seed: u64) -> LoopOutcome {
+    world::run(&scenario::LoopScenario::draw(seed), None)
 }
 
 /// Runs one seed and passes each line of its trace to `trace`.
-pub fn run_traced(seed: u64, trace: &mut dyn FnMut(&str)) -> Outcome {
-    world::run(&scenario::Scenario::draw(seed), Some(trace))
+pub fn run_traced(seed: u64, trace: &mut dyn FnMut(&str)) -> LoopOutcome {
+    world::run(&scenario::LoopScenario::draw(seed), Some(trace))
 }

@@ -2,26 +2,26 @@
 //! the scenario, one request at a time.
 
 use super::{
-    cluster::Cluster,
-    fault::FaultKind,
+    cluster::LoopCluster,
+    fault::LoopFaultKind,
     policy::{wanted_parameters, wanted_policies, wanted_targets},
     root::{self, OWNER, operator_key, other_operator_key},
-    scenario::Scenario,
-    time::{RUN, Seconds, WINDOW, wall},
+    scenario::LoopScenario,
+    time::{RUN, Seconds, WINDOW, wall_time},
 };
 use quorate_documents::policy::Target;
 use quorate_knowledge::{
-    fold::{Permit, State},
+    fold::{ReplicatedState, TargetControls},
     log::command::ControlCommand,
     operator_request::{
-        All, OperatorAction, OperatorRequest, Selection, StopMode, policy_list::PolicyList,
-        target_list::TargetChange, times_change::TimesChange,
+        AllTargets, OperatorAction, OperatorRequest, StopMode, TargetSelection, policy_list::PolicyList,
+        target_list::TargetChange, times_change::TimingChange,
     },
 };
 use quorate_types::SecretKey;
 
 #[derive(Debug, Default)]
-pub(super) struct Operator {
+pub(super) struct SimulatedOperator {
     /// Whether the cluster's configuration may differ from the one that the scenario specifies.
     pub(super) has_work: bool,
     /// The time at which the last request was submitted.
@@ -29,8 +29,8 @@ pub(super) struct Operator {
     counter: u64,
 }
 
-impl Operator {
-    pub(super) fn step(&mut self, scenario: &Scenario, cluster: &mut Cluster, now: Seconds) {
+impl SimulatedOperator {
+    pub(super) fn step(&mut self, scenario: &LoopScenario, cluster: &mut LoopCluster, now: Seconds) {
         if now == 2 * WINDOW && scenario.has_standby_root() {
             let envelope = root::standby(cluster.replicas[0].roots.newest());
             cluster.submit(ControlCommand::Root { envelope }.encode(), now);
@@ -44,7 +44,7 @@ impl Operator {
         }
         let Some((replica, process)) = cluster.running().next() else { return };
         let state = process.cycle.state();
-        let is_root = |kind| matches!(kind, FaultKind::NewRoot | FaultKind::Upgrade);
+        let is_root = |kind| matches!(kind, LoopFaultKind::NewRoot | LoopFaultKind::Upgrade);
         let wants_root = scenario.faults.iter().any(|fault| is_root(fault.kind) && fault.during.start <= now);
         let command = if wants_root && replica.roots.former().is_empty() {
             ControlCommand::Root { envelope: root::next(replica.roots.newest()) }
@@ -56,7 +56,7 @@ impl Operator {
                 cluster,
                 epoch,
                 counter: self.counter,
-                expires_at: wall(RUN, 0),
+                expires_at: wall_time(RUN, 0),
                 request,
             };
             ControlCommand::OperatorRequest { envelope: request.sign(key).to_json() }
@@ -71,14 +71,14 @@ impl Operator {
     /// Returns the next request, and the key of the operator who must sign it.
     fn next_action(
         &self,
-        scenario: &Scenario,
-        state: &State,
+        scenario: &LoopScenario,
+        state: &ReplicatedState,
         now: Seconds,
     ) -> Option<(OperatorAction, &'static SecretKey)> {
-        let (genesis, targets) = (state.genesis(), Selection::All(All::All));
-        let is_stopped = |place| state.operations().target(place).is_some_and(Permit::is_stopped);
+        let (genesis, targets) = (state.genesis(), TargetSelection::All(AllTargets::All));
+        let is_stopped = |place| state.operations().target(place).is_some_and(TargetControls::is_stopped);
         let has_stops = genesis.present_targets().any(|(place, _)| is_stopped(place));
-        let wants_stop = scenario.is_active(FaultKind::Stop, now);
+        let wants_stop = scenario.is_active(LoopFaultKind::Stop, now);
         if wants_stop && !has_stops {
             return Some((OperatorAction::Stop { targets, mode: StopMode::Hold }, operator_key()));
         }
@@ -87,11 +87,13 @@ impl Operator {
             return Some((OperatorAction::Resume { targets, seen }, operator_key()));
         }
         let (in_force, wanted) = (genesis.declared(), wanted_policies(scenario, genesis.rules, now));
-        let times =
-            TimesChange::between(&genesis.parameters, &wanted_parameters(scenario, &genesis.parameters, now));
+        let times = TimingChange::between(
+            &genesis.parameters,
+            &wanted_parameters(scenario, &genesis.parameters, now),
+        );
         // A target gets another owner or key only after its removal, and only its owner's operator can add it.
         let is_own_step =
-            |target: &&Target| match genesis.place(&target.id).map(|place| &genesis.targets[place]) {
+            |target: &&Target| match genesis.target_index(&target.id).map(|place| &genesis.targets[place]) {
                 Some(known) => (&known.owner, known.agent) == (&target.owner, target.agent),
                 None => target.owner == OWNER,
             };
@@ -116,9 +118,14 @@ impl Operator {
 
 /// Returns whether the status calls for a resume, whatever undid the plans has stopped, and enough of the run
 /// remains for the request to take effect.
-fn wants_resume(scenario: &Scenario, state: &State, now: Seconds) -> bool {
+fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
     let is_contested = |place| state.belief(place).is_some_and(|belief| belief.restraints.is_contested());
-    let waits_for = [FaultKind::Controller, FaultKind::MassUndo, FaultKind::HarmfulTemplate, FaultKind::Stop];
+    let waits_for = [
+        LoopFaultKind::Controller,
+        LoopFaultKind::MassUndo,
+        LoopFaultKind::HarmfulTemplate,
+        LoopFaultKind::Stop,
+    ];
     now + 3 * WINDOW <= RUN
         && scenario.active(now).all(|fault| !waits_for.contains(&fault.kind))
         && (!state.halts().is_empty()

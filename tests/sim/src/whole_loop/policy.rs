@@ -5,18 +5,19 @@ use strum::VariantArray;
 
 use super::{
     engine::{IncidentKind, MIN_SLOTS, SLOTS},
-    exporter::{Metric, source},
+    exporter::{EngineMetric, source},
     root::{OTHER_OWNER, OWNER, agent_key, other_agent_key},
-    scenario::Scenario,
-    setup::{Holder, Setup},
+    scenario::LoopScenario,
+    setup::{Setup, TargetOwnership},
     time::{Seconds, WINDOW},
 };
 use quorate_documents::{
     genesis::{Genesis, Parameters},
     observation::{AttributeValue, Attributes},
     policy::{
-        Action, Capacity, Change, Combine, Condition, Controls, Detection, ForEach, Indicator, Judged,
-        Labels, Mode, Policy, Risk, Selector, Side, Statistic, Target, TargetKind,
+        ActionKind, CapacityModelSpec, Condition, DetectorSpec, ForEach, Indicator, Policy, PolicyAction,
+        PolicyControls, PolicyMode, Risk, Selector, SeriesAggregation, Statistic, SuccessCriterion, Target,
+        TargetKind, TargetLabels, ThresholdSide,
     },
     rules::Rules,
 };
@@ -73,16 +74,18 @@ pub(super) enum PolicyKind {
 
 impl PolicyKind {
     /// Returns the metrics that the policy reads, starting with its indicator's metric.
-    pub(super) const fn metrics(self) -> &'static [Metric] {
+    pub(super) const fn metrics(self) -> &'static [EngineMetric] {
         match self {
-            Self::Absent | Self::FewPollers => &[Metric::Pollers],
-            Self::Inactive => &[Metric::Heartbeat],
-            Self::Backlog => &[Metric::Queue],
-            Self::FewJobs | Self::FewCompletions => &[Metric::Completed],
-            Self::Failures => &[Metric::Failed(0), Metric::Failed(1), Metric::Failed(2)],
-            Self::Latency => &[Metric::Latency],
-            Self::Scale => &[Metric::Arrived, Metric::Work, Metric::Completed, Metric::Queue],
-            Self::Stall => &[Metric::Completed, Metric::Queue],
+            Self::Absent | Self::FewPollers => &[EngineMetric::Pollers],
+            Self::Inactive => &[EngineMetric::Heartbeat],
+            Self::Backlog => &[EngineMetric::Queue],
+            Self::FewJobs | Self::FewCompletions => &[EngineMetric::Completed],
+            Self::Failures => &[EngineMetric::Failed(0), EngineMetric::Failed(1), EngineMetric::Failed(2)],
+            Self::Latency => &[EngineMetric::Latency],
+            Self::Scale => {
+                &[EngineMetric::Arrived, EngineMetric::Work, EngineMetric::Completed, EngineMetric::Queue]
+            }
+            Self::Stall => &[EngineMetric::Completed, EngineMetric::Queue],
         }
     }
 
@@ -103,7 +106,7 @@ impl PolicyKind {
 
 /// A watch: a policy, or one instance of a template, together with its dedicated target.
 #[derive(Clone, Debug)]
-pub(super) struct Watch {
+pub(super) struct PolicyWatch {
     pub(super) kind: PolicyKind,
     pub(super) engine: usize,
     /// The DAG of a template's instance.
@@ -124,7 +127,7 @@ pub(super) struct Watch {
     pub(super) setup: Setup,
 }
 
-impl Watch {
+impl PolicyWatch {
     /// Returns the name of the declared policy.
     pub(super) fn name(&self) -> String {
         format!("{:?}-{}", self.kind, self.engine)
@@ -162,8 +165,8 @@ impl Watch {
             owner: OWNER.to_owned(),
             agent: agent_key().public(),
             seen: Vec::new(),
-            labels: Labels::new(),
-            mode: Mode::Act,
+            labels: TargetLabels::new(),
+            mode: PolicyMode::Act,
         }
     }
 
@@ -171,11 +174,11 @@ impl Watch {
     fn target_at(&self, now: Seconds) -> Target {
         let (own, holder) = (self.target(), self.setup.holder);
         let (owner, agent) = (OTHER_OWNER.to_owned(), other_agent_key().public());
-        match if now < self.setup.removed.start { Holder::Own } else { holder } {
-            Holder::Own | Holder::Uncovered => own,
-            Holder::OtherKey => Target { agent, ..own },
-            Holder::OtherOwner => Target { owner, ..own },
-            Holder::OtherOwnerAndKey => Target { owner, agent, ..own },
+        match if now < self.setup.removed.start { TargetOwnership::Own } else { holder } {
+            TargetOwnership::Own | TargetOwnership::Uncovered => own,
+            TargetOwnership::OtherKey => Target { agent, ..own },
+            TargetOwnership::OtherOwner => Target { owner, ..own },
+            TargetOwnership::OtherOwnerAndKey => Target { owner, agent, ..own },
         }
     }
 
@@ -186,20 +189,20 @@ impl Watch {
             PolicyKind::Absent => Condition::Absence { after_milli_intervals },
             PolicyKind::Inactive => Condition::Inactivity { after_milli_intervals },
             PolicyKind::Backlog => Condition::Threshold {
-                side: Side::Above,
+                side: ThresholdSide::Above,
                 enter: Quantity::from_u64(BACKLOG),
                 leave: Quantity::from_u64(if self.has_hysteresis { BACKLOG_ENDS } else { BACKLOG }),
                 hold: Millis::from_secs(self.hold),
             },
-            PolicyKind::FewCompletions => threshold(Side::Below, self.few_completions, self.hold),
-            PolicyKind::FewPollers => threshold(Side::Below, FEW_POLLERS, self.hold),
-            PolicyKind::FewJobs => threshold(Side::Below, FEW_JOBS, 0),
-            PolicyKind::Failures => threshold(Side::Above, FAILURES, 0),
-            PolicyKind::Latency => threshold(Side::Above, self.latency, 0),
-            PolicyKind::Scale => Condition::Capacity(Box::new(Capacity {
-                work: read(Metric::Work),
-                completions: read(Metric::Completed),
-                backlog: read(Metric::Queue),
+            PolicyKind::FewCompletions => threshold(ThresholdSide::Below, self.few_completions, self.hold),
+            PolicyKind::FewPollers => threshold(ThresholdSide::Below, FEW_POLLERS, self.hold),
+            PolicyKind::FewJobs => threshold(ThresholdSide::Below, FEW_JOBS, 0),
+            PolicyKind::Failures => threshold(ThresholdSide::Above, FAILURES, 0),
+            PolicyKind::Latency => threshold(ThresholdSide::Above, self.latency, 0),
+            PolicyKind::Scale => Condition::Capacity(Box::new(CapacityModelSpec {
+                work: read(EngineMetric::Work),
+                completions: read(EngineMetric::Completed),
+                backlog: read(EngineMetric::Queue),
                 utilization_milli: 800,
                 drain: Millis::from_secs(SPAN),
                 lead: Millis::ZERO,
@@ -207,7 +210,7 @@ impl Watch {
                 keep: Millis::from_secs(SPAN),
             })),
             PolicyKind::Stall => Condition::Detection {
-                detection: Box::new(Detection::Stall { backlog: read(Metric::Queue) }),
+                detection: Box::new(DetectorSpec::Stall { backlog: read(EngineMetric::Queue) }),
                 hold: Millis::ZERO,
             },
         }
@@ -216,11 +219,11 @@ impl Watch {
     fn policy(&self) -> Policy {
         let is_template = self.kind == PolicyKind::Failures;
         let own_target = || TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
-        let change = if self.kind == PolicyKind::Scale { Change::Scale } else { Change::AddSlots(1) };
+        let change = if self.kind == PolicyKind::Scale { ActionKind::Scale } else { ActionKind::AddSlots(1) };
         let Setup { resume, is_limited, is_judged, span, on_stale, .. } = self.setup;
-        let action = Action {
+        let action = PolicyAction {
             target: if is_template { own_target() } else { self.target_id() },
-            change: if self.pauses() { Change::Pause } else { resume.unwrap_or(change) },
+            change: if self.pauses() { ActionKind::Pause } else { resume.unwrap_or(change) },
             cooldown: Millis::from_secs(COOLDOWN),
             // A plan without a receipt can exceed `changing_at_once` only if it outlasts `verify_within`.
             expiry: Millis::from_secs(if is_limited { 5 * VERIFY_FLEET_WITHIN } else { COOLDOWN }),
@@ -231,12 +234,12 @@ impl Watch {
             } else {
                 WINDOW
             }),
-            controls: Controls {
+            controls: PolicyControls {
                 // In this simulation most actions do not resolve their symptom, so judging them would roll
                 // them back.
-                judged: if is_judged { Judged::BySymptom } else { Judged::ByNothing },
+                judged: if is_judged { SuccessCriterion::BySymptom } else { SuccessCriterion::ByNothing },
                 changing_milli: is_limited.then_some(100),
-                ..Controls::ACTING
+                ..PolicyControls::ACTING
             },
             witnesses: Vec::new(),
         };
@@ -252,13 +255,13 @@ impl Watch {
     }
 }
 
-fn threshold(side: Side, bound: u64, hold: Seconds) -> Condition {
+fn threshold(side: ThresholdSide, bound: u64, hold: Seconds) -> Condition {
     let bound = Quantity::from_u64(bound);
     Condition::Threshold { side, enter: bound, leave: bound, hold: Millis::from_secs(hold) }
 }
 
-fn indicator(engine: usize, metric: Metric) -> Indicator {
-    let attributes = if matches!(metric, Metric::Failed(_)) {
+fn indicator(engine: usize, metric: EngineMetric) -> Indicator {
+    let attributes = if matches!(metric, EngineMetric::Failed(_)) {
         [("dag".to_owned(), AttributeValue::Text("{target.dag}".to_owned()))].into()
     } else {
         Attributes::new()
@@ -266,22 +269,22 @@ fn indicator(engine: usize, metric: Metric) -> Indicator {
     let statistic = if metric.is_gauge() { Statistic::Last } else { Statistic::Increase };
     Indicator {
         selector: Selector { source: Some(source(engine)), name: metric.name().to_owned(), attributes },
-        statistic: if metric == Metric::Latency { Statistic::P90 } else { statistic },
-        combine: Combine::Sum,
+        statistic: if metric == EngineMetric::Latency { Statistic::P90 } else { statistic },
+        combine: SeriesAggregation::Sum,
     }
 }
 
 /// Returns the policies that should be in force at this time, omitting those that the rules do not support.
-pub(super) fn wanted_policies(scenario: &Scenario, rules: Rules, now: Seconds) -> Vec<Policy> {
-    let is_allowed = |watch: &&Watch| watch.kind != PolicyKind::Inactive || rules == Rules::Three;
+pub(super) fn wanted_policies(scenario: &LoopScenario, rules: Rules, now: Seconds) -> Vec<Policy> {
+    let is_allowed = |watch: &&PolicyWatch| watch.kind != PolicyKind::Inactive || rules == Rules::Three;
     let wanted = scenario.watches.iter().filter(|watch| watch.wanted.contains(&now)).filter(is_allowed);
-    let mut policies: Vec<Policy> = wanted.map(Watch::policy).collect();
+    let mut policies: Vec<Policy> = wanted.map(PolicyWatch::policy).collect();
     policies.dedup();
     let surplus = scenario.faults.iter().find(|fault| fault.kind.needs_surplus_policy());
     policies.extend(surplus.map(|fault| Policy {
         name: "surplus".to_owned(),
-        indicator: indicator(fault.engine, Metric::Surplus),
-        condition: threshold(Side::Above, 1, 0),
+        indicator: indicator(fault.engine, EngineMetric::Surplus),
+        condition: threshold(ThresholdSide::Above, 1, 0),
         action: None,
         for_each: None,
         over: None,
@@ -290,8 +293,8 @@ pub(super) fn wanted_policies(scenario: &Scenario, rules: Rules, now: Seconds) -
 }
 
 /// Returns the targets that should exist at this time, sorted by name.
-pub(super) fn wanted_targets(scenario: &Scenario, now: Seconds) -> Vec<Target> {
-    let is_wanted = |watch: &&Watch| {
+pub(super) fn wanted_targets(scenario: &LoopScenario, now: Seconds) -> Vec<Target> {
+    let is_wanted = |watch: &&PolicyWatch| {
         watch.kind != PolicyKind::Failures
             || watch.wanted.contains(&now) && !watch.setup.removed.contains(&now)
     };
@@ -302,12 +305,16 @@ pub(super) fn wanted_targets(scenario: &Scenario, now: Seconds) -> Vec<Target> {
 }
 
 /// Returns `parameters` with the timing settings that should be in force at this time.
-pub(super) fn wanted_parameters(scenario: &Scenario, parameters: &Parameters, now: Seconds) -> Parameters {
+pub(super) fn wanted_parameters(
+    scenario: &LoopScenario,
+    parameters: &Parameters,
+    now: Seconds,
+) -> Parameters {
     let head_slot = Millis::from_secs(scenario.head_slot(now));
     Parameters { series_limit: SERIES_LIMIT, head_slot, stale_after: head_slot.times(3), ..*parameters }
 }
 
-pub(super) fn genesis(scenario: &Scenario) -> Genesis {
+pub(super) fn genesis(scenario: &LoopScenario) -> Genesis {
     let defaults = Parameters::default_times(scenario.first_rules, Millis::from_secs(WINDOW));
     let parameters = wanted_parameters(scenario, &defaults, 0);
     Genesis::new(scenario.first_rules, parameters, wanted_targets(scenario, 0), Vec::new())

@@ -6,16 +6,16 @@ use std::{
 };
 
 use super::{
-    fault::{Fault, FaultKind},
+    fault::{LoopFault, LoopFaultKind},
     ledger::Ledger,
     network::Request,
-    replica::Replica,
-    scenario::Scenario,
-    time::{Seconds, WINDOW, wall},
+    replica::LoopReplica,
+    scenario::LoopScenario,
+    time::{Seconds, WINDOW, wall_time},
 };
 use quorate_monitor::{
-    Client, Origins,
-    delivery::{Carried, Delivery, Progress},
+    Origins, RequestOrigin,
+    delivery::{DeliveryTracker, RelayedSources, SenderProgress},
 };
 
 /// The maximum number of bodies queued for one replica. Beyond that, the oldest is dropped.
@@ -23,25 +23,25 @@ const QUEUE_BODIES: usize = 12;
 
 /// The offset of the relay's clock, in seconds. Heartbeats contain only durations, so the offset must have no
 /// effect.
-const CLOCK: i64 = 3_600;
+const CLOCK_OFFSET_SECS: i64 = 3_600;
 
 /// The client to which a queued body is attributed.
-type Sender = Option<Client>;
+type Sender = Option<RequestOrigin>;
 
 /// The relay's in-memory state, which is lost on restart.
 #[derive(Debug)]
-struct Process {
-    carried: Carried<Sender>,
+struct RelayProcess {
+    carried: RelayedSources<Sender>,
     origins: Origins,
     /// For each replica, the delivery confirmation state and the number of dropped bodies per client.
-    lanes: Vec<(Delivery<Sender>, BTreeMap<Sender, u64>)>,
+    deliveries: Vec<(DeliveryTracker<Sender>, BTreeMap<Sender, u64>)>,
 }
 
 #[derive(Debug)]
-pub(super) struct Relay {
+pub(super) struct SimulatedRelay {
     pub(super) index: usize,
     pub(super) name: String,
-    process: Option<Process>,
+    process: Option<RelayProcess>,
     saved_origins: Option<Vec<u8>>,
     /// The sequence number of the newest body.
     durable: u64,
@@ -49,24 +49,24 @@ pub(super) struct Relay {
     queues: Vec<VecDeque<(u64, Rc<Request>)>>,
 }
 
-impl Relay {
+impl SimulatedRelay {
     pub(super) fn new(index: usize, replicas: usize) -> Self {
         let (name, queues) = (format!("relay-{index}"), vec![VecDeque::new(); replicas]);
         Self { index, name, process: None, saved_origins: None, durable: 0, queues }
     }
 
     /// Stops or starts the relay's process according to the active faults.
-    pub(super) fn follow_faults(&mut self, scenario: &Scenario, now: Seconds) {
+    pub(super) fn apply_faults(&mut self, scenario: &LoopScenario, now: Seconds) {
         if scenario.relay_faults(self.index, now).any(|fault| fault.kind.stops_relay()) {
             self.process = None;
         } else if self.process.is_none() {
-            self.process = Some(Process {
-                carried: Carried::default(),
+            self.process = Some(RelayProcess {
+                carried: RelayedSources::default(),
                 origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
-                lanes: self
+                deliveries: self
                     .queues
                     .iter()
-                    .map(|_| (Delivery::new(wall(now, CLOCK)), BTreeMap::new()))
+                    .map(|_| (DeliveryTracker::new(wall_time(now, CLOCK_OFFSET_SECS)), BTreeMap::new()))
                     .collect(),
             });
         }
@@ -74,8 +74,8 @@ impl Relay {
 
     /// Queues or refuses a request, as the relay's ingest endpoint does. Returns whether the relay was up.
     pub(super) fn receive(&mut self, request: Request, now: Seconds) -> bool {
-        let Some(Process { carried, origins, lanes }) = &mut self.process else { return false };
-        let now = wall(now, CLOCK);
+        let Some(RelayProcess { carried, origins, deliveries }) = &mut self.process else { return false };
+        let now = wall_time(now, CLOCK_OFFSET_SECS);
         let Some(batch) = &request.batch else {
             carried.miss_sources(&origins.sources_of(&request.client), request.token.as_ref(), now);
             return true;
@@ -88,7 +88,7 @@ impl Relay {
         }
         self.durable += 1;
         let request = Rc::new(request);
-        for (queue, (_, dropped)) in self.queues.iter_mut().zip(lanes) {
+        for (queue, (_, dropped)) in self.queues.iter_mut().zip(deliveries) {
             dropped.entry(sender.clone()).or_default();
             queue.push_back((self.durable, Rc::clone(&request)));
             for (_, oldest) in queue.drain(..queue.len().saturating_sub(QUEUE_BODIES)) {
@@ -101,23 +101,24 @@ impl Relay {
     /// Sends the queued bodies to each reachable replica, and a heartbeat twice per window.
     pub(super) fn forward(
         &mut self,
-        scenario: &Scenario,
-        replicas: &mut [Replica],
+        scenario: &LoopScenario,
+        replicas: &mut [LoopReplica],
         ledger: &mut Ledger,
         now: Seconds,
     ) {
-        let Some(Process { carried, lanes, .. }) = &mut self.process else { return };
+        let Some(RelayProcess { carried, deliveries, .. }) = &mut self.process else { return };
         for (index, ((queue, (delivery, dropped)), replica)) in
-            self.queues.iter_mut().zip(lanes).zip(replicas).enumerate()
+            self.queues.iter_mut().zip(deliveries).zip(replicas).enumerate()
         {
-            let is_cut =
-                |fault: &Fault| fault.kind == FaultKind::RelayCut && scenario.is_among(index, fault.amount);
+            let is_cut = |fault: &LoopFault| {
+                fault.kind == LoopFaultKind::RelayCut && scenario.is_among(index, fault.amount)
+            };
             if !replica.is_addressed(scenario, now) || scenario.relay_faults(self.index, now).any(is_cut) {
                 continue;
             }
             // A real relay sends only a few bodies at a time, so a backlog takes a while to drain.
             for (_, request) in queue.drain(..queue.len().min(QUEUE_BODIES / 2)) {
-                replica.receive(&Client::Relay(self.name.clone()), None, &request, ledger);
+                replica.receive(&RequestOrigin::Relay(self.name.clone()), None, &request, ledger);
             }
             if now.is_multiple_of(WINDOW / 2) {
                 let mut next: BTreeMap<Sender, u64> =
@@ -125,7 +126,7 @@ impl Relay {
                 next.extend(
                     queue.iter().rev().map(|(number, request)| (Some(request.client.clone()), *number)),
                 );
-                let progress = next.into_iter().map(|(sender, next)| Progress {
+                let progress = next.into_iter().map(|(sender, next)| SenderProgress {
                     lost: dropped.get(&sender).copied().unwrap_or(0),
                     sender,
                     next,
@@ -133,7 +134,7 @@ impl Relay {
                 let progress = progress.collect();
                 replica.receive_heartbeat(&delivery.heartbeat(
                     &self.name,
-                    wall(now, CLOCK),
+                    wall_time(now, CLOCK_OFFSET_SECS),
                     self.durable,
                     progress,
                     carried,

@@ -6,26 +6,26 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    fault::{Fault, FaultKind},
+    fault::{LoopFault, LoopFaultKind},
     ledger::Ledger,
     network::Request,
     root::{agent_key, replica_key},
-    scenario::Scenario,
+    scenario::LoopScenario,
     status::StatusBuilder,
-    time::{Seconds, wall},
+    time::{Seconds, wall_time},
 };
 use quorate_consensus::Block;
-use quorate_cycle::{Cycle, CycleConfig, Output, Reporting, Seal, hindered};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput, ReportSchedule, SigningRecord, blocked_policies};
 use quorate_documents::{
     certified::Certified,
     genesis::Genesis,
     root::{Roots, VerifiedRoot},
     rules::Rules,
-    state_report::{Found, StateReport},
+    state_report::{StateReport, TargetReadResult},
 };
 use quorate_execute::feed::Feed;
-use quorate_knowledge::log::change::Change;
-use quorate_monitor::{Client, Loss, Monitor, MonitorParameters, Origins, heartbeat::Heartbeat};
+use quorate_knowledge::log::change::FoldChange;
+use quorate_monitor::{LossCause, Monitor, MonitorParameters, Origins, RequestOrigin, heartbeat::Heartbeat};
 use quorate_types::{ConductCounter, ConductCounts, ReplicaIndex, SourceId, TargetId, UnixMillis};
 
 /// A source's series quota. The production quotas are too large to fill in a short run.
@@ -36,22 +36,22 @@ pub(super) const MEMORY_QUOTA: usize = 400;
 
 /// The in-memory state of a running replica.
 #[derive(Debug)]
-pub(super) struct Process {
+pub(super) struct ReplicaProcess {
     pub(super) cycle: Cycle,
     pub(super) monitor: Monitor,
     pub(super) feed: Feed,
     pub(super) status: StatusBuilder,
     origins: Origins,
-    reporting: Reporting,
+    reporting: ReportSchedule,
     /// The sources that the current policies refer to.
     named: BTreeSet<SourceId>,
     observed: ConductCounts,
 }
 
 #[derive(Debug)]
-pub(super) struct Replica {
+pub(super) struct LoopReplica {
     pub(super) index: usize,
-    pub(super) process: Option<Process>,
+    pub(super) process: Option<ReplicaProcess>,
     pub(super) roots: Roots,
     /// Whether the replica's clock is so far off that it sends no reports.
     pub(super) is_clock_off: bool,
@@ -62,14 +62,14 @@ pub(super) struct Replica {
     /// The true time, and the time on the replica's clock.
     now: (Seconds, UnixMillis),
     /// The state snapshot and the signing records saved at the last crash.
-    journal: Option<(Vec<u8>, Vec<Seal>)>,
+    journal: Option<(Vec<u8>, Vec<SigningRecord>)>,
     saved_origins: Option<Vec<u8>>,
     /// The process while it is suspended. Requests to a suspended replica time out.
-    suspended: Option<Process>,
+    suspended: Option<ReplicaProcess>,
 }
 
-impl Replica {
-    pub(super) fn new(scenario: &Scenario, index: usize, genesis: &Genesis, roots: Roots) -> Self {
+impl LoopReplica {
+    pub(super) fn new(scenario: &LoopScenario, index: usize, genesis: &Genesis, roots: Roots) -> Self {
         Self {
             index,
             process: None,
@@ -77,7 +77,7 @@ impl Replica {
             is_clock_off: false,
             height: 0,
             genesis: genesis.clone(),
-            has_small_memory: scenario.faults.iter().any(|fault| fault.kind == FaultKind::MemoryQuota),
+            has_small_memory: scenario.faults.iter().any(|fault| fault.kind == LoopFaultKind::MemoryQuota),
             now: (0, UnixMillis::ZERO),
             journal: None,
             saved_origins: None,
@@ -95,22 +95,22 @@ impl Replica {
     }
 
     /// Sets the clock, and crashes, suspends or starts the process according to the active faults.
-    pub(super) fn follow_faults(&mut self, scenario: &Scenario, now: Seconds) {
+    pub(super) fn apply_faults(&mut self, scenario: &LoopScenario, now: Seconds) {
         let is_weak = self.index == scenario.weak;
         let own = |kind| scenario.active(now).find(|fault| is_weak && fault.kind == kind);
-        let off = own(FaultKind::ReplicaClock)
+        let off = own(LoopFaultKind::ReplicaClock)
             .map(|it| it.amount.cast_signed() * if it.amount % 2 == 0 { 1 } else { -1 });
         (self.now, self.is_clock_off) =
-            ((now, wall(now, off.unwrap_or(scenario.clocks[self.index]))), off.is_some());
-        let is_moving = own(FaultKind::ReplicaUntold).is_some_and(|fault| fault.during.start == now);
-        let stops = |fault: &Fault| {
-            fault.kind == FaultKind::ClusterDown && scenario.is_among(self.index, fault.amount)
+            ((now, wall_time(now, off.unwrap_or(scenario.clocks[self.index]))), off.is_some());
+        let is_moving = own(LoopFaultKind::ReplicaUntold).is_some_and(|fault| fault.during.start == now);
+        let stops = |fault: &LoopFault| {
+            fault.kind == LoopFaultKind::ClusterDown && scenario.is_among(self.index, fault.amount)
         };
-        let crashes = |fault: &Fault| stops(fault) && !fault.is_suspension();
+        let crashes = |fault: &LoopFault| stops(fault) && !fault.is_suspension();
         self.process = self.process.take().or_else(|| self.suspended.take());
-        if is_moving || own(FaultKind::ReplicaDown).is_some() || scenario.active(now).any(crashes) {
-            if let Some(Process { cycle, .. }) = self.process.take() {
-                self.journal = Some((cycle.snapshot(), cycle.seals()));
+        if is_moving || own(LoopFaultKind::ReplicaDown).is_some() || scenario.active(now).any(crashes) {
+            if let Some(ReplicaProcess { cycle, .. }) = self.process.take() {
+                self.journal = Some((cycle.snapshot(), cycle.signing_records()));
             }
             self.saved_origins.take_if(|_| is_moving);
         } else if scenario.active(now).any(stops) {
@@ -128,12 +128,12 @@ impl Replica {
         }
         cycle.resubmit();
         let genesis = cycle.state().genesis();
-        let mut process = Process {
+        let mut process = ReplicaProcess {
             monitor: self.new_monitor(genesis),
             feed: self.new_feed(&cycle),
             status: StatusBuilder::new(self.now.0),
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
-            reporting: Reporting::resume_after(cycle.newest_report(), genesis.parameters, self.now.1),
+            reporting: ReportSchedule::resume_after(cycle.newest_report(), genesis.parameters, self.now.1),
             named: BTreeSet::new(),
             observed: ConductCounts::default(),
             cycle,
@@ -175,25 +175,26 @@ impl Replica {
     }
 
     /// Returns whether the replica is up and clients are configured with its address.
-    pub(super) fn is_addressed(&self, scenario: &Scenario, now: Seconds) -> bool {
+    pub(super) fn is_addressed(&self, scenario: &LoopScenario, now: Seconds) -> bool {
         self.process.is_some()
-            && !(self.index == scenario.weak && scenario.is_active(FaultKind::ReplicaUntold, now))
+            && !(self.index == scenario.weak && scenario.is_active(LoopFaultKind::ReplicaUntold, now))
     }
 
     /// Handles a request, as the ingest endpoint does.
     pub(super) fn receive(
         &mut self,
-        client: &Client,
+        client: &RequestOrigin,
         token: Option<&BTreeSet<SourceId>>,
         request: &Request,
         ledger: &mut Ledger,
     ) {
-        let (Some(Process { monitor, origins, named, .. }), now) = (&mut self.process, self.now.1) else {
+        let (Some(ReplicaProcess { monitor, origins, named, .. }), now) = (&mut self.process, self.now.1)
+        else {
             return;
         };
         let Some(batch) = &request.batch else {
             for source in origins.suspects(client, token) {
-                monitor.note_undated_loss(&source, Loss::RefusedBody, now, now);
+                monitor.note_undated_loss(&source, LossCause::RefusedBody, now, now);
             }
             return;
         };
@@ -206,7 +207,7 @@ impl Replica {
     }
 
     pub(super) fn receive_heartbeat(&mut self, heartbeat: &Heartbeat) {
-        if let Some(Process { origins, named, .. }) = &mut self.process {
+        if let Some(ReplicaProcess { origins, named, .. }) = &mut self.process {
             origins.record_heartbeat(heartbeat, None, |source| named.contains(source), self.now.1);
         }
     }
@@ -217,18 +218,18 @@ impl Replica {
         }
     }
 
-    /// Reports the windows that are due, and runs the control cycle's timers. If `heard` is set, also signs a
+    /// Reports the windows that are due, and runs the control cycle's timers. If `received` is set, also signs a
     /// conduct statement that lists those replicas as having sent messages.
-    pub(super) fn tick(&mut self, heard: Option<&[ReplicaIndex]>) {
+    pub(super) fn tick(&mut self, received: Option<&[ReplicaIndex]>) {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
-        let Process { cycle, monitor, origins, reporting, status, observed, .. } = process;
-        observed.extend(heard.into_iter().flatten().map(|peer| (*peer, ConductCounter::Messages, 1)));
+        let ReplicaProcess { cycle, monitor, origins, reporting, status, observed, .. } = process;
+        observed.extend(received.into_iter().flatten().map(|peer| (*peer, ConductCounter::Messages, 1)));
         status.progress.record_time(cycle.state().now().unwrap_or_default());
         status.expect_agents(cycle.state(), self.now.0);
         monitor.note_running(now);
         while let Some(window) = reporting.due(now) {
-            if heard.is_some() {
-                cycle.testify(window, observed);
+            if received.is_some() {
+                cycle.submit_conduct_statement(window, observed);
             }
             monitor.note_relays(window, origins, now);
             if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
@@ -246,7 +247,7 @@ impl Replica {
     }
 
     /// Folds the next block, and appends all outputs that follow from it.
-    pub(super) fn commit(&mut self, block: &Arc<Block>, outputs: &mut Vec<(usize, Output)>) {
+    pub(super) fn commit(&mut self, block: &Arc<Block>, outputs: &mut Vec<(usize, CycleOutput)>) {
         let Some(process) = &mut self.process else { return };
         process.cycle.commit(block);
         self.height += 1;
@@ -256,18 +257,19 @@ impl Replica {
 
     /// Handles the outputs that are local to the replica, and appends the others to `outputs` with the
     /// replica's index.
-    pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, Output)>) {
+    pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, CycleOutput)>) {
         let Some(process) = &mut self.process else { return };
         while let Some(output) = process.cycle.poll_output() {
-            if let Output::HeadCertified(head) = output {
+            if let CycleOutput::HeadCertified(head) = output {
                 process.feed.publish_head(*head);
                 continue;
             }
-            if let Output::Folded(folded) = &output {
+            if let CycleOutput::Folded(folded) = &output {
                 folded.changes.iter().for_each(|change| process.apply(change));
-            } else if let Output::Decided(decided) = &output {
-                let Process { cycle, monitor, status, .. } = process;
-                status.blocked = hindered::all(&decided.report, cycle, &status.visibility, monitor.catalog());
+            } else if let CycleOutput::Decided(decided) = &output {
+                let ReplicaProcess { cycle, monitor, status, .. } = process;
+                status.blocked =
+                    blocked_policies::all(&decided.report, cycle, &status.visibility, monitor.catalog());
             }
             outputs.push((self.index, output));
         }
@@ -280,10 +282,10 @@ impl Replica {
         };
         let state = process.cycle.snapshot_in_chunks().expect("the state is small");
         let next = process.cycle.state().next_root().expect("the epoch has ended");
-        self.roots.push(VerifiedRoot::clone(next).beginning_at(state.id().ends_at(last.height())));
+        self.roots.push(VerifiedRoot::clone(next).with_origin(state.id().ends_at(last.height())));
         let mut cycle = self.new_cycle();
         cycle.install(&state.to_bytes()).expect("the replica's own snapshot is valid");
-        for seal in process.cycle.seals().iter().rev() {
+        for seal in process.cycle.signing_records().iter().rev() {
             cycle.report_again(seal, self.now.1);
         }
         if cycle.state().genesis().rules != process.monitor.rules() {
@@ -296,7 +298,7 @@ impl Replica {
     }
 }
 
-impl Process {
+impl ReplicaProcess {
     /// Handles the agent's state report as the real endpoint does. Returns the targets whose observations
     /// differ from the known state.
     pub(super) fn receive_state_report(&mut self, report: &StateReport, now: Seconds) -> Vec<TargetId> {
@@ -305,8 +307,8 @@ impl Process {
         for (target, observation) in &report.targets {
             let is_bound =
                 |place: &usize| state.operations().target(*place).is_some_and(|it| it.is_bound(key));
-            let Some(place) = genesis.place(target).filter(is_bound) else { continue };
-            if observation.found != Found::Unreadable {
+            let Some(place) = genesis.target_index(target).filter(is_bound) else { continue };
+            if observation.found != TargetReadResult::Unreadable {
                 self.status.agent_seen.insert(target.clone(), now);
             }
             let is_news =
@@ -318,16 +320,16 @@ impl Process {
         news
     }
 
-    fn apply(&mut self, change: &Change) {
-        if let Change::PlanLogged(plan) = change {
+    fn apply(&mut self, change: &FoldChange) {
+        if let FoldChange::PlanLogged(plan) = change {
             self.feed.log_plan(Certified::clone(plan));
-        } else if let Change::PoliciesChanged(_) = change {
+        } else if let FoldChange::PoliciesChanged(_) = change {
             let state = self.cycle.state();
             self.feed.set_targets(state.genesis().present_targets().map(|(_, it)| it.id.clone()).collect());
             state.newest_plans().for_each(|plan| self.feed.insert_plan(Arc::clone(plan)));
-            self.status.agent_seen.retain(|target, _| state.genesis().place(target).is_some());
+            self.status.agent_seen.retain(|target, _| state.genesis().target_index(target).is_some());
             self.follow_policies();
-        } else if let Change::WindowClosed(closed) = change {
+        } else if let FoldChange::WindowClosed(closed) = change {
             self.status.record_window(closed, self.cycle.state().genesis());
         }
     }

@@ -6,21 +6,22 @@
 
 use super::{
     contained::MAX_UNDONE,
-    engine::{DAGS, MIN_SLOTS, Measurement, Moment, WORKERS},
-    exporter::{BOUNDS, Metric, source},
-    fault::{Fault, FaultKind},
-    ledger::{Export, Ledger},
-    obstruction::is_undisturbed,
+    engine::{DAGS, EngineSnapshot, MIN_SLOTS, Measurement, WORKERS},
+    exporter::{BOUNDS, EngineMetric, source},
+    fault::{LoopFault, LoopFaultKind},
+    fault_effects::is_undisturbed,
+    ledger::{ExportRecord, Ledger},
     policy::{
-        BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, SPAN, VERIFY_FLEET_WITHIN, Watch,
+        BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWatch, SPAN,
+        VERIFY_FLEET_WITHIN,
     },
-    scenario::Scenario,
-    setup::Holder,
-    status::{OVERDUE, Obstacle, Status},
-    target::{OBSERVED_WITHIN, Target},
+    scenario::LoopScenario,
+    setup::TargetOwnership,
+    status::{LoopStatus, OVERDUE, Obstacle},
+    target::{OBSERVED_WITHIN, SimulatedTarget},
     time::{Seconds, WINDOW, window_end},
 };
-use quorate_documents::{plan::DesiredState, policy::Change};
+use quorate_documents::{plan::DesiredState, policy::ActionKind};
 use quorate_monitor::Temporality;
 
 /// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering and signing.
@@ -44,14 +45,14 @@ pub(super) struct Deadline {
 
 /// The ground truth about one policy at one point in time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Situation<'a> {
-    pub(super) scenario: &'a Scenario,
+pub(super) struct PolicyContext<'a> {
+    pub(super) scenario: &'a LoopScenario,
     pub(super) ledger: &'a Ledger,
-    pub(super) watch: &'a Watch,
-    pub(super) history: &'a [Moment],
+    pub(super) watch: &'a PolicyWatch,
+    pub(super) history: &'a [EngineSnapshot],
     /// The watch's index, which is also its target's.
     pub(super) index: usize,
-    pub(super) targets: &'a [Target],
+    pub(super) targets: &'a [SimulatedTarget],
     /// Whether the agent covers the target and is entitled to it.
     pub(super) is_served: bool,
     /// Whether the policy is in force under rules 3.
@@ -62,8 +63,12 @@ pub(super) struct Situation<'a> {
 impl Deadline {
     /// Updates the deadline for this second and checks it. `statuses` is empty in seconds in which the status
     /// is not read.
-    pub(super) fn check(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
-        let Situation { scenario, ledger, watch, index, targets, now, .. } = situation;
+    pub(super) fn check(
+        &mut self,
+        situation: PolicyContext<'_>,
+        statuses: &[LoopStatus],
+    ) -> Result<(), String> {
+        let PolicyContext { scenario, ledger, watch, index, targets, now, .. } = situation;
         let target = &targets[index];
         if !situation.is_in_force || !situation.has_symptom() || target.decided >= watch.setup.plans_per_hour
         {
@@ -76,10 +81,10 @@ impl Deadline {
         if target.unobserved_since.is_some() || target.moved == Some(now) {
             self.due = self.due.max(now + COOLDOWN * 5 / 4);
         }
-        let changed = situation.rivals().filter_map(|rival| targets[rival].answered).max();
+        let changed = situation.competing_watches().filter_map(|rival| targets[rival].answered).max();
         self.due = self.due.max(changed.map_or(0, |changed| changed + VERIFY_FLEET_WITHIN + WINDOW));
-        let obstructs = |it: &Fault| {
-            it.blocks_plans(scenario, index, now) || it.obscures(scenario, ledger, watch.engine, now)
+        let obstructs = |it: &LoopFault| {
+            it.blocks_plans(scenario, index, now) || it.hides_telemetry(scenario, ledger, watch.engine, now)
         };
         if scenario.faults.iter().any(obstructs) || !situation.is_served || situation.awaits_resume() {
             self.obstructed = now;
@@ -98,21 +103,21 @@ impl Deadline {
         }
         // Restarting more than f replicas during that wait restarts the wait. The end of the wait takes up to
         // four more windows to be persisted.
-        let stops_reports = |it: &Fault| {
-            it.kind == FaultKind::ClusterDown
+        let stops_reports = |it: &LoopFault| {
+            it.kind == LoopFaultKind::ClusterDown
                 && !it.is_suspension()
                 && it.amount > scenario.tolerated() as u64
-                || it.kind == FaultKind::ReplicaDown && scenario.tolerated() == 0
+                || it.kind == LoopFaultKind::ReplicaDown && scenario.tolerated() == 0
         };
         let is_waiting = needs_whole_sum && watch.wanted.start > 0 && now <= self.in_force_since + 4 * WINDOW;
         if is_waiting && scenario.active(now).any(stops_reports) {
             self.in_force_since = now + 1 + 9 * WINDOW;
         }
         let mut named = statuses.iter().flat_map(|status| &status.obstacles);
-        if named.any(|obstacle| situation.concerns(obstacle)) || situation.is_unknowable() {
+        if named.any(|obstacle| situation.concerns(obstacle)) || situation.has_undetectable_loss() {
             self.explained = now;
         }
-        let (patience, waited) = (situation.patience(), now.saturating_sub(self.due));
+        let (patience, waited) = (situation.allowed_delay(), now.saturating_sub(self.due));
         if waited.min(now - self.obstructed) > patience {
             return Err(format!(
                 "{} got no plan for {waited} s, although no fault prevented one",
@@ -129,7 +134,11 @@ impl Deadline {
     }
 
     /// Suspends the deadline while the status lists the policy as unprepared. Fails if that status is false.
-    fn check_unprepared(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
+    fn check_unprepared(
+        &mut self,
+        situation: PolicyContext<'_>,
+        statuses: &[LoopStatus],
+    ) -> Result<(), String> {
         for (status, obstacle) in statuses.iter().flat_map(|it| it.obstacles.iter().map(move |one| (it, one)))
         {
             let Obstacle::Unprepared { policy, by } = obstacle else { continue };
@@ -148,9 +157,9 @@ impl Deadline {
     }
 }
 
-impl Situation<'_> {
+impl PolicyContext<'_> {
     /// Returns the other watches that compete for the single `changing_at_once` slot.
-    fn rivals(&self) -> impl Iterator<Item = usize> {
+    fn competing_watches(&self) -> impl Iterator<Item = usize> {
         self.scenario.fleet_of(self.index).filter(|dag| self.watch.setup.is_limited && *dag != self.index)
     }
 
@@ -159,12 +168,12 @@ impl Situation<'_> {
     fn wait_for_slot(&self) -> Seconds {
         let scenario = self.scenario;
         let is_stuck = |rival: &usize| {
-            scenario.watches[*rival].setup.holder != Holder::Own
-                || scenario.faults_of(*rival, FaultKind::Unreadable).next().is_some()
+            scenario.watches[*rival].setup.holder != TargetOwnership::Own
+                || scenario.faults_of(*rival, LoopFaultKind::Unreadable).next().is_some()
         };
-        let stuck = self.rivals().filter(is_stuck).count() as u64;
-        let resumes = [FaultKind::Stop, FaultKind::Controller, FaultKind::MassUndo];
-        let is_resumed = |fault: &&Fault| resumes.contains(&fault.kind) && fault.during.end <= self.now;
+        let stuck = self.competing_watches().filter(is_stuck).count() as u64;
+        let resumes = [LoopFaultKind::Stop, LoopFaultKind::Controller, LoopFaultKind::MassUndo];
+        let is_resumed = |fault: &&LoopFault| resumes.contains(&fault.kind) && fault.during.end <= self.now;
         let turns = 1 + scenario.faults.iter().filter(is_resumed).count() as u64;
         turns * stuck * (VERIFY_FLEET_WITHIN + scenario.longest_stale_after() + 2 * WINDOW)
     }
@@ -173,8 +182,8 @@ impl Situation<'_> {
     /// operator resumes once the manual changes have stopped.
     fn awaits_resume(&self) -> bool {
         let undone_in_fleet = self.scenario.fleet_of(self.index).filter(|dag| self.targets[*dag].undone > 0);
-        let undoes = |fault: &Fault| {
-            matches!(fault.kind, FaultKind::Controller | FaultKind::MassUndo)
+        let undoes = |fault: &LoopFault| {
+            matches!(fault.kind, LoopFaultKind::Controller | LoopFaultKind::MassUndo)
                 && fault.is_recent(OBSERVED_WITHIN, self.now)
         };
         (self.targets[self.index].undone >= MAX_UNDONE || undone_in_fleet.count() == DAGS)
@@ -183,8 +192,8 @@ impl Situation<'_> {
 
     /// Returns whether a policy with a resume action must resume its target. No plan pauses that target, so
     /// every pause is manual.
-    fn must_resume(&self, change: Change) -> bool {
-        self.targets[self.index].state == (DesiredState::Paused {}) && change == Change::ResumeManualPause
+    fn must_resume(&self, change: ActionKind) -> bool {
+        self.targets[self.index].state == (DesiredState::Paused {}) && change == ActionKind::ResumeManualPause
     }
 
     /// Returns whether the engine clearly has the symptom now, and the action would change the target.
@@ -222,7 +231,7 @@ impl Situation<'_> {
 
     /// Returns how long the policy may take to produce a plan, given its definition and including recovery
     /// from a loss.
-    fn patience(&self) -> Seconds {
+    fn allowed_delay(&self) -> Seconds {
         let gap = self.scenario.engines[self.watch.engine].longest_gap();
         let own = match self.watch.kind {
             PolicyKind::Absent | PolicyKind::Inactive => gap * u64::from(self.watch.milli_intervals) / 1_000,
@@ -257,7 +266,7 @@ impl Situation<'_> {
     }
 
     /// Returns whether a worker's newest export was lost in a way that no replica can detect.
-    fn is_unknowable(&self) -> bool {
+    fn has_undetectable_loss(&self) -> bool {
         let mut newest = self.ledger.0[self.watch.engine].iter().rev().take(WORKERS);
         newest.any(|export| export.at + SPAN > self.now && export.is_hidden)
     }
@@ -269,7 +278,7 @@ impl Situation<'_> {
         let settings = &scenario.engines[watch.engine];
         // Lists the windows in which such a measurement certainly reached the loop.
         let windows = |has: &dyn Fn(&Measurement) -> bool| {
-            let is_seen = |it: &&Export| has(&it.truth) && !it.is_hidden && it.is_delivered(scenario);
+            let is_seen = |it: &&ExportRecord| has(&it.truth) && !it.is_hidden && it.is_delivered(scenario);
             let exports = self.ledger.between(watch.engine, window_end(start), end).iter();
             let mut ends: Vec<Seconds> = exports.filter(is_seen).map(|it| window_end(it.at)).collect();
             ends.dedup();
@@ -282,16 +291,16 @@ impl Situation<'_> {
             settings.temporality == Temporality::Cumulative && !watch.kind.metrics()[0].is_gauge();
         let baselines = if is_cumulative { per_round } else { 0 };
         let is_sent = |it: &Measurement| match watch.kind.metrics()[0] {
-            metric @ (Metric::Heartbeat | Metric::Latency) => metric.value(it) > 0,
+            metric @ (EngineMetric::Heartbeat | EngineMetric::Latency) => metric.value(it) > 0,
             // The status lists a template only if none of its instances has received data. The last instance
             // is never removed.
-            Metric::Failed(_) => it.failed[DAGS - 1] > 0,
-            Metric::Queue
-            | Metric::Pollers
-            | Metric::Arrived
-            | Metric::Completed
-            | Metric::Work
-            | Metric::Surplus => true,
+            EngineMetric::Failed(_) => it.failed[DAGS - 1] > 0,
+            EngineMetric::Queue
+            | EngineMetric::Pollers
+            | EngineMetric::Arrived
+            | EngineMetric::Completed
+            | EngineMetric::Work
+            | EngineMetric::Surplus => true,
         };
         match (by, watch.kind) {
             ("never_seen", _) => windows(&is_sent).len() <= baselines,

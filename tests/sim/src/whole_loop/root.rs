@@ -81,16 +81,16 @@ pub(super) fn first(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
 
 /// Returns the envelope of the next root, with the same replicas and rules 3.
 pub(super) fn next(before: &VerifiedRoot) -> Vec<u8> {
-    let root = following(before);
+    let root = successor(before);
     sign(&root, root.replicas.len())
 }
 
 /// Returns the envelope of a standby root, which takes effect when the threat level recommends PBFT.
 pub(super) fn standby(before: &VerifiedRoot) -> Vec<u8> {
-    sign(&Root { protocol: Protocol::Pbft, standby: true, ..following(before) }, 0)
+    sign(&Root { protocol: Protocol::Pbft, standby: true, ..successor(before) }, 0)
 }
 
-fn following(before: &VerifiedRoot) -> Root {
+fn successor(before: &VerifiedRoot) -> Root {
     let committee = before.committee();
     let mut root = Root {
         v: 2,

@@ -4,9 +4,9 @@ use std::ops::Range;
 use strum::VariantArray as _;
 
 use super::{
-    engine::{DAGS, Incident, WORKERS},
-    fault::{Fault, FaultKind},
-    policy::{PolicyKind, Watch},
+    engine::{DAGS, EngineIncident, WORKERS},
+    fault::{LoopFault, LoopFaultKind},
+    policy::{PolicyKind, PolicyWatch},
     setup::Setup,
     time::{RUN, Seconds, WINDOW},
 };
@@ -64,7 +64,7 @@ impl ExportSettings {
 
 /// The complete description of one whole-loop run.
 #[derive(Clone, Debug)]
-pub(super) struct Scenario {
+pub(super) struct LoopScenario {
     pub(super) seed: u64,
     pub(super) first_rules: Rules,
     /// The offset of each replica's clock, in seconds. All offsets are within the tolerance.
@@ -75,12 +75,12 @@ pub(super) struct Scenario {
     /// The time from a command's submission to its commit.
     pub(super) log_latency: Seconds,
     pub(super) engines: Vec<ExportSettings>,
-    pub(super) watches: Vec<Watch>,
-    pub(super) incidents: Vec<Incident>,
-    pub(super) faults: Vec<Fault>,
+    pub(super) watches: Vec<PolicyWatch>,
+    pub(super) incidents: Vec<EngineIncident>,
+    pub(super) faults: Vec<LoopFault>,
 }
 
-impl Scenario {
+impl LoopScenario {
     pub(super) fn draw(seed: u64) -> Self {
         let random = &mut Stream::new(seed, Cause::WholeLoop, 0);
         // A run's CPU time grows with its replicas.
@@ -106,7 +106,7 @@ impl Scenario {
                 scenario.add_policy(kinds.swap_remove(random.index(kinds.len())), engine, random);
             }
         }
-        let (general, around_targets) = FaultKind::groups();
+        let (general, around_targets) = LoopFaultKind::groups();
         for _ in 0..random.between(1, 4) {
             scenario.add_fault(general[random.index(general.len())], random);
         }
@@ -115,14 +115,14 @@ impl Scenario {
                 scenario.add_target_fault(around_targets[random.index(around_targets.len())], random);
             }
         }
-        for fault in scenario.faults.iter_mut().filter(|fault| fault.kind == FaultKind::HandChange) {
+        for fault in scenario.faults.iter_mut().filter(|fault| fault.kind == LoopFaultKind::HandChange) {
             fault.watch = random.index(scenario.watches.len());
         }
         scenario
     }
 
     pub(super) fn add_policy(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) {
-        let watch = Watch {
+        let watch = PolicyWatch {
             kind,
             engine,
             dag: 0,
@@ -135,30 +135,30 @@ impl Scenario {
             setup: Setup::default(),
         };
         let instances = if kind == PolicyKind::Failures { DAGS } else { 1 };
-        self.watches.extend((0..instances).map(|dag| Watch { dag, ..watch.clone() }));
+        self.watches.extend((0..instances).map(|dag| PolicyWatch { dag, ..watch.clone() }));
         if random.chance(600) {
             // The stall detector learns from its first 20 windows with completions.
             let start = random.between(if kind == PolicyKind::Stall { 250 } else { 100 }, 350);
             let during = start..start + random.between(20, 280);
             let kind = kind.incidents()[random.index(kind.incidents().len())];
-            self.incidents.push(Incident { kind, engine, during });
+            self.incidents.push(EngineIncident { kind, engine, during });
         }
     }
 
-    fn add_fault(&mut self, kind: FaultKind, random: &mut Stream) {
+    fn add_fault(&mut self, kind: LoopFaultKind, random: &mut Stream) {
         let (engine, replicas) = (random.index(self.engines.len()), self.clocks.len() as u64);
-        let is_root = |kind| matches!(kind, FaultKind::NewRoot | FaultKind::Upgrade);
-        let conflicts = |other: &Fault| {
+        let is_root = |kind| matches!(kind, LoopFaultKind::NewRoot | LoopFaultKind::Upgrade);
+        let conflicts = |other: &LoopFault| {
             kind.is_flood() && other.kind.is_flood()
                 || is_root(kind) && is_root(other.kind)
-                || kind == FaultKind::TargetChange && other.kind == kind
+                || kind == LoopFaultKind::TargetChange && other.kind == kind
         };
         // A single replica has no peers to compare its clock or its telemetry with.
-        let needs_peers = matches!(kind, FaultKind::ReplicaClock | FaultKind::ReplicaUntold);
+        let needs_peers = matches!(kind, LoopFaultKind::ReplicaClock | LoopFaultKind::ReplicaUntold);
         if self.faults.iter().any(conflicts) || needs_peers && replicas == 1 {
             return;
         }
-        let fault = Fault::draw(kind, engine, replicas, random);
+        let fault = LoopFault::draw(kind, engine, replicas, random);
         let start = fault.during.start;
         if kind.needs_relay() {
             self.engines[engine].relay.get_or_insert(0);
@@ -166,16 +166,21 @@ impl Scenario {
             if random.chance(400) {
                 let start = start + random.between(5, 60);
                 let during = start..start + random.between(1, 15);
-                self.faults.push(Fault { kind: FaultKind::ClusterDown, amount: replicas, during, ..fault });
+                self.faults.push(LoopFault {
+                    kind: LoopFaultKind::ClusterDown,
+                    amount: replicas,
+                    during,
+                    ..fault
+                });
             }
-        } else if kind == FaultKind::Upgrade {
+        } else if kind == LoopFaultKind::Upgrade {
             self.first_rules = Rules::Two;
-        } else if kind == FaultKind::PolicyChange {
+        } else if kind == LoopFaultKind::PolicyChange {
             let watch = self.watches.iter_mut().find(|watch| watch.kind != PolicyKind::Failures);
             watch.expect("at most one of an engine's policies is a template").wanted =
                 if random.chance(700) { start..RUN } else { 0..start };
-        } else if kind == FaultKind::TargetChange {
-            let is_fleet = |watch: &Watch| watch.kind == PolicyKind::Failures;
+        } else if kind == LoopFaultKind::TargetChange {
+            let is_fleet = |watch: &PolicyWatch| watch.kind == PolicyKind::Failures;
             if !self.watches.iter().any(is_fleet) {
                 self.add_policy(PolicyKind::Failures, engine, random);
             }
@@ -189,39 +194,39 @@ impl Scenario {
     pub(super) fn has_standby_root(&self) -> bool {
         let has = |kind| self.faults.iter().any(|fault| fault.kind == kind);
         self.clocks.len() > 1
-            && has(FaultKind::ReplicaDown)
-            && !has(FaultKind::NewRoot)
-            && !has(FaultKind::Upgrade)
+            && has(LoopFaultKind::ReplicaDown)
+            && !has(LoopFaultKind::NewRoot)
+            && !has(LoopFaultKind::Upgrade)
     }
 
     /// Returns the faults that are active at this time.
-    pub(super) fn active(&self, now: Seconds) -> impl Iterator<Item = &Fault> {
+    pub(super) fn active(&self, now: Seconds) -> impl Iterator<Item = &LoopFault> {
         self.faults.iter().filter(move |fault| fault.during.contains(&now))
     }
 
-    pub(super) fn is_active(&self, kind: FaultKind, now: Seconds) -> bool {
+    pub(super) fn is_active(&self, kind: LoopFaultKind, now: Seconds) -> bool {
         self.active(now).any(|fault| fault.kind == kind)
     }
 
     /// Returns the faults of one kind that affect a watch's target, whether or not they are active.
-    pub(super) fn faults_of(&self, watch: usize, kind: FaultKind) -> impl Iterator<Item = &Fault> {
+    pub(super) fn faults_of(&self, watch: usize, kind: LoopFaultKind) -> impl Iterator<Item = &LoopFault> {
         self.faults.iter().filter(move |fault| fault.kind == kind && fault.watch == watch)
     }
 
     /// Returns whether a fault of this kind is active on a watch's target.
-    pub(super) fn affects(&self, watch: usize, kind: FaultKind, now: Seconds) -> bool {
+    pub(super) fn affects(&self, watch: usize, kind: LoopFaultKind, now: Seconds) -> bool {
         self.faults_of(watch, kind).any(|fault| fault.during.contains(&now))
     }
 
     /// Returns the watches of all instances of a watch's template, or none if it is not an instance.
     pub(super) fn fleet_of(&self, index: usize) -> Range<usize> {
-        let Watch { kind, dag, .. } = self.watches[index];
+        let PolicyWatch { kind, dag, .. } = self.watches[index];
         if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
     }
 
     /// Returns the `head_slot` that should be in force at this time. `stale_after` is three times as long.
     pub(super) fn head_slot(&self, now: Seconds) -> Seconds {
-        match self.faults.iter().find(|fault| fault.kind == FaultKind::NewTimes) {
+        match self.faults.iter().find(|fault| fault.kind == LoopFaultKind::NewTimes) {
             Some(fault) if now < fault.during.start => WINDOW,
             Some(_) => 4 * WINDOW,
             // Signing heads would otherwise take much of a run's CPU time. A new plan gets its head at once anyway.
@@ -234,14 +239,15 @@ impl Scenario {
     }
 
     /// Returns the active faults of a relay.
-    pub(super) fn relay_faults(&self, relay: usize, now: Seconds) -> impl Iterator<Item = &Fault> {
+    pub(super) fn relay_faults(&self, relay: usize, now: Seconds) -> impl Iterator<Item = &LoopFault> {
         self.active(now)
             .filter(move |it| it.kind.needs_relay() && self.engines[it.engine].relay == Some(relay))
     }
 
     /// Returns the relay to which an engine sends at this time.
     pub(super) fn relay_of(&self, engine: usize, now: Seconds) -> Option<usize> {
-        let is_bypassed = |fault: &Fault| fault.kind == FaultKind::RelayBypassed && fault.is_handled(now);
+        let is_bypassed =
+            |fault: &LoopFault| fault.kind == LoopFaultKind::RelayBypassed && fault.is_handled(now);
         self.engines[engine].relay.filter(|relay| !self.relay_faults(*relay, now).any(is_bypassed))
     }
 

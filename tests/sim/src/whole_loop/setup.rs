@@ -4,20 +4,20 @@
 use std::ops::Range;
 
 use super::{
-    engine::{DAGS, Incident, IncidentKind},
-    fault::{Fault, FaultKind},
+    engine::{DAGS, EngineIncident, IncidentKind},
+    fault::{LoopFault, LoopFaultKind},
     policy::{PolicyKind, SPAN},
-    scenario::Scenario,
+    scenario::LoopScenario,
     time::{RUN, Seconds},
 };
 use crate::rng::Stream;
-use quorate_documents::{genesis::MAX_PLANS_PER_HOUR, plan::OnStale, policy::Change};
+use quorate_documents::{genesis::MAX_PLANS_PER_HOUR, plan::OnStale, policy::ActionKind};
 
 /// The settings in which a watch's policy and target may differ from the defaults.
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
     /// The action of a policy that resumes a switch instead of adding slots.
-    pub(super) resume: Option<Change>,
+    pub(super) resume: Option<ActionKind>,
     pub(super) is_declared_paused: bool,
     /// Whether `changing_at_once` lets only one of the template's targets change at a time.
     pub(super) is_limited: bool,
@@ -33,12 +33,12 @@ pub(super) struct Setup {
     /// The period during which the target should be removed.
     pub(super) removed: Range<Seconds>,
     /// The target's owner and agent key from the start of `removed` onwards.
-    pub(super) holder: Holder,
+    pub(super) holder: TargetOwnership,
 }
 
 /// The owner of a target and the agent key that is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Holder {
+pub(super) enum TargetOwnership {
     /// The agent's owner, with the agent's key.
     Own,
     /// The agent's owner, with the agent's key, but the agent's configuration file does not cover the target.
@@ -64,26 +64,27 @@ impl Default for Setup {
             span: SPAN,
             on_stale: OnStale::Hold,
             removed: 0..0,
-            holder: Holder::Own,
+            holder: TargetOwnership::Own,
         }
     }
 }
 
-impl Scenario {
-    /// Adds a target-related fault, which is [`FaultKind::WrongInitial`] or any later variant.
-    pub(super) fn add_target_fault(&mut self, kind: FaultKind, random: &mut Stream) {
-        use FaultKind as Kind;
+impl LoopScenario {
+    /// Adds a target-related fault, which is [`LoopFaultKind::WrongInitial`] or any later variant.
+    pub(super) fn add_target_fault(&mut self, kind: LoopFaultKind, random: &mut Stream) {
+        use LoopFaultKind as Kind;
         let changes_fleet = matches!(kind, Kind::Removal | Kind::NotEntitled);
         // The other target-related faults require a template that pauses DAGs.
         let excludes =
             |other: Kind| other >= Kind::WrongInitial && [kind, other].contains(&Kind::HarmfulTemplate);
-        let conflicts = |it: &Fault| {
+        let conflicts = |it: &LoopFault| {
             it.kind == kind || changes_fleet && it.kind == Kind::TargetChange || excludes(it.kind)
         };
         if self.faults.iter().any(conflicts) {
             return;
         }
-        let mut fault = Fault::draw(kind, random.index(self.engines.len()), self.clocks.len() as u64, random);
+        let mut fault =
+            LoopFault::draw(kind, random.index(self.engines.len()), self.clocks.len() as u64, random);
         let takes_any =
             [Kind::WrongInitial, Kind::Controller, Kind::Unreadable, Kind::Unchangeable, Kind::NotServed];
         let is_single = matches!(kind, Kind::ResumingPolicy | Kind::TightLimits)
@@ -102,14 +103,14 @@ impl Scenario {
         } else if kind == Kind::LimitedOutage {
             let start = random.between(50, 120);
             let during = start..start + random.between(20, 250);
-            self.faults.push(Fault { kind: Kind::AgentDown, during, ..fault });
+            self.faults.push(LoopFault { kind: Kind::AgentDown, during, ..fault });
         }
         self.adapt_watches(&fault, random);
         self.faults.push(fault);
     }
 
-    fn adapt_watches(&mut self, fault: &Fault, random: &mut Stream) {
-        use FaultKind as Kind;
+    fn adapt_watches(&mut self, fault: &LoopFault, random: &mut Stream) {
+        use LoopFaultKind as Kind;
         let (kind, fleet): (_, Vec<usize>) = (fault.kind, self.fleet_of(fault.watch).collect());
         let is_limited = kind == Kind::LimitedOutage
             || !matches!(kind, Kind::MassUndo | Kind::HarmfulTemplate) && random.chance(400);
@@ -127,14 +128,17 @@ impl Scenario {
         if kind == Kind::WrongInitial {
             setup.is_declared_paused = random.chance(700);
         } else if kind == Kind::ResumingPolicy {
-            setup.resume = Some(if random.chance(700) { Change::Resume } else { Change::ResumeManualPause });
+            setup.resume =
+                Some(if random.chance(700) { ActionKind::Resume } else { ActionKind::ResumeManualPause });
             setup.is_declared_paused = random.chance(500);
         } else if kind == Kind::NotServed {
-            setup.holder = Holder::Uncovered;
+            setup.holder = TargetOwnership::Uncovered;
         } else if kind == Kind::NotEntitled {
-            setup.holder = [Holder::OtherKey, Holder::OtherOwner, Holder::OtherOwnerAndKey][random.index(3)];
+            setup.holder =
+                [TargetOwnership::OtherKey, TargetOwnership::OtherOwner, TargetOwnership::OtherOwnerAndKey]
+                    [random.index(3)];
             setup.removed = if random.chance(500) { fault.during.clone() } else { 0..0 };
-        } else if kind == Kind::Removal && setup.holder == Holder::Own {
+        } else if kind == Kind::Removal && setup.holder == TargetOwnership::Own {
             setup.removed = fault.during.clone();
         } else if kind == Kind::TightLimits {
             for watch in self.watches.iter_mut().filter(|watch| watch.kind != PolicyKind::Failures) {
@@ -158,19 +162,24 @@ impl Scenario {
     /// Adds a loss of pollers, which no plan can fix, and returns the watch that detects it.
     fn lose_pollers(&mut self, engine: usize, random: &mut Stream) -> usize {
         let during = random.between(60, 120)..RUN;
-        self.incidents.push(Incident { kind: IncidentKind::PollersLost, engine, during });
+        self.incidents.push(EngineIncident { kind: IncidentKind::PollersLost, engine, during });
         self.find_or_add(PolicyKind::FewPollers, engine, random)
     }
 
     /// Breaks one DAG or all DAGs, and returns the watch of a broken one. It never returns the last DAG's
     /// watch, because that target must never be removed.
-    fn break_dags(&mut self, fault: &Fault, random: &mut Stream) -> usize {
+    fn break_dags(&mut self, fault: &LoopFault, random: &mut Stream) -> usize {
         let (engine, own, start) = (fault.engine, random.index(DAGS - 1), random.between(60, 150));
-        let are_all =
-            matches!(fault.kind, FaultKind::MassUndo | FaultKind::LimitedOutage | FaultKind::HarmfulTemplate)
-                || random.chance(500);
+        let are_all = matches!(
+            fault.kind,
+            LoopFaultKind::MassUndo | LoopFaultKind::LimitedOutage | LoopFaultKind::HarmfulTemplate
+        ) || random.chance(500);
         for dag in (0..DAGS).filter(|dag| are_all || *dag == own) {
-            self.incidents.push(Incident { kind: IncidentKind::Broken(dag), engine, during: start..RUN });
+            self.incidents.push(EngineIncident {
+                kind: IncidentKind::Broken(dag),
+                engine,
+                during: start..RUN,
+            });
         }
         self.find_or_add(PolicyKind::Failures, engine, random) + own
     }

@@ -8,11 +8,11 @@ use strum::VariantArray;
 
 use super::{
     engine::{Measurement, WORKERS},
-    ledger::{Export, Ledger},
-    network::IN_TIME,
-    obstruction::is_undisturbed,
-    policy::{BACKLOG, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, SPAN, Watch},
-    scenario::{ExportSettings, Scenario},
+    fault_effects::is_undisturbed,
+    ledger::{ExportRecord, Ledger},
+    network::ARRIVAL_DEADLINE,
+    policy::{BACKLOG, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWatch, SPAN},
+    scenario::{ExportSettings, LoopScenario},
     time::{Seconds, WINDOW, window_end},
 };
 use quorate_monitor::Temporality;
@@ -44,10 +44,10 @@ pub(super) enum Exception {
 
 /// A plan's reason, with the context needed to check it against the ground truth.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Claim<'a> {
-    pub(super) scenario: &'a Scenario,
+pub(super) struct PlanClaim<'a> {
+    pub(super) scenario: &'a LoopScenario,
     pub(super) ledger: &'a Ledger,
-    pub(super) watch: &'a Watch,
+    pub(super) watch: &'a PolicyWatch,
     /// The end of the window on which the plan was decided.
     pub(super) end: Seconds,
     /// The last time at which the cluster had rules 2, if it ever did.
@@ -59,30 +59,30 @@ pub(super) struct Claim<'a> {
 }
 
 /// The samples against which a claim is checked, adjusted for at most one exception.
-struct View<'a> {
-    claim: Claim<'a>,
+struct ClaimSamples<'a> {
+    claim: PlanClaim<'a>,
     settings: &'a ExportSettings,
     exception: Option<Exception>,
     /// The exports before the claim's end, oldest first.
-    samples: Vec<Sample<'a>>,
+    samples: Vec<ExportSample<'a>>,
 }
 
 /// An export, as it is interpreted under the current exception.
 #[derive(Clone, Copy)]
-struct Sample<'a> {
-    export: &'a Export,
+struct ExportSample<'a> {
+    export: &'a ExportRecord,
     at: Seconds,
     /// Whether the check may either include or ignore this sample.
     is_optional: bool,
 }
 
-impl<'a> Claim<'a> {
+impl<'a> PlanClaim<'a> {
     /// Returns whether the reason was true, given this exception.
     pub(super) fn holds(self, exception: Option<Exception>) -> bool {
         let (watch, view) = (self.watch, self.view(exception));
         let gap = if self.has_interval_of_rules_2() { WINDOW } else { view.settings.usual_silence() };
         let allowed = (gap * u64::from(watch.milli_intervals)).div_ceil(1_000);
-        let has_waiting = |end, jobs| view.most(end, |it| it.queue) >= jobs;
+        let has_waiting = |end, jobs| view.max_sum(end, |it| it.queue) >= jobs;
         match watch.kind {
             PolicyKind::Absent => view.is_silent(allowed, |_| true),
             PolicyKind::Inactive => view.is_silent(allowed, |it| it.beats > 0),
@@ -94,11 +94,11 @@ impl<'a> Claim<'a> {
             }),
             PolicyKind::FewPollers => view.lasts(watch.hold, |end, _| {
                 let fewest = |window: &[&Measurement]| window.iter().map(|it| it.pollers).min().unwrap_or(0);
-                view.least(end, fewest).is_some_and(|pollers| pollers <= FEW_POLLERS)
+                view.min_sum(end, fewest).is_some_and(|pollers| pollers <= FEW_POLLERS)
             }),
             PolicyKind::FewCompletions => view.lasts(watch.hold, |end, _| {
                 let completed = |window: &[&Measurement]| window.iter().map(|it| it.completed).sum();
-                view.least(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
+                view.min_sum(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
             }),
             PolicyKind::FewJobs => view.count(SPAN, |it| it.completed) <= FEW_JOBS,
             PolicyKind::Failures => {
@@ -125,41 +125,41 @@ impl<'a> Claim<'a> {
             && self.upgraded.is_some_and(|upgraded| delivered(upgraded) <= 2 * WORKERS)
     }
 
-    fn view(self, exception: Option<Exception>) -> View<'a> {
+    fn view(self, exception: Option<Exception>) -> ClaimSamples<'a> {
         let hides = matches!(exception, Some(Exception::HiddenRequests | Exception::FalseTime));
-        let sample = |export: &'a Export| {
+        let sample = |export: &'a ExportRecord| {
             let is_believed = exception == Some(Exception::FalseTime)
                 && export.accepted_by.len() > self.scenario.tolerated();
             match export.false_time.filter(|_| is_believed) {
-                Some(at) => Sample { export, at, is_optional: false },
-                None => Sample { export, at: export.at, is_optional: hides && export.is_hidden },
+                Some(at) => ExportSample { export, at, is_optional: false },
+                None => ExportSample { export, at: export.at, is_optional: hides && export.is_hidden },
             }
         };
         let exports = self.ledger.between(self.watch.engine, 0, self.end).iter();
         let mut samples: Vec<_> = exports.map(sample).filter(|sample| sample.at < self.end).collect();
         samples.sort_by_key(|sample| sample.at);
-        View { claim: self, settings: &self.scenario.engines[self.watch.engine], exception, samples }
+        ClaimSamples { claim: self, settings: &self.scenario.engines[self.watch.engine], exception, samples }
     }
 }
 
-impl<'a> View<'a> {
+impl<'a> ClaimSamples<'a> {
     /// Returns the samples in the `span` seconds before `end`.
-    fn before(&self, end: Seconds, span: Seconds) -> &[Sample<'a>] {
+    fn before(&self, end: Seconds, span: Seconds) -> &[ExportSample<'a>] {
         let [start, end] =
             [end.saturating_sub(span), end].map(|time| self.samples.partition_point(|it| it.at < time));
         &self.samples[start..end]
     }
 
     /// Returns a worker's samples before `end`, newest first.
-    fn of_worker(&self, worker: usize, end: Seconds) -> impl Iterator<Item = &Sample<'a>> + Clone {
+    fn of_worker(&self, worker: usize, end: Seconds) -> impl Iterator<Item = &ExportSample<'a>> + Clone {
         self.before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
     }
 
     /// Returns the samples that can be a worker's current one at the end of a window: those in the window, or
     /// else its newest. If all of these are optional, earlier samples are included up to the newest required
     /// one.
-    fn current(&self, worker: usize, end: Seconds) -> Vec<Sample<'a>> {
-        let mut current: Vec<Sample<'a>> = Vec::new();
+    fn current(&self, worker: usize, end: Seconds) -> Vec<ExportSample<'a>> {
+        let mut current: Vec<ExportSample<'a>> = Vec::new();
         for sample in self.of_worker(worker, end) {
             if sample.at + WINDOW < end && current.iter().any(|it| !it.is_optional) {
                 break;
@@ -170,14 +170,14 @@ impl<'a> View<'a> {
     }
 
     /// Returns the highest sum of the workers' gauges at the end of a window.
-    fn most(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
+    fn max_sum(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
         let highest = |worker| self.current(worker, end).iter().map(|it| gauge(&it.export.truth)).max();
         (0..WORKERS).filter_map(highest).sum()
     }
 
     /// Returns the lowest sum over the workers at the end of a window, or `None` if one has not exported in this run yet.
     /// `value` gets one worker's measurements in one window.
-    fn least(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
+    fn min_sum(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
         // Without any request in the window there is no sum, rather than a sum of zero.
         let has_sum = self.before(end, WINDOW).iter().any(|sample| !sample.is_optional);
         let lowest = |worker| {
@@ -197,7 +197,8 @@ impl<'a> View<'a> {
     fn carried_over(&self, time: Seconds) -> impl Iterator<Item = &Measurement> {
         let applies = self.exception == Some(Exception::PartialData)
             && self.settings.temporality == Temporality::Cumulative;
-        let is_carried = move |it: &&Sample<'_>| applies && !it.export.is_delivered(self.claim.scenario);
+        let is_carried =
+            move |it: &&ExportSample<'_>| applies && !it.export.is_delivered(self.claim.scenario);
         let carried =
             (0..WORKERS).flat_map(move |worker| self.of_worker(worker, time).take_while(is_carried));
         carried.map(|sample| &sample.export.truth)
@@ -216,15 +217,18 @@ impl<'a> View<'a> {
         let arrived = |window: &[&Measurement]| window.first().map_or(0, |newest| newest.arrived);
         let slots = u64::from(slots);
         self.count(SPAN, |it| it.arrived) <= slots * SPAN
-            || self.least(self.claim.end, arrived).is_some_and(|jobs| jobs <= slots * self.settings.interval)
+            || self
+                .min_sum(self.claim.end, arrived)
+                .is_some_and(|jobs| jobs <= slots * self.settings.interval)
     }
 
     /// Returns whether the engine showed no activity in the last `span` seconds. A delayed request that
     /// arrives in that period counts as activity.
     fn is_silent(&self, span: Seconds, is_sign: impl Fn(&Measurement) -> bool) -> bool {
         let (start, end) = (self.claim.end.saturating_sub(span), self.claim.end);
-        let arrives_late = |export: &Export| {
-            let earliest = (window_end(export.at) + IN_TIME + CLOCK_TOLERANCE).max(start) + CLOCK_TOLERANCE;
+        let arrives_late = |export: &ExportRecord| {
+            let earliest =
+                (window_end(export.at) + ARRIVAL_DEADLINE + CLOCK_TOLERANCE).max(start) + CLOCK_TOLERANCE;
             export.arrived.is_some_and(|arrived| (earliest..end - CLOCK_TOLERANCE).contains(&arrived))
         };
         let mut signs = self.samples.iter().filter(|sample| is_sign(&sample.export.truth));
@@ -248,7 +252,7 @@ impl<'a> View<'a> {
                 current_for = self.settings.longest_gap() * 3 / 2;
                 let has_value = self.claim.watch.kind != PolicyKind::Latency
                     || window.iter().any(|sample| sample.export.truth.completed > 0);
-                if !has_lasted || has_value && self.is_knowable(end) {
+                if !has_lasted || has_value && self.has_complete_data(end) {
                     (since, has_lasted) = (None, false);
                 }
             }
@@ -257,12 +261,12 @@ impl<'a> View<'a> {
     }
 
     /// Returns whether the loop had every worker's newest export when this window closed, and no reason to suspect a loss.
-    fn is_knowable(&self, end: Seconds) -> bool {
-        let Claim { scenario, ledger, watch, .. } = self.claim;
+    fn has_complete_data(&self, end: Seconds) -> bool {
+        let PlanClaim { scenario, ledger, watch, .. } = self.claim;
         let has_newest = |worker| {
             // A counter that exported in an earlier window counts only as a range.
             let span = if watch.kind == PolicyKind::FewCompletions { WINDOW } else { self.settings.interval };
-            self.of_worker(worker, end).next().is_some_and(|Sample { export, at, .. }| {
+            self.of_worker(worker, end).next().is_some_and(|ExportSample { export, at, .. }| {
                 at + span >= end && !export.is_hidden && export.is_delivered(scenario)
             })
         };

@@ -4,20 +4,22 @@
 use std::collections::BTreeMap;
 
 use super::{
-    cluster::Cluster,
-    replica::{Process, Replica},
+    cluster::LoopCluster,
+    replica::{LoopReplica, ReplicaProcess},
     time::{Seconds, end_of},
 };
 use quorate_cycle::{
-    Visibility,
-    health::{Facts, Level, Problem, Progress, TargetFault, UnservedTarget, needs_agent},
-    hindered::{self, BlockedPolicy},
+    TelemetryProblemTracker,
+    blocked_policies::{self, BlockedPolicy},
+    health::{
+        HealthInputs, HealthLevel, HealthProblem, TargetFault, UnservedTarget, WindowProgress, needs_agent,
+    },
 };
 use quorate_documents::{certified::Certified, genesis::Genesis, head::Mode};
 use quorate_knowledge::{
-    fold::{Permit, State},
-    log::change::ClosedWindow,
-    windows::uneven::Difference,
+    fold::{ReplicatedState, TargetControls},
+    log::change::MergedWindow,
+    windows::uneven_telemetry::TelemetryDifference,
 };
 use quorate_types::{Millis, SourceId, TargetId};
 
@@ -59,7 +61,7 @@ pub(super) enum Obstacle {
 
 /// One replica's status and the problems that it reports.
 #[derive(Clone, Debug)]
-pub(super) struct Status {
+pub(super) struct LoopStatus {
     pub(super) replica: usize,
     /// The time at which the replica, or its epoch, started.
     pub(super) started: Seconds,
@@ -73,8 +75,8 @@ pub(super) struct Status {
 #[derive(Debug, Default)]
 pub(super) struct StatusBuilder {
     started: Seconds,
-    pub(super) progress: Progress,
-    pub(super) visibility: Visibility,
+    pub(super) progress: WindowProgress,
+    pub(super) visibility: TelemetryProblemTracker,
     /// The policies that were blocked in the newest control cycle.
     pub(super) blocked: Vec<BlockedPolicy>,
     /// For each target, when the agent last reported that it can read it, or else when the target first
@@ -88,7 +90,7 @@ impl StatusBuilder {
     }
 
     /// Starts the timeout within which each new target's agent must report.
-    pub(super) fn expect_agents(&mut self, state: &State, now: Seconds) {
+    pub(super) fn expect_agents(&mut self, state: &ReplicatedState, now: Seconds) {
         let genesis = state.genesis();
         for (place, target) in genesis.present_targets().filter(|_| genesis.rules.observes_targets()) {
             if !self.agent_seen.contains_key(&target.id) && needs_agent(state, place) {
@@ -98,7 +100,12 @@ impl StatusBuilder {
     }
 
     /// Returns why the target with this index is not being served, if it is not.
-    fn unserved<'a>(&self, state: &'a State, place: usize, now: Seconds) -> Option<UnservedTarget<'a>> {
+    fn unserved<'a>(
+        &self,
+        state: &'a ReplicatedState,
+        place: usize,
+        now: Seconds,
+    ) -> Option<UnservedTarget<'a>> {
         let (target, agreed) = (&state.genesis().targets[place].id, state.now().unwrap_or_default());
         let belief = state.belief(place)?;
         let fault = TargetFault::of(
@@ -119,14 +126,18 @@ impl StatusBuilder {
         })
     }
 
-    pub(super) fn record_window(&mut self, closed: &ClosedWindow, genesis: &Genesis) {
+    pub(super) fn record_window(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         self.progress.record_window(closed, &genesis.parameters);
         self.visibility.observe(closed, genesis);
     }
 }
 
 /// Returns the status of a running replica.
-pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), now: Seconds) -> Status {
+pub(super) fn read(
+    cluster: &LoopCluster,
+    (replica, process): (&LoopReplica, &ReplicaProcess),
+    now: Seconds,
+) -> LoopStatus {
     let (builder, state) = (&process.status, process.cycle.state());
     let (genesis, agreed) = (state.genesis(), state.now().unwrap_or_default());
     let parameters = &genesis.parameters;
@@ -136,7 +147,7 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
     ];
     let unserved = genesis.present_targets().filter_map(|(place, _)| builder.unserved(state, place, now));
     let sources = process.monitor.sources().by_source.iter();
-    let facts = Facts {
+    let facts = HealthInputs {
         not_ready: not_ready.into_iter().flatten().collect(),
         now: agreed,
         window_lag: builder.progress.lag(state.newest_closed(), replica.clock(), parameters),
@@ -148,7 +159,10 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
         unknown_sources: sources
             .filter_map(|(id, it)| it.incomplete.as_ref().map(|_| (id, "a loss")))
             .collect(),
-        replicas_without_telemetry: vec!["a peer"; builder.visibility.uneven(Difference::Missing).len()],
+        replicas_without_telemetry: vec![
+            "a peer";
+            builder.visibility.uneven(TelemetryDifference::Missing).len()
+        ],
         // The replicas without telemetry already rule out `full`.
         has_unreadable_source: false,
         blocked_policies: builder.blocked.iter().map(|it| (it.policy.as_str(), it.by)).collect(),
@@ -156,40 +170,44 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
     };
     let (level, problems) = facts.assess(parameters);
     let mut obstacles: Vec<Obstacle> = problems.into_iter().flat_map(obstacles_of).collect();
-    let unprepared =
-        builder.blocked.iter().filter(|it| !hindered::is_blind(it.by) && it.by != hindered::HALTED);
+    let unprepared = builder
+        .blocked
+        .iter()
+        .filter(|it| !blocked_policies::is_blind(it.by) && it.by != blocked_policies::HALTED);
     obstacles.extend(unprepared.map(|it| Obstacle::Unprepared { policy: it.policy.clone(), by: it.by }));
-    let is_stopped = |place| state.operations().target(place).is_some_and(Permit::is_stopped);
+    let is_stopped = |place| state.operations().target(place).is_some_and(TargetControls::is_stopped);
     let stopped = genesis.present_targets().filter(|(place, _)| is_stopped(*place));
     obstacles.extend(stopped.map(|(_, target)| Obstacle::Stopped(target.id.clone())));
-    Status {
+    LoopStatus {
         replica: replica.index,
         started: builder.started,
         closed: state.newest_closed().map_or(0, end_of),
-        is_full: level == Level::Full,
+        is_full: level == HealthLevel::Full,
         obstacles,
     }
 }
 
-fn obstacles_of(problem: Problem<'_>) -> Vec<Obstacle> {
+fn obstacles_of(problem: HealthProblem<'_>) -> Vec<Obstacle> {
     match problem {
-        Problem::NotReady(_) | Problem::UnreachablePeer(_) | Problem::PeerNotVoting(_) => {
+        HealthProblem::NotReady(_) | HealthProblem::UnreachablePeer(_) | HealthProblem::PeerNotVoting(_) => {
             vec![Obstacle::Replica]
         }
-        Problem::StaleWindows(_) => vec![Obstacle::Windows],
-        Problem::NoSeries(_) => vec![Obstacle::Series],
-        Problem::SilentAgent(target) => vec![Obstacle::SilentAgent(target.clone())],
-        Problem::MissingReceipt(target, ..) => vec![Obstacle::MissingReceipt(target.clone())],
-        Problem::FaultyTarget(target, fault) => vec![Obstacle::Faulty(target.clone(), fault)],
-        Problem::UnknownSources(_, sources) => sources.into_iter().cloned().map(Obstacle::Source).collect(),
-        Problem::ReplicaWithoutTelemetry(_) => vec![Obstacle::UnevenTelemetry],
-        Problem::BlindPolicies(policies) => {
+        HealthProblem::StaleWindows(_) => vec![Obstacle::Windows],
+        HealthProblem::NoSeries(_) => vec![Obstacle::Series],
+        HealthProblem::SilentAgent(target) => vec![Obstacle::SilentAgent(target.clone())],
+        HealthProblem::MissingReceipt(target, ..) => vec![Obstacle::MissingReceipt(target.clone())],
+        HealthProblem::FaultyTarget(target, fault) => vec![Obstacle::Faulty(target.clone(), fault)],
+        HealthProblem::UnknownSources(_, sources) => {
+            sources.into_iter().cloned().map(Obstacle::Source).collect()
+        }
+        HealthProblem::ReplicaWithoutTelemetry(_) => vec![Obstacle::UnevenTelemetry],
+        HealthProblem::BlindPolicies(policies) => {
             policies.into_iter().map(|it| Obstacle::Undecided(it.to_owned())).collect()
         }
-        Problem::HaltedPolicies(policies) => {
+        HealthProblem::HaltedPolicies(policies) => {
             policies.into_iter().map(|it| Obstacle::Halted(it.to_owned())).collect()
         }
         // No run has enough targets for the status to omit any.
-        Problem::MoreTargets(_) | Problem::FailingCollector(_) => Vec::new(),
+        HealthProblem::MoreTargets(_) | HealthProblem::FailingCollector(_) => Vec::new(),
     }
 }

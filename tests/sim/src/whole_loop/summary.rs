@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, fmt};
 use strum::VariantArray as _;
 
-use super::{fault::FaultKind, policy::PolicyKind, sound::Exception};
+use super::{fault::LoopFaultKind, policy::PolicyKind, sound::Exception};
 
 /// A kind of event that a run counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Count {
+pub(super) enum CoverageEvent {
     /// A plan whose reason was true.
     Plan(PolicyKind),
     /// A plan with a true reason that removed slots.
@@ -26,7 +26,7 @@ pub(super) enum Count {
     Withdrawn,
     /// A plan whose reason was false, but which an exception covers.
     Excused(Exception),
-    Fault(FaultKind),
+    Fault(LoopFaultKind),
     /// A standby root that took effect.
     StandbySwitch,
     /// A status that was `full`.
@@ -37,27 +37,27 @@ pub(super) enum Count {
 
 /// The result of one seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct LoopOutcome {
     /// The seed of the run.
     pub seed: u64,
     /// The first invariant violation, with its time.
     pub violation: Option<String>,
-    pub(super) counts: BTreeMap<Count, u64>,
+    pub(super) counts: BTreeMap<CoverageEvent, u64>,
 }
 
 /// The totals over several seeds.
 #[derive(Clone, Debug, Default)]
-pub struct Summary {
+pub struct LoopSummary {
     /// The number of runs.
     pub seeds: u64,
     /// The number of runs that violated an invariant.
     pub violations: u64,
-    counts: BTreeMap<Count, u64>,
+    counts: BTreeMap<CoverageEvent, u64>,
 }
 
-impl Summary {
+impl LoopSummary {
     /// Adds a run.
-    pub fn add(&mut self, outcome: &Outcome) {
+    pub fn add(&mut self, outcome: &LoopOutcome) {
         self.seeds += 1;
         self.violations += u64::from(outcome.violation.is_some());
         for (what, count) in &outcome.counts {
@@ -68,24 +68,24 @@ impl Summary {
     /// Returns the kinds of plans, faults and statuses that no run had.
     #[must_use]
     pub fn unexercised(&self) -> Vec<String> {
-        let plans = PolicyKind::VARIANTS.iter().copied().map(Count::Plan);
-        let faults = FaultKind::VARIANTS.iter().copied().map(Count::Fault);
+        let plans = PolicyKind::VARIANTS.iter().copied().map(CoverageEvent::Plan);
+        let faults = LoopFaultKind::VARIANTS.iter().copied().map(CoverageEvent::Fault);
         let all = plans.chain(faults).chain([
-            Count::ScaleDown,
-            Count::Rollback,
-            Count::Answered,
-            Count::Contested,
-            Count::Halted,
-            Count::Withdrawn,
-            Count::StandbySwitch,
-            Count::Full,
-            Count::NotFull,
+            CoverageEvent::ScaleDown,
+            CoverageEvent::Rollback,
+            CoverageEvent::Answered,
+            CoverageEvent::Contested,
+            CoverageEvent::Halted,
+            CoverageEvent::Withdrawn,
+            CoverageEvent::StandbySwitch,
+            CoverageEvent::Full,
+            CoverageEvent::NotFull,
         ]);
         all.filter(|what| !self.counts.contains_key(what)).map(|what| format!("{what:?}")).collect()
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for LoopSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (what, count) in &self.counts {
             writeln!(f, "{count:>9} {what:?}")?;

@@ -3,8 +3,8 @@
 //! Invariant: this module never reads the cluster's or the agent's view of the target.
 
 use super::{
-    fault::FaultKind,
-    scenario::Scenario,
+    fault::LoopFaultKind,
+    scenario::LoopScenario,
     time::{Seconds, WINDOW},
 };
 use quorate_documents::plan::DesiredState;
@@ -16,7 +16,7 @@ pub(super) const OBSERVED_WITHIN: Seconds = 4 * WINDOW + 5;
 
 /// A pool or a switch in the agent's engine.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct SimulatedTarget {
     pub(super) id: TargetId,
     pub(super) state: DesiredState,
     /// The last time at which the agent set the target to a plan's state, or found it already in that state.
@@ -43,11 +43,11 @@ pub(super) struct Target {
     is_known: bool,
 }
 
-impl Target {
-    pub(super) fn new(scenario: &Scenario, index: usize) -> Self {
+impl SimulatedTarget {
+    pub(super) fn new(scenario: &LoopScenario, index: usize) -> Self {
         let watch = &scenario.watches[index];
         let declared = watch.target().kind.first_state();
-        let is_wrong = scenario.faults_of(index, FaultKind::WrongInitial).next().is_some();
+        let is_wrong = scenario.faults_of(index, LoopFaultKind::WrongInitial).next().is_some();
         Self {
             id: watch.target_id(),
             state: if is_wrong { other_than(declared) } else { declared },
@@ -87,7 +87,7 @@ impl Target {
     }
 
     /// Updates the target's observability for this second.
-    pub(super) fn follow(&mut self, is_observable: bool, is_unserved: bool, now: Seconds) {
+    pub(super) fn update_observability(&mut self, is_observable: bool, is_unserved: bool, now: Seconds) {
         self.observable_since = is_observable.then(|| self.observable_since.unwrap_or(now));
         self.unserved_since = is_unserved.then(|| self.unserved_since.unwrap_or(now));
         let Some(observable) = self.observable_since else { return };

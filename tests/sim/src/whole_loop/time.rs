@@ -12,17 +12,17 @@ pub(super) const WINDOW: Seconds = 10;
 pub(super) const RUN: Seconds = 50 * WINDOW;
 
 /// The start of the first window.
-const BEGIN_MS: u64 = 1_800_000_000_000;
+const START_MS: u64 = 1_800_000_000_000;
 
 /// Returns the time on a clock that is `ahead` seconds fast. The time is in the middle of the second, so that
 /// no event falls on a window boundary.
-pub(super) const fn wall(now: Seconds, ahead: i64) -> UnixMillis {
-    UnixMillis::new((BEGIN_MS + now * 1_000 + 500).saturating_add_signed(ahead * 1_000))
+pub(super) const fn wall_time(now: Seconds, ahead: i64) -> UnixMillis {
+    UnixMillis::new((START_MS + now * 1_000 + 500).saturating_add_signed(ahead * 1_000))
 }
 
 /// Returns the first second after a window.
 pub(super) const fn end_of(window: WindowIndex) -> Seconds {
-    window.close(Millis::from_secs(WINDOW)).as_millis().saturating_sub(BEGIN_MS) / 1_000
+    window.close(Millis::from_secs(WINDOW)).as_millis().saturating_sub(START_MS) / 1_000
 }
 
 /// Returns the first second after the window that contains `time`.

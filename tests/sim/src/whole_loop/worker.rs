@@ -5,23 +5,24 @@
 
 use super::{
     agent::OBSERVE_EVERY,
-    cluster::Cluster,
-    fault::FaultKind,
+    cluster::LoopCluster,
+    fault::LoopFaultKind,
     root::agent_key,
-    scenario::Scenario,
-    target::Target,
-    time::{Seconds, wall},
+    scenario::LoopScenario,
+    target::SimulatedTarget,
+    time::{Seconds, wall_time},
 };
 use quorate_documents::{
     certified::Certified,
     head::Head,
     plan::{DesiredState, Plan},
-    receipt::{Outcome, Refusal},
+    receipt::{ReceiptOutcome, Refusal},
     root::Roots,
-    state_report::{Found, Observation},
+    state_report::{TargetObservation, TargetReadResult},
 };
 use quorate_execute::agent::{
-    Account, AgentState, Aim, Freshness, HeadMark, Idle, Progress, Situation, Step, Trust, entry_of, judge,
+    AgentState, AgentStep, ApplyGoal, DecisionInputs, Freshness, HeadHighWaterMark, IdleReason, PlanProgress,
+    ReceiptDetails, TrustConfig, entry_of, judge,
 };
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, Shard, TargetId};
@@ -34,8 +35,8 @@ const STEPS: usize = 3;
 
 /// The inputs that all workers share in one second.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Round<'a> {
-    pub(super) scenario: &'a Scenario,
+pub(super) struct WorkerContext<'a> {
+    pub(super) scenario: &'a LoopScenario,
     pub(super) head: Option<&'a Certified<Head>>,
     pub(super) freshness: Freshness,
     pub(super) stale_after: Millis,
@@ -55,20 +56,20 @@ pub(super) struct AgentChange {
 }
 
 #[derive(Debug)]
-pub(super) struct Worker {
+pub(super) struct AgentWorkerModel {
     watch: usize,
-    trust: Trust,
+    trust: TrustConfig,
     memory: AgentState,
     /// When the next routine read is due.
     next_read: Seconds,
-    observation: Option<Observation>,
+    observation: Option<TargetObservation>,
     is_unsent: bool,
 }
 
-impl Worker {
+impl AgentWorkerModel {
     pub(super) fn new(watch: usize, target: TargetId, roots: &Roots) -> Self {
         let memory = AgentState::new(roots.newest().committee().cluster(), target.clone());
-        let trust = Trust {
+        let trust = TrustConfig {
             roots: roots.clone(),
             target,
             shard: Shard::new(0),
@@ -85,7 +86,7 @@ impl Worker {
         self.forget_observation();
     }
 
-    pub(super) fn head_mark(&self) -> Option<&HeadMark> {
+    pub(super) fn head_mark(&self) -> Option<&HeadHighWaterMark> {
         self.memory.head()
     }
 
@@ -103,7 +104,7 @@ impl Worker {
     }
 
     /// Returns the newest observation if it has changed, or if all are due.
-    pub(super) fn observation_to_send(&mut self, is_all_due: bool) -> Option<(TargetId, Observation)> {
+    pub(super) fn observation_to_send(&mut self, is_all_due: bool) -> Option<(TargetId, TargetObservation)> {
         let is_due = std::mem::take(&mut self.is_unsent) || is_all_due;
         self.observation.filter(|_| is_due).map(|observation| (self.trust.target.clone(), observation))
     }
@@ -111,46 +112,47 @@ impl Worker {
     /// Executes the steps that the agent rules return until none remain.
     pub(super) fn act(
         &mut self,
-        round: Round<'_>,
-        target: &mut Target,
-        cluster: &Cluster,
+        round: WorkerContext<'_>,
+        target: &mut SimulatedTarget,
+        cluster: &LoopCluster,
     ) -> Option<AgentChange> {
         self.trust.stale_after = round.stale_after;
         let (mut plan, mut observed) = (None, None);
         for _ in 0..STEPS {
-            let Round { head, freshness, now, .. } = round;
-            let (monotonic, wall) = (Millis::from_secs(now), wall(now, 0));
-            let situation = Situation { head, plan: plan.as_deref(), observed, freshness, monotonic, wall };
+            let WorkerContext { head, freshness, now, .. } = round;
+            let (monotonic, wall) = (Millis::from_secs(now), wall_time(now, 0));
+            let situation =
+                DecisionInputs { head, plan: plan.as_deref(), observed, freshness, monotonic, wall };
             match judge(&self.trust, &self.memory, &situation) {
-                Step::Fetch { seq, .. } => {
+                AgentStep::Fetch { seq, .. } => {
                     plan = Some(self.fetch(cluster, seq)?);
                     continue;
                 }
-                Step::Read(_) => {
+                AgentStep::Read(_) => {
                     observed = Some(self.read(round, target)?);
                     continue;
                 }
-                Step::Apply { plan, aim, .. } => return self.apply(round, target, *plan, aim),
-                Step::AlreadyThere { plan, state } => {
+                AgentStep::Apply { plan, aim, .. } => return self.apply(round, target, *plan, aim),
+                AgentStep::AlreadyThere { plan, state } => {
                     target.answered = Some(now);
-                    self.conclude(round, target, *plan, done(Outcome::Noop {}), state);
+                    self.conclude(round, target, *plan, done(ReceiptOutcome::Noop {}), state);
                 }
-                Step::AlreadyBack { plan, state } => {
-                    self.conclude(round, target, *plan, Progress::RolledBack {}, state);
+                AgentStep::AlreadyBack { plan, state } => {
+                    self.conclude(round, target, *plan, PlanProgress::RolledBack {}, state);
                 }
-                Step::Refuse { plan, why } => {
+                AgentStep::Refuse { plan, why } => {
                     let state = self.read(round, target)?;
-                    self.conclude(round, target, *plan, done(Outcome::Refused { why }), state);
+                    self.conclude(round, target, *plan, done(ReceiptOutcome::Refused { why }), state);
                 }
-                Step::Wait(idle) => self.observe(round, target, idle),
-                Step::Discard(_) | Step::Stop(_) => {}
+                AgentStep::Wait(idle) => self.observe(round, target, idle),
+                AgentStep::Discard(_) | AgentStep::Stop(_) => {}
             }
             break;
         }
         None
     }
 
-    fn fetch(&self, cluster: &Cluster, seq: CycleNumber) -> Option<Vec<u8>> {
+    fn fetch(&self, cluster: &LoopCluster, seq: CycleNumber) -> Option<Vec<u8>> {
         let before = CycleNumber::new(seq.number().saturating_sub(1));
         cluster.running().find_map(|(_, process)| {
             let plans = process.feed.plans_after(&self.trust.target, before)?;
@@ -159,9 +161,9 @@ impl Worker {
     }
 
     /// Returns the target's state, or reports that it cannot be read.
-    fn read(&mut self, round: Round<'_>, target: &Target) -> Option<DesiredState> {
-        if round.scenario.affects(self.watch, FaultKind::Unreadable, round.now) {
-            self.record(round, Found::Unreadable);
+    fn read(&mut self, round: WorkerContext<'_>, target: &SimulatedTarget) -> Option<DesiredState> {
+        if round.scenario.affects(self.watch, LoopFaultKind::Unreadable, round.now) {
+            self.record(round, TargetReadResult::Unreadable);
             return None;
         }
         Some(target.state)
@@ -169,14 +171,14 @@ impl Worker {
 
     fn apply(
         &mut self,
-        round: Round<'_>,
-        target: &mut Target,
+        round: WorkerContext<'_>,
+        target: &mut SimulatedTarget,
         plan: Certified<Plan>,
-        aim: Aim,
+        aim: ApplyGoal,
     ) -> Option<AgentChange> {
-        let (before, is_rollback) = (target.state, aim != Aim::Desired);
-        self.memory.begin(plan.clone(), before, aim);
-        if round.scenario.affects(self.watch, FaultKind::Unchangeable, round.now) {
+        let (before, is_rollback) = (target.state, aim != ApplyGoal::Desired);
+        self.memory.start_applying(plan.clone(), before, aim);
+        if round.scenario.affects(self.watch, LoopFaultKind::Unchangeable, round.now) {
             if is_rollback {
                 self.memory.left_unchanged();
             } else {
@@ -184,7 +186,7 @@ impl Worker {
                     round,
                     target,
                     plan,
-                    done(Outcome::Refused { why: Refusal::TargetFailed }),
+                    done(ReceiptOutcome::Refused { why: Refusal::TargetFailed }),
                     before,
                 );
             }
@@ -194,13 +196,14 @@ impl Worker {
         target.state = aim.of(plan.document());
         target.planned = (!is_rollback).then_some((round.now, before));
         target.answered = Some(round.now);
-        let progress = if is_rollback { Progress::RolledBack {} } else { done(Outcome::Applied {}) };
+        let progress =
+            if is_rollback { PlanProgress::RolledBack {} } else { done(ReceiptOutcome::Applied {}) };
         self.conclude(round, target, plan, progress, before);
         Some(change)
     }
 
     /// Reads the target if the agent is idle and a read is due.
-    fn observe(&mut self, round: Round<'_>, target: &mut Target, idle: Idle) {
+    fn observe(&mut self, round: WorkerContext<'_>, target: &mut SimulatedTarget, idle: IdleReason) {
         if !idle.is_at_rest() {
             return self.forget_observation();
         }
@@ -209,45 +212,52 @@ impl Worker {
         }
         self.next_read = round.now + OBSERVE_EVERY;
         let Some(state) = self.read(round, target) else { return };
-        let in_force = self.memory.plan().filter(|_| idle == Idle::UpToDate);
+        let in_force = self.memory.plan().filter(|_| idle == IdleReason::UpToDate);
         let in_force = in_force.and_then(|mark| Some((&mark.plan, mark.resting_state()?)));
         let Some((plan, resting)) = in_force.filter(|(_, resting)| *resting != state) else {
-            return self.record(round, Found::State(state));
+            return self.record(round, TargetReadResult::State(state));
         };
         // Under rules 3, equal states show that the agent itself changed nothing.
         let has_roster = round.head.is_some_and(|head| head.document().roster.is_some());
         let (plan, before) = (plan.clone(), if has_roster { state } else { resting });
-        self.conclude(round, target, plan, done(Outcome::Reverted {}), before);
+        self.conclude(round, target, plan, done(ReceiptOutcome::Reverted {}), before);
     }
 
-    fn record(&mut self, round: Round<'_>, found: Found) {
+    fn record(&mut self, round: WorkerContext<'_>, found: TargetReadResult) {
         let Some(entry) = round.head.and_then(|head| entry_of(head.document(), &self.trust.target)) else {
             return;
         };
-        let before = self.observation.replace(Observation { seq: entry.seq, at: wall(round.now, 0), found });
+        let before = self.observation.replace(TargetObservation {
+            seq: entry.seq,
+            at: wall_time(round.now, 0),
+            found,
+        });
         // After a plan, the receipt already reports the new state.
-        self.is_unsent |=
-            before.is_none_or(|it| (it.seq, it.found) != (entry.seq, found) && found != Found::Served);
+        self.is_unsent |= before
+            .is_none_or(|it| (it.seq, it.found) != (entry.seq, found) && found != TargetReadResult::Served);
     }
 
     fn conclude(
         &mut self,
-        round: Round<'_>,
-        target: &mut Target,
+        round: WorkerContext<'_>,
+        target: &mut SimulatedTarget,
         plan: Certified<Plan>,
-        progress: Progress,
+        progress: PlanProgress,
         before: DesiredState,
     ) {
         self.next_read = round.now + OBSERVE_EVERY;
-        self.record(round, Found::Served);
-        let outcome =
-            if let Progress::Done { outcome } = &progress { outcome.clone() } else { Outcome::Reverted {} };
-        let account = Account { outcome, before, after: target.state, at: wall(round.now, 0) };
+        self.record(round, TargetReadResult::Served);
+        let outcome = if let PlanProgress::Done { outcome } = &progress {
+            outcome.clone()
+        } else {
+            ReceiptOutcome::Reverted {}
+        };
+        let account = ReceiptDetails { outcome, before, after: target.state, at: wall_time(round.now, 0) };
         self.memory.conclude(plan, progress, account, agent_key());
         target.note_receipt();
     }
 
-    pub(super) fn send_receipts(&mut self, cluster: &mut Cluster, now: Seconds) {
+    pub(super) fn send_receipts(&mut self, cluster: &mut LoopCluster, now: Seconds) {
         while let Some(envelope) = self.memory.outbox().first().filter(|_| cluster.answers_agents()) {
             cluster.submit(ControlCommand::Receipt { envelope: envelope.to_json() }.encode(), now);
             self.memory.receipt_accepted();
@@ -255,6 +265,6 @@ impl Worker {
     }
 }
 
-const fn done(outcome: Outcome) -> Progress {
-    Progress::Done { outcome }
+const fn done(outcome: ReceiptOutcome) -> PlanProgress {
+    PlanProgress::Done { outcome }
 }

@@ -4,47 +4,46 @@ use std::collections::BTreeMap;
 use strum::VariantArray as _;
 
 use super::{
-    agent::Agent,
-    cluster::Cluster,
+    agent::FleetAgentModel,
+    cluster::LoopCluster,
     contained::Containment,
-    engine::{Controls, DAGS, Engine, SLOTS},
-    fault::{Fault, FaultKind},
-    honest,
-    network::Network,
-    operator::Operator,
-    people,
+    engine::{DAGS, EngineControls, SLOTS, SimulatedEngine},
+    fault::{LoopFault, LoopFaultKind},
+    honest, manual_changes,
+    network::TelemetryNetwork,
+    operator::SimulatedOperator,
     policy::{PolicyKind, SPAN},
-    responsive::{Deadline, Situation},
+    responsive::{Deadline, PolicyContext},
     root::{OWNER, agent_key},
-    scenario::Scenario,
-    setup::Holder,
-    sound::{Claim, Exception},
-    status::{self, Obstacle, Status},
-    summary::{Count, Outcome},
-    target::Target,
+    scenario::LoopScenario,
+    setup::TargetOwnership,
+    sound::{Exception, PlanClaim},
+    status::{self, LoopStatus, Obstacle},
+    summary::{CoverageEvent, LoopOutcome},
+    target::SimulatedTarget,
     time::{RUN, Seconds, WINDOW, end_of},
 };
-use quorate_cycle::{Decided, Output, health::TargetFault};
-use quorate_documents::{plan::Reason, rules::Rules};
+use quorate_cycle::{CycleOutput, CycleResult, health::TargetFault};
+use quorate_documents::{plan::PlanReason, rules::Rules};
 use quorate_knowledge::{
-    fold::Permit,
-    log::change::{Change, TargetFact},
+    fold::TargetControls,
+    log::change::{FoldChange, TargetFact},
 };
 use quorate_types::CycleNumber;
 
-struct World<'a, 't> {
-    scenario: &'a Scenario,
+struct LoopWorld<'a, 't> {
+    scenario: &'a LoopScenario,
     now: Seconds,
-    engines: Vec<Engine>,
-    network: Network,
-    cluster: Cluster,
+    engines: Vec<SimulatedEngine>,
+    network: TelemetryNetwork,
+    cluster: LoopCluster,
     /// One target for each of the scenario's watches.
-    targets: Vec<Target>,
+    targets: Vec<SimulatedTarget>,
     /// Each target's entry in the cluster's newest state.
-    listings: Vec<Listing>,
+    listings: Vec<TargetListing>,
     containment: Containment,
-    agent: Agent,
-    operator: Operator,
+    agent: FleetAgentModel,
+    operator: SimulatedOperator,
     /// For each watch, its deadline and whether its policy is in force under rules 3.
     deadlines: Vec<(Deadline, bool)>,
     /// For each engine: the last time at which no policy under rules 3 read it.
@@ -52,50 +51,52 @@ struct World<'a, 't> {
     /// The last time at which the cluster had rules 2, if it ever did.
     upgraded: Option<Seconds>,
     /// The last time at which an operator's request may have taken effect.
-    forgiven: Seconds,
+    last_operator_request: Seconds,
     /// The newest control cycle that was checked, and the number of blocks that were checked.
     checked: (CycleNumber, u64),
-    counts: BTreeMap<Count, u64>,
+    counts: BTreeMap<CoverageEvent, u64>,
     trace: Option<&'t mut dyn FnMut(&str)>,
 }
 
 /// A target's entry in the cluster's state.
 #[derive(Clone, Copy, Debug, Default)]
-struct Listing {
+struct TargetListing {
     /// Whether the cluster has the target and runs rules 3.
     is_tracked: bool,
     /// Whether the cluster has the target with the agent's owner and key.
-    is_agents: bool,
+    is_assigned_to_agent: bool,
     is_stopped: bool,
 }
 
-pub(super) fn run(scenario: &Scenario, trace: Option<&mut dyn FnMut(&str)>) -> Outcome {
-    let cluster = Cluster::new(scenario);
-    let mut world = World {
+pub(super) fn run(scenario: &LoopScenario, trace: Option<&mut dyn FnMut(&str)>) -> LoopOutcome {
+    let cluster = LoopCluster::new(scenario);
+    let mut world = LoopWorld {
         scenario,
         now: 0,
-        engines: (0..scenario.engines.len()).map(|index| Engine::new(scenario.seed, index)).collect(),
-        network: Network::new(scenario),
-        targets: (0..scenario.watches.len()).map(|index| Target::new(scenario, index)).collect(),
-        listings: vec![Listing::default(); scenario.watches.len()],
+        engines: (0..scenario.engines.len())
+            .map(|index| SimulatedEngine::new(scenario.seed, index))
+            .collect(),
+        network: TelemetryNetwork::new(scenario),
+        targets: (0..scenario.watches.len()).map(|index| SimulatedTarget::new(scenario, index)).collect(),
+        listings: vec![TargetListing::default(); scenario.watches.len()],
         containment: Containment::new(scenario),
-        agent: Agent::new(scenario, &cluster),
+        agent: FleetAgentModel::new(scenario, &cluster),
         cluster,
-        operator: Operator::default(),
+        operator: SimulatedOperator::default(),
         deadlines: vec![Default::default(); scenario.watches.len()],
         watched_since: vec![0; scenario.engines.len()],
         upgraded: None,
-        forgiven: 0,
+        last_operator_request: 0,
         checked: (CycleNumber::ZERO, 0),
         counts: BTreeMap::new(),
         trace,
     };
     world.note_scenario();
     let violation = world.run().err().map(|violation| format!("at {} s: {violation}", world.now));
-    Outcome { seed: scenario.seed, violation, counts: world.counts }
+    LoopOutcome { seed: scenario.seed, violation, counts: world.counts }
 }
 
-impl World<'_, '_> {
+impl LoopWorld<'_, '_> {
     fn run(&mut self) -> Result<(), String> {
         for second in 0..RUN {
             self.now = second;
@@ -107,10 +108,10 @@ impl World<'_, '_> {
     fn step(&mut self) -> Result<(), String> {
         let (scenario, now) = (self.scenario, self.now);
         for fault in scenario.faults.iter().filter(|fault| fault.during.start == now) {
-            self.count(Count::Fault(fault.kind));
+            self.count(CoverageEvent::Fault(fault.kind));
         }
-        people::step(scenario, &mut self.targets, now);
-        self.cluster.replicas.iter_mut().for_each(|replica| replica.follow_faults(scenario, now));
+        manual_changes::step(scenario, &mut self.targets, now);
+        self.cluster.replicas.iter_mut().for_each(|replica| replica.apply_faults(scenario, now));
         for index in 0..self.engines.len() {
             let controls = self.controls(index);
             self.engines[index].step(&scenario.incidents, controls, now);
@@ -118,8 +119,8 @@ impl World<'_, '_> {
         }
         self.network.deliver(scenario, &mut self.cluster.replicas, now);
         if self.operator.submitted.is_some_and(|at| self.cluster.has_pending(at)) {
-            self.forgiven = now;
-            self.containment.forgive();
+            self.last_operator_request = now;
+            self.containment.reset_setbacks();
         }
         for (replica, output) in self.cluster.step(scenario, now) {
             self.observe(replica, &output)?;
@@ -129,7 +130,7 @@ impl World<'_, '_> {
         for change in self.agent.step(scenario, &mut self.targets, &mut self.cluster, now) {
             self.containment.check(scenario, &mut self.targets, change, now)?;
             if change.is_rollback {
-                self.count(Count::StaleRollback);
+                self.count(CoverageEvent::StaleRollback);
             }
         }
         self.operator.step(scenario, &mut self.cluster, now);
@@ -139,14 +140,14 @@ impl World<'_, '_> {
     /// Checks that a standby root takes effect only after a replica was down or had a wrong clock.
     fn check_standby_root(&mut self) -> Result<(), String> {
         let has_switched = self.cluster.replicas.iter().any(|replica| replica.roots.newest().root().standby);
-        if !has_switched || self.counts.contains_key(&Count::StandbySwitch) {
+        if !has_switched || self.counts.contains_key(&CoverageEvent::StandbySwitch) {
             return Ok(());
         }
-        self.count(Count::StandbySwitch);
+        self.count(CoverageEvent::StandbySwitch);
         // A replica with a wrong clock withholds its reports, which is the pattern `lagging`.
-        let is_threat = |it: &Fault| {
-            [FaultKind::ReplicaDown, FaultKind::ReplicaClock].contains(&it.kind)
-                || it.kind == FaultKind::ClusterDown && it.amount <= self.scenario.tolerated() as u64
+        let is_threat = |it: &LoopFault| {
+            [LoopFaultKind::ReplicaDown, LoopFaultKind::ReplicaClock].contains(&it.kind)
+                || it.kind == LoopFaultKind::ClusterDown && it.amount <= self.scenario.tolerated() as u64
         };
         let has_cause = self.scenario.faults.iter().any(|it| is_threat(it) && it.during.start <= self.now);
         if has_cause { Ok(()) } else { Err("a standby root took effect without a threat".to_owned()) }
@@ -159,10 +160,13 @@ impl World<'_, '_> {
             let (state, key) = (process.cycle.state(), agent_key().public());
             let genesis = state.genesis();
             for (listing, target) in self.listings.iter_mut().zip(&self.targets) {
-                *listing = genesis.place(&target.id).map_or_else(Listing::default, |place| Listing {
-                    is_tracked: genesis.rules == Rules::Three,
-                    is_agents: genesis.targets[place].owner == OWNER && genesis.targets[place].agent == key,
-                    is_stopped: state.operations().target(place).is_some_and(Permit::is_stopped),
+                *listing = genesis.target_index(&target.id).map_or_else(TargetListing::default, |place| {
+                    TargetListing {
+                        is_tracked: genesis.rules == Rules::Three,
+                        is_assigned_to_agent: genesis.targets[place].owner == OWNER
+                            && genesis.targets[place].agent == key,
+                        is_stopped: state.operations().target(place).is_some_and(TargetControls::is_stopped),
+                    }
                 });
             }
         }
@@ -176,44 +180,52 @@ impl World<'_, '_> {
             let is_hidden = scenario.faults.iter().any(|fault| fault.hides_state(index, now));
             let is_observable = listing.is_tracked && is_served && !is_hidden && self.cluster.has_quorum();
             let lacks_agent = !is_served
-                || scenario.is_active(FaultKind::AgentDown, now)
-                || scenario.affects(index, FaultKind::Unreadable, now);
+                || scenario.is_active(LoopFaultKind::AgentDown, now)
+                || scenario.affects(index, LoopFaultKind::Unreadable, now);
             // A suspended replica starts its wait for a new target's agent only when it resumes.
-            let is_missed =
-                listing.is_tracked && !listing.is_stopped && !scenario.is_active(FaultKind::ClusterDown, now);
-            target.follow(is_observable, lacks_agent && is_missed, now);
-            self.containment.follow(index, target, listing.is_agents, self.forgiven, now);
+            let is_missed = listing.is_tracked
+                && !listing.is_stopped
+                && !scenario.is_active(LoopFaultKind::ClusterDown, now);
+            target.update_observability(is_observable, lacks_agent && is_missed, now);
+            self.containment.track_target(
+                index,
+                target,
+                listing.is_assigned_to_agent,
+                self.last_operator_request,
+                now,
+            );
         }
     }
 
     fn is_served(&self, watch: usize) -> bool {
-        self.listings[watch].is_agents && self.scenario.watches[watch].setup.holder != Holder::Uncovered
+        self.listings[watch].is_assigned_to_agent
+            && self.scenario.watches[watch].setup.holder != TargetOwnership::Uncovered
     }
 
     /// Returns the true state of the targets that control an engine.
-    fn controls(&self, engine: usize) -> Controls {
-        let mut controls = Controls { slots: SLOTS, quiet: [false; DAGS] };
+    fn controls(&self, engine: usize) -> EngineControls {
+        let mut controls = EngineControls { slots: SLOTS, quiet: [false; DAGS] };
         for (index, (watch, target)) in self.scenario.watches.iter().zip(&self.targets).enumerate() {
             if watch.engine == engine && watch.kind == PolicyKind::Scale {
                 controls.slots = target.state.amount().unwrap_or(SLOTS);
             } else if watch.engine == engine && watch.kind == PolicyKind::Failures {
-                controls.quiet[watch.dag] = people::is_quiet(self.scenario, index, target, self.now);
+                controls.quiet[watch.dag] = manual_changes::is_quiet(self.scenario, index, target, self.now);
             }
         }
         controls
     }
 
     /// Checks each block and each control cycle once, at the first replica that produces it.
-    fn observe(&mut self, replica: usize, output: &Output) -> Result<(), String> {
-        if let Output::Alarm(alarm) = output {
+    fn observe(&mut self, replica: usize, output: &CycleOutput) -> Result<(), String> {
+        if let CycleOutput::Alarm(alarm) = output {
             return Err(format!("r{replica} raised an alarm: {alarm:?}"));
         }
-        if let Output::Folded(folded) = output
+        if let CycleOutput::Folded(folded) = output
             && folded.block.height().number() > self.checked.1
         {
             self.checked.1 = folded.block.height().number();
             folded.changes.iter().for_each(|change| self.note_change(change));
-        } else if let Output::Decided(decided) = output
+        } else if let CycleOutput::Decided(decided) = output
             && decided.cycle > self.checked.0
         {
             self.checked.0 = decided.cycle;
@@ -222,7 +234,7 @@ impl World<'_, '_> {
         Ok(())
     }
 
-    fn check_plans(&mut self, decided: &Decided) -> Result<(), String> {
+    fn check_plans(&mut self, decided: &CycleResult) -> Result<(), String> {
         let (scenario, end) = (self.scenario, end_of(decided.window));
         for (_, plan) in &decided.plans {
             let (before, after) = (plan.preconditions.state, plan.desired);
@@ -239,26 +251,26 @@ impl World<'_, '_> {
             self.targets[index].decided += 1;
             let (watch, slots) = (&scenario.watches[index], before.amount().zip(after.amount()));
             let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
-            let claim = Claim { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
-            let fresh = Claim {
-                answered_until: self.containment.answered_until(index, &self.targets[index]),
+            let claim = PlanClaim { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
+            let fresh = PlanClaim {
+                answered_until: self.containment.handled_until(index, &self.targets[index]),
                 ..claim
             };
             let is_repeated = watch.kind == PolicyKind::Failures
-                && plan.reason != Reason::Rollback
+                && plan.reason != PlanReason::Rollback
                 && !fresh.holds(None)
                 && !Exception::VARIANTS.iter().any(|it| fresh.holds(Some(*it)));
             self.containment.note_plan(scenario, index, plan, is_repeated, self.now);
-            if plan.reason == Reason::Rollback && self.have_failures_risen(index) {
-                self.count(Count::Rollback);
+            if plan.reason == PlanReason::Rollback && self.have_failures_risen(index) {
+                self.count(CoverageEvent::Rollback);
             } else if claim.holds(None) {
-                self.count(Count::Plan(watch.kind));
+                self.count(CoverageEvent::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
-                    self.count(Count::ScaleDown);
+                    self.count(CoverageEvent::ScaleDown);
                 }
             } else if let Some(exception) = Exception::VARIANTS.iter().find(|it| claim.holds(Some(**it))) {
                 self.note(|| format!("its reason was false, which no replica could detect: {exception:?}"));
-                self.count(Count::Excused(*exception));
+                self.count(CoverageEvent::Excused(*exception));
             } else {
                 return Err(format!(
                     "not sound: the reason to change {} from {before} to {after} was false",
@@ -285,18 +297,18 @@ impl World<'_, '_> {
 
     fn check_status_and_deadlines(&mut self) -> Result<(), String> {
         let (scenario, now) = (self.scenario, self.now);
-        let mut statuses: Vec<Status> = Vec::new();
+        let mut statuses: Vec<LoopStatus> = Vec::new();
         if now % WINDOW == WINDOW - 1 {
             self.follow_policies();
             statuses.extend(self.cluster.running().map(|running| status::read(&self.cluster, running, now)));
         }
         for status in &statuses {
-            self.count(if status.is_full { Count::Full } else { Count::NotFull });
+            self.count(if status.is_full { CoverageEvent::Full } else { CoverageEvent::NotFull });
             for obstacle in &status.obstacles {
                 if matches!(obstacle, Obstacle::Faulty(_, TargetFault::Contested)) {
-                    self.count(Count::Contested);
+                    self.count(CoverageEvent::Contested);
                 } else if matches!(obstacle, Obstacle::Halted(_)) {
-                    self.count(Count::Halted);
+                    self.count(CoverageEvent::Halted);
                 }
             }
             if !status.obstacles.is_empty() {
@@ -308,7 +320,7 @@ impl World<'_, '_> {
         }
         // A cluster without any running replica has no status, which an operator notices.
         if self.cluster.running().next().is_none() {
-            statuses.push(Status {
+            statuses.push(LoopStatus {
                 replica: 0,
                 started: now,
                 closed: 0,
@@ -321,11 +333,20 @@ impl World<'_, '_> {
             let (targets, is_served) = (&self.targets[..], self.is_served(index));
             let (deadline, is_in_force) = &mut self.deadlines[index];
             let is_in_force = *is_in_force;
-            let situation =
-                Situation { scenario, ledger, watch, history, index, targets, is_served, is_in_force, now };
+            let situation = PolicyContext {
+                scenario,
+                ledger,
+                watch,
+                history,
+                index,
+                targets,
+                is_served,
+                is_in_force,
+                now,
+            };
             deadline.check(situation, &statuses).map_err(|why| format!("not responsive: {why}"))?;
             if target.answered == Some(now) {
-                *self.counts.entry(Count::Answered).or_default() += 1;
+                *self.counts.entry(CoverageEvent::Answered).or_default() += 1;
             }
         }
         Ok(())
@@ -351,7 +372,7 @@ impl World<'_, '_> {
         }
     }
 
-    fn count(&mut self, what: Count) {
+    fn count(&mut self, what: CoverageEvent) {
         *self.counts.entry(what).or_default() += 1;
     }
 
@@ -362,7 +383,8 @@ impl World<'_, '_> {
     }
 
     fn note_scenario(&mut self) {
-        let Scenario { first_rules, clocks, weak, engines, watches, incidents, faults, .. } = self.scenario;
+        let LoopScenario { first_rules, clocks, weak, engines, watches, incidents, faults, .. } =
+            self.scenario;
         self.note(|| format!("{first_rules}, replicas' clocks {clocks:?}, weak replica r{weak}"));
         engines.iter().for_each(|it| self.note(|| format!("{it:?}")));
         watches.iter().for_each(|it| self.note(|| format!("{it:?}")));
@@ -370,35 +392,35 @@ impl World<'_, '_> {
         faults.iter().for_each(|it| self.note(|| format!("{it:?}")));
     }
 
-    fn note_change(&mut self, change: &Change) {
-        use quorate_documents::reading::Reading;
-        if let Change::WindowClosed(closed) = change {
-            let describe = |reading: &Reading| match reading {
-                Reading::Fresh(value) => value.to_string(),
-                Reading::Held { value, .. } => format!("held {value}"),
-                Reading::NoSamples { .. } => "silent".to_owned(),
-                Reading::Unknown => "unknown".to_owned(),
+    fn note_change(&mut self, change: &FoldChange) {
+        use quorate_documents::reading::IndicatorReading;
+        if let FoldChange::WindowClosed(closed) = change {
+            let describe = |reading: &IndicatorReading| match reading {
+                IndicatorReading::Fresh(value) => value.to_string(),
+                IndicatorReading::Held { value, .. } => format!("held {value}"),
+                IndicatorReading::NoSamples { .. } => "silent".to_owned(),
+                IndicatorReading::Unknown => "unknown".to_owned(),
             };
             let readings = || closed.readings.iter().map(describe).collect::<Vec<_>>().join(", ");
             let (end, reports) = (end_of(closed.window), closed.reporters.len());
             self.note(|| format!("window up to {end} s, {reports} reports: {}", readings()));
-        } else if let Change::ReceiptLogged { receipt, .. } = change {
+        } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
             self.note(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));
-        } else if let Change::Target { target, fact } = change {
+        } else if let FoldChange::Target { target, fact } = change {
             self.note(|| format!("{target}: {fact:?}"));
             if matches!(**fact, TargetFact::PlanWithdrawn(_)) {
-                self.count(Count::Withdrawn);
+                self.count(CoverageEvent::Withdrawn);
             }
-        } else if let Change::PoliciesChanged(_) = change {
+        } else if let FoldChange::PoliciesChanged(_) = change {
             self.note(|| "new policies or targets".to_owned());
-        } else if let Change::EpochEnded(_) = change {
+        } else if let FoldChange::EpochEnded(_) = change {
             self.note(|| "new root".to_owned());
         } else if matches!(
             change,
-            Change::PlanRefused { .. }
-                | Change::ReceiptRefused { .. }
-                | Change::OperatorRequestRefused { .. }
-                | Change::RootRefused(_)
+            FoldChange::PlanRefused { .. }
+                | FoldChange::ReceiptRefused { .. }
+                | FoldChange::OperatorRequestRefused { .. }
+                | FoldChange::RootRefused(_)
         ) {
             self.note(|| format!("{change:?}"));
         }

@@ -4,53 +4,53 @@
 //! Outlines reference every batch, however small. Invariant: the invariant checks see each message as the
 //! consensus core emitted it, and adversaries receive full proposals.
 
-use super::{Event, Seat, World, number};
+use super::{ConsensusWorld, Participant, WorldEvent, number};
 use crate::{
-    letter::{Letter, Words},
-    scenario::BatchTrick,
+    scenario::BatchAttack,
+    wire::{SimMessage, WirePayload},
 };
 use quorate_consensus::{
-    Block, Command, Message, Rejected,
+    Block, Command, InputRejection, Message,
     batches::{BatchMessage, BatchOutput, Batches},
     limits::MAX_COMMAND_BYTES,
 };
 use quorate_types::{Digest, Millis, ReplicaIndex};
 
-impl World<'_> {
+impl ConsensusWorld<'_> {
     /// Returns a replica's batch state and the current time, or `None` if the scenario has no batches or the
     /// replica is down.
     fn batches_of(&mut self, replica: ReplicaIndex) -> Option<(&mut Batches, Millis)> {
         self.scenario.batches?;
-        let life = match self.seats.get(&replica)? {
-            Seat::Honest(node) => node.core().map(|_| node.incarnation())?,
-            Seat::Adversary(_) => 0,
+        let life = match self.participants.get(&replica)? {
+            Participant::Honest(node) => node.core().map(|_| node.incarnation())?,
+            Participant::Adversary(_) => 0,
         };
         let batches = self.batches.entry((replica, life)).or_insert_with(|| Batches::new(replica, 0));
         Some((batches, Millis::new(self.now_ms)))
     }
 
-    fn trick_of(&self, replica: ReplicaIndex) -> Option<BatchTrick> {
+    fn batch_attack_of(&self, replica: ReplicaIndex) -> Option<BatchAttack> {
         self.scenario.batches.filter(|_| !self.scenario.is_honest(replica))
     }
 
     /// Sends a message, or its outline if it has one.
-    pub(super) fn send(&mut self, letter: &Letter) {
-        let Letter { from, to, .. } = *letter;
+    pub(super) fn send(&mut self, letter: &SimMessage) {
+        let SimMessage { from, to, .. } = *letter;
         let Some(mut message) = self.outline(letter) else { return self.post(letter) };
-        if let (Some(trick), BatchMessage::Outline(outline)) = (self.trick_of(from), &mut message) {
+        if let (Some(trick), BatchMessage::Outline(outline)) = (self.batch_attack_of(from), &mut message) {
             let run = &mut outline.runs[0];
             match trick {
-                BatchTrick::Withholds | BatchTrick::TwoForms => {}
-                BatchTrick::OtherCommands => run.count -= 1,
-                BatchTrick::TooLarge => run.count = u16::MAX,
-                BatchTrick::NeverDelivers => run.batch = Digest::of(b"a batch of another epoch"),
+                BatchAttack::Withholds | BatchAttack::TwoForms => {}
+                BatchAttack::OtherCommands => run.count -= 1,
+                BatchAttack::TooLarge => run.count = u16::MAX,
+                BatchAttack::NeverDelivers => run.batch = Digest::of(b"a batch of another epoch"),
             }
         }
         self.post_batch_message(from, to, &message);
     }
 
-    fn outline(&mut self, letter: &Letter) -> Option<BatchMessage> {
-        let Words::Consensus(message) = &letter.words else { return None };
+    fn outline(&mut self, letter: &SimMessage) -> Option<BatchMessage> {
+        let WirePayload::Consensus(message) = &letter.words else { return None };
         let is_for_honest = self.scenario.is_honest(letter.to);
         let (batches, now) = self.batches_of(letter.from)?;
         batches.sent(now, message);
@@ -60,7 +60,7 @@ impl World<'_> {
     fn post_batch_message(&mut self, from: ReplicaIndex, to: ReplicaIndex, message: &BatchMessage) {
         let bytes = borsh::to_vec(message).expect("writing to memory does not fail");
         for delay_ms in self.network.delays_ms(self.now_ms, from, to) {
-            self.push(self.now_ms + delay_ms, Event::BatchMessage { from, to, bytes: bytes.clone() });
+            self.push(self.now_ms + delay_ms, WorldEvent::BatchMessage { from, to, bytes: bytes.clone() });
         }
     }
 
@@ -72,27 +72,28 @@ impl World<'_> {
                 let head = format!("batch {index} of {from}, {part}").into_bytes();
                 Command::new(head, vec![part; bytes]).expect("the command is within the size limit")
             };
-            for to in self.everybody.clone() {
+            for to in self.all_replicas.clone() {
                 let batch = match (trick, (to.as_usize() + index).is_multiple_of(2)) {
-                    (BatchTrick::Withholds | BatchTrick::TwoForms, true) => [command(0, 0), command(1, 0)],
-                    (BatchTrick::TwoForms, false) => [command(1, 0), command(0, 0)],
-                    (BatchTrick::TooLarge, true) if index == 0 => {
+                    (BatchAttack::Withholds | BatchAttack::TwoForms, true) => [command(0, 0), command(1, 0)],
+                    (BatchAttack::TwoForms, false) => [command(1, 0), command(0, 0)],
+                    (BatchAttack::TooLarge, true) if index == 0 => {
                         [0, 1].map(|it| command(it, MAX_COMMAND_BYTES / 2))
                     }
                     _ => continue,
                 };
-                let words = Words::Consensus(Message::Commands(batch.into()));
+                let words = WirePayload::Consensus(Message::Commands(batch.into()));
                 self.invariants.adversary_sent(&words);
-                self.send(&Letter { from, to, words, mark: None });
+                self.send(&SimMessage { from, to, words, mark: None });
             }
         }
     }
 
     /// Handles a message that arrives from the network.
-    pub(super) fn receive(&mut self, letter: Letter) {
-        let Letter { from, to, .. } = letter;
+    pub(super) fn receive(&mut self, letter: SimMessage) {
+        let SimMessage { from, to, .. } = letter;
         let is_honest = self.scenario.is_honest(to);
-        let (Words::Consensus(message), Some((batches, now))) = (&letter.words, self.batches_of(to)) else {
+        let (WirePayload::Consensus(message), Some((batches, now))) = (&letter.words, self.batches_of(to))
+        else {
             return self.arrive(letter);
         };
         batches.receive(now, from, message.clone());
@@ -108,14 +109,14 @@ impl World<'_> {
             let is_honest = self.scenario.is_honest(from);
             return self
                 .invariants
-                .claim(!is_honest, || format!("an outline of honest {from} does not decode"));
+                .require(!is_honest, || format!("an outline of honest {from} does not decode"));
         };
         let what = match message {
             BatchMessage::Outline(_) => "outline",
             BatchMessage::Missing { .. } => "batch missing",
         };
         self.trace.event(self.now_ms, &[28, number(from), number(to)], || format!("{from} -> {to}: {what}"));
-        if self.trick_of(to) != Some(BatchTrick::NeverDelivers)
+        if self.batch_attack_of(to) != Some(BatchAttack::NeverDelivers)
             && let Some((batches, now)) = self.batches_of(to)
         {
             batches.handle(now, from, message);
@@ -133,25 +134,25 @@ impl World<'_> {
         let Some((batches, now)) = self.batches_of(me) else { return };
         batches.handle_timer(now);
         if let Some(due) = batches.next_timeout() {
-            self.push(due.as_millis(), Event::BatchTimer(me));
+            self.push(due.as_millis(), WorldEvent::BatchTimer(me));
         }
         while let Some(output) = self.batches_of(me).and_then(|(batches, _)| batches.poll_output()) {
             match output {
                 BatchOutput::Deliver(from, message) => {
-                    self.arrive(Letter { from, to: me, words: message.into(), mark: None });
+                    self.arrive(SimMessage { from, to: me, words: message.into(), mark: None });
                 }
                 BatchOutput::Ask(to, missing) => self.post_batch_message(me, to, &missing),
                 BatchOutput::Answer(to, whole) => {
                     *self.faults.entry("proposal sent again whole").or_default() += 1;
-                    self.post(&Letter { from: me, to, words: whole.into(), mark: None });
+                    self.post(&SimMessage { from: me, to, words: whole.into(), mark: None });
                 }
-                BatchOutput::Refuse(_, Rejected::BatchMissing) => {
+                BatchOutput::Refuse(_, InputRejection::BatchMissing) => {
                     *self.faults.entry("batch missing").or_default() += 1;
                 }
                 BatchOutput::Refuse(from, rejected) => {
                     *self.faults.entry("batch refused").or_default() += 1;
                     let is_honest = self.scenario.is_honest(from);
-                    self.invariants.claim(!is_honest, || format!("{me} refused honest {from}: {rejected}"));
+                    self.invariants.require(!is_honest, || format!("{me} refused honest {from}: {rejected}"));
                 }
             }
         }

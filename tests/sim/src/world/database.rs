@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Seat, World};
-use crate::{disk::Crash, letter::Words, stress::Stress};
+use super::{ConsensusWorld, Participant};
+use crate::{disk::Crash, stress::Stress, wire::WirePayload};
 use quorate_consensus::{Message, PbftMessage, PrePrepare, Slot};
 use quorate_cycle::JournalMark;
 use quorate_types::{Epoch, Height, ReplicaIndex};
@@ -21,10 +21,10 @@ pub(super) struct Databases {
 }
 
 impl Databases {
-    pub(super) fn sent(&mut self, replica: ReplicaIndex, words: &Words) {
-        let slot = if let Words::Consensus(Message::Vote(vote)) = words {
+    pub(super) fn record_sent(&mut self, replica: ReplicaIndex, words: &WirePayload) {
+        let slot = if let WirePayload::Consensus(Message::Vote(vote)) = words {
             Slot::view(vote.view)
-        } else if let Words::Consensus(Message::Pbft(
+        } else if let WirePayload::Consensus(Message::Pbft(
             PbftMessage::Prepare(vote)
             | PbftMessage::Commit(vote)
             | PbftMessage::PrePrepare(PrePrepare { prepare: vote, .. }),
@@ -51,23 +51,24 @@ impl Databases {
     }
 }
 
-impl World<'_> {
+impl ConsensusWorld<'_> {
     /// Returns whether a replica that has just opened its journal may run. In random scenarios it always may,
     /// as if it had no database.
     pub(super) fn check_journal(&mut self, replica: ReplicaIndex) -> bool {
-        let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) else { return true };
+        let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) else { return true };
         let Some((core, recorded)) = node.core().zip(self.databases.recorded.get(&replica)) else {
             return true;
         };
         let found = JournalMark { epoch: EPOCH, signed: core.signed_slot(), height: core.committed_height() };
         let is_refused = found.is_older_than(*recorded);
         let is_whole = self.scenario.is_sound(replica) && self.scenario.plants.is_empty();
-        self.invariants
-            .claim(!(is_refused && is_whole), || format!("{replica}'s database refuses its intact journal"));
+        self.invariants.require(!(is_refused && is_whole), || {
+            format!("{replica}'s database refuses its intact journal")
+        });
         if self.scenario.stress != Some(Stress::OlderJournal) {
             return true;
         }
-        self.invariants.claim(is_refused || found.signed >= recorded.signed, || {
+        self.invariants.require(is_refused || found.signed >= recorded.signed, || {
             format!("{replica} starts on a journal that lacks signatures recorded in its database")
         });
         if is_refused {

@@ -4,10 +4,10 @@
 //! The scenario determines the faults and their times. Invariant: after healing, no link is cut or slow, no
 //! disk is full and no replica is down, except for permanent damage.
 
-use super::{Event, Seat, Submitted, World, liveness_bound_ms, number};
+use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, liveness_bound_ms, number};
 use crate::{
     disk::{Crash, SimDisk},
-    scenario::{Damage, Fault},
+    scenario::{DiskDamage, ScenarioFault},
 };
 use quorate_types::ReplicaIndex;
 
@@ -17,46 +17,49 @@ const RESTART_MS: u64 = 500;
 /// The maximum time that a link needs to reconnect, in milliseconds.
 const RECONNECT_MS: u64 = 20;
 
-impl World<'_> {
-    pub(super) fn fault(&mut self, index: usize) {
+impl ConsensusWorld<'_> {
+    pub(super) fn inject_fault(&mut self, index: usize) {
         let fault = self.scenario.faults[index].1.clone();
         self.trace.event(self.now_ms, &[14, index as u64], || format!("fault: {fault:?}"));
         self.count(&fault);
         match fault {
-            Fault::Cut { from, to, for_ms } => self.cut(from, to, for_ms),
-            Fault::Partition { part, for_ms } => {
-                for one in self.everybody.clone() {
-                    for other in self.everybody.clone() {
+            ScenarioFault::Cut { from, to, for_ms } => self.cut(from, to, for_ms),
+            ScenarioFault::Partition { part, for_ms } => {
+                for one in self.all_replicas.clone() {
+                    for other in self.all_replicas.clone() {
                         if part.contains(&one) != part.contains(&other) {
                             self.cut(one, other, for_ms);
                         }
                     }
                 }
             }
-            Fault::Crash { replica, after_outputs, crash, away_ms } => {
-                self.away_ms.insert(replica, away_ms);
-                if let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) {
+            ScenarioFault::Crash { replica, after_outputs, crash, away_ms } => {
+                self.downtime_ms.insert(replica, away_ms);
+                if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
                     node.crash_after(after_outputs, crash);
                 }
             }
-            Fault::Clog { from, to, for_ms } => self.network.clog(from, to, self.now_ms + for_ms),
-            Fault::Slow { replica, by_ms, for_ms } => {
+            ScenarioFault::Clog { from, to, for_ms } => self.network.stall(from, to, self.now_ms + for_ms),
+            ScenarioFault::Slow { replica, by_ms, for_ms } => {
                 self.network.slow_down(replica, by_ms, self.now_ms + for_ms);
             }
-            Fault::Narrow { most_bytes } => self.narrow = Some(most_bytes),
-            Fault::Leap { replica, by_ms } => {
-                if let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) {
-                    node.leap(by_ms);
+            ScenarioFault::Narrow { most_bytes } => self.max_message_bytes = Some(most_bytes),
+            ScenarioFault::Leap { replica, by_ms } => {
+                if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
+                    node.advance_clock(by_ms);
                 }
                 self.pump(replica);
             }
-            Fault::SetClock { replica, skew_ms } => {
-                if let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) {
+            ScenarioFault::SetClock { replica, skew_ms } => {
+                if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
                     node.set_wall_clock(skew_ms);
                 }
                 self.pump(replica);
             }
-            Fault::SyncFails { .. } | Fault::Full { .. } | Fault::Copy { .. } | Fault::Damage { .. } => {
+            ScenarioFault::SyncFails { .. }
+            | ScenarioFault::Full { .. }
+            | ScenarioFault::Copy { .. }
+            | ScenarioFault::Damage { .. } => {
                 self.disk_fault(&fault);
             }
         }
@@ -64,15 +67,18 @@ impl World<'_> {
 
     /// Counts a fault that takes effect immediately. Crashes are counted when they occur, and disks count
     /// their own faults.
-    fn count(&mut self, fault: &Fault) {
+    fn count(&mut self, fault: &ScenarioFault) {
         let counts = match fault {
-            Fault::Cut { from, to, .. } | Fault::Clog { from, to, .. } => from != to,
-            Fault::Partition { part, .. } => !part.is_empty() && part.len() < self.everybody.len(),
-            Fault::Slow { .. } | Fault::Narrow { .. } => true,
-            Fault::Leap { replica, .. } | Fault::SetClock { replica, .. } | Fault::Damage { replica, .. } => {
-                self.is_up(*replica)
-            }
-            Fault::Crash { .. } | Fault::SyncFails { .. } | Fault::Full { .. } | Fault::Copy { .. } => false,
+            ScenarioFault::Cut { from, to, .. } | ScenarioFault::Clog { from, to, .. } => from != to,
+            ScenarioFault::Partition { part, .. } => !part.is_empty() && part.len() < self.all_replicas.len(),
+            ScenarioFault::Slow { .. } | ScenarioFault::Narrow { .. } => true,
+            ScenarioFault::Leap { replica, .. }
+            | ScenarioFault::SetClock { replica, .. }
+            | ScenarioFault::Damage { replica, .. } => self.is_up(*replica),
+            ScenarioFault::Crash { .. }
+            | ScenarioFault::SyncFails { .. }
+            | ScenarioFault::Full { .. }
+            | ScenarioFault::Copy { .. } => false,
         };
         if counts {
             *self.faults.entry(fault.name()).or_default() += 1;
@@ -80,83 +86,83 @@ impl World<'_> {
     }
 
     fn is_up(&self, replica: ReplicaIndex) -> bool {
-        matches!(self.seats.get(&replica), Some(Seat::Honest(node)) if node.core().is_some())
+        matches!(self.participants.get(&replica), Some(Participant::Honest(node)) if node.core().is_some())
     }
 
     /// Adds the disks' fault counts: the injected failures, and the effects of crashes on unsynced bytes.
-    pub(super) fn count_what_disks_met(&mut self) {
-        for seat in self.seats.values() {
-            if let Seat::Honest(node) = seat {
-                for (name, count) in node.disk().met() {
+    pub(super) fn count_disk_faults(&mut self) {
+        for seat in self.participants.values() {
+            if let Participant::Honest(node) = seat {
+                for (name, count) in node.disk().fault_counts() {
                     *self.faults.entry(name).or_default() += count;
                 }
             }
         }
     }
 
-    fn disk_fault(&mut self, fault: &Fault) {
+    fn disk_fault(&mut self, fault: &ScenarioFault) {
         match *fault {
-            Fault::SyncFails { replica } => self.on_disk(replica, SimDisk::fail_next_sync),
-            Fault::Full { replica, for_ms } => {
+            ScenarioFault::SyncFails { replica } => self.on_disk(replica, SimDisk::fail_next_sync),
+            ScenarioFault::Full { replica, for_ms } => {
                 self.on_disk(replica, |disk| disk.set_full(true));
-                self.push(self.now_ms + for_ms, Event::Room(replica));
+                self.push(self.now_ms + for_ms, WorldEvent::DiskFreed(replica));
             }
-            Fault::Copy { replica } => self.on_disk(replica, SimDisk::copy),
-            Fault::Damage { replica, damage, away_ms } => {
-                if let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) {
+            ScenarioFault::Copy { replica } => self.on_disk(replica, SimDisk::take_backup),
+            ScenarioFault::Damage { replica, damage, away_ms } => {
+                if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
                     node.crash(Crash::Power);
                 }
                 match damage {
-                    Damage::Rot => self.on_disk(replica, SimDisk::rot),
-                    Damage::OlderCopy => self.on_disk(replica, SimDisk::go_back),
-                    Damage::Gone => drop(self.gone.insert(replica)),
+                    DiskDamage::Rot => self.on_disk(replica, SimDisk::flip_random_bit),
+                    DiskDamage::OlderCopy => self.on_disk(replica, SimDisk::restore_backup),
+                    DiskDamage::Gone => drop(self.gone.insert(replica)),
                 }
-                self.push(self.now_ms + away_ms, Event::Restart(replica));
+                self.push(self.now_ms + away_ms, WorldEvent::Restart(replica));
             }
-            Fault::Cut { .. }
-            | Fault::Partition { .. }
-            | Fault::Crash { .. }
-            | Fault::Clog { .. }
-            | Fault::Slow { .. }
-            | Fault::Narrow { .. }
-            | Fault::Leap { .. }
-            | Fault::SetClock { .. } => {}
+            ScenarioFault::Cut { .. }
+            | ScenarioFault::Partition { .. }
+            | ScenarioFault::Crash { .. }
+            | ScenarioFault::Clog { .. }
+            | ScenarioFault::Slow { .. }
+            | ScenarioFault::Narrow { .. }
+            | ScenarioFault::Leap { .. }
+            | ScenarioFault::SetClock { .. } => {}
         }
     }
 
     pub(super) fn on_disk(&self, replica: ReplicaIndex, work: impl Fn(&SimDisk)) {
-        if let Some(Seat::Honest(node)) = self.seats.get(&replica) {
+        if let Some(Participant::Honest(node)) = self.participants.get(&replica) {
             work(node.disk());
         }
     }
 
-    pub(super) fn room(&mut self, replica: ReplicaIndex) {
+    pub(super) fn free_disk_space(&mut self, replica: ReplicaIndex) {
         self.on_disk(replica, |disk| disk.set_full(false));
         self.restart(replica);
     }
 
     pub(super) fn cut(&mut self, from: ReplicaIndex, to: ReplicaIndex, for_ms: u64) {
         self.network.cut(from, to);
-        self.push(self.now_ms + for_ms, Event::Mend { from, to });
+        self.push(self.now_ms + for_ms, WorldEvent::Mend { from, to });
     }
 
-    pub(super) fn mend(&mut self, from: ReplicaIndex, to: ReplicaIndex) {
-        if self.network.mend(from, to) {
+    pub(super) fn restore_link(&mut self, from: ReplicaIndex, to: ReplicaIndex) {
+        if self.network.restore_link(from, to) {
             self.link(from, to);
         }
     }
 
     /// Schedules a connection between two replicas, if the link works in both directions.
     pub(super) fn link(&mut self, one: ReplicaIndex, other: ReplicaIndex) {
-        if one != other && self.network.passes(one, other) && self.network.passes(other, one) {
+        if one != other && self.network.is_link_up(one, other) && self.network.is_link_up(other, one) {
             let spread = (number(one) * 7 + number(other) * 3) % RECONNECT_MS;
-            self.push(self.now_ms + 1 + spread, Event::Connect { at: one, peer: other });
-            self.push(self.now_ms + 1 + spread, Event::Connect { at: other, peer: one });
+            self.push(self.now_ms + 1 + spread, WorldEvent::Connect { at: one, peer: other });
+            self.push(self.now_ms + 1 + spread, WorldEvent::Connect { at: other, peer: one });
         }
     }
 
     pub(super) fn restart(&mut self, replica: ReplicaIndex) {
-        let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) else { return };
+        let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) else { return };
         let early = self.now_ms < self.scenario.first_start_ms(replica);
         if node.core().is_some() || self.gone.contains(&replica) || early {
             return;
@@ -169,22 +175,22 @@ impl World<'_> {
         match node.start(self.now_ms) {
             Ok(started) => {
                 if let Some(begun) = &started.begun {
-                    self.invariants.began(replica, begun);
+                    self.invariants.check_restored_state(replica, begun);
                 }
                 for redelivered in &started.redelivered {
-                    self.invariants.applied(replica, &redelivered.committed, redelivered.root);
-                    redelivered.folded.iter().for_each(|folded| self.folded(replica, folded));
+                    self.invariants.check_applied_block(replica, &redelivered.committed, redelivered.root);
+                    redelivered.folded.iter().for_each(|folded| self.on_folded(replica, folded));
                 }
             }
             Err(_) if node.disk().has_failed() => {
                 // Keep restarting the replica until its disk works.
                 node.crash(Crash::Process);
-                self.push(self.now_ms + RESTART_MS, Event::Restart(replica));
+                self.push(self.now_ms + RESTART_MS, WorldEvent::Restart(replica));
                 return;
             }
             Err(error) => {
                 let damaged = !self.scenario.is_sound(replica);
-                self.invariants.claim(damaged, || format!("{replica} refused its own journal: {error}"));
+                self.invariants.require(damaged, || format!("{replica} refused its own journal: {error}"));
                 *self.faults.entry("journal refused").or_default() += u64::from(damaged);
                 return;
             }
@@ -193,16 +199,16 @@ impl World<'_> {
             return;
         }
         self.pump(replica);
-        for peer in self.everybody.clone() {
+        for peer in self.all_replicas.clone() {
             self.link(replica, peer);
         }
     }
 
-    pub(super) fn crashed(&mut self, replica: ReplicaIndex, why: &'static str) {
+    pub(super) fn on_crash(&mut self, replica: ReplicaIndex, why: &'static str) {
         self.trace.event(self.now_ms, &[16, number(replica)], || format!("{replica} crashes: {why}"));
         *self.faults.entry(why).or_default() += 1;
-        let away_ms = self.away_ms.remove(&replica);
-        self.push(self.now_ms + away_ms.unwrap_or(RESTART_MS), Event::Restart(replica));
+        let away_ms = self.downtime_ms.remove(&replica);
+        self.push(self.now_ms + away_ms.unwrap_or(RESTART_MS), WorldEvent::Restart(replica));
     }
 
     /// Ends all faults: restores the links, restarts the replicas, and resubmits the client commands that a
@@ -210,40 +216,40 @@ impl World<'_> {
     pub(super) fn heal(&mut self) {
         self.trace.event(self.now_ms, &[17], || "all faults are over".to_owned());
         self.events_at_healing = Some(self.trace.events());
-        self.network.calm();
-        self.narrow = None;
-        for replica in self.everybody.clone() {
-            if let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) {
-                node.spare();
+        self.network.heal_all();
+        self.max_message_bytes = None;
+        for replica in self.all_replicas.clone() {
+            if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
+                node.cancel_crash();
                 node.disk().heal();
             }
             self.restart(replica);
         }
         self.note_healing();
-        for (place, one) in self.everybody.clone().into_iter().enumerate() {
-            for other in self.everybody.clone().into_iter().skip(place + 1) {
+        for (place, one) in self.all_replicas.clone().into_iter().enumerate() {
+            for other in self.all_replicas.clone().into_iter().skip(place + 1) {
                 self.link(one, other);
             }
         }
         for place in 0..self.submitted.len() {
-            let Submitted { at, incarnation, .. } = &self.submitted[place];
-            let alive = match self.seats.get(at) {
-                Some(Seat::Honest(node)) => Some(node.incarnation()),
-                Some(Seat::Adversary(_)) | None => None,
+            let TrackedCommand { at, incarnation, .. } = &self.submitted[place];
+            let alive = match self.participants.get(at) {
+                Some(Participant::Honest(node)) => Some(node.incarnation()),
+                Some(Participant::Adversary(_)) | None => None,
             };
             if *incarnation != alive {
-                self.hand_in(place);
+                self.submit_to_replica(place);
             }
         }
         // A command that only a replica with a damaged disk received may be lost with that disk.
         let kept = self.submitted.iter().filter(|submitted| self.scenario.is_sound(submitted.at));
         self.waiting = Some(kept.map(|submitted| submitted.command.digest()).collect());
-        self.strike_out();
+        self.remove_committed();
         let judged_ms = self.now_ms + liveness_bound_ms(self.scenario.replicas);
-        self.push(judged_ms, Event::Judge);
+        self.push(judged_ms, WorldEvent::Judge);
         // Control cycles submit commands until the telemetry ends, and those commands get the same time
         // bound.
         let last_ms = self.scenario.telemetry.as_ref().map_or(0, |telemetry| telemetry.end_ms());
-        self.push(judged_ms.max(last_ms) + liveness_bound_ms(self.scenario.replicas), Event::Judge);
+        self.push(judged_ms.max(last_ms) + liveness_bound_ms(self.scenario.replicas), WorldEvent::Judge);
     }
 }

@@ -1,53 +1,54 @@
 //! Tests for motions and drills: which signatures count, when a drill may start, and when it must stop.
 
-use super::{GOOD, NO_VOTES, NOTHING, Watched, place};
-use crate::conduct::{ConductSettings, Drill, DrillEnd, Motion, Response, ThreatLevel, Trouble};
+use super::{ConductHarness, GOOD, NO_MESSAGES, NO_VOTES, replica_index};
+use crate::conduct::{ConductResponse, ConductSettings, Drill, DrillEnd, DrillFault, Motion, ThreatLevel};
 use quorate_types::Millis;
 
 fn drill(replicas: &[usize], seconds: u64) -> Motion {
-    let (replicas, lasts_ms) = (replicas.iter().copied().map(place).collect(), Millis::from_secs(seconds));
-    Motion::Drill { drill: Drill { replicas, trouble: Trouble::StopLeader {}, lasts_ms } }
+    let (replicas, lasts_ms) =
+        (replicas.iter().copied().map(replica_index).collect(), Millis::from_secs(seconds));
+    Motion::Drill { drill: Drill { replicas, trouble: DrillFault::StopLeader {}, lasts_ms } }
 }
 
 /// Returns a healthy committee in which Ana's owner runs r0 and Bea's owner runs r1.
-fn calm(n: u8) -> Watched {
-    let mut watched = Watched::new(n);
-    watched.calm(2);
+fn healthy_committee(n: u8) -> ConductHarness {
+    let mut watched = ConductHarness::new(n);
+    watched.run_healthy_windows(2);
     watched
 }
 
-fn end(watched: &Watched) -> Option<DrillEnd> {
+fn drill_end(watched: &ConductHarness) -> Option<DrillEnd> {
     watched.overview().drill.expect("a drill was ordered").end
 }
 
 /// COND-M1, COND-M2.
 #[test]
 fn a_lift_needs_operators_of_enough_owners_after_the_last_offence() {
-    let (mut watched, lift) = (calm(4), Motion::Lift { replica: place(2) });
-    watched.offend(2);
+    let (mut watched, lift) = (healthy_committee(4), Motion::Lift { replica: replica_index(2) });
+    watched.submit_offence(2);
     watched.sign(0, &lift);
-    watched.offend(2);
+    watched.submit_offence(2);
     watched.sign(1, &lift);
     watched.sign(2, &lift);
     let open = &watched.overview().motions[0];
-    assert_eq!((open.signed_for.len(), open.missing, watched.of_replica(2).standing), (1, 1, 40));
+    assert_eq!((open.signed_for.len(), open.missing, watched.replica_summary(2).standing), (1, 1, 40));
     watched.sign(0, &lift);
-    let summary = watched.of_replica(2);
+    let summary = watched.replica_summary(2);
     assert_eq!((summary.standing, summary.offences.len(), watched.responses(2)), (100, 2, vec![]));
     assert_eq!(watched.overview().motions, []);
 }
 
 /// COND-M3.
 #[test]
-fn operators_order_only_a_quarantine_that_is_proposed() {
-    let (mut watched, quarantine) = (calm(4), Motion::Quarantine { replica: place(2) });
-    watched.r2_does(10, NO_VOTES);
+fn operators_can_only_order_a_proposed_quarantine() {
+    let (mut watched, quarantine) = (healthy_committee(4), Motion::Quarantine { replica: replica_index(2) });
+    watched.run_windows_with_r2(10, NO_VOTES);
     assert!(
         watched.sign(0, &quarantine).is_some_and(|why| why.starts_with("no quarantine is proposed for r2"))
     );
-    watched.r2_does(12, NO_VOTES);
-    watched.carry(&quarantine);
-    assert_eq!(watched.responses(2), [Response::Noted, Response::Quarantine]);
+    watched.run_windows_with_r2(12, NO_VOTES);
+    watched.pass_motion(&quarantine);
+    assert_eq!(watched.responses(2), [ConductResponse::Noted, ConductResponse::Quarantine]);
 }
 
 #[test]
@@ -58,15 +59,15 @@ fn a_motion_out_of_bounds_is_refused_with_its_reason() {
         (set(usual), "these settings are in force already"),
         (set(ConductSettings { witnesses: 1, ..usual }), "a pattern needs 2 to 3 witnesses"),
         (set(ConductSettings { quarantine_ms: Millis::ZERO, ..usual }), "a quarantine lasts 1m to 30d"),
-        (Motion::Lift { replica: place(4) }, "there is no replica r4"),
-        (Motion::Lift { replica: place(1) }, "r1 has its whole standing"),
+        (Motion::Lift { replica: replica_index(4) }, "there is no replica r4"),
+        (Motion::Lift { replica: replica_index(1) }, "r1 has its whole standing"),
         (drill(&[0, 1], 60), "it names 2 replicas"),
         (drill(&[], 60), "it names 0 replicas"),
         (drill(&[0], 601), "a drill lasts 1s to 10m"),
         (drill(&[1], 60), "ana acts for owner-0, who runs none of the drill's replicas"),
         (Motion::EndDrill {}, "no drill runs"),
     ] {
-        let refusal = calm(4).sign(0, &motion).unwrap_or_default();
+        let refusal = healthy_committee(4).sign(0, &motion).unwrap_or_default();
         assert!(refusal.starts_with(why), "{motion}: {refusal}");
     }
 }
@@ -74,42 +75,42 @@ fn a_motion_out_of_bounds_is_refused_with_its_reason() {
 /// COND-M1, COND-D1.
 #[test]
 fn a_drill_needs_the_owners_of_all_its_replicas_and_a_committee_without_faults() {
-    let mut watched = calm(7);
+    let mut watched = healthy_committee(7);
     assert_eq!((watched.sign(0, &drill(&[0, 1], 60)), watched.overview().drill), (None, None));
-    assert_eq!((watched.sign(2, &drill(&[0, 1], 60)), end(&watched)), (None, None));
+    assert_eq!((watched.sign(2, &drill(&[0, 1], 60)), drill_end(&watched)), (None, None));
     assert!(watched.sign(0, &drill(&[0], 60)).is_some_and(|why| why.starts_with("another drill runs")));
-    let mut watched = calm(4);
+    let mut watched = healthy_committee(4);
     watched.values[3] = None;
-    watched.calm(1);
+    watched.run_healthy_windows(1);
     assert!(watched.sign(0, &drill(&[0], 60)).is_some_and(|why| why.starts_with("r3 is suspect or missed")));
 }
 
 /// COND-D2, COND-D3.
 #[test]
-fn a_drill_costs_its_replica_nothing_and_ends_with_its_time_a_failure_or_evidence() {
-    let mut drilled = calm(7);
+fn a_drill_costs_no_standing_and_stops_on_timeout_failure_or_evidence() {
+    let mut drilled = healthy_committee(7);
     assert_eq!(drilled.sign(0, &drill(&[0], 100)), None);
-    drilled.pass(10, |observer, peer| {
+    drilled.run_windows(10, |observer, peer| {
         if peer == 0 {
             NO_VOTES
         } else if observer == 0 {
-            NOTHING
+            NO_MESSAGES
         } else {
             GOOD
         }
     });
-    assert_eq!(end(&drilled), None);
-    let after = |happens: fn(&mut Watched)| {
+    assert_eq!(drill_end(&drilled), None);
+    let after = |happens: fn(&mut ConductHarness)| {
         let mut watched = drilled.clone();
         happens(&mut watched);
-        (end(&watched), watched.of_replica(0).standing, watched.overview().threat.level)
+        (drill_end(&watched), watched.replica_summary(0).standing, watched.overview().threat.level)
     };
-    let failure = |replica| Some(DrillEnd::Failure { replica: place(replica) });
-    assert_eq!(after(|it| it.calm(6)), (Some(DrillEnd::Completed), 100, ThreatLevel::Low));
-    assert_eq!(after(|it| drop(it.offend(0))), (failure(0), 40, ThreatLevel::High));
-    let fails = |it: &mut Watched| {
+    let failure = |replica| Some(DrillEnd::Failure { replica: replica_index(replica) });
+    assert_eq!(after(|it| it.run_healthy_windows(6)), (Some(DrillEnd::Completed), 100, ThreatLevel::Low));
+    assert_eq!(after(|it| drop(it.submit_offence(0))), (failure(0), 40, ThreatLevel::High));
+    let fails = |it: &mut ConductHarness| {
         it.values[5] = None;
-        it.calm(1);
+        it.run_healthy_windows(1);
     };
     assert_eq!(after(fails).0, failure(5));
     let aborted = Some(DrillEnd::Aborted { operator: "bob".to_owned() });
@@ -118,12 +119,12 @@ fn a_drill_costs_its_replica_nothing_and_ends_with_its_time_a_failure_or_evidenc
 
 /// COND-D1.
 #[test]
-fn drills_in_a_row_hide_no_pattern() {
-    let mut watched = calm(4);
+fn consecutive_drills_cannot_hide_a_pattern() {
+    let mut watched = healthy_committee(4);
     watched.sign(0, &drill(&[0], 10));
     for _ in 0..20 {
-        watched.pass(1, |_, peer| if peer == 0 { NO_VOTES } else { GOOD });
+        watched.run_windows(1, |_, peer| if peer == 0 { NO_VOTES } else { GOOD });
         assert!(watched.sign(0, &drill(&[0], 10)).is_some());
     }
-    assert_eq!(watched.responses(0), [Response::Noted]);
+    assert_eq!(watched.responses(0), [ConductResponse::Noted]);
 }

@@ -1,21 +1,21 @@
 //! Tests for standing and responses: the penalties for offences and patterns, the effect of a quarantine, and
 //! what carries over to the next epoch.
 
-use super::{NO_VOTES, Watched, place};
+use super::{ConductHarness, NO_VOTES, replica_index};
 use crate::{
-    conduct::{CaseError, Fact, Response, VerifiedCase},
-    log::{change::Change, command::ControlCommand, refusal::EvidenceRefusal},
+    conduct::{CaseError, ConductFact, ConductResponse, VerifiedCase},
+    log::{change::FoldChange, command::ControlCommand, refusal::EvidenceRefusal},
 };
-use Response::{LessInfluence, Noted, Quarantine, QuarantineProposed, RemovalProposed};
-use quorate_documents::{fixtures::operators, reading::Reading};
+use ConductResponse::{LessInfluence, Noted, Quarantine, QuarantineProposed, RemovalProposed};
+use quorate_documents::{fixtures::operators, reading::IndicatorReading};
 use quorate_types::{
     ConductCounter, Evidence, Millis, Quantity, SignedStatement, StatementKind, View, statement_bytes,
 };
 
-impl Watched {
+impl ConductHarness {
     /// Returns the merged interval of the queue length in the newest window.
     fn queue(&self) -> Option<[i64; 2]> {
-        let Reading::Fresh(interval) = self.closed.as_ref()?.readings[0] else { return None };
+        let IndicatorReading::Fresh(interval) = self.closed.as_ref()?.readings[0] else { return None };
         Some([interval.low, interval.high].map(|value| Quantity::to_i64(value).expect("a whole number")))
     }
 
@@ -26,29 +26,34 @@ impl Watched {
             let bytes = statement_bytes(StatementKind::Timeout, &domain, &body);
             SignedStatement { signature: self.replicas.keys[offender].sign(&bytes), bytes }
         });
-        Evidence::contradiction(place(offender), one, other)
+        Evidence::contradiction(replica_index(offender), one, other)
     }
 }
 
 /// COND-G2, COND-R3, COND-R6.
 #[test]
-fn an_offence_costs_60_once_and_its_responses_are_only_shown_until_the_owners_turn_them_on() {
-    let mut watched = Watched::new(4);
-    watched.calm(1);
+fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled() {
+    let mut watched = ConductHarness::new(4);
+    watched.run_healthy_windows(1);
     for _ in 0..4 {
-        watched.offend(2);
+        watched.submit_offence(2);
     }
     assert!(matches!(
-        watched.offend(2).changes[..],
-        [Change::EvidenceRefused { why: EvidenceRefusal::Enough, .. }]
+        watched.submit_offence(2).changes[..],
+        [FoldChange::EvidenceRefused { why: EvidenceRefusal::Enough, .. }]
     ));
-    assert_eq!((watched.of_replica(2).standing, watched.responses(2)), (40, vec![LessInfluence, Quarantine]));
-    let quarantines = |watched: &Watched| {
-        let facts =
-            watched.facts.iter().filter(|it| matches!(it, Fact::ResponseBegan { response: Quarantine, .. }));
-        facts.map(Fact::to_string).collect::<Vec<_>>()
+    assert_eq!(
+        (watched.replica_summary(2).standing, watched.responses(2)),
+        (40, vec![LessInfluence, Quarantine])
+    );
+    let quarantines = |watched: &ConductHarness| {
+        let facts = watched
+            .facts
+            .iter()
+            .filter(|it| matches!(it, ConductFact::ResponseBegan { response: Quarantine, .. }));
+        facts.map(ConductFact::to_string).collect::<Vec<_>>()
     };
-    let in_force = |watched: &Watched| {
+    let in_force = |watched: &ConductHarness| {
         watched.replicas.state.conduct().map(|conduct| conduct.in_force(Quarantine).len())
     };
     assert_eq!(
@@ -56,21 +61,21 @@ fn an_offence_costs_60_once_and_its_responses_are_only_shown_until_the_owners_tu
         ["response to r2: quarantine (only shown: respond is off), for double_report (proven)"]
     );
     assert_eq!(in_force(&watched), Some(0));
-    watched.set(|settings| settings.respond = true);
+    watched.change_settings(|settings| settings.respond = true);
     assert_eq!(quarantines(&watched)[1], "response to r2: quarantine, for double_report (proven)");
     assert_eq!(in_force(&watched), Some(1));
 }
 
 /// COND-R4.
 #[test]
-fn the_values_of_a_quarantined_replica_count_only_where_too_few_are_left() {
-    let mut watched = Watched::new(4);
+fn a_quarantined_replicas_values_count_only_when_too_few_reports_remain() {
+    let mut watched = ConductHarness::new(4);
     watched.values = [10, 20, 900, 30].map(Some).into();
-    watched.offend(2);
-    watched.calm(1);
+    watched.submit_offence(2);
+    watched.run_healthy_windows(1);
     assert_eq!(watched.queue(), Some([20, 30]), "the quarantine is not enforced yet");
-    watched.set(|settings| settings.respond = true);
-    watched.calm(1);
+    watched.change_settings(|settings| settings.respond = true);
+    watched.run_healthy_windows(1);
     assert_eq!(watched.queue(), Some([10, 30]));
     assert_eq!(
         watched.closed.as_ref().map(|closed| closed.reporters.len()),
@@ -78,20 +83,20 @@ fn the_values_of_a_quarantined_replica_count_only_where_too_few_are_left() {
         "the quarantined replica's report still counts towards closing the window"
     );
     watched.values[3] = None;
-    watched.calm(1);
+    watched.run_healthy_windows(1);
     assert_eq!(watched.queue(), Some([10, 900]), "two reports would be too few to merge");
 }
 
 /// COND-R3, COND-R5.
 #[test]
 fn quarantines_double_good_votes_halve_them_and_the_third_proposes_a_removal() {
-    let mut watched = Watched::new(4);
-    watched.set(|settings| settings.quarantine_ms = Millis::from_secs(80));
-    watched.calm(1);
+    let mut watched = ConductHarness::new(4);
+    watched.change_settings(|settings| settings.quarantine_ms = Millis::from_secs(80));
+    watched.run_healthy_windows(1);
     let mut serve = |seen| {
-        watched.offend(2);
+        watched.submit_offence(2);
         let windows = (1..).find(|_| {
-            watched.r2_does(1, seen);
+            watched.run_windows_with_r2(1, seen);
             !watched.responses(2).contains(&Quarantine)
         });
         (windows, watched.responses(2).contains(&RemovalProposed))
@@ -103,22 +108,22 @@ fn quarantines_double_good_votes_halve_them_and_the_third_proposes_a_removal() {
     let again = ControlCommand::Evidence(watched.double_report(2, 3));
     assert!(matches!(
         watched.apply(again).changes[..],
-        [Change::EvidenceRefused { why: EvidenceRefusal::Duplicate, .. }]
+        [FoldChange::EvidenceRefused { why: EvidenceRefusal::Duplicate, .. }]
     ));
 }
 
 /// COND-R2, COND-R3, COND-R5.
 #[test]
-fn never_more_than_f_lose_weight_and_two_kinds_propose_a_removal() {
-    let mut watched = Watched::new(4);
-    watched.set(|settings| settings.quarantine_ms = Millis::from_secs(80));
-    watched.calm(1);
-    watched.offend(3);
-    watched.calm(1);
-    watched.offend(1);
+fn at_most_f_replicas_are_quarantined_and_two_kinds_of_offence_propose_a_removal() {
+    let mut watched = ConductHarness::new(4);
+    watched.change_settings(|settings| settings.quarantine_ms = Millis::from_secs(80));
+    watched.run_healthy_windows(1);
+    watched.submit_offence(3);
+    watched.run_healthy_windows(1);
+    watched.submit_offence(1);
     assert_eq!([3, 1].map(|it| watched.responses(it).contains(&Quarantine)), [true, false]);
     assert_eq!([3, 1].map(|it| watched.responses(it).contains(&LessInfluence)), [false, true]);
-    watched.calm(3);
+    watched.run_healthy_windows(3);
     assert_eq!(
         [3, 1].map(|it| watched.responses(it).contains(&Quarantine)),
         [false, true],
@@ -130,27 +135,31 @@ fn never_more_than_f_lose_weight_and_two_kinds_propose_a_removal() {
 
 /// COND-G1, COND-G3, COND-R1.
 #[test]
-fn a_pattern_costs_a_point_a_window_and_never_influence_or_weight() {
-    let mut watched = Watched::new(4);
-    watched.set(|settings| settings.respond = true);
-    watched.r2_does(19, NO_VOTES);
-    assert_eq!((watched.of_replica(2).standing, watched.responses(2)), (81, vec![Noted]));
-    watched.r2_does(41, NO_VOTES);
-    assert_eq!((watched.of_replica(2).standing, watched.responses(2)), (60, vec![Noted, QuarantineProposed]));
+fn a_pattern_costs_one_point_per_window_but_never_reduces_influence_or_quarantines() {
+    let mut watched = ConductHarness::new(4);
+    watched.change_settings(|settings| settings.respond = true);
+    watched.run_windows_with_r2(19, NO_VOTES);
+    assert_eq!((watched.replica_summary(2).standing, watched.responses(2)), (81, vec![Noted]));
+    watched.run_windows_with_r2(41, NO_VOTES);
+    assert_eq!(
+        (watched.replica_summary(2).standing, watched.responses(2)),
+        (60, vec![Noted, QuarantineProposed])
+    );
 }
 
 /// COND-G5.
 #[test]
 fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
-    let mut first = Watched::new(4);
-    first.calm(1);
-    first.offend(1);
-    first.offend(2);
+    let mut first = ConductHarness::new(4);
+    first.run_healthy_windows(1);
+    first.submit_offence(1);
+    first.submit_offence(2);
     let late = first.double_report(2, 99);
     // r1 moves to another index, the owner of r2 switches to a new key, and a new owner joins.
     let owners = [1, 0, 4, 3, 2].map(|owner| format!("owner-{owner}"));
-    let mut second =
-        Watched::of(first.replicas.next_epoch(&[1, 0, 8, 3, 9], operators().with_replicas_of(owners)));
+    let mut second = ConductHarness::from_replicas(
+        first.replicas.next_epoch(&[1, 0, 8, 3, 9], operators().with_replicas_of(owners)),
+    );
     let held: Vec<_> = second
         .overview()
         .replicas
@@ -166,34 +175,35 @@ fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
 
 /// COND-G6.
 #[test]
-fn evidence_leaves_after_its_retention_and_does_not_count_again() {
-    let mut watched = Watched::new(4);
-    watched.set(|settings| settings.retention_ms = Millis::from_secs(3_600));
-    watched.calm(1);
+fn evidence_expires_after_its_retention_and_cannot_be_resubmitted() {
+    let mut watched = ConductHarness::new(4);
+    watched.change_settings(|settings| settings.retention_ms = Millis::from_secs(3_600));
+    watched.run_healthy_windows(1);
     let evidence = watched.double_report(2, 7);
     watched.apply(ControlCommand::Evidence(evidence.clone()));
-    let kept = |watched: &Watched| {
-        (watched.replicas.state.evidence().iter().count(), watched.of_replica(2).offences.len())
+    let kept = |watched: &ConductHarness| {
+        (watched.replicas.state.evidence().iter().count(), watched.replica_summary(2).offences.len())
     };
     watched.window += 358;
-    watched.calm(2);
+    watched.run_healthy_windows(2);
     assert_eq!(kept(&watched), (1, 1));
-    watched.calm(1);
+    watched.run_healthy_windows(1);
     watched.apply(ControlCommand::Evidence(evidence));
     assert_eq!(kept(&watched), (0, 0));
 }
 
 #[test]
 fn a_case_needs_the_signatures_of_f_plus_one_over_the_same_bytes() {
-    let mut watched = Watched::new(4);
-    watched.pass(2, |observer, peer| if (observer, peer) == (0, 2) { NO_VOTES } else { super::GOOD });
-    watched.offend(2);
+    let mut watched = ConductHarness::new(4);
+    watched.run_windows(2, |observer, peer| if (observer, peer) == (0, 2) { NO_VOTES } else { super::GOOD });
+    watched.submit_offence(2);
     let (keys, state) = (&watched.replicas.keys, &watched.replicas.state);
     let (committee, conduct) =
         (state.committee(), state.conduct().expect("conduct is tracked from rules 2 on"));
-    let case =
-        conduct.case(place(2), committee, state.operators(), state.evidence()).expect("r2 is a member");
-    assert_eq!(case.observed[&place(0)][&ConductCounter::VotesWithheld], 16);
+    let case = conduct
+        .case(replica_index(2), committee, state.operators(), state.evidence())
+        .expect("r2 is a member");
+    assert_eq!(case.observed[&replica_index(0)][&ConductCounter::VotesWithheld], 16);
     assert_eq!(
         case.merged.get(&ConductCounter::VotesWithheld),
         None,
@@ -208,7 +218,7 @@ fn a_case_needs_the_signatures_of_f_plus_one_over_the_same_bytes() {
     assert_eq!(VerifiedCase::gather([&own[..], &own, &other, b"{}"], committee), None);
     let gathered = VerifiedCase::gather([&other[..], &own, &same], committee)
         .expect("two replicas signed the same case");
-    assert_eq!((gathered.case(), gathered.signers()), (&case, &[place(0), place(1)][..]));
+    assert_eq!((gathered.case(), gathered.signers()), (&case, &[replica_index(0), replica_index(1)][..]));
     assert_eq!(VerifiedCase::verify(&gathered.envelope().to_json(), committee), Ok(gathered.clone()));
     let next = watched.replicas.next_epoch(&[0, 1, 2, 3], operators());
     let elsewhere = VerifiedCase::verify(&gathered.envelope().to_json(), next.state.committee());

@@ -1,23 +1,23 @@
 //! Tests for the threat level and for the standby roots that it activates.
 
-use super::{GOOD, LATE_PROPOSALS, NO_VOTES, Replicas, Watched};
+use super::{ConductHarness, FoldHarness, GOOD, LATE_PROPOSALS, NO_VOTES};
 use crate::{
     conduct::ThreatLevel::{Critical, High, Low, Medium},
-    fold::tests::epochs::founded,
+    fold::tests::epochs::bootstrapped,
     log::refusal::RootRefusal,
 };
 use quorate_documents::{
-    fixtures::{owner_keys, seal},
+    fixtures::{owner_keys, signed_envelope},
     root::{ROOT_TYPE, Root, VerifiedRoot},
 };
 use quorate_types::{Digest, Protocol};
 
 /// COND-T1, COND-T2.
 #[test]
-fn the_level_follows_the_suspects_soon_upwards_and_late_downwards() {
-    let mut watched = Watched::new(4);
+fn the_threat_level_rises_quickly_and_falls_slowly() {
+    let mut watched = ConductHarness::new(4);
     let mut after = |windows, r2, r3| {
-        watched.pass(windows, |_, peer| [GOOD, GOOD, r2, r3][peer]);
+        watched.run_windows(windows, |_, peer| [GOOD, GOOD, r2, r3][peer]);
         watched.overview().threat.level
     };
     assert_eq!(after(2, NO_VOTES, GOOD), Low);
@@ -26,7 +26,7 @@ fn the_level_follows_the_suspects_soon_upwards_and_late_downwards() {
     assert_eq!(after(6, LATE_PROPOSALS, NO_VOTES), Critical);
     assert_eq!(after(30, GOOD, GOOD), Critical, "the patterns took some windows to fade");
     assert_eq!(after(8, GOOD, GOOD), Low);
-    watched.offend(1);
+    watched.submit_offence(1);
     let history = watched.overview().threat.history;
     assert_eq!(history[0].to_string(), "threat level medium: r2 withholds_votes");
     assert_eq!(
@@ -36,8 +36,8 @@ fn the_level_follows_the_suspects_soon_upwards_and_late_downwards() {
 }
 
 /// Returns a cluster, a standby root that switches it to PBFT, and a standby root that switches it back.
-fn with_roots() -> (Watched, Root, Root) {
-    let (replicas, next) = founded();
+fn with_roots() -> (ConductHarness, Root, Root) {
+    let (replicas, next) = bootstrapped();
     let there = Root { protocol: Protocol::Pbft, standby: true, ..next };
     let back = Root {
         protocol: Protocol::HotStuff2,
@@ -45,21 +45,21 @@ fn with_roots() -> (Watched, Root, Root) {
         prev: Digest::of(&there.to_bytes()),
         ..there.clone()
     };
-    (Watched::of(replicas), there, back)
+    (ConductHarness::from_replicas(replicas), there, back)
 }
 
-impl Watched {
-    fn hand_in(&mut self, root: &Root) -> Option<RootRefusal> {
-        self.replicas.end_by(root, &owner_keys())
+impl ConductHarness {
+    fn submit_root(&mut self, root: &Root) -> Option<RootRefusal> {
+        self.replicas.end_epoch_signed_by(root, &owner_keys())
     }
 
     fn next_protocol(&self) -> Option<Protocol> {
         self.replicas.state.next_root().map(|next| next.committee().protocol())
     }
 
-    fn begin(&self, next: &VerifiedRoot) -> Self {
+    fn start_epoch(&self, next: &VerifiedRoot) -> Self {
         let state = self.replicas.state.clone().succeeded(next.committee().clone(), next.operators().clone());
-        Self::of(Replicas { keys: self.replicas.keys.clone(), state })
+        Self::from_replicas(FoldHarness { keys: self.replicas.keys.clone(), state })
     }
 }
 
@@ -68,25 +68,25 @@ impl Watched {
 fn standby_roots_switch_the_protocol_there_and_back_and_not_too_often() {
     let (mut first, there, back) = with_roots();
     assert!(
-        matches!(first.hand_in(&back), Some(RootRefusal::NotVerified(_))),
+        matches!(first.submit_root(&back), Some(RootRefusal::NotVerified(_))),
         "its predecessor root has not been submitted"
     );
-    assert_eq!([&there, &back].map(|root| first.hand_in(root)), [None, None]);
-    assert!(first.hand_in(&there).is_some(), "the same standby root cannot be submitted twice");
-    first.calm(5);
+    assert_eq!([&there, &back].map(|root| first.submit_root(root)), [None, None]);
+    assert!(first.submit_root(&there).is_some(), "the same standby root cannot be submitted twice");
+    first.run_healthy_windows(5);
     assert_eq!(first.next_protocol(), None);
     first.values[2] = None;
-    first.calm(4);
+    first.run_healthy_windows(4);
     assert_eq!(first.next_protocol(), Some(Protocol::Pbft));
-    let mut second = first.begin(first.replicas.state.next_root().expect("the epoch has ended"));
-    second.calm(35);
+    let mut second = first.start_epoch(first.replicas.state.next_root().expect("the epoch has ended"));
+    second.run_healthy_windows(35);
     assert_eq!(
         (second.overview().threat.level, second.next_protocol()),
         (Low, None),
         "an hour has not passed"
     );
     second.window += 330;
-    second.calm(2);
+    second.run_healthy_windows(2);
     assert_eq!(second.next_protocol(), Some(Protocol::HotStuff2));
     let switches: Vec<_> =
         second.overview().threat.history.iter().filter_map(|change| change.switch).collect();
@@ -95,7 +95,7 @@ fn standby_roots_switch_the_protocol_there_and_back_and_not_too_often() {
 
 /// COND-T3.
 #[test]
-fn a_standby_root_changes_only_what_a_level_recommends_and_another_root_voids_it() {
+fn a_standby_root_may_only_make_a_recommended_change_and_another_root_cancels_it() {
     let (mut watched, there, back) = with_roots();
     let fewer = Root { replicas: there.replicas[..3].to_vec(), ..there.clone() };
     for root in [
@@ -103,27 +103,30 @@ fn a_standby_root_changes_only_what_a_level_recommends_and_another_root_voids_it
         Root { protocol: Protocol::HotStuff2, ..there.clone() },
         Root { protocol: Protocol::ChainedHotStuff, ..there.clone() },
     ] {
-        assert!(matches!(watched.hand_in(&root), Some(RootRefusal::Standby(_))), "{root:?}");
+        assert!(matches!(watched.submit_root(&root), Some(RootRefusal::Standby(_))), "{root:?}");
     }
-    assert!(matches!(watched.replicas.end_by(&there, &owner_keys()[..2]), Some(RootRefusal::NotVerified(_))));
-    assert_eq!([&there, &back].map(|root| watched.hand_in(root)), [None, None]);
-    let other = seal(ROOT_TYPE, Root { standby: false, ..there }.to_bytes(), &owner_keys());
+    assert!(matches!(
+        watched.replicas.end_epoch_signed_by(&there, &owner_keys()[..2]),
+        Some(RootRefusal::NotVerified(_))
+    ));
+    assert_eq!([&there, &back].map(|root| watched.submit_root(root)), [None, None]);
+    let other = signed_envelope(ROOT_TYPE, Root { standby: false, ..there }.to_bytes(), &owner_keys());
     let other =
         VerifiedRoot::following(watched.replicas.state.before(), &other).expect("the owners have signed it");
-    assert_eq!(watched.begin(&other).overview().standby, []);
+    assert_eq!(watched.start_epoch(&other).overview().standby, []);
 }
 
 /// COND-T3, COND-T4.
 #[test]
-fn a_root_that_could_not_begin_does_not_stand_by_and_a_known_offender_gets_no_leader_that_stays() {
+fn an_expiring_standby_root_is_refused_and_a_known_offender_prevents_a_stable_leader() {
     let (mut watched, there, _) = with_roots();
     let soon = Root { not_after: super::super::at(2_000), ..there.clone() };
-    assert!(matches!(watched.hand_in(&soon), Some(RootRefusal::Expires(_))));
-    assert_eq!(watched.hand_in(&there), None);
-    watched.calm(1);
-    watched.offend(2);
+    assert!(matches!(watched.submit_root(&soon), Some(RootRefusal::Expires(_))));
+    assert_eq!(watched.submit_root(&there), None);
+    watched.run_healthy_windows(1);
+    watched.submit_offence(2);
     watched.window += 360;
     watched.values[2] = None;
-    watched.calm(40);
+    watched.run_healthy_windows(40);
     assert_eq!((watched.overview().threat.level, watched.next_protocol()), (Medium, None));
 }

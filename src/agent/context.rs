@@ -1,0 +1,294 @@
+//! State shared by an agent's follower and workers: the signing key, the replica client, the latest heads and
+//! the halt signal.
+//!
+//! Invariant: only the follower and the roster task modify the [`AgentView`].
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::sync::{Semaphore, watch};
+
+use crate::{
+    error::AgentError,
+    event::AgentEvent,
+    event_sink::AgentEventSink,
+    fault::{ResponseFault, ResponseFaultCounts},
+    insight::AgentStatusHandle,
+    pull::{AgentReplicaClient, RequestRoundResult},
+    reporter::Observations,
+    roster::ShardRoster,
+    state_file::{AgentStateDir, StatePaths, write_checksummed},
+};
+use quorate_documents::{certified::Certified, head::Head, root::Roots};
+use quorate_execute::agent::{
+    AgentState, Equivocation, Freshness, HeadHighWaterMark, TrustConfig, stale_after,
+};
+use quorate_runtime::{clock::Stopwatch, durable::replace_file};
+use quorate_types::{Envelope, Millis, SecretKey, Shard, TargetId};
+
+/// The minimum interval between two polling rounds that return nothing new. It prevents a busy loop if the
+/// cluster is down or the replicas immediately return empty responses.
+pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The maximum interval between two reads of a target, and between two reports of its state. Replicas
+/// consider an agent silent after one minute.
+const MAX_OBSERVATION_INTERVAL: Millis = Millis::from_secs(20);
+
+/// The maximum number of concurrent state file writes. Each uses a thread, and file systems flush concurrent
+/// writes together.
+const MAX_CONCURRENT_WRITES: usize = 16;
+
+/// Whether an agent serves one target or many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AgentScope {
+    /// One target. The head's high-water mark and any contradiction are stored in the target's state file.
+    One,
+    /// Many targets. High-water marks and contradictions are stored in separate files, so that a head costs
+    /// one write instead of 256.
+    Many,
+}
+
+/// The roots, heads and rosters that the agent has accepted. Watchers are notified after every polling round,
+/// even if nothing changed.
+#[derive(Debug)]
+pub(crate) struct AgentView {
+    pub(crate) roots: Roots,
+    pub(crate) shards: BTreeMap<Shard, ShardView>,
+    /// The shard of every target in the latest heads. A single-target agent also keeps the last shard of a
+    /// removed target.
+    pub(crate) target_shards: BTreeMap<TargetId, Shard>,
+    /// A counter that is incremented whenever `target_shards` or a roster changes.
+    pub(crate) revision: u64,
+    /// The cluster's `stale_after`, once it is known.
+    pub(crate) stale_after: Option<Millis>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ShardView {
+    /// The latest head accepted since this process started.
+    pub(crate) head: Option<Arc<Certified<Head>>>,
+    /// The high-water mark: the latest head accepted, including before a restart.
+    pub(crate) mark: Arc<HeadHighWaterMark>,
+    pub(crate) freshness: Freshness,
+    pub(crate) roster: ShardRoster,
+}
+
+impl ShardView {
+    /// Returns whether the roster is confirmed to match the latest head.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        match self.head.as_ref().and_then(|head| head.document().roster) {
+            Some(digest) => self.roster.digest == Some(digest),
+            None => self.roster.is_current,
+        }
+    }
+}
+
+impl AgentView {
+    pub(crate) fn shard_of(&self, target: &TargetId) -> Option<&ShardView> {
+        self.shards.get(self.target_shards.get(target)?)
+    }
+}
+
+/// The conditions that prevent the agent from starting new work.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AgentHalt {
+    /// Whether the agent is shutting down, on request or after an error.
+    pub(crate) is_shutting_down: bool,
+    pub(crate) contradiction: Option<Arc<Equivocation>>,
+}
+
+impl AgentHalt {
+    pub(crate) const fn is_halted(&self) -> bool {
+        self.is_shutting_down || self.contradiction.is_some()
+    }
+}
+
+pub(crate) struct AgentContextSettings {
+    pub(crate) scope: AgentScope,
+    pub(crate) key: SecretKey,
+    pub(crate) replicas: AgentReplicaClient,
+    pub(crate) stale_after: Millis,
+    pub(crate) clock_tolerance: Millis,
+    pub(crate) envelopes_dir: Option<PathBuf>,
+    pub(crate) event_sink: AgentEventSink,
+    pub(crate) status: AgentStatusHandle,
+    /// The contradiction that stopped an earlier run, if any.
+    pub(crate) contradiction: Option<Equivocation>,
+}
+
+#[derive(Debug)]
+pub(crate) struct AgentContext {
+    pub(crate) scope: AgentScope,
+    pub(crate) key: SecretKey,
+    pub(crate) replicas: AgentReplicaClient,
+    /// The `stale_after` from the agent's settings.
+    own_stale_after: Millis,
+    /// Whether `own_stale_after` is only a default. If so, the cluster's value replaces it even when it is
+    /// shorter.
+    pub(crate) is_stale_after_default: AtomicBool,
+    pub(crate) clock_tolerance: Millis,
+    pub(crate) envelopes_dir: Option<PathBuf>,
+    pub(crate) status: AgentStatusHandle,
+    pub(crate) observations: Observations,
+    pub(crate) paths: StatePaths,
+    pub(crate) stopwatch: Stopwatch,
+    pub(crate) view: watch::Sender<AgentView>,
+    pub(crate) halt: watch::Sender<AgentHalt>,
+    /// The number of heads rejected as signs of an attack since this process started. Each target's next
+    /// receipt includes them in its count.
+    refused_heads: AtomicU64,
+    event_sink: AgentEventSink,
+    fault_counts: Mutex<ResponseFaultCounts>,
+    write_permits: Semaphore,
+}
+
+impl AgentContext {
+    pub(crate) fn new(settings: AgentContextSettings, directory: &AgentStateDir) -> Self {
+        let roots = directory.roots().clone();
+        settings.replicas.set_committee_size(roots.newest().committee().size());
+        Self {
+            scope: settings.scope,
+            key: settings.key,
+            replicas: settings.replicas,
+            own_stale_after: settings.stale_after,
+            is_stale_after_default: AtomicBool::new(false),
+            observations: Observations::default(),
+            clock_tolerance: settings.clock_tolerance,
+            envelopes_dir: settings.envelopes_dir,
+            status: settings.status,
+            paths: directory.paths().clone(),
+            stopwatch: Stopwatch::start(),
+            view: watch::Sender::new(AgentView {
+                roots,
+                shards: BTreeMap::new(),
+                target_shards: BTreeMap::new(),
+                revision: 0,
+                stale_after: None,
+            }),
+            halt: watch::Sender::new(AgentHalt {
+                is_shutting_down: false,
+                contradiction: settings.contradiction.map(Arc::new),
+            }),
+            refused_heads: AtomicU64::new(0),
+            event_sink: settings.event_sink,
+            fault_counts: Mutex::default(),
+            write_permits: Semaphore::new(MAX_CONCURRENT_WRITES),
+        }
+    }
+
+    pub(crate) fn trust(&self, view: &AgentView, target: &TargetId, shard: Shard) -> TrustConfig {
+        let (stale_after, clock_tolerance) = (self.stale_after(view), self.clock_tolerance);
+        TrustConfig { roots: view.roots.clone(), target: target.clone(), shard, stale_after, clock_tolerance }
+    }
+
+    /// Returns the `stale_after` that the agent's operator has set.
+    pub(crate) fn explicit_stale_after(&self) -> Option<Millis> {
+        (!self.is_stale_after_default.load(Relaxed)).then_some(self.own_stale_after)
+    }
+
+    /// Returns the effective `stale_after` (rule AGENT-3).
+    pub(crate) fn stale_after(&self, view: &AgentView) -> Millis {
+        stale_after(self.explicit_stale_after(), view.stale_after).unwrap_or(self.own_stale_after)
+    }
+
+    /// Returns the interval at which targets are read and their states reported.
+    pub(crate) fn observation_interval(&self, view: &AgentView) -> Millis {
+        self.stale_after(view).min(MAX_OBSERVATION_INTERVAL)
+    }
+
+    pub(crate) async fn emit(&self, target: Option<&TargetId>, event: AgentEvent) -> Result<(), AgentError> {
+        if let Some(target) = target {
+            self.status.record_event(target, &event);
+        }
+        self.event_sink.emit(target, event).await
+    }
+
+    /// Emits events for the faulty replica responses in a round. Returns how many of them are signs of an
+    /// attack.
+    pub(crate) async fn emit_faults<T>(&self, round: &RequestRoundResult<T>) -> Result<u64, AgentError> {
+        let mut attacks = 0;
+        for (replica, ResponseFault { kind, why }) in &round.faults {
+            attacks += u64::from(kind.is_sign_of_attack());
+            let count =
+                self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner).count(replica, *kind);
+            if let Some(count) = count {
+                let (replica, why) = (replica.to_string(), why.clone());
+                self.emit(None, AgentEvent::ReplicaFault { replica, kind: *kind, count, why }).await?;
+            }
+        }
+        Ok(attacks)
+    }
+
+    pub(crate) fn count_refused_heads(&self, count: u64) {
+        self.refused_heads.fetch_add(count, Relaxed);
+    }
+
+    pub(crate) fn refused_heads(&self) -> u64 {
+        self.refused_heads.load(Relaxed)
+    }
+
+    /// Writes a target's state durably to disk. Do not cancel this future: the write would continue and race
+    /// with the next one.
+    pub(crate) async fn save(&self, target: &TargetId, state: &AgentState) -> Result<(), AgentError> {
+        let _write = self.write_permits.acquire().await;
+        let (path, bytes) = match self.scope {
+            AgentScope::One => (self.paths.single_target_state_path(), state.to_bytes()),
+            AgentScope::Many => (self.paths.target_state_path(target), state.to_bytes_without_head()),
+        };
+        let written = tokio::task::spawn_blocking(move || write_checksummed(&path, &bytes)).await;
+        Ok(written.expect("writing a file does not panic")?)
+    }
+
+    /// Saves both conflicting documents and halts every target. A quorum that equivocates about one target
+    /// cannot be trusted for any other.
+    pub(crate) fn halt_on_contradiction(&self, proof: Equivocation) -> Result<(), AgentError> {
+        let mut kept = Ok(());
+        self.halt.send_if_modified(|halt| {
+            let is_first = halt.contradiction.is_none();
+            if is_first {
+                kept = self.save_contradiction(&proof);
+                halt.contradiction = Some(Arc::new(proof));
+            }
+            is_first
+        });
+        kept
+    }
+
+    fn save_contradiction(&self, proof: &Equivocation) -> Result<(), AgentError> {
+        if self.scope == AgentScope::Many {
+            self.paths.save_contradiction(proof)?;
+        }
+        for (number, envelope) in [(1, &proof.kept), (2, &proof.other)] {
+            let name = format!("contradiction-{}-{number}.json", proof.digest());
+            save_envelope_in(self.paths.dir(), &name, envelope)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn emit_contradiction(&self, proof: &Equivocation) -> Result<(), AgentError> {
+        let (contradiction, directory) = (proof.digest(), self.paths.dir().to_owned());
+        self.emit(None, AgentEvent::Equivocation { contradiction, folder: directory }).await
+    }
+
+    pub(crate) fn contradiction(&self) -> Option<Arc<Equivocation>> {
+        self.halt.borrow().contradiction.clone()
+    }
+
+    /// Waits until the halt state satisfies the predicate.
+    pub(crate) async fn wait_for_halt(&self, holds: fn(&AgentHalt) -> bool) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.halt.subscribe().wait_for(holds).await;
+    }
+}
+
+pub(crate) fn save_envelope_in(directory: &Path, name: &str, envelope: &Envelope) -> Result<(), AgentError> {
+    let path = directory.join(name);
+    replace_file(&path, &envelope.to_json()).map_err(|source| AgentError::Envelopes { path, source })
+}

@@ -1,0 +1,87 @@
+//! Fetches rosters and sends state reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::{body::Bytes, http::StatusCode};
+use tokio::task::JoinSet;
+
+use super::{AgentReplicaClient, RESPONSE_TIMEOUT, ReplicaRequestResult, next_response, reachable};
+use crate::fault::ResponseFault;
+use quorate_api::StateReportResponse;
+use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
+use quorate_runtime::http::client::{ResponseLimits, end_attempt};
+use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
+
+/// The result of fetching a roster.
+#[derive(Debug)]
+pub(crate) enum FetchedRoster {
+    /// The roster matches the digest in the head, or f + 1 replicas served it.
+    Confirmed(Roster),
+    /// At least f + 1 replicas run a release that does not support rosters.
+    Unsupported,
+    /// Too few replicas agree.
+    Unconfirmed,
+}
+
+impl AgentReplicaClient {
+    /// Fetches a shard's roster (rule AGENT-11). `digest` is the roster digest in the shard's head, if it has
+    /// one.
+    pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
+        let bounds = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
+        let mut asked = self.get_from_all(&self.background_peers, &format!("/v1/rosters/{shard}"), bounds);
+        let (mut served, mut unsupported) = (BTreeMap::<Digest, usize>::new(), 0);
+        while let Some((_, answer)) = next_response(&mut asked).await {
+            let Ok(answer) = answer else { continue };
+            // Earlier releases return 403 to an agent's token on any unknown route.
+            unsupported +=
+                usize::from(matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN));
+            let own = Digest::of(&answer.body);
+            let replicas = served.entry(own).or_default();
+            *replicas += 1;
+            if digest.map_or(*replicas >= self.needed(), |digest| digest == own)
+                && let Ok(roster) = serde_json::from_slice(&answer.body)
+            {
+                asked.detach_all();
+                return FetchedRoster::Confirmed(roster);
+            }
+        }
+        if digest.is_none() && unsupported >= self.needed() {
+            FetchedRoster::Unsupported
+        } else {
+            FetchedRoster::Unconfirmed
+        }
+    }
+
+    /// Sends a state report to all replicas. Returns, for each of f + 1 replicas, the targets whose state is
+    /// new to it. Returns `None` if fewer accepted the report.
+    ///
+    /// The lists are not merged. A replica submits a report to consensus only if every entry is new, so one
+    /// false entry in a union would block it.
+    pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
+        let (mut asked, body) = (JoinSet::<ReplicaRequestResult>::new(), Bytes::from(report.to_json()));
+        for (address, attempt) in reachable(&self.background_peers) {
+            let (client, body) = (self.client.clone(), body.clone());
+            asked.spawn(async move {
+                let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
+                let answer = client
+                    .post(&format!("{address}/v1/state-reports"), "application/json", body, bounds)
+                    .await;
+                end_attempt(attempt, &answer);
+                (address, answer.map_err(|error| ResponseFault::of_http(&error)))
+            });
+        }
+        let mut news = Vec::new();
+        while news.len() < self.needed() {
+            let (_, answer) = next_response(&mut asked).await?;
+            let answer = answer.ok().filter(|answer| answer.status.is_success());
+            if let Some(answer) =
+                answer.and_then(|answer| serde_json::from_slice::<StateReportResponse>(&answer.body).ok())
+            {
+                news.push(BTreeSet::from_iter(answer.news));
+            }
+        }
+        // Every replica needs the report to see that the agent is alive.
+        asked.detach_all();
+        Some(news)
+    }
+}

@@ -1,0 +1,219 @@
+//! Changes the target, reads its state back and creates the receipt.
+//!
+//! Invariant: a receipt reports the state that was read back, never the state that was requested.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::TargetWorker;
+use crate::{
+    actuator::{Actuator, ActuatorError},
+    engine::Priority,
+    error::AgentError,
+    event::{AgentEvent, RollbackReason},
+};
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Plan},
+    receipt::{ReceiptOutcome, Refusal},
+    state_report::TargetReadResult,
+};
+use quorate_execute::agent::{ApplyGoal, PlanAttempt, PlanProgress, ReadBackResult, ReceiptDetails};
+use quorate_runtime::{causes::with_causes, clock::wall_clock};
+
+/// Whether the target was set just now, or in an earlier round or run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ChangeTiming {
+    JustNow,
+    /// The target was set just now, and the actuator reported that the change was only partly applied.
+    JustNowPartially,
+    Earlier,
+}
+
+impl<A: Actuator> TargetWorker<A> {
+    pub(super) async fn refuse(
+        &mut self,
+        plan: Certified<Plan>,
+        why: Refusal,
+        observed: Option<DesiredState>,
+    ) -> Result<(), AgentError> {
+        // The receipt includes the target's state, so it is not created until the target can be read.
+        let state = match observed {
+            Some(state) => state,
+            None => match self.read(&plan, Priority::Normal).await? {
+                Some(state) => state,
+                None => return Ok(()),
+            },
+        };
+        let is_new = self.state.plan().is_none_or(|mark| mark.plan.digest() != plan.digest());
+        if is_new {
+            self.emit_verified(&plan).await?;
+        }
+        self.emit(AgentEvent::PlanRefused { seq: plan.document().seq, why }).await?;
+        self.finish_plan(plan, ReceiptOutcome::Refused { why }, state, state).await
+    }
+
+    pub(super) async fn apply(
+        &mut self,
+        plan: Certified<Plan>,
+        before: DesiredState,
+        aim: ApplyGoal,
+    ) -> Result<(), AgentError> {
+        let (seq, state) = (plan.document().seq, aim.of(plan.document()));
+        self.state.start_applying(plan.clone(), before, aim);
+        self.save().await?;
+        let attempt = self.state.plan().map_or(PlanAttempt::FIRST, |mark| mark.attempt);
+        let set = Box::pin(self.actuator.set(&plan, aim, attempt)).await;
+        // Emit events only after the change. Emitting can block for a long time, and a plan must not be
+        // applied long after it was validated.
+        if aim == ApplyGoal::Desired {
+            self.emit_verified(&plan).await?;
+        }
+        let mut when = ChangeTiming::JustNow;
+        match set {
+            Ok(()) => {
+                self.last_emitted.notice = Some(plan.digest());
+                self.emit(AgentEvent::Applied { seq, before, state }).await?;
+            }
+            Err(error) => {
+                self.engine.apply_retry_after(&error);
+                if let ActuatorError::Halfway { .. } = error {
+                    when = ChangeTiming::JustNowPartially;
+                }
+                self.emit(AgentEvent::TargetFailed { seq, error: with_causes(&error) }).await?;
+            }
+        }
+        self.read_back_and_finish(when).await
+    }
+
+    /// Reads the target back after a pending change, and records the outcome.
+    pub(super) async fn read_back_and_finish(&mut self, when: ChangeTiming) -> Result<(), AgentError> {
+        let Some(mark) = self.state.plan() else { return Ok(()) };
+        let PlanProgress::Applying { before, aim } = mark.progress else { return Ok(()) };
+        let plan = mark.plan.clone();
+        let Some(after) = self.read(&plan, Priority::Normal).await? else { return Ok(()) };
+        let seq = plan.document().seq;
+        self.emit(AgentEvent::ReadBack { seq, state: after }).await?;
+        match (ReadBackResult::of(before, aim.of(plan.document()), after), aim) {
+            (ReadBackResult::Reached, ApplyGoal::Desired) => {
+                self.finish_plan(plan, ReceiptOutcome::Applied {}, before, after).await
+            }
+            (ReadBackResult::Reached, ApplyGoal::Rollback) => self.finish_rollback(plan, before, after).await,
+            (ReadBackResult::Reached, ApplyGoal::Revert) => {
+                let why = RollbackReason::LandedElsewhere;
+                self.emit(AgentEvent::TakenBack { seq, why, state: after }).await?;
+                self.finish_plan(plan, ReceiptOutcome::Reverted {}, before, after).await
+            }
+            (ReadBackResult::Unchanged, ApplyGoal::Desired | ApplyGoal::Rollback) => {
+                self.handle_unchanged_target(plan, aim, when, after).await
+            }
+            (ReadBackResult::Elsewhere, ApplyGoal::Desired) => match when {
+                ChangeTiming::JustNow | ChangeTiming::JustNowPartially => {
+                    Box::pin(self.apply(plan, before, ApplyGoal::Revert)).await
+                }
+                // The target may have been changed externally since this agent was killed. Do not undo that
+                // change.
+                ChangeTiming::Earlier => self.give_up(plan, Refusal::Precondition, before, after).await,
+            },
+            (ReadBackResult::Elsewhere, ApplyGoal::Rollback)
+            | (ReadBackResult::Unchanged | ReadBackResult::Elsewhere, ApplyGoal::Revert) => {
+                self.give_up(plan, Refusal::TargetFailed, before, after).await
+            }
+        }
+    }
+
+    async fn give_up(
+        &mut self,
+        plan: Certified<Plan>,
+        why: Refusal,
+        before: DesiredState,
+        after: DesiredState,
+    ) -> Result<(), AgentError> {
+        self.emit(AgentEvent::PlanRefused { seq: plan.document().seq, why }).await?;
+        self.finish_plan(plan, ReceiptOutcome::Refused { why }, before, after).await
+    }
+
+    async fn handle_unchanged_target(
+        &mut self,
+        plan: Certified<Plan>,
+        aim: ApplyGoal,
+        when: ChangeTiming,
+        state: DesiredState,
+    ) -> Result<(), AgentError> {
+        match (when, aim) {
+            (ChangeTiming::JustNow, ApplyGoal::Desired) => {
+                self.give_up(plan, Refusal::TargetFailed, state, state).await
+            }
+            (ChangeTiming::JustNowPartially, ApplyGoal::Desired) => {
+                self.emit(AgentEvent::DoneInPart { seq: plan.document().seq }).await?;
+                self.finish_plan(plan, ReceiptOutcome::Partial {}, state, state).await
+            }
+            (ChangeTiming::Earlier, ApplyGoal::Desired)
+            | (
+                ChangeTiming::JustNow | ChangeTiming::JustNowPartially | ChangeTiming::Earlier,
+                ApplyGoal::Rollback | ApplyGoal::Revert,
+            ) => {
+                self.state.left_unchanged();
+                self.save().await
+            }
+        }
+    }
+
+    pub(super) async fn finish_rollback(
+        &mut self,
+        plan: Certified<Plan>,
+        before: DesiredState,
+        after: DesiredState,
+    ) -> Result<(), AgentError> {
+        let (seq, why) = (plan.document().seq, RollbackReason::Stale);
+        self.emit(AgentEvent::TakenBack { seq, why, state: after }).await?;
+        self.finish_plan_with_progress(
+            plan,
+            PlanProgress::RolledBack {},
+            ReceiptOutcome::Reverted {},
+            before,
+            after,
+        )
+        .await
+    }
+
+    pub(super) async fn finish_plan(
+        &mut self,
+        plan: Certified<Plan>,
+        outcome: ReceiptOutcome,
+        before: DesiredState,
+        after: DesiredState,
+    ) -> Result<(), AgentError> {
+        self.finish_plan_with_progress(
+            plan,
+            PlanProgress::Done { outcome: outcome.clone() },
+            outcome,
+            before,
+            after,
+        )
+        .await
+    }
+
+    pub(super) async fn finish_plan_with_progress(
+        &mut self,
+        plan: Certified<Plan>,
+        progress: PlanProgress,
+        outcome: ReceiptOutcome,
+        before: DesiredState,
+        after: DesiredState,
+    ) -> Result<(), AgentError> {
+        self.permit = None;
+        self.changed_at = wall_clock();
+        let every = self.context.observation_interval(&self.rounds.borrow());
+        self.next_routine_read = Some(Instant::now() + Duration::from_millis(every.as_millis()));
+        self.report(TargetReadResult::Served, self.changed_at);
+        let account = ReceiptDetails { outcome, before, after, at: self.changed_at };
+        let lost_before = self.state.lost_receipts();
+        let receipt = self.state.conclude(plan, progress, account, &self.context.key).clone();
+        self.save().await?;
+        self.save_envelope("receipt.json", &receipt)?;
+        let lost = self.state.lost_receipts();
+        if lost == lost_before { Ok(()) } else { self.emit(AgentEvent::ReceiptLost { lost }).await }
+    }
+}

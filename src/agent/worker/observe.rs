@@ -1,0 +1,176 @@
+//! Reads the target while there is no plan to apply, and passes the result to the reporter (rule AGENT-9).
+//!
+//! Invariant: no state is reported while a receipt is unsent. Otherwise the cluster could mistake the agent's
+//! own change for a manual one.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::TargetWorker;
+use crate::{
+    actuator::{Actuator, ActuatorError, ListedState},
+    context::MIN_POLL_INTERVAL,
+    engine::Priority,
+    error::AgentError,
+    event::AgentEvent,
+};
+use quorate_documents::{
+    plan::{
+        DecimalValue, DesiredState, Limits, OnStale, Plan, PlanReason, PlanVerification, Preconditions, Risk,
+        VerifyElse, VerifyOp,
+    },
+    receipt::ReceiptOutcome,
+    state_report::{TargetObservation, TargetReadResult},
+};
+use quorate_execute::agent::{IdleReason, entry_of};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{CycleNumber, Digest, Millis, Quantity, UnixMillis};
+
+impl<A: Actuator> TargetWorker<A> {
+    /// Passes an observation to the reporter, if the replicas support state reports.
+    pub(super) fn report(&self, found: TargetReadResult, at: UnixMillis) {
+        let target = &self.trust.target;
+        let entry = self.head.as_ref().and_then(|head| entry_of(head.document(), target));
+        let is_listed =
+            self.rounds.borrow().shard_of(target).is_some_and(|shard| shard.roster.entry(target).is_some());
+        if let Some(entry) = entry.filter(|_| is_listed) {
+            self.context.observations.record(target, TargetObservation { seq: entry.seq, at, found });
+        }
+    }
+
+    /// Performs a routine read of the target if one is due.
+    pub(super) async fn observe_if_due(&mut self, idle: IdleReason) -> Result<(), AgentError> {
+        if !idle.is_at_rest() {
+            self.context.observations.forget(&self.trust.target);
+            self.next_routine_read = None;
+            return Ok(());
+        }
+        if !self.state.outbox().is_empty() {
+            return Ok(());
+        }
+        if self.next_routine_read.is_none_or(|due| Instant::now() >= due) {
+            let every = self.context.observation_interval(&self.rounds.borrow());
+            self.observe(idle, every).await?;
+        }
+        // If the read could not start, the due time is still in the past, so enforce a minimum delay.
+        self.next_routine_read
+            .into_iter()
+            .for_each(|due| self.retry_by(due.max(Instant::now() + MIN_POLL_INTERVAL)));
+        Ok(())
+    }
+
+    async fn observe(&mut self, idle: IdleReason, every: Millis) -> Result<(), AgentError> {
+        let in_force = self.state.plan().filter(|_| idle == IdleReason::UpToDate);
+        let in_force = in_force.and_then(|mark| Some((mark.plan.clone(), mark.resting_state()?)));
+        let Some(probe) = self.probe_plan().or_else(|| Some(in_force.as_ref()?.0.document().clone())) else {
+            self.next_routine_read = None;
+            return Ok(());
+        };
+        let due = |at: UnixMillis| {
+            Instant::now() + Duration::from_millis(at.plus(every).since(wall_clock()).min(every).as_millis())
+        };
+        if !probe.desired.is_lasting() {
+            self.next_routine_read = Some(due(wall_clock()));
+            self.report(TargetReadResult::Served, wall_clock());
+            return Ok(());
+        }
+        let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
+        let Some(read) = self.read_routinely(&probe, every).await else { return Ok(()) };
+        self.next_routine_read = Some(
+            due(read.as_ref().map_or_else(|_| wall_clock(), |listed| listed.at))
+                .max(Instant::now() + MIN_POLL_INTERVAL),
+        );
+        let (state, at) = match read {
+            Ok(ListedState { state, at }) => (state.filter(|_| at > self.changed_at), at),
+            Err(error) => {
+                attempt.failed(&error, error.retry_after());
+                return self.handle_read_error(CycleNumber::ZERO, &error).await;
+            }
+        };
+        attempt.succeeded();
+        let Some(state) = state else { return Ok(()) };
+        match in_force.filter(|(_, resting)| *resting != state) {
+            None => self.report(TargetReadResult::State(state), at),
+            Some((plan, resting)) => {
+                // Read the target again: a cached list can predate the plan, and a receipt must report the
+                // current state.
+                let Some(state) = self.read(&plan, Priority::Low).await?.filter(|state| *state != resting)
+                else {
+                    return Ok(());
+                };
+                self.emit(AgentEvent::Moved { seq: plan.document().seq, before: resting, state }).await?;
+                // Under rules version 3, equal before and after states show that the agent itself changed
+                // nothing (FOLD-S2).
+                let has_roster = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
+                self.finish_plan(
+                    plan,
+                    ReceiptOutcome::Reverted {},
+                    if has_roster { state } else { resting },
+                    state,
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the target within the engine's rate limit. Returns `None` if a new plan or a shutdown interrupts
+    /// the read.
+    async fn read_routinely(
+        &self,
+        probe: &Plan,
+        max_age: Millis,
+    ) -> Option<Result<ListedState, ActuatorError>> {
+        self.unless_interrupted(Box::pin(async {
+            if let Some(listed) = self.actuator.observe(probe, &self.engine, max_age).await {
+                return listed;
+            }
+            let _turn = self.engine.acquire_for_routine_read().await;
+            let at = wall_clock();
+            self.actuator.read(probe).await.map(|state| ListedState { state: Some(state), at })
+        }))
+        .await
+    }
+
+    /// Returns a placeholder plan from which the actuator determines the kind of state to read. It is never
+    /// signed or applied.
+    fn probe_plan(&self) -> Option<Plan> {
+        let target = &self.trust.target;
+        let view = self.rounds.borrow();
+        let entry = view.shard_of(target)?.roster.entry(target)?;
+        Some(self.build_probe_plan(entry.limits.clone(), entry.initial))
+    }
+
+    fn build_probe_plan(&self, limits: Limits, state: DesiredState) -> Plan {
+        let (committee, never) = (self.trust.roots.newest().committee(), UnixMillis::ZERO);
+        let value = DecimalValue::exactly(Quantity::ZERO, "").expect("zero has few digits");
+        Plan {
+            v: 1,
+            cluster: committee.cluster(),
+            epoch: committee.epoch(),
+            target: self.trust.target.clone(),
+            seq: CycleNumber::ZERO,
+            prev: Digest::ZERO,
+            issued_at: never,
+            not_before: never,
+            expires_at: never,
+            desired: state,
+            preconditions: Preconditions { state },
+            limits,
+            verify: PlanVerification {
+                series: String::new(),
+                op: VerifyOp::Present,
+                value,
+                by: never,
+                otherwise: VerifyElse::Finding,
+            },
+            rollback: state,
+            on_stale: OnStale::Hold,
+            evidence: Digest::ZERO,
+            policy: Digest::ZERO,
+            risk: Risk::Low,
+            reason: PlanReason::Threshold,
+        }
+    }
+}

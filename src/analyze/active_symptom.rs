@@ -1,0 +1,40 @@
+//! Tracks when an active symptom started and whether it has reached its hold time (rule ANA-T2). The
+//! detectors decide whether the symptom is present.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::detector_io::WindowContext;
+use quorate_types::{Millis, UnixMillis, WindowIndex};
+
+/// A symptom that has started and not yet ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct ActiveSymptom {
+    /// The agreed time at which the symptom started.
+    pub(crate) since: UnixMillis,
+    /// The window in which the symptom started.
+    start_window: WindowIndex,
+    /// Whether the symptom has lasted for the hold time.
+    pub(crate) is_past_hold: bool,
+}
+
+impl ActiveSymptom {
+    /// Extends the symptom in `before`, or starts one in the current window. `measured` is the event time up
+    /// to which the symptom has been measured.
+    pub(crate) fn start_or_extend(
+        before: Option<Self>,
+        moment: WindowContext,
+        hold: Millis,
+        measured: UnixMillis,
+    ) -> Self {
+        let mut lasting =
+            before.unwrap_or(Self { since: moment.now, start_window: moment.window, is_past_hold: false });
+        // ANA-T2.
+        lasting.is_past_hold |= measured.since(lasting.started_at(moment)) >= hold;
+        lasting
+    }
+
+    /// Returns the event time at which the symptom started.
+    pub(crate) fn started_at(self, moment: WindowContext) -> UnixMillis {
+        self.start_window.close(moment.length)
+    }
+}

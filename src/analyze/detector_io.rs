@@ -1,0 +1,124 @@
+//! The input that a detector receives for a closed window, and the symptom that it returns.
+//!
+//! This module does not evaluate policy conditions. Invariant: a reading that is missing from the window is
+//! unknown (ANA-W4).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_documents::{
+    finding::{Finding, Interval, Symptom},
+    observation::SeriesKey,
+    policy::{
+        Statistic,
+        expression::{Truth, ValueRange as Values},
+    },
+    reading::IndicatorReading,
+    rules::Rules,
+};
+use quorate_knowledge::windows::merge::PerReportValues;
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
+
+/// Every series of a closed window, with each statistic merged separately.
+pub(crate) type MergedWindowSeries = BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>;
+
+/// The input of one policy's detector for one window.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DetectorInput<'a> {
+    pub(crate) own: IndicatorReading,
+    /// The readings that the detector uses in addition to the policy's own. Empty if the window lacks them.
+    pub(crate) extra: &'a [IndicatorReading],
+    pub(crate) merged: &'a MergedWindowSeries,
+    /// The values of these series in each report. Set only if the reports differ and the policy compares
+    /// several series.
+    pub(crate) by_report: Option<&'a PerReportValues>,
+    /// The findings of the detectors that have already run on this window, by policy name.
+    pub(crate) findings: &'a BTreeMap<String, Finding>,
+    /// The policies whose condition could not be decided in this window.
+    pub(crate) undecided: &'a BTreeSet<String>,
+}
+
+impl DetectorInput<'_> {
+    /// Returns the policy's own reading for index 0, and one of the extra readings for a higher index.
+    pub(crate) fn reading(&self, place: usize) -> IndicatorReading {
+        let further = |place: usize| self.extra.get(place).copied();
+        // ANA-W4: a missing reading is unknown.
+        place.checked_sub(1).map_or(Some(self.own), further).unwrap_or(IndicatorReading::Unknown)
+    }
+
+    /// Returns whether a condition holds in enough reports to include an honest one (ANA-X6). Each report is
+    /// evaluated with its own values where those are new.
+    pub(crate) fn holds_in_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
+        let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
+        let own = |(place, output): (usize, &Option<Quantity>)| match self.reading(place) {
+            IndicatorReading::Fresh(_) => output.map(Values::exactly),
+            held @ (IndicatorReading::Held { .. }
+            | IndicatorReading::NoSamples { .. }
+            | IndicatorReading::Unknown) => held.value().map(Values::from),
+        };
+        let holds =
+            |output: &[Option<Quantity>]| holds(&output.iter().enumerate().map(own).collect::<Vec<_>>());
+        let seen: usize =
+            reports.iter().filter(|(output, _)| holds(output)).map(|(_, reports)| reports).sum();
+        seen >= *one_honest
+    }
+
+    /// Returns whether a policy is undecided, for example because its expression lacks samples or cannot be
+    /// computed.
+    pub(crate) fn is_undecided(&self, policy: &str) -> bool {
+        self.undecided.contains(policy)
+    }
+
+    /// Returns whether a policy's symptom is present, or `None` if that is unknown (ANA-X1).
+    pub(crate) fn symptom_truth(&self, policy: &str) -> Option<Truth> {
+        if self.is_undecided(policy) {
+            return None;
+        }
+        Truth::of_finding(self.findings.get(policy))
+    }
+}
+
+/// The window that a detector is processing, with its timing and the rules in force.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WindowContext {
+    /// The version of the decision logic in force.
+    pub(crate) rules: Rules,
+    /// The index of the window.
+    pub(crate) window: WindowIndex,
+    /// The length of every window.
+    pub(crate) length: Millis,
+    /// The agreed time at which the window closed.
+    pub(crate) now: UnixMillis,
+}
+
+impl WindowContext {
+    /// Returns the end of the window, in event time.
+    pub(crate) fn close(self) -> UnixMillis {
+        self.window.close(self.length)
+    }
+
+    /// Returns the event time up to which a reading has been measured. Under rules 1, a held value counts as
+    /// a new measurement.
+    pub(crate) fn measured_until(self, reading: IndicatorReading) -> UnixMillis {
+        match reading {
+            IndicatorReading::Held { since, .. } if self.rules.holds_by_measured_time() => since,
+            IndicatorReading::Held { .. }
+            | IndicatorReading::Fresh(_)
+            | IndicatorReading::NoSamples { .. }
+            | IndicatorReading::Unknown => self.close(),
+        }
+    }
+}
+
+/// A symptom that a detector found in a window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct DetectedSymptom {
+    /// The kind of symptom.
+    pub(crate) symptom: Symptom,
+    /// The time at which the symptom started.
+    pub(crate) since: UnixMillis,
+    /// The observed value, if there is one.
+    pub(crate) observed: Option<Interval>,
+    /// The threshold or expected value that the observation was compared with.
+    pub(crate) against: Quantity,
+}

@@ -1,0 +1,135 @@
+//! The quantised history of the novelty detector: a bounded set of pairs in which every pair seen so far is
+//! within the set's resolution of a stored pair. It computes distances but does not score them. Invariant: it
+//! stores at most [`MAX_PAIRS`] pairs.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::sample::is_plausible_non_negative;
+
+/// The maximum number of stored pairs. Together with the values of the long-term mean, they fit within the
+/// size bound for the state.
+const MAX_PAIRS: usize = 760;
+
+/// The factor by which the resolution gets coarser when the set is full.
+const COARSENING_FACTOR: f64 = 1.3;
+
+/// A value and its weighted long-term mean, in single precision and relative to the first value of the
+/// series.
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct ValueMeanPair {
+    pub(super) short: f32,
+    pub(super) long: f32,
+}
+
+impl ValueMeanPair {
+    pub(super) fn is_valid(&self) -> bool {
+        self.short.is_finite() && self.long.is_finite()
+    }
+
+    fn squared_distance(self, other: Self) -> f64 {
+        let short = f64::from(self.short) - f64::from(other.short);
+        let long = f64::from(self.long) - f64::from(other.long);
+        short * short + long * long
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct PairHistory {
+    pairs: Vec<ValueMeanPair>,
+    resolution: f64,
+}
+
+impl PairHistory {
+    pub(super) const fn new() -> Self {
+        Self { pairs: Vec::new(), resolution: 0.0 }
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        self.pairs.len() < MAX_PAIRS
+            && is_plausible_non_negative(self.resolution)
+            && self.pairs.iter().all(ValueMeanPair::is_valid)
+    }
+
+    /// Returns the distance to the nearest stored pair, or zero if there is none.
+    pub(super) fn distance(&self, pair: ValueMeanPair) -> f64 {
+        min_squared_distance(&self.pairs, pair).map_or(0.0, f64::sqrt)
+    }
+
+    /// Adds a pair, unless a stored pair is within the resolution or within `floor` of it.
+    pub(super) fn add(&mut self, pair: ValueMeanPair, floor: f64) {
+        let grain = self.resolution.max(floor);
+        if is_near(&self.pairs, pair, grain) {
+            return;
+        }
+        // Reserve the exact size, because doubling would exceed the memory bound for the state.
+        self.pairs.reserve_exact(MAX_PAIRS - self.pairs.len());
+        self.pairs.push(pair);
+        while self.pairs.len() >= MAX_PAIRS {
+            self.resolution =
+                (self.resolution * COARSENING_FACTOR).max(floor).max(f64::from(f32::MIN_POSITIVE));
+            let mut kept: Vec<ValueMeanPair> = Vec::with_capacity(MAX_PAIRS);
+            for pair in &self.pairs {
+                if !is_near(&kept, *pair, self.resolution) {
+                    kept.push(*pair);
+                }
+            }
+            self.pairs = kept;
+        }
+    }
+}
+
+fn is_near(pairs: &[ValueMeanPair], pair: ValueMeanPair, grain: f64) -> bool {
+    min_squared_distance(pairs, pair).is_some_and(|squared| squared.sqrt() <= grain)
+}
+
+/// Returns the smallest squared distance. A minimum does not depend on the order, so eight are computed side
+/// by side to allow vectorization.
+fn min_squared_distance(pairs: &[ValueMeanPair], pair: ValueMeanPair) -> Option<f64> {
+    const SIMD_WIDTH: usize = 8;
+    let mut least = [f64::INFINITY; SIMD_WIDTH];
+    let whole = pairs.chunks_exact(SIMD_WIDTH);
+    let rest = whole.remainder();
+    for chunk in whole {
+        for (least, other) in least.iter_mut().zip(chunk) {
+            let squared = pair.squared_distance(*other);
+            *least = if squared < *least { squared } else { *least };
+        }
+    }
+    let rest = rest.iter().map(|other| pair.squared_distance(*other));
+    let least = least.into_iter().chain(rest).fold(f64::INFINITY, f64::min);
+    least.is_finite().then_some(least)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MAX_PAIRS, PairHistory, ValueMeanPair};
+
+    #[test]
+    fn the_history_stays_bounded_and_close_to_every_added_pair() {
+        let mut past = PairHistory::new();
+        let pair = |n: u16| ValueMeanPair { short: f32::from(n % 211), long: f32::from(n % 199) };
+        for n in 0..20_000 {
+            past.add(pair(n), 0.5);
+            assert!(past.pairs.len() < MAX_PAIRS);
+        }
+        // Each coarsening can replace a pair with one that is up to one resolution step away, so the total
+        // error is below the geometric sum.
+        let bound = past.resolution / (1.0 - 1.0 / 1.3);
+        assert!(past.resolution > 1.0);
+        for n in 0..20_000 {
+            assert!(past.distance(pair(n)) <= bound);
+        }
+    }
+
+    #[test]
+    fn the_nearest_pair_is_found_at_any_index() {
+        let mut past = PairHistory::new();
+        for n in 0..19_u8 {
+            past.add(ValueMeanPair { short: f32::from(n) * 10.0, long: 0.0 }, 0.0);
+        }
+        for n in 0..19_u8 {
+            let near = ValueMeanPair { short: f32::from(n) * 10.0 + 3.0, long: 4.0 };
+            assert!((past.distance(near) - 5.0).abs() < 1e-9, "{n}");
+        }
+    }
+}

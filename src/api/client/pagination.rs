@@ -1,0 +1,173 @@
+//! Reads status and policies in pages whose size does not depend on the size of the fleet.
+//!
+//! Replicas of earlier releases lack the paged routes. They respond with 404, or with 403 because of the
+//! token's scope. The client then falls back to their single large response.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::{
+    MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError, RESPONSE_TIMEOUT, ReplicaResponses,
+    SubmitResponse, get,
+};
+use crate::{
+    ServedPolicies,
+    pages::{PoliciesPage, RemovedPage, TargetPage},
+    status::StatusSnapshot,
+};
+use quorate_documents::{policy::Target, root::VerifiedRoot};
+use quorate_runtime::{
+    dependencies::SharedCircuitBreaker,
+    http::client::{HttpClient, HttpResponse, ResponseLimits},
+};
+use quorate_types::{Digest, TargetId};
+
+/// The limits for a response that covers the whole fleet. 20,000 targets that all 64 operators have stopped take about 300 MB.
+pub(super) const WHOLE_FLEET: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
+
+const PAGE: ResponseLimits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
+
+/// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
+const NAMES_PER_QUERY: usize = 16;
+
+/// The part of a status that a caller needs. A replica of an earlier release always returns all of it.
+#[derive(Clone)]
+pub(super) enum StatusPart {
+    Summary,
+    /// The summary and these targets.
+    Named(Arc<BTreeSet<TargetId>>),
+    /// The summary and all targets.
+    Targets,
+    /// Everything, in one response.
+    Whole,
+}
+
+impl OperatorClient {
+    /// Fetches the entries that remain in the genesis for the removed targets with these names.
+    ///
+    /// It uses at most half of the remaining time, so that the caller can continue if too few replicas have
+    /// this route.
+    ///
+    /// # Errors
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree, or if they run an earlier
+    /// release.
+    pub async fn removed_targets(
+        &self,
+        names: &BTreeSet<&TargetId>,
+        root: &VerifiedRoot,
+    ) -> Result<Vec<Target>, OperatorClientError> {
+        let client = Self { deadline: Instant::now() + self.time_left() / 2, ..self.clone() };
+        let named = |removed: &Vec<Target>| {
+            removed.iter().filter(|target| names.contains(&target.id)).cloned().collect()
+        };
+        Ok(client
+            .await_agreement(client.poll_with(PageReader::removed_targets), root, |_, _| {}, named)
+            .await?
+            .0)
+    }
+
+    /// Polls every replica for a part of its status.
+    pub(super) fn poll_status(&self, part: StatusPart) -> ReplicaResponses<StatusSnapshot> {
+        self.poll_with(move |reader| reader.status(part.clone()))
+    }
+}
+
+/// Reads one result from one replica, with as many requests as needed.
+pub(super) struct PageReader {
+    client: HttpClient,
+    edge: SharedCircuitBreaker,
+    url: String,
+    /// The total size of the responses so far. A faulty replica could serve pages forever.
+    read_bytes: usize,
+}
+
+impl PageReader {
+    pub(super) const fn new(client: HttpClient, edge: SharedCircuitBreaker, url: String) -> Self {
+        Self { client, edge, url, read_bytes: 0 }
+    }
+
+    pub(super) async fn get(
+        &self,
+        path: &str,
+        bounds: ResponseLimits,
+    ) -> Result<HttpResponse, SubmitResponse> {
+        get(&self.client, &self.edge, &self.url, &format!("{}{path}", self.url), bounds).await
+    }
+
+    async fn json<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+        bounds: ResponseLimits,
+    ) -> Result<T, SubmitResponse> {
+        let body = self.get(path, bounds).await?.body;
+        self.read_bytes += body.len();
+        if self.read_bytes > WHOLE_FLEET.body_bytes {
+            let (url, most) = (&self.url, WHOLE_FLEET.body_bytes);
+            return Err(SubmitResponse::Refused(format!(
+                "{url}{path}: the pages exceed the limit of {most} bytes in total"
+            )));
+        }
+        serde_json::from_slice(&body).map_err(|error| {
+            SubmitResponse::Refused(format!("{}{path}: the response is malformed: {error}", self.url))
+        })
+    }
+
+    async fn status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
+        let mut status: StatusSnapshot = match self.json("/v1/status/summary", PAGE).await {
+            Err(SubmitResponse::Refused(_)) => return self.json("/v1/status", WHOLE_FLEET).await,
+            summary => summary?,
+        };
+        match part {
+            StatusPart::Summary => {}
+            StatusPart::Named(names) => {
+                let names: Vec<&str> = names.iter().map(TargetId::as_str).collect();
+                for names in names.chunks(NAMES_PER_QUERY) {
+                    let path = format!("/v1/status/targets?names={}", names.join(","));
+                    status.targets.extend(self.json::<TargetPage>(&path, PAGE).await?.targets);
+                }
+            }
+            StatusPart::Targets => {
+                let mut query = Some(String::new());
+                while let Some(cursor) = query {
+                    let page: TargetPage = self.json(&format!("/v1/status/targets{cursor}"), PAGE).await?;
+                    status.targets.extend(page.targets);
+                    query = page.next.map(|after| format!("?after={after}"));
+                }
+            }
+            StatusPart::Whole => return self.json("/v1/status", WHOLE_FLEET).await,
+        }
+        Ok(status)
+    }
+
+    async fn removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {
+        let (mut removed, mut query) = (Vec::new(), Some(String::new()));
+        while let Some(cursor) = query {
+            let page: RemovedPage = self.json(&format!("/v1/removed-targets{cursor}"), PAGE).await?;
+            removed.extend(page.targets.iter().cloned());
+            query = page.next.map(|after| format!("?after={after}"));
+        }
+        Ok(removed)
+    }
+
+    pub(super) async fn policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
+        let mut page: PoliciesPage = match self.json("/v1/policies/text", PAGE).await {
+            Err(SubmitResponse::Refused(_)) => return self.json("/v1/policies", WHOLE_FLEET).await,
+            first => first?,
+        };
+        let mut text = std::mem::take(&mut page.text);
+        while let Some(offset) = page.next {
+            page = self.json(&format!("/v1/policies/text?offset={offset}"), PAGE).await?;
+            text += &page.text;
+        }
+        if Digest::of(text.as_bytes()) != page.digest {
+            return Err(SubmitResponse::Unanswered(format!(
+                "{}: the policies changed while they were read",
+                self.url
+            )));
+        }
+        Ok(ServedPolicies { status: page.status, text })
+    }
+}

@@ -1,0 +1,174 @@
+//! An open-loop benchmark of the ingest endpoint. Requests are sent at a fixed rate, whether or not earlier
+//! ones have completed.
+//!
+//! Each request resembles what a task's process posts on exit: a few points over one connection. Rejected and
+//! accepted requests are measured separately, and nothing is retried. Invariant: there are results only if
+//! every request got status 200 or 429, or got no response.
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use axum::http::StatusCode;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::{
+    Quantiles,
+    ingest::{BOUNDS, EndpointProcess, IngestBenchError, PROTOBUF, RequestBodies},
+    quantiles::Durations,
+};
+use quorate_runtime::{clock, http::client::HttpClient};
+
+/// The maximum number of concurrent connections, which is slightly below the server's limit. Up to this limit
+/// there is one connection per 10 requests per second, so that no request is delayed by others that await
+/// their responses.
+const MAX_CONNECTIONS: usize = 200;
+
+/// The results at one request rate.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct FixedRateBenchResults {
+    /// Always `paced`.
+    pub what: &'static str,
+    /// The number of points per request.
+    pub points_per_request: usize,
+    /// The target number of requests per second.
+    pub due_per_second: u32,
+    /// The achieved number of requests per second. It is lower than the target if this machine could not keep
+    /// up.
+    pub sent_per_second: f64,
+    /// The latency of accepted requests, from sending to the complete response.
+    pub taken: Quantiles,
+    /// The latency of requests that were rejected with status 429.
+    pub turned_away: Quantiles,
+    /// The number of requests that got no response.
+    pub failed: u64,
+    /// The peak memory of the endpoint's process, in bytes.
+    pub peak_bytes: u64,
+}
+
+impl fmt::Display for FixedRateBenchResults {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = (self.taken.count + self.turned_away.count).max(1);
+        #[expect(clippy::cast_precision_loss, reason = "a bench's requests are far below 2^52")]
+        let share = |quantiles: &Quantiles| 100.0 * quantiles.count as f64 / all as f64;
+        let millis = |micros: u32| f64::from(micros) / 1e3;
+        write!(
+            f,
+            "{} points per request, {} requests/s scheduled, {:.0} sent:",
+            self.points_per_request, self.due_per_second, self.sent_per_second
+        )?;
+        for (status, quantiles) in [("200", &self.taken), ("429", &self.turned_away)] {
+            if quantiles.count > 0 {
+                let (p50, p99) = (millis(quantiles.p50_us), millis(quantiles.p99_us));
+                let (share, max) = (share(quantiles), millis(quantiles.max_us));
+                write!(f, " {share:.1} % {status} (p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.1} ms),")?;
+            }
+        }
+        write!(f, " {} without a response, peak {} MB", self.failed, self.peak_bytes / 1_000_000)
+    }
+}
+
+/// Posts at a fixed rate to an ingest endpoint in a child process.
+///
+/// # Errors
+/// Returns [`IngestBenchError`] if the process fails or responds with an unexpected status.
+pub async fn measure_fixed_rate(
+    measure: Duration,
+    due_per_second: u32,
+    points_per_metric: usize,
+) -> Result<FixedRateBenchResults, IngestBenchError> {
+    let endpoint = EndpointProcess::start().await?;
+    let bodies = RequestBodies::new(points_per_metric);
+    let connections = usize::try_from(due_per_second / 10).unwrap_or(usize::MAX).clamp(1, MAX_CONNECTIONS);
+    let plan = RequestSchedule {
+        started_at: Instant::now(),
+        interval: Duration::from_secs(1) / due_per_second,
+        requests: u64::from(due_per_second) * measure.as_secs(),
+        next: Arc::default(),
+    };
+    let clients: Vec<_> = (0..connections)
+        .map(|_| tokio::spawn(post_when_due(endpoint.url.clone(), bodies.clone(), plan.clone())))
+        .collect();
+    let mut sent = RequestLatencies::default();
+    for client in clients {
+        let one = client
+            .await
+            .map_err(|_| EndpointProcess::error("was not measured because a client task failed"))??;
+        sent.accepted.extend(one.accepted);
+        sent.rejected.extend(one.rejected);
+        sent.failed += one.failed;
+    }
+    let elapsed = plan.started_at.elapsed();
+    let peak_bytes = endpoint.usage()?.peak_bytes;
+    endpoint.stop().await?;
+    #[expect(clippy::cast_precision_loss, reason = "a bench's requests are far below 2^52")]
+    let sent_per_second = plan.requests as f64 / elapsed.as_secs_f64();
+    Ok(FixedRateBenchResults {
+        what: "paced",
+        points_per_request: bodies.points_per_request(),
+        due_per_second,
+        sent_per_second,
+        taken: sent.accepted.quantiles(),
+        turned_away: sent.rejected.quantiles(),
+        failed: sent.failed,
+        peak_bytes,
+    })
+}
+
+/// The schedule by which requests are sent.
+#[derive(Clone)]
+struct RequestSchedule {
+    started_at: Instant,
+    interval: Duration,
+    requests: u64,
+    next: Arc<AtomicU64>,
+}
+
+impl RequestSchedule {
+    /// Claims the next request, and returns its number and due time. Returns `None` once all requests are
+    /// claimed.
+    fn claim_next(&self) -> Option<(u64, Instant)> {
+        let number = self.next.fetch_add(1, Relaxed);
+        let after = self.interval.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX));
+        (number < self.requests).then(|| (number, self.started_at + after))
+    }
+}
+
+#[derive(Debug, Default)]
+struct RequestLatencies {
+    accepted: Durations,
+    rejected: Durations,
+    failed: u64,
+}
+
+async fn post_when_due(
+    url: String,
+    mut bodies: RequestBodies,
+    plan: RequestSchedule,
+) -> Result<RequestLatencies, IngestBenchError> {
+    // A separate client has its own connection.
+    let (client, mut sent) = (HttpClient::new(), RequestLatencies::default());
+    while let Some((number, due)) = plan.claim_next() {
+        tokio::time::sleep_until(due).await;
+        let request = usize::try_from(number).unwrap_or_default();
+        let body = bodies.body_at(request, clock::wall_clock()).to_vec();
+        let began = Instant::now();
+        match client.post(&url, PROTOBUF, body, BOUNDS).await.map(|answer| answer.status) {
+            Ok(StatusCode::OK) => sent.accepted.add(began.elapsed()),
+            Ok(StatusCode::TOO_MANY_REQUESTS) => sent.rejected.add(began.elapsed()),
+            Ok(status) => {
+                return Err(IngestBenchError::NotCounted(format!(
+                    "the ingest endpoint responded with {status}"
+                )));
+            }
+            Err(_) => sent.failed += 1,
+        }
+    }
+    Ok(sent)
+}

@@ -1,0 +1,76 @@
+//! Text formatting that several commands share: modes, plan reasons, pending approvals and tables.
+//!
+//! Nothing here uses the network. Invariant: this text is for people only. Programs read the JSON records.
+
+use std::fmt;
+
+use quorate_api::status::AwaitedApprovals;
+use quorate_documents::{head::Mode, plan::PlanReason};
+use quorate_types::{Millis, Utc};
+
+/// Returns the display name of a mode.
+pub(crate) const fn mode_name(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Act => "act",
+        Mode::Waiting => "waiting",
+        Mode::Hold => "hold",
+        Mode::Revoked => "revoked",
+    }
+}
+
+/// Describes the reason for a plan, as a phrase that follows "because of".
+pub(crate) const fn describe_reason(reason: PlanReason) -> &'static str {
+    match reason {
+        PlanReason::Threshold => "a threshold",
+        PlanReason::Absence => "missing activity",
+        PlanReason::Capacity => "the load",
+        PlanReason::Detector => "a detector",
+        PlanReason::Expression => "an expression",
+        PlanReason::Fallback => "input that was disputed or missing for too long",
+        PlanReason::Rollback => "a plan that made things worse",
+    }
+}
+
+/// Displays the approvals that a plan has received and needs, and their deadline.
+pub(crate) struct ApprovalProgress<'a>(pub(crate) &'a AwaitedApprovals);
+
+impl fmt::Display for ApprovalProgress<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let AwaitedApprovals { needed, of_owner, until_ms, approved_by } = self.0;
+        write!(f, "{} of {needed}", approved_by.len())?;
+        if *of_owner {
+            f.write_str(", including the target's owner")?;
+        }
+        write!(f, ", until {}", Utc(*until_ms))?;
+        let by: Vec<String> =
+            approved_by.iter().map(|given| format!("{} ({})", given.operator, given.owner)).collect();
+        if by.is_empty() { Ok(()) } else { write!(f, "; approved by {}", by.join(", ")) }
+    }
+}
+
+/// Parses a duration argument in seconds, minutes, hours or days.
+pub(crate) fn parse_long_duration(text: &str) -> Result<Millis, String> {
+    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
+    let seconds = UNITS.iter().find_map(|(unit, seconds)| {
+        let number: u64 = text.strip_suffix(*unit)?.parse().ok()?;
+        // Limit the duration to 100 years, so that adding it to the current time cannot overflow.
+        number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))
+    });
+    seconds.map(Millis::from_secs).ok_or_else(|| "expected a duration such as 30m, 12h or 90d".to_owned())
+}
+
+/// Writes a table with a header row. Each column is as wide as its widest cell.
+pub(crate) fn write_table(
+    f: &mut fmt::Formatter<'_>,
+    heading: &[&str],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> fmt::Result {
+    let rows: Vec<Vec<String>> =
+        [heading.iter().map(|cell| (*cell).to_owned()).collect()].into_iter().chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..heading.len()).map(width).collect();
+    rows.iter().try_for_each(|row| {
+        let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        writeln!(f, "{}", cells.join("  ").trim_end())
+    })
+}

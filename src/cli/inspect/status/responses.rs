@@ -1,0 +1,144 @@
+//! Fetches the replicas' status responses, and derives the overall health and the exit code from them.
+//!
+//! Status responses are unsigned, so they are only displayed and never acted on.
+
+use std::collections::BTreeSet;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+
+use crate::{ExitCode, exit::Failure};
+use quorate_api::{
+    client::ReplicaClient,
+    status::{ServiceLevel, StatusSnapshot},
+};
+use quorate_runtime::{causes::with_causes, dependencies::EdgeStatus, http::client::HttpClient};
+use quorate_types::TargetId;
+
+/// The minimum time to wait for the remaining replicas after a majority has responded. A stalled replica must
+/// not block the output.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The minimum time to wait while only a minority has responded. It is longer than [`GRACE`], so that one
+/// fast replica cannot cut off the others.
+const MINORITY_GRACE: Duration = Duration::from_secs(20);
+
+pub(super) async fn fetch_all_statuses(
+    client: &HttpClient,
+    replicas: &[String],
+) -> Result<Vec<ReplicaStatusResult>, Failure> {
+    let mut asked = JoinSet::new();
+    let mut lines = Vec::new();
+    for (nth, url) in replicas.iter().enumerate() {
+        let replica = ReplicaClient::new(client.clone(), url);
+        asked.spawn(async move { (nth, replica.status().await.map_err(|error| with_causes(&error))) });
+        lines.push(ReplicaStatusResult {
+            url: url.clone(),
+            response: Err("timed out: no response long after the other replicas responded".to_owned()),
+        });
+    }
+    let (began, mut deadline) = (Instant::now(), None);
+    loop {
+        let next = match deadline {
+            Some(deadline) => timeout_at(deadline, asked.join_next()).await.unwrap_or(None),
+            None => asked.join_next().await,
+        };
+        let Some(next) = next else { return Ok(lines) };
+        let (nth, output) = next.map_err(Failure::failed)?;
+        lines[nth].response = output;
+        let answered = lines.iter().filter(|line| line.response.is_ok()).count();
+        if answered > 0 {
+            let grace = if answered * 2 > lines.len() { GRACE } else { MINORITY_GRACE };
+            let end = Instant::now() + began.elapsed().max(grace);
+            deadline = Some(deadline.map_or(end, |earlier: Instant| earlier.min(end)));
+        }
+    }
+}
+
+/// The dependency status that a relay or an agent reports.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ServiceDependencies {
+    /// The agent's target. `None` for a relay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) target: Option<TargetId>,
+    pub(super) edges: Vec<EdgeStatus>,
+}
+
+/// Fetches the dependency status of a relay or an agent.
+///
+/// # Errors
+/// Returns a one-line description of why the request failed.
+pub(super) async fn fetch_service_dependencies(
+    client: &HttpClient,
+    url: &str,
+) -> Result<ServiceDependencies, String> {
+    ReplicaClient::new(client.clone(), url).status_as().await.map_err(|error| with_causes(&error))
+}
+
+pub(super) struct ReplicaStatusResult {
+    pub(super) url: String,
+    pub(super) response: Result<StatusSnapshot, String>,
+}
+
+impl ReplicaStatusResult {
+    /// Returns whether the replica is ready and has seen a complete window since it started. If so, another
+    /// replica can be restarted safely.
+    pub(super) fn is_fully_ready(&self) -> bool {
+        self.response.as_ref().is_ok_and(|output| output.is_ready() && output.windows.whole.is_some())
+    }
+}
+
+pub(super) fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {
+    let well = |line: &ReplicaStatusResult| {
+        line.response.as_ref().is_ok_and(|output| {
+            output.is_ready()
+                && output.alarms.is_empty()
+                && output.recovery_alarm.is_none()
+                && output.evidence.is_empty()
+        })
+    };
+    if lines.iter().all(|line| line.response.is_err()) {
+        ExitCode::Failed
+    } else if lines.iter().all(well) && overall_health(lines).0 == ServiceLevel::Full {
+        ExitCode::Done
+    } else {
+        ExitCode::Degraded
+    }
+}
+
+/// Returns the overall health according to these replicas, and the components that are unavailable.
+pub(super) fn overall_health(lines: &[ReplicaStatusResult]) -> (ServiceLevel, BTreeSet<String>) {
+    let output: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
+    let silent = lines.iter().filter(|line| line.response.is_err());
+    let mut without: BTreeSet<String> = silent.map(|line| format!("the replica at {}", line.url)).collect();
+    for one in &output {
+        // If only one replica reports a component as unavailable, name that replica.
+        let is_shared = |missing: &String| {
+            output.len() == 1 || output.iter().filter(|other| other.without.contains(missing)).count() > 1
+        };
+        let named = |missing: &String| {
+            if is_shared(missing) { missing.clone() } else { format!("{missing} at {}", one.replica) }
+        };
+        without.extend(one.without.iter().map(named));
+    }
+    let quorum = output.first().map_or(0, |first| first.quorum);
+    let works = |word| output.iter().filter(|one| one.works == word).count();
+    let holding = works(ServiceLevel::Holding);
+    let lacks_quorum = output.len() >= quorum && output.len() - holding < quorum;
+    let word = if holding == output.len() || holding > 0 && lacks_quorum {
+        ServiceLevel::Holding
+    } else if works(ServiceLevel::Blind) > 0 && works(ServiceLevel::Full) + works(ServiceLevel::Degraded) == 0
+    {
+        ServiceLevel::Blind
+    } else if without.is_empty() {
+        ServiceLevel::Full
+    } else {
+        ServiceLevel::Degraded
+    };
+    (word, without)
+}

@@ -1,0 +1,245 @@
+//! Formats the ranking of all replicas and the case of a single replica for display.
+//!
+//! Invariant: a response that is reported but not enforced is marked as such wherever it appears.
+
+use serde::Serialize;
+use std::{collections::BTreeSet, fmt};
+
+use crate::common::text::write_table;
+use quorate_api::status::StatusSnapshot;
+use quorate_knowledge::conduct::{
+    ConductCase, ConductOverview, ConductResponse, LoggedOffence, OpenMotion, Reachability, ReplicaSummary,
+    VerifiedCase, comma_separated,
+};
+use quorate_types::{Millis, ReplicaIndex, UnixMillis, Utc, format_duration};
+
+/// The number of recent threat level changes in human-readable output.
+const SHOWN_CHANGES: usize = 8;
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "replicas")]
+pub(super) struct Ranking {
+    #[serde(flatten)]
+    overview: ConductOverview,
+    /// The peers that each replica currently reports as disconnected. Without a quorum the agreed state
+    /// cannot advance, so only this field stays up to date.
+    links: Reachability,
+}
+
+impl Ranking {
+    pub(super) fn of(mut overview: ConductOverview, output: &[StatusSnapshot]) -> Self {
+        let row = |replica: ReplicaIndex| {
+            let own = output.iter().find(|output| output.replica == replica.to_string())?;
+            Some(
+                own.peers
+                    .iter()
+                    .filter(|peer| !peer.connected)
+                    .filter_map(|peer| peer.replica.parse().ok())
+                    .collect(),
+            )
+        };
+        let links = Reachability(overview.reach.replicas().map(row).collect());
+        overview.replicas.sort_by_key(|summary| summary.standing);
+        Self { overview, links }
+    }
+
+    pub(super) fn is_degraded(&self) -> bool {
+        self.overview.replicas.iter().any(|summary| !summary.responses.is_empty())
+            || [&self.links, &self.overview.reach].iter().any(|reach| !reach.problems().is_empty())
+    }
+}
+
+impl fmt::Display for Ranking {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ConductOverview {
+            epoch,
+            protocol,
+            judged_ms,
+            replicas,
+            reach,
+            threat,
+            standby,
+            settings,
+            motions,
+            drill,
+        } = &self.overview;
+        let row = |summary: &ReplicaSummary| {
+            let kinds: BTreeSet<_> = summary.offences.iter().map(|offence| offence.kind.as_str()).collect();
+            let patterns = comma_separated(summary.patterns.iter().map(|noted| noted.pattern));
+            let (replica, standing) = (summary.replica.to_string(), summary.standing.to_string());
+            vec![
+                replica,
+                summary.owner.clone(),
+                standing,
+                patterns,
+                comma_separated(kinds),
+                summary.responses_in_words(settings.respond),
+            ]
+        };
+        write_table(
+            f,
+            &["REPLICA", "OWNER", "STANDING", "PATTERNS", "PROVEN", "RESPONSES"],
+            replicas.iter().map(row),
+        )?;
+        writeln!(f, "epoch {epoch} uses {}; {}", protocol.name(), evaluation_time_text(*judged_ms))?;
+        let timer = if threat.level.halves_timer() { "half the timeout" } else { "the normal timeout" };
+        writeln!(
+            f,
+            "threat level {}, which recommends {} with {timer}",
+            threat.level,
+            threat.level.protocol().name()
+        )?;
+        for change in threat.history.iter().rev().take(SHOWN_CHANGES) {
+            writeln!(f, "  {} {change}", Utc(change.at_ms))?;
+        }
+        standby.iter().try_for_each(|root| writeln!(f, "{root}"))?;
+        write_connectivity(f, reach)?;
+        self.links.problems().iter().try_for_each(|failure| writeln!(f, "current connections: {failure}"))?;
+        if let Some(record) = drill.as_ref().filter(|record| record.end.is_none()) {
+            writeln!(f, "drill in progress: {}", record.drill)?;
+        }
+        for OpenMotion { motion, signed_for, missing } in motions {
+            writeln!(f, "votes from {}, {missing} more needed: {motion}", comma_separated(signed_for))?;
+        }
+        write!(f, "settings: {settings}")
+    }
+}
+
+fn evaluation_time_text(at: UnixMillis) -> String {
+    if at == UnixMillis::ZERO {
+        "conduct has not been evaluated yet".to_owned()
+    } else {
+        format!("conduct was evaluated at {}", Utc(at))
+    }
+}
+
+/// Writes the connectivity matrix if there is a connectivity problem, and a one-line summary otherwise.
+fn write_connectivity(f: &mut fmt::Formatter<'_>, reach: &Reachability) -> fmt::Result {
+    let failures = reach.problems();
+    if failures.is_empty() {
+        let is_known = reach.0.iter().all(Option::is_some);
+        return writeln!(
+            f,
+            "{}",
+            if is_known {
+                "all replicas can reach each other"
+            } else {
+                "some replicas have not reported their connectivity recently"
+            }
+        );
+    }
+    let names: Vec<String> = reach.replicas().map(|replica| replica.to_string()).collect();
+    let heading: Vec<&str> = ["RECEIVES FROM"].into_iter().chain(names.iter().map(String::as_str)).collect();
+    let row = |observer: ReplicaIndex| {
+        let cell = |peer| match reach.receives_from(observer, peer) {
+            _ if peer == observer => "",
+            Some(true) => "yes",
+            Some(false) => "NO",
+            None => "?",
+        };
+        [observer.to_string()].into_iter().chain(reach.replicas().map(|peer| cell(peer).to_owned())).collect()
+    };
+    write_table(f, &heading, reach.replicas().map(row))?;
+    failures.iter().try_for_each(|failure| writeln!(f, "{failure}"))
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "case")]
+pub(super) struct CaseReport<'a> {
+    #[serde(flatten)]
+    case: &'a ConductCase,
+    signed_by: &'a [ReplicaIndex],
+}
+
+impl<'a> CaseReport<'a> {
+    pub(super) fn of(verified: &'a VerifiedCase) -> Self {
+        Self { case: verified.case(), signed_by: verified.signers() }
+    }
+}
+
+impl fmt::Display for CaseReport<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ConductCase {
+            epoch, judged_ms, keyid, summary, respond, observed, merged, reach, proofs, ..
+        } = self.case;
+        let ReplicaSummary {
+            replica,
+            owner,
+            standing,
+            patterns,
+            offences,
+            quarantines,
+            quarantine_left_ms,
+            ..
+        } = summary;
+        writeln!(
+            f,
+            "{replica} of epoch {epoch}, run by {owner}, has a standing of {standing}\n  key {keyid}"
+        )?;
+        for noted in patterns {
+            writeln!(f, "pattern: {noted}, since {}", Utc(noted.since_ms))?;
+        }
+        for LoggedOffence { kind, epoch, about, digest, at_ms } in offences {
+            writeln!(
+                f,
+                "proven: {}, {about} of epoch {epoch}, logged at {}\n  evidence {digest}",
+                kind.as_str(),
+                Utc(*at_ms)
+            )?;
+        }
+        if !summary.responses.is_empty() {
+            writeln!(f, "responses: {}", summary.responses_in_words(*respond))?;
+        }
+        if *quarantine_left_ms > Millis::ZERO {
+            let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
+            writeln!(
+                f,
+                "  quarantine {quarantines} ends in {}, or in half that time if the replica votes \
+                 correctly",
+                format_duration(left)
+            )?;
+        }
+        write_advice(f, summary)?;
+        let observers: Vec<String> = observed.keys().map(ToString::to_string).collect();
+        let heading: Vec<&str> =
+            ["COUNTER", "MERGED"].into_iter().chain(observers.iter().map(String::as_str)).collect();
+        let counters: BTreeSet<_> = observed.values().flat_map(|counts| counts.keys()).collect();
+        let row = |counter: &_| {
+            let counts = [merged]
+                .into_iter()
+                .chain(observed.values())
+                .map(|it| it.get(counter).unwrap_or(&0).to_string());
+            [<&str>::from(counter).to_owned()].into_iter().chain(counts).collect()
+        };
+        write_table(f, &heading, counters.into_iter().map(row))?;
+        write_connectivity(f, reach)?;
+        write!(
+            f,
+            "verified: signed by {}; proofs included: {}; {}",
+            comma_separated(self.signed_by),
+            proofs.len(),
+            evaluation_time_text(*judged_ms)
+        )
+    }
+}
+
+fn write_advice(f: &mut fmt::Formatter<'_>, summary: &ReplicaSummary) -> fmt::Result {
+    let replica = summary.replica;
+    if summary.responses.contains(&ConductResponse::QuarantineProposed) {
+        writeln!(
+            f,
+            "  next: contact its owner first; operators can then vote with `quorate replica quarantine \
+             {replica}`"
+        )?;
+    }
+    if summary.responses.contains(&ConductResponse::RemovalProposed) {
+        writeln!(
+            f,
+            "  next: prepare a new root for the owners to sign that removes this replica or replaces its \
+             key:"
+        )?;
+        writeln!(f, "    quorate cluster remove next.toml {replica}")?;
+        writeln!(f, "    quorate cluster replace next.toml {replica} --with HOST:PORT=KEY")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Parses a recorded series from a table with a time column and a value column. It does no file I/O and no
+//! detection.
+//!
+//! Invariant: samples are produced in row order, and their timestamps never decrease.
+
+use quorate_analyze::series::SeriesSample;
+use quorate_tables::{CsvTable, TableError};
+use quorate_types::{Quantity, UnixMillis};
+
+/// The name of the value column. Any name is accepted if there is only one column besides the time.
+const VALUE_COLUMN: &str = "value";
+
+/// The row counts of a recording.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct RowCounts {
+    pub(super) rows: usize,
+    /// The number of rows without a value.
+    pub(super) empty: usize,
+    /// The number of rows that are older than an earlier row. Samples are processed in row order, so these
+    /// get the newest timestamp seen so far.
+    pub(super) older: usize,
+}
+
+/// Calls `each` with every row's original timestamp text and its sample, if it has a value. On error, the
+/// caller must discard the rows it has received.
+pub(super) fn read(
+    bytes: &[u8],
+    mut each: impl FnMut(&str, Option<SeriesSample>),
+) -> Result<RowCounts, TableError> {
+    let table = CsvTable::parse(bytes, &[VALUE_COLUMN], &[])?;
+    let column = value_column(&table)?;
+    let mut counted = RowCounts::default();
+    let (mut newest, mut newest_line) = (UnixMillis::ZERO, table.header_line());
+    for row in table.rows() {
+        let row = row?;
+        let (written, at) = row.time()?;
+        if at < newest {
+            counted.older += 1;
+        } else {
+            (newest, newest_line) = (at, row.line());
+        }
+        let value = row.number(column)?.map(|number| {
+            let value = number.parse().ok().and_then(|value: f64| Quantity::from_f64(value).ok());
+            value.ok_or_else(|| {
+                row.refuse(Some(column), format!("{number} is outside the range -1e29 to 1e29"))
+            })
+        });
+        let sample = value.transpose()?.map(|value| SeriesSample { at: newest, value });
+        counted.rows += 1;
+        counted.empty += usize::from(sample.is_none());
+        each(&written, sample);
+    }
+    let wrong = |line, why| Err(TableError { line, column: None, why });
+    let RowCounts { rows, empty, older } = counted;
+    if rows == empty {
+        let why = "there are no samples; at least one row with a value must follow the header";
+        return wrong(table.header_line(), why.to_owned());
+    }
+    if older * 2 > rows {
+        let why = format!(
+            "{older} of {rows} rows are older than this one but come after it; sort the file by time, \
+             or correct this timestamp"
+        );
+        return wrong(newest_line, why);
+    }
+    Ok(counted)
+}
+
+fn value_column(table: &CsvTable<'_>) -> Result<usize, TableError> {
+    let others: Vec<usize> = table.value_columns().collect();
+    match (table.column(VALUE_COLUMN), others.as_slice()) {
+        (Some(column), _) | (None, &[column]) => Ok(column),
+        (None, _) => {
+            let columns = table.names().join(", ");
+            let why = format!("the columns are {columns}; name the one to analyze `{VALUE_COLUMN}`");
+            Err(TableError { line: table.header_line(), column: None, why })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RowCounts, read};
+
+    #[test]
+    fn an_older_time_counts_as_the_newest_and_a_row_without_a_value_is_counted() {
+        let file = b"timestamp,value\r\n20,1\r\n10,-2.5e1\r\n25,\r\n26,NaN\r\n30,3\r\n\r\n\n";
+        let mut seen = Vec::new();
+        let counted = read(file, |written, sample| {
+            seen.push((
+                written.to_owned(),
+                sample.map(|sample| (sample.at.as_millis(), sample.value.to_string())),
+            ));
+        });
+        assert_eq!(counted, Ok(RowCounts { rows: 5, empty: 2, older: 1 }));
+        let sample = |at, value: &str| Some((at, value.to_owned()));
+        let expected = [
+            ("20", sample(20_000, "1")),
+            ("10", sample(20_000, "-25")),
+            ("25", None),
+            ("26", None),
+            ("30", sample(30_000, "3")),
+        ];
+        assert_eq!(seen, expected.map(|(written, sample)| (written.to_owned(), sample)));
+    }
+
+    #[test]
+    fn the_only_column_beside_the_time_is_the_value() {
+        let values = |file: &str| {
+            let mut values = Vec::new();
+            read(file.as_bytes(), |_, sample| values.extend(sample.map(|sample| sample.value.to_string())))?;
+            Ok::<_, super::TableError>(values)
+        };
+        assert_eq!(values("Time,\"{job=\"\"a\"\"}\"\n1700000000000,5\n"), Ok(vec!["5".to_owned()]));
+        assert_eq!(values("Date,Time,load\n2024-04-13,08:00,5\n"), Ok(vec!["5".to_owned()]));
+        let refused =
+            values("time,cpu,memory\n1,2,3\n").expect_err("the value column is ambiguous").to_string();
+        assert!(refused.contains("line 1: the columns are time, cpu, memory; name the one"), "{refused}");
+    }
+
+    #[test]
+    fn an_empty_or_unsorted_recording_is_rejected() {
+        let rows = [
+            ("timestamp,value", "line 1: there are no samples"),
+            ("timestamp,value\n1,\n", "line 1: there are no samples"),
+            ("timestamp,value\n1,1e30\n", "line 2, column value: 1e30 is outside the range"),
+            ("timestamp,value\n3,1\n2,1\n1,1\n", "line 2: 2 of 3 rows are older"),
+            ("timestamp,value\n1,1\n99,1\n2,1\n3,1\n4,1\n", "line 3: 3 of 5 rows are older"),
+        ];
+        for (file, expected) in rows {
+            let reported = read(file.as_bytes(), |_, _| {}).expect_err(file).to_string();
+            assert!(reported.starts_with(expected), "{reported}");
+        }
+    }
+}

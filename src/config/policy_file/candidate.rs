@@ -1,0 +1,95 @@
+//! Decides whether one discovered item can become a target, so that an unusable item is skipped and does not
+//! invalidate the file.
+//!
+//! Only the item's name and size are checked. A problem in the table itself, such as an invalid key, is still
+//! an error in the file.
+
+use super::{PolicyFile, text::TargetTableText};
+use quorate_documents::{
+    genesis::{Genesis, GenesisError, check_labels},
+    policy::{Policy, PolicyMode, Target, TargetLabels},
+};
+use quorate_runtime::config_file::ConfigText;
+use quorate_types::{Millis, PublicKey, SecretKey, TargetId};
+
+const BAD_NAME: &str =
+    "not added, because its name is empty, has control characters or is longer than 255 bytes";
+const TAKEN_NAME: &str = "not added, because another target already has this `id`";
+const BAD_SIZE: &str =
+    "not added, because its size conflicts with the `min`, `max` or `max_step` of its table";
+const BAD_TEMPLATE: &str = "not added, because a policy with `for_each` does not fit its name or limits; change the policy, or name the target in `except`";
+
+/// A discovered item, as its row would describe it.
+pub(super) struct TargetCandidate {
+    pub(super) id: TargetId,
+    pub(super) labels: TargetLabels,
+    /// The item's size, if it is a pool.
+    pub(super) slots: Option<u32>,
+    /// Whether the item's ID differs from its name in the engine, because that name is not a valid `id`.
+    pub(super) is_renamed: bool,
+}
+
+/// Checks discovered items against the parts of a policy file that a new row must be compatible with.
+pub(super) struct CandidateValidator<'a> {
+    outline: &'a Genesis,
+    /// The table that gets the new rows.
+    table: TargetTableText,
+    policies: Vec<Policy>,
+    /// The targets that policies refer to by name. Checking against only these keeps the cost per item
+    /// independent of the fleet size.
+    named: Vec<Target>,
+    /// A placeholder agent key. No limit depends on the agent.
+    agent: PublicKey,
+}
+
+impl<'a> CandidateValidator<'a> {
+    pub(super) fn new(file: &'a PolicyFile, table: TargetTableText) -> Self {
+        let (outline, policies) = (&*file.outline, file.outline.declared());
+        let names = policies.iter().filter_map(|policy| Some(&policy.action.as_ref()?.target));
+        let mut named: Vec<Target> = names.filter_map(|id| outline.target(id)).cloned().collect();
+        named.sort_by(|one, other| one.id.cmp(&other.id));
+        named.dedup();
+        let agent = SecretKey::from_seed(&[0; 32]).public();
+        Self { outline, table: TargetTableText { each: None, ..table }, policies, named, agent }
+    }
+
+    /// Returns why the item cannot be added, if it cannot.
+    pub(super) fn rejection_reason(&self, candidate: TargetCandidate) -> Option<&'static str> {
+        let TargetCandidate { id, labels: mut own, slots, is_renamed } = candidate;
+        if check_labels(&own).is_err() {
+            return Some(BAD_NAME);
+        }
+        if self.outline.target(&id).is_some() {
+            return Some(TAKEN_NAME);
+        }
+        let mut table = self.table.clone();
+        if let Some(amount) = table.pool.as_mut().or(table.number.as_mut()) {
+            amount.get_mut().initial = slots;
+        }
+        let Ok(kind) = table.kind(ConfigText { file: "", text: "" }) else { return slots.map(|_| BAD_SIZE) };
+        if self.outline.templates().is_empty() {
+            return None;
+        }
+        table.labels.append(&mut own);
+        let target = Target {
+            id,
+            kind,
+            labels: table.labels,
+            mode: PolicyMode::Shadow,
+            cooldown: Millis::ZERO,
+            plans_per_hour: 1,
+            owner: "owner".to_owned(),
+            agent: self.agent,
+            seen: Vec::new(),
+        };
+        let targets = self.named.iter().cloned().chain([target]).collect();
+        let genesis =
+            Genesis::new(self.outline.rules, self.outline.parameters, targets, self.outline.sources.clone());
+        let misfits = match genesis.with_policies(&self.policies) {
+            Ok(genesis) => matches!(genesis.check_policies(), Err(GenesisError::Instances { .. })),
+            // If a template fails for an ordinary name, it needs a label that the table lacks.
+            Err(error) => is_renamed && matches!(error, GenesisError::Instances { .. }),
+        };
+        misfits.then_some(BAD_TEMPLATE)
+    }
+}

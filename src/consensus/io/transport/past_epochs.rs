@@ -1,0 +1,138 @@
+//! The exchange between replicas in different epochs (TRANSPORT-8): the replica in the later epoch sends the
+//! ending of the earlier one. The ending is opaque to this module, and the recipient verifies it.
+//!
+//! Invariant: no other data is exchanged across epochs.
+
+use bytes::Bytes;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::{
+    HANDSHAKE_TIMEOUT,
+    error::LinkError,
+    frame::{FrameReader, Greeting, Hello, LinkFrame, ProcessId, encode_frame},
+    shared::SharedLinkState,
+    tls,
+};
+use quorate_types::{Digest, Epoch, PublicKey, SecretKey};
+
+/// An error from querying a peer about an epoch.
+#[derive(Debug, thiserror::Error)]
+#[error("{address}: {error}")]
+pub struct ProbeError {
+    address: String,
+    error: LinkError,
+}
+
+impl SharedLinkState {
+    /// Handles a hello mismatch. If only the epochs differ, the side in the later epoch sends the ending of
+    /// the other side's epoch. Returns an error that describes the mismatch.
+    pub(super) async fn handle_hello_mismatch<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        theirs: Hello,
+        stream: &mut S,
+        arriving: &mut FrameReader,
+    ) -> LinkError {
+        if let Some(ending) = self.past.endings.get(&theirs.epoch()).filter(|_| theirs.is_before(&self.hello))
+        {
+            send_ending(ending, stream, arriving).await;
+        } else if self.hello.is_before(&theirs)
+            && let Ok(LinkFrame::Ended(ending)) = arriving.next(stream).await
+        {
+            self.epoch_ending.send_replace(Some(ending));
+        }
+        LinkError::Hello { ours: self.hello.to_string(), theirs: theirs.to_string() }
+    }
+}
+
+/// Sends an epoch ending. Errors are ignored, because the remote side retries.
+async fn send_ending<S: AsyncRead + AsyncWrite + Unpin>(
+    ending: &Bytes,
+    stream: &mut S,
+    arriving: &mut FrameReader,
+) {
+    let reported = async {
+        stream.write_all(&encode_frame(&LinkFrame::Ended(ending.clone()))).await?;
+        stream.flush().await
+    };
+    if reported.await.is_ok() {
+        // Closing a socket with unread data resets the connection, so wait for the remote side to close
+        // first.
+        while arriving.next(stream).await.is_ok() {}
+    }
+}
+
+/// Fetches the ending of an epoch from a peer. Returns `None` if the peer has not seen the epoch end.
+///
+/// # Errors
+/// Returns [`ProbeError`] if the peer does not respond or rejects this key, which may not belong to the peer's
+/// own epoch.
+pub async fn ask_how_it_ended(
+    cluster: Digest,
+    epoch: Epoch,
+    secret: &SecretKey,
+    peer: (PublicKey, &str),
+) -> Result<Option<Bytes>, ProbeError> {
+    Ok(probe_with_timeout(Hello::in_epoch(cluster, epoch), secret, peer).await?.ending)
+}
+
+/// Asks a peer whether a replica with this key has connected to it in this epoch. The peer keeps this
+/// information only until it restarts.
+///
+/// # Errors
+/// Returns the same errors as [`ask_how_it_ended`].
+pub async fn peer_has_seen_key(
+    cluster: Digest,
+    epoch: Epoch,
+    secret: &SecretKey,
+    peer: (PublicKey, &str),
+) -> Result<bool, ProbeError> {
+    let answer = probe_with_timeout(Hello::in_epoch(cluster, epoch), secret, peer).await?;
+    Ok(answer.previous_process.is_some_and(|process| !process.is_probe()))
+}
+
+struct ProbeResponse {
+    previous_process: Option<ProcessId>,
+    ending: Option<Bytes>,
+}
+
+async fn probe_with_timeout(
+    hello: Hello,
+    secret: &SecretKey,
+    (peer, address): (PublicKey, &str),
+) -> Result<ProbeResponse, ProbeError> {
+    let asked = timeout(HANDSHAKE_TIMEOUT, probe(hello, secret, peer, address)).await;
+    let asked = asked.unwrap_or(Err(LinkError::HandshakeTimeout));
+    asked.map_err(|error| ProbeError { address: address.to_owned(), error })
+}
+
+async fn probe(
+    hello: Hello,
+    secret: &SecretKey,
+    peer: PublicKey,
+    address: &str,
+) -> Result<ProbeResponse, LinkError> {
+    let tcp = TcpStream::connect(address)
+        .await
+        .map_err(|error| LinkError::Connect { address: address.to_owned(), error })?;
+    let connector =
+        tls::connector(secret, peer).map_err(|error| LinkError::Handshake(std::io::Error::other(error)))?;
+    let mut stream = connector.connect(tls::server_name(), tcp).await.map_err(LinkError::Handshake)?;
+    let process = ProcessId::random_probe().map_err(|error| LinkError::Io(std::io::Error::other(error)))?;
+    stream.write_all(&encode_frame(&LinkFrame::Hello(Greeting { hello, process, met: None }))).await?;
+    stream.flush().await?;
+    let mut arriving = FrameReader::default();
+    let Greeting { hello: theirs, met: previous_process, .. } = arriving.read_greeting(&mut stream).await?;
+    if !hello.is_before(&theirs) {
+        return Ok(ProbeResponse { previous_process, ending: None });
+    }
+    match arriving.next(&mut stream).await? {
+        LinkFrame::Ended(ending) => Ok(ProbeResponse { previous_process, ending: Some(ending) }),
+        LinkFrame::Data(_) | LinkFrame::Hello(_) | LinkFrame::Ping { .. } | LinkFrame::Pong { .. } => {
+            Err(super::FrameError::Unexpected.into())
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The adaptive limit on the bytes of commands that a leader puts into a block (rule CONS-D3).
+//!
+//! Invariant: below [`NO_COOLDOWN_BYTES`] the limit grows with every commit, and it returns to the maximum soon
+//! after any outage.
+
+use crate::limits::{MAX_BLOCK_BYTES, MIN_BLOCK_SIZE_LIMIT};
+
+/// The size up to which the limit regrows without a cooldown. Views also fail for reasons other than block
+/// size, and faulty leaders can cause failures at will. Those failures must not delay commands below this
+/// size.
+const NO_COOLDOWN_BYTES: usize = MAX_BLOCK_BYTES / 4;
+
+/// The number of commits before a size that failed is first retried. This is only about a second, because the
+/// size may not have caused the failure.
+const INITIAL_COOLDOWN_COMMITS: u32 = 64;
+
+/// The maximum cooldown, in commits. This is a minute or more, so the views lost to each retry are
+/// comparatively few.
+const MAX_COOLDOWN_COMMITS: u32 = 1 << 10;
+
+#[derive(Clone, Debug)]
+pub(crate) struct BlockSizeLimit {
+    bytes: usize,
+    /// Whether views have failed since the last commit.
+    is_failing: bool,
+    /// The size at which views started to fail. The limit stays below it for the remaining commits of the
+    /// cooldown.
+    failed_bytes: usize,
+    cooldown_left: u32,
+    /// The cooldown, in commits, for the next size that fails.
+    next_cooldown: u32,
+}
+
+impl BlockSizeLimit {
+    /// Creates a limit that starts at the maximum block size.
+    pub(crate) const fn at_maximum() -> Self {
+        let bytes = MAX_BLOCK_BYTES;
+        Self {
+            bytes,
+            is_failing: false,
+            failed_bytes: bytes,
+            cooldown_left: 0,
+            next_cooldown: INITIAL_COOLDOWN_COMMITS,
+        }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the average bytes per block that an honest leader is guaranteed to give a submitter with a
+    /// backlog. `commits` is the number of commits since views last failed. It is needed because the leader's
+    /// limit may have shrunk further than this replica's.
+    pub(crate) fn fair_share(&self, submitters: usize, commits: Option<u64>) -> u64 {
+        let regrown =
+            commits.map_or(u64::MAX, |it| it.saturating_add(1).saturating_mul(MIN_BLOCK_SIZE_LIMIT as u64));
+        regrown.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64) / (2 * submitters) as u64
+    }
+
+    /// Halves the limit after a view with the longest timeout ended without a certificate.
+    pub(crate) fn view_failed(&mut self) {
+        if !self.is_failing {
+            (self.is_failing, self.failed_bytes, self.cooldown_left) =
+                (true, self.bytes.max(NO_COOLDOWN_BYTES), self.next_cooldown);
+            self.next_cooldown = (self.next_cooldown * 2).min(MAX_COOLDOWN_COMMITS);
+        }
+        self.bytes = (self.bytes / 2).max(MIN_BLOCK_SIZE_LIMIT);
+    }
+
+    /// Raises the limit after a commit, unless a cooldown prevents it.
+    pub(crate) fn committed(&mut self) {
+        self.is_failing = false;
+        self.cooldown_left = self.cooldown_left.saturating_sub(1);
+        let grown = (self.bytes + MIN_BLOCK_SIZE_LIMIT).min(MAX_BLOCK_BYTES);
+        if grown < self.failed_bytes || self.cooldown_left == 0 {
+            self.bytes = grown;
+        }
+        if self.bytes == MAX_BLOCK_BYTES {
+            self.next_cooldown = INITIAL_COOLDOWN_COMMITS;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BlockSizeLimit, INITIAL_COOLDOWN_COMMITS, MAX_COOLDOWN_COMMITS};
+    use crate::limits::{MAX_BLOCK_BYTES, MIN_BLOCK_SIZE_LIMIT};
+
+    #[test]
+    fn the_limit_halves_while_views_fail_and_recovers_soon_after_any_outage() {
+        let mut capacity = BlockSizeLimit::at_maximum();
+        for outage in [1, 2, 1_000] {
+            for failed in 1..=outage {
+                capacity.view_failed();
+                assert_eq!(capacity.bytes(), (MAX_BLOCK_BYTES >> failed.min(60)).max(MIN_BLOCK_SIZE_LIMIT));
+            }
+            let commits = (1..).find(|_| {
+                capacity.committed();
+                capacity.bytes() == MAX_BLOCK_BYTES
+            });
+            let whole = MAX_BLOCK_BYTES / MIN_BLOCK_SIZE_LIMIT;
+            assert!(
+                commits <= Some(whole.max(INITIAL_COOLDOWN_COMMITS as usize)),
+                "{commits:?} after {outage}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_fair_share_is_never_more_than_a_leader_with_the_smallest_blocks_gives() {
+        let (mut leader, restarted) = (BlockSizeLimit::at_maximum(), BlockSizeLimit::at_maximum());
+        (0..20).for_each(|_| leader.view_failed());
+        for commits in 0..100 {
+            assert!(restarted.fair_share(4, Some(commits)) <= leader.bytes() as u64 / 8, "after {commits}");
+            leader.committed();
+        }
+        assert_eq!(restarted.fair_share(4, Some(100)), restarted.fair_share(4, None));
+    }
+
+    /// Simulates a command that is too large for the network and stays pending forever. Views fail whenever
+    /// it fits into a block.
+    #[test]
+    fn a_size_that_always_fails_is_retried_with_backoff() {
+        let mut capacity = BlockSizeLimit::at_maximum();
+        let too_large = MAX_BLOCK_BYTES / 3;
+        let mut tried = Vec::new();
+        for commit in 0..10_000_u32 {
+            if capacity.bytes() >= too_large {
+                tried.push(commit);
+                while capacity.bytes() >= too_large {
+                    capacity.view_failed();
+                }
+            }
+            capacity.committed();
+        }
+        assert!(tried.len() < 20, "{tried:?}");
+        let last = tried
+            .windows(2)
+            .next_back()
+            .expect("the size was tried more than once")
+            .iter()
+            .rev()
+            .copied()
+            .reduce(|a, b| a - b);
+        assert!(last >= Some(MAX_COOLDOWN_COMMITS), "{tried:?}");
+    }
+
+    /// Simulates 13 replicas, 4 of them faulty, where a run of seven leaders makes views fail in every
+    /// rotation regardless of block size.
+    #[test]
+    fn failures_unrelated_to_size_do_not_keep_shrinking_the_limit() {
+        let mut capacity = BlockSizeLimit::at_maximum();
+        for round in 0..10_000 {
+            capacity.view_failed();
+            (0..9).for_each(|_| capacity.committed());
+            assert!(capacity.bytes() >= 18 * MIN_BLOCK_SIZE_LIMIT, "{} in round {round}", capacity.bytes());
+        }
+        let commits = (1..).find(|_| {
+            capacity.committed();
+            capacity.bytes() == MAX_BLOCK_BYTES
+        });
+        assert!(commits <= Some(MAX_COOLDOWN_COMMITS + 100), "{commits:?}");
+    }
+}

@@ -1,0 +1,95 @@
+//! Tracks pending and recently committed commands, so that duplicates are not ordered again.
+//!
+//! A command is recorded once, on arrival, and is dropped together with its generation, so a commit costs
+//! nothing here. Invariant: a command is remembered while it is pending, and for at least one and at most two
+//! generations after its commit.
+
+use super::digest_map::{DigestMap, HashKey};
+use crate::limits::{REMEMBERED_BLOCKS, REMEMBERED_COMMANDS};
+use quorate_types::Digest;
+
+/// A sequence number assigned to each command on arrival.
+pub(crate) type Ticket = u64;
+
+/// A set of recent commands, kept in two generations. A generation ends after [`REMEMBERED_BLOCKS`] committed
+/// blocks or [`REMEMBERED_COMMANDS`] committed commands, whichever comes first.
+#[derive(Clone, Debug)]
+pub(crate) struct RecentCommands {
+    young: DigestMap<Ticket>,
+    old: DigestMap<Ticket>,
+    next: Ticket,
+    /// The numbers of blocks and commands committed in the young generation.
+    blocks: u64,
+    commands: usize,
+}
+
+impl RecentCommands {
+    pub(crate) fn new(key: HashKey) -> Self {
+        Self { young: DigestMap::new(key, 0), old: DigestMap::new(key, 0), next: 0, blocks: 0, commands: 0 }
+    }
+
+    pub(crate) const fn key(&self) -> HashKey {
+        self.young.key()
+    }
+
+    pub(crate) fn ticket(&self, digest: &Digest) -> Option<Ticket> {
+        self.young.get(digest).or_else(|| self.old.get(digest)).copied()
+    }
+
+    /// Records a command that is not yet pending, and returns its ticket.
+    pub(crate) fn insert(&mut self, digest: Digest) -> Ticket {
+        self.next += 1;
+        self.young.insert(digest, self.next);
+        self.next
+    }
+
+    /// Counts committed blocks and commands. If this ends a generation, the commands in `waiting` are carried
+    /// into the next one.
+    pub(crate) fn count(
+        &mut self,
+        blocks: u64,
+        commands: usize,
+        waiting: impl Iterator<Item = (Digest, Ticket)>,
+    ) {
+        self.blocks += blocks;
+        self.commands += commands;
+        if self.blocks >= REMEMBERED_BLOCKS || self.commands >= REMEMBERED_COMMANDS {
+            std::mem::swap(&mut self.young, &mut self.old);
+            self.young.clear();
+            waiting.for_each(|(digest, ticket)| self.young.insert(digest, ticket));
+            (self.blocks, self.commands) = (0, 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{HashKey, REMEMBERED_BLOCKS, REMEMBERED_COMMANDS, RecentCommands};
+    use quorate_types::Digest;
+
+    #[test]
+    fn commands_are_remembered_while_pending_and_for_one_to_two_generations() {
+        let mut remembered = RecentCommands::new(HashKey::default());
+        let waits = (Digest::ZERO, remembered.insert(Digest::ZERO));
+        for block in 0..3 * REMEMBERED_BLOCKS {
+            remembered.insert(Digest::of_value(&block));
+            remembered.count(1, 1, [waits].into_iter());
+            let has = |block: u64| remembered.ticket(&Digest::of_value(&block)).is_some();
+            assert!(has((block + 1).saturating_sub(REMEMBERED_BLOCKS)));
+            assert!(!(block + 1).checked_sub(2 * REMEMBERED_BLOCKS).is_some_and(has));
+            assert_eq!(remembered.ticket(&waits.0), Some(waits.1));
+        }
+    }
+
+    #[test]
+    fn the_command_limit_ends_a_generation_early() {
+        let mut remembered = RecentCommands::new(HashKey::default());
+        let digest = |number: usize| Digest::of_value(&(number as u64));
+        for number in 0..2 * REMEMBERED_COMMANDS {
+            remembered.insert(digest(number));
+            remembered.count(0, 1, std::iter::empty());
+        }
+        assert_eq!(remembered.ticket(&digest(REMEMBERED_COMMANDS - 1)), None);
+        assert!(remembered.ticket(&digest(REMEMBERED_COMMANDS)).is_some());
+    }
+}

@@ -1,0 +1,220 @@
+//! The PBFT timers, which decide when a replica resends its messages and when it requests a new primary
+//! (rules PBFT-V1, PBFT-I2).
+//!
+//! They sign and send nothing. Invariant: nothing times out unless a timer is running.
+
+use std::collections::BTreeMap;
+
+use crate::machine::{TimerAdjustment, ViewTimes};
+use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
+
+/// The number of progress checks per view timeout. A lost message then costs only part of the timeout.
+const CHECKS_PER_VIEW_TIMEOUT: u64 = 4;
+
+/// How many view timeouts a submitter's oldest command may wait while other commands are committed.
+///
+/// A primary that serves submitters round-robin includes the command in one of its next blocks, even if other
+/// submitters flood it.
+const MAX_COMMAND_WAIT_TIMEOUTS: u64 = 4;
+
+#[derive(Clone, Debug)]
+pub(super) struct ProgressTimers {
+    size: CommitteeSize,
+    times: ViewTimes,
+    timer_adjustment: TimerAdjustment,
+    /// The view of the most recent commit.
+    last_commit: View,
+    view_deadline: Option<Millis>,
+    next_check: Option<Millis>,
+    /// Whether anything was committed since the last progress check.
+    progressed: bool,
+    /// Each submitter's oldest pending command at the last progress check, and when it was first seen as the
+    /// oldest.
+    oldest: BTreeMap<ReplicaIndex, (Digest, Millis)>,
+}
+
+/// The result of a progress check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct ProgressCheck {
+    /// Whether nothing was committed since the last check.
+    pub(super) is_stuck: bool,
+    /// Whether some submitter's oldest command has been pending since the last check.
+    pub(super) has_delayed_command: bool,
+    /// Whether some submitter has waited for so long that the primary must be censoring it.
+    pub(super) has_censored_submitter: bool,
+}
+
+impl ProgressTimers {
+    pub(super) fn new(size: CommitteeSize, times: ViewTimes) -> Self {
+        Self {
+            size,
+            times,
+            timer_adjustment: TimerAdjustment::default(),
+            last_commit: View::ZERO,
+            view_deadline: None,
+            next_check: None,
+            progressed: false,
+            oldest: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the timeout of `view`.
+    fn duration(&self, view: View) -> Millis {
+        let times = ViewTimes { base: self.base_timeout(), ..self.times };
+        let grown =
+            times.timeout_after_failures(view.number().saturating_sub(self.last_commit.number().max(1)));
+        self.timer_adjustment.timeout_for_leader(self.size.leader(view), grown) // CONS-O4
+    }
+
+    /// Returns the view timeout that applies right after a commit.
+    pub(super) const fn base_timeout(&self) -> Millis {
+        self.timer_adjustment.max_base_timeout(self.times)
+    }
+
+    pub(super) fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
+        self.timer_adjustment = caution;
+    }
+
+    /// Returns how long a command may wait while others are committed.
+    pub(super) fn longest_wait(&self, view: View) -> Millis {
+        self.duration(view).times(MAX_COMMAND_WAIT_TIMEOUTS)
+    }
+
+    /// Returns whether the timeout of `view` has reached the maximum.
+    pub(super) fn has_max_timeout(&self, view: View) -> bool {
+        self.duration(view) >= self.times.most
+    }
+
+    /// Records a commit in `view`, and resets the view timer.
+    pub(super) fn record_commit(&mut self, view: View) {
+        self.last_commit = view.max(self.last_commit);
+        self.progressed = true;
+        self.view_deadline = None;
+    }
+
+    /// Resets the view timer, so that a newly requested or started view gets its full timeout.
+    pub(super) const fn reset_view_timer(&mut self) {
+        self.view_deadline = None;
+    }
+
+    /// Starts the view timer and the progress check timer, unless they are already running.
+    pub(super) fn start(&mut self, now: Millis, view: View) {
+        let duration = self.duration(view);
+        self.view_deadline.get_or_insert(now.plus(duration));
+        self.next_check.get_or_insert(now.plus(check_interval(duration)));
+    }
+
+    pub(super) fn stop(&mut self) {
+        (self.view_deadline, self.next_check) = (None, None);
+        self.oldest.clear();
+    }
+
+    pub(super) fn deadline(&self) -> Option<Millis> {
+        self.view_deadline.into_iter().chain(self.next_check).min()
+    }
+
+    /// Returns whether the view timer has expired. If so, clears it, so that it can start again.
+    pub(super) fn view_timer_expired(&mut self, now: Millis) -> bool {
+        let is_over = self.view_deadline.is_some_and(|gives_up| gives_up <= now);
+        if is_over {
+            self.view_deadline = None;
+        }
+        is_over
+    }
+
+    /// Checks the progress of the pending commands. Returns `None` if no check is due.
+    pub(super) fn check_progress(
+        &mut self,
+        now: Millis,
+        view: View,
+        oldest: impl Iterator<Item = (ReplicaIndex, Digest)>,
+    ) -> Option<ProgressCheck> {
+        self.next_check.take_if(|looks| *looks <= now)?;
+        let before = std::mem::take(&mut self.oldest);
+        let most = self.longest_wait(view);
+        let mut look =
+            ProgressCheck { is_stuck: !std::mem::take(&mut self.progressed), ..ProgressCheck::default() };
+        for (submitter, command) in oldest {
+            let since =
+                before.get(&submitter).filter(|(known, _)| *known == command).map(|(_, since)| *since);
+            look.has_delayed_command |= since.is_some();
+            look.has_censored_submitter |= since.is_some_and(|since| since.plus(most) <= now);
+            self.oldest.insert(submitter, (command, since.unwrap_or(now)));
+        }
+        Some(look)
+    }
+
+    /// Resets the wait time of all pending commands, so that a new primary is not blamed for the old one's
+    /// delay.
+    pub(super) fn reset_command_waits(&mut self) {
+        self.oldest.clear();
+    }
+}
+
+fn check_interval(duration: Millis) -> Millis {
+    Millis::new((duration.as_millis() / CHECKS_PER_VIEW_TIMEOUT).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ProgressCheck, ProgressTimers};
+    use crate::ViewTimes;
+    use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
+
+    const VIEW: View = View::new(1);
+
+    fn new_timers() -> ProgressTimers {
+        ProgressTimers::new(CommitteeSize::new(4).expect("4 is a valid committee size"), ViewTimes::default())
+    }
+
+    fn run_next_check(patience: &mut ProgressTimers, oldest: &[(u16, &str)]) -> ProgressCheck {
+        let now = patience.next_check.expect("the timer is running");
+        let oldest = oldest
+            .iter()
+            .map(|(submitter, name)| (ReplicaIndex::new(*submitter), Digest::of(name.as_bytes())));
+        let look = patience.check_progress(now, VIEW, oldest).expect("a check is due");
+        patience.start(now, VIEW);
+        look
+    }
+
+    /// Tests censorship detection (rule PBFT-V1).
+    #[test]
+    fn a_submitter_whose_oldest_command_stays_pending_during_commits_counts_as_censored() {
+        let mut patience = new_timers();
+        patience.start(Millis::ZERO, VIEW);
+        for number in 0..16 {
+            patience.record_commit(VIEW);
+            let served = format!("command {number}");
+            let look = run_next_check(&mut patience, &[(0, &served), (1, "left out")]);
+            let expected = ProgressCheck {
+                is_stuck: false,
+                has_delayed_command: number > 0,
+                has_censored_submitter: false,
+            };
+            assert_eq!(look, expected, "check {number}");
+        }
+        patience.record_commit(VIEW);
+        assert!(run_next_check(&mut patience, &[(1, "left out")]).has_censored_submitter);
+        patience.reset_command_waits();
+        assert!(!run_next_check(&mut patience, &[(1, "left out")]).has_censored_submitter);
+    }
+
+    #[test]
+    fn the_view_timeout_grows_without_commits_and_resets_with_each_commit() {
+        let mut patience = new_timers();
+        let time = |patience: &mut ProgressTimers, view| {
+            patience.reset_view_timer();
+            patience.start(Millis::ZERO, View::new(view));
+            patience.view_deadline.expect("the timer is running").as_millis()
+        };
+        assert_eq!([1, 2, 3, 4].map(|view| time(&mut patience, view)), [1_000, 1_500, 2_250, 3_375]);
+        patience.record_commit(View::new(4));
+        assert_eq!([4, 5].map(|view| time(&mut patience, view)), [1_000, 1_500]);
+        assert!(
+            !patience.view_timer_expired(Millis::new(1_499))
+                && patience.view_timer_expired(Millis::new(1_500))
+        );
+        patience.stop();
+        assert_eq!((patience.deadline(), patience.view_timer_expired(Millis::from_secs(99))), (None, false));
+    }
+}

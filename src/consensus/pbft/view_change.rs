@@ -1,0 +1,276 @@
+//! View changes: requesting a new primary, and starting its view (rules PBFT-V1 to PBFT-V5).
+//!
+//! Invariant: a replica enters a view only with a quorum of valid view changes, and never returns to an
+//! earlier view.
+
+use std::cmp::Reverse;
+
+use super::{
+    agreement::Pbft,
+    fairness::FairnessMonitor,
+    message::{NewView, PbftMessage, PbftRecord, PreparedBlock, ViewChange, new_view_body, view_change_body},
+    selection::NewViewSelection,
+};
+use crate::{
+    conduct::misbehaviour::{SignatureVerified, SlotStatement},
+    limits::PBFT_WINDOW,
+    machine::{Agreement, InputRejection, Machine, Output},
+    message::Message,
+    storage::record::ConsensusRecord,
+    voting::{
+        certificate::{QuorumCertificate, Verified},
+        slot::Slot,
+    },
+};
+use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
+
+impl Machine<Pbft> {
+    /// Requests the next view, because nothing was committed in time. If an earlier request still lacks a
+    /// quorum, resends that request instead (rule PBFT-V1).
+    pub(super) fn give_up_on_view(&mut self, now: Millis) {
+        self.observer.abandon_view(self.protocol.view, self.primary(self.protocol.view));
+        let target = self.protocol.target_view();
+        let asked = self.protocol.view_changes.values().filter(|change| change.get().view >= target).count();
+        if target == self.protocol.view || asked >= self.committee.size().quorum() {
+            let is_repeated = self.protocol.suspicions.sent_at(self.me, target.next()).is_some();
+            if self.protocol.timers.has_max_timeout(target) && !is_repeated {
+                self.block_size_limit.view_failed();
+            }
+            if self.protocol.suspicions.is_enabled {
+                self.suspect(now, target.next());
+            } else {
+                self.request_view(target.next());
+            }
+        } else {
+            self.resend_messages();
+        }
+    }
+
+    /// Forwards commands that the primary is holding back, and returns whether any forwarded commands are
+    /// overdue (rule PBFT-V6).
+    pub(super) fn check_fairness(&mut self, now: Millis) -> bool {
+        let (view, primary) = (self.protocol.view, self.primary(self.protocol.view));
+        if primary == self.me || self.protocol.target_view() != view {
+            return false;
+        }
+        let height = self.tree.committed_height();
+        // This replica is catching up, and old blocks cannot contain the commands that are pending now.
+        if self.protocol.high_qc.get().height.number() > height.number().saturating_add(PBFT_WINDOW) {
+            self.protocol.fairness.skip_to(height);
+            return false;
+        }
+        let commits = self.protocol.started_above.map(|start| height.number().saturating_sub(start.number()));
+        let share = self.block_size_limit.fair_share(self.committee.size().replicas(), commits);
+        let Pbft { fairness, timers, .. } = &mut self.protocol;
+        let due_since = fairness.check(self.me, &self.pending, height, share, now);
+        // Forward one submitter at a time, and the same commands at most once per timeout. An honest primary
+        // may just be busy.
+        let timer_ago = now.as_millis().checked_sub(timers.base_timeout().as_millis()).map(Millis::new);
+        if let Some(submitter) = fairness.next_to_forward(timer_ago) {
+            let commands = self.pending.oldest(Some(submitter));
+            let own =
+                self.pending.newest_of_each().find(|(whose, _)| *whose == self.me && submitter != self.me);
+            if let Some(through) = commands.last().and_then(|command| self.pending.ticket(command)) {
+                fairness.note_forwarded(submitter, through, own.map(|(_, ticket)| ticket), now);
+            }
+            self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
+        }
+        due_since.is_some_and(|since| since.plus(timers.longest_wait(view)) <= now)
+    }
+
+    /// Resets the measured wait time of every pending command.
+    pub(super) fn reset_command_waits(&mut self) {
+        self.protocol.timers.reset_command_waits();
+        self.protocol.fairness = FairnessMonitor::default();
+    }
+
+    pub(super) fn may_request_view(&self, view: View) -> bool {
+        let has_begun = self.protocol.view.max(self.protocol.high_qc.get().view) >= view;
+        !has_begun
+            && !self.is_signing_disabled()
+            && self.signer.last_signed_slot(StatementKind::ViewChange).view < view
+    }
+
+    /// Returns this replica's view change for a view that has not started, preceded by the suspicion
+    /// certificate that triggered it.
+    pub(super) fn own_view_change(&self) -> Vec<Message> {
+        let Some(change) =
+            self.protocol.last_view_change.as_ref().filter(|change| change.view > self.protocol.view)
+        else {
+            return Vec::new();
+        };
+        let certificate = self.protocol.suspicions.certificate.iter().filter(|it| it.view == change.view);
+        let messages =
+            certificate.cloned().map(PbftMessage::Suspected).chain([PbftMessage::ViewChange(change.clone())]);
+        messages.map(Message::Pbft).collect()
+    }
+
+    /// Signs, persists and broadcasts a view change for `view` (rule PBFT-V2).
+    pub(super) fn request_view(&mut self, view: View) {
+        if !self.may_request_view(view) {
+            return;
+        }
+        let decided = self.protocol.high_qc.get().clone();
+        // The block that this replica voted to commit may have been decided since.
+        let prepared =
+            self.protocol.prepared.clone().filter(|prepared| prepared.header.height > decided.height);
+        let body = view_change_body(view, &decided, prepared.as_ref());
+        let signature = self.signer.sign(StatementKind::ViewChange, Slot::view(view), &body);
+        let change = ViewChange { view, decided, prepared, sender: self.me, signature };
+        self.outputs
+            .push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::ViewChange(change.clone()))));
+        self.protocol.view_changes.insert(self.me, Verified::new_unchecked(change.clone()));
+        self.protocol.last_view_change = Some(change);
+        self.outputs.extend(self.own_view_change().into_iter().map(Output::Broadcast));
+        self.protocol.timers.reset_view_timer();
+    }
+
+    /// Requests a later view if f + 1 peers have requested one (rule PBFT-V3).
+    pub(super) fn try_join_view_change(&mut self) -> bool {
+        let target = self.protocol.target_view();
+        let others = self.protocol.view_changes.iter().filter(|(sender, _)| **sender != self.me);
+        let mut asked: Vec<_> =
+            others.map(|(_, change)| change.get().view).filter(|view| *view > target).collect();
+        asked.sort_by_key(|view| Reverse(*view));
+        let Some(view) = asked.get(self.committee.size().faults()).copied() else { return false };
+        self.request_view(view);
+        self.protocol.target_view() > target
+    }
+
+    pub(super) fn handle_view_change(
+        &mut self,
+        from: ReplicaIndex,
+        change: ViewChange,
+    ) -> Result<(), InputRejection> {
+        let known = self.protocol.view_changes.get(&change.sender).map(Verified::get);
+        if change.view <= self.protocol.view || known.is_some_and(|known| known.view >= change.view) {
+            if known == Some(&change) {
+                self.request_prepared_block(from, &change);
+            }
+            return Ok(());
+        }
+        let change = change.verify(&self.committee)?;
+        let ViewChange { view, decided, prepared, sender, signature } = change.get();
+        if *sender == self.me {
+            // CONS-R2: this replica's newest journaled view change is already in the table, so this one is
+            // missing from the journal.
+            self.mark_journal_lost(*view);
+            return Ok(());
+        }
+        let output = SlotStatement::new(
+            StatementKind::ViewChange,
+            Slot::view(*view),
+            *sender,
+            &view_change_body(*view, decided, prepared.as_ref()),
+            *signature,
+        );
+        self.record_statements([output], SignatureVerified::Yes);
+        if let Some(PreparedBlock { certificate, .. }) = prepared {
+            self.detect_lost_journal_in_qc(StatementKind::Prepare, certificate);
+            self.record_statements(
+                SlotStatement::votes(StatementKind::Prepare, certificate),
+                SignatureVerified::Yes,
+            );
+        }
+        self.detect_lost_journal_in_qc(StatementKind::Commit, decided);
+        self.absorb_qc(&Verified::new_unchecked(decided.clone()));
+        self.request_prepared_block(from, change.get());
+        self.protocol.view_changes.insert(change.get().sender, change);
+        Ok(())
+    }
+
+    /// Requests a view change's prepared block if this replica leads that view and lacks the block. It may
+    /// have to propose the block again.
+    fn request_prepared_block(&mut self, from: ReplicaIndex, change: &ViewChange) {
+        if let Some(prepared) = change.prepared.as_ref().filter(|prepared| !self.has_block(prepared))
+            && self.primary(change.view) == self.me
+        {
+            let message = Message::Pbft(PbftMessage::Wanted(prepared.certificate.block));
+            self.outputs.push_back(Output::Send { to: from, message });
+        }
+    }
+
+    /// Returns whether this replica has the prepared block, or has already committed its height.
+    fn has_block(&self, prepared: &PreparedBlock) -> bool {
+        prepared.header.height <= self.tree.committed_height()
+            || self.tree.contains(prepared.certificate.block)
+    }
+
+    /// Starts the requested view if this replica is its primary and has a quorum of view changes (rule
+    /// PBFT-V4).
+    pub(super) fn try_start_view(&mut self) -> bool {
+        let view = self.protocol.target_view();
+        let size = self.committee.size();
+        if view == self.protocol.view || self.primary(view) != self.me || self.is_signing_disabled() {
+            return false;
+        }
+        let changes =
+            self.protocol.view_changes.values().map(Verified::get).filter(|change| change.view == view);
+        // Skip view changes whose prepared block is unavailable, so that they cannot block the new view.
+        let changes =
+            changes.filter(|change| change.prepared.as_ref().is_none_or(|prepared| self.has_block(prepared)));
+        let changes: Vec<_> = changes.take(size.quorum()).cloned().collect();
+        if changes.len() < size.quorum() {
+            return false;
+        }
+
+        let signature =
+            self.signer.sign(StatementKind::NewView, Slot::view(view), &new_view_body(view, &changes));
+        let new_view = NewView { view, changes, signature };
+        self.outputs.push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::NewView(new_view.clone()))));
+        self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::NewView(new_view.clone()))));
+        self.enter_view(new_view);
+        true
+    }
+
+    pub(super) fn handle_new_view(&mut self, new_view: NewView) -> Result<(), InputRejection> {
+        let view = new_view.view;
+        if view <= self.protocol.view {
+            return Ok(());
+        }
+        let leader = self.primary(view);
+        let new_view = new_view.verify(&self.committee, leader, &self.protocol.view_changes)?.into_inner();
+        if leader == self.me {
+            self.mark_journal_lost(view); // CONS-R2.
+            return Ok(());
+        }
+        let body = new_view_body(view, &new_view.changes);
+        let output =
+            SlotStatement::new(StatementKind::NewView, Slot::view(view), leader, &body, new_view.signature);
+        self.record_statements([output], SignatureVerified::Yes);
+        self.outputs.push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::NewView(new_view.clone()))));
+        self.enter_view(new_view);
+        Ok(())
+    }
+
+    /// Enters the view of a verified new-view message (rule PBFT-V5).
+    fn enter_view(&mut self, new_view: NewView) {
+        if let Some(decided) = self.switch_view(new_view) {
+            self.absorb_qc(&decided);
+            self.prune_unneeded_blocks();
+        }
+    }
+
+    /// Switches to the new view like [`Self::enter`], but returns the certificate of the highest decided
+    /// block instead of applying it.
+    pub(super) fn switch_view(&mut self, new_view: NewView) -> Option<Verified<QuorumCertificate>> {
+        let NewViewSelection { decided, reproposal } =
+            NewViewSelection::from_view_changes(&new_view.changes)?;
+        let (decided, view) = (decided.clone(), new_view.view);
+        self.protocol.reproposal =
+            reproposal.map(|reproposal| (reproposal.header.height, reproposal.certificate.block));
+        self.protocol.view = view;
+        self.protocol.started_above = Some(decided.height);
+        self.protocol.new_view = Some(new_view);
+
+        self.protocol.proposals.clear();
+        self.protocol.view_changes.retain(|_, change| change.get().view > view);
+        self.protocol.timers.reset_view_timer();
+        self.reset_command_waits();
+        let next = self.slot(self.tree.committed_height().next());
+        self.protocol.prepares.prune_before(next);
+        self.protocol.commits.prune_before(next);
+        self.evidence_collector.enter(next);
+        Some(Verified::new_unchecked(decided))
+    }
+}

@@ -1,0 +1,200 @@
+//! Replays a history entry by entry, in the order in which it was written.
+//!
+//! This module does no I/O. Invariants: a checkpoint record only counts once its last entry has been read. If
+//! the first segments were removed, everything before the first complete checkpoint record is ignored.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use crate::{
+    Config, CoreRecovery, RecoveryError,
+    chain::block::Block,
+    checkpoints::checkpoint::StableCheckpoint,
+    journal::{EntryLocation, JournalEntry, JournalOpenError},
+    storage::{
+        archive::{Archive, ArchiveError},
+        checkpoint_record::{CheckpointRecordPart, ProtocolSafetyState, RecoveredCheckpointRecord},
+        record::{CHECKPOINT_RECORD, NOTE, RECORD},
+    },
+    voting::certificate::QuorumCertificate,
+};
+use quorate_types::{Digest, ProofTree, leaf_hash};
+
+/// The reason why a replica cannot be recovered from a journal. The replica must not sign anything.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryOpenError {
+    /// The journal itself is unusable.
+    #[error(transparent)]
+    Journal(#[from] JournalOpenError),
+    /// The journal's records contradict each other.
+    #[error(transparent)]
+    Records(#[from] RecoveryError),
+    /// An entry has an unknown kind or encoding.
+    #[error("the journal contains an entry that this version does not recognize")]
+    UnknownEntry,
+    /// The first segments are missing, and no complete checkpoint record replaces them.
+    #[error("the journal lacks its first segments and holds no whole checkpoint to begin at")]
+    NoBeginning,
+    /// A checkpoint record cannot be read back.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+}
+
+/// The location of a checkpoint record in the journal.
+#[derive(Debug)]
+pub(super) struct StoredCheckpointRecord {
+    pub(super) segment: u64,
+    pub(super) checkpoint: StableCheckpoint,
+    pub(super) chunks: Vec<EntryLocation>,
+    /// The Merkle tree from which the chunks' inclusion proofs are built.
+    pub(super) proofs: ProofTree,
+    /// Whether a peer has requested chunks of this snapshot since the newest checkpoint record was written.
+    pub(super) is_sent: bool,
+}
+
+/// The state accumulated while a journal is replayed.
+pub(super) struct HistoryReplay {
+    pub(super) recovery: CoreRecovery,
+    pub(super) archive: Archive,
+    pub(super) checkpoint_records: VecDeque<StoredCheckpointRecord>,
+    pub(super) notes: Vec<EntryLocation>,
+    /// Whether the first segments are missing and no complete checkpoint record has been read yet.
+    pub(super) needs_checkpoint: bool,
+    /// The error that caused the entries after the newest complete checkpoint record to be skipped.
+    pub(super) skipped_for: Option<RecoveryError>,
+    /// Whether the first segments have been removed, or `None` before the first entry is read.
+    is_pruned: Option<bool>,
+    config: Config,
+    partial_record: Option<PartialCheckpointRecord>,
+}
+
+/// A checkpoint record whose last entry has not been read yet.
+struct PartialCheckpointRecord {
+    segment: u64,
+    checkpoint: StableCheckpoint,
+    chunks: Vec<EntryLocation>,
+    leaves: Vec<Digest>,
+    notes: Vec<EntryLocation>,
+    blocks: Vec<(Arc<Block>, Option<QuorumCertificate>, EntryLocation)>,
+    safety: Option<ProtocolSafetyState>,
+}
+
+impl HistoryReplay {
+    pub(super) fn new(config: Config) -> Self {
+        let mut archive = Archive::default();
+        archive.continue_above(QuorumCertificate::genesis(&config.committee).height);
+        Self {
+            recovery: CoreRecovery::new(config.clone()),
+            archive,
+            checkpoint_records: VecDeque::new(),
+            notes: Vec::new(),
+            needs_checkpoint: false,
+            skipped_for: None,
+            is_pruned: None,
+            config,
+            partial_record: None,
+        }
+    }
+
+    pub(super) fn entry(&mut self, entry: &JournalEntry<'_>) -> Result<(), HistoryOpenError> {
+        if self.is_pruned.is_none() {
+            self.needs_checkpoint = entry.location.segment() > 1;
+            self.is_pruned = Some(self.needs_checkpoint);
+        }
+        match entry.kind {
+            CHECKPOINT_RECORD => {
+                let piece = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
+                return self.replay_checkpoint_part(piece, entry.location);
+            }
+            NOTE if !self.needs_checkpoint => self.notes.push(entry.location),
+            RECORD if !self.needs_checkpoint => {
+                let record = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
+                self.archive.index_record(&record, entry.location);
+                match self.recovery.record(record) {
+                    // Earlier releases could refer to a block that only existed in a removed segment. A later
+                    // checkpoint record contains everything that is needed.
+                    Err(missing @ RecoveryError::MissingBlock(_)) if self.is_pruned == Some(true) => {
+                        let fresh = Self::new(self.config.clone());
+                        *self = Self {
+                            needs_checkpoint: true,
+                            skipped_for: Some(missing),
+                            is_pruned: Some(true),
+                            ..fresh
+                        };
+                    }
+                    result => drop(result?),
+                }
+            }
+            NOTE | RECORD => {}
+            _ => return Err(HistoryOpenError::UnknownEntry),
+        }
+        // A checkpoint record's entries are consecutive, so one that was interrupted will never be completed.
+        self.partial_record = None;
+        Ok(())
+    }
+
+    fn replay_checkpoint_part(
+        &mut self,
+        piece: CheckpointRecordPart,
+        location: EntryLocation,
+    ) -> Result<(), HistoryOpenError> {
+        if let CheckpointRecordPart::Begin(checkpoint) = piece {
+            self.partial_record = Some(PartialCheckpointRecord {
+                segment: location.segment(),
+                checkpoint,
+                chunks: Vec::new(),
+                leaves: Vec::new(),
+                notes: Vec::new(),
+                blocks: Vec::new(),
+                safety: None,
+            });
+            return Ok(());
+        }
+        // The start of this checkpoint record may have been removed.
+        let Some(base) = &mut self.partial_record else { return Ok(()) };
+        match piece {
+            CheckpointRecordPart::Begin(_) => {}
+            CheckpointRecordPart::Chunk(chunk) => {
+                base.chunks.push(location);
+                base.leaves.push(leaf_hash(&chunk));
+            }
+            CheckpointRecordPart::Note(_) => base.notes.push(location),
+            CheckpointRecordPart::Block { block, certificate } => {
+                base.blocks.push((block, certificate, location))
+            }
+            CheckpointRecordPart::HotStuff(safety) => {
+                base.safety = Some(ProtocolSafetyState::HotStuff(safety))
+            }
+            CheckpointRecordPart::Pbft(safety) => base.safety = Some(ProtocolSafetyState::Pbft(safety)),
+            CheckpointRecordPart::End => return self.finish_checkpoint_record(),
+        }
+        Ok(())
+    }
+
+    fn finish_checkpoint_record(&mut self) -> Result<(), HistoryOpenError> {
+        let Some(base) = self.partial_record.take() else { return Ok(()) };
+        let PartialCheckpointRecord { segment, checkpoint, chunks, leaves, notes, blocks, safety } = base;
+        let safety = safety.ok_or(HistoryOpenError::UnknownEntry)?;
+        self.archive.continue_above(checkpoint.height());
+        let mut restated = Vec::with_capacity(blocks.len());
+        for (block, certificate, location) in blocks {
+            self.archive.restore_block(&block, certificate.is_some(), location);
+            restated.push((block, certificate));
+        }
+        self.recovery.replay_checkpoint_record(RecoveredCheckpointRecord {
+            checkpoint: checkpoint.clone(),
+            blocks: restated,
+            safety,
+        })?;
+        let proofs = ProofTree::of(leaves);
+        self.checkpoint_records.push_back(StoredCheckpointRecord {
+            segment,
+            checkpoint,
+            chunks,
+            proofs,
+            is_sent: false,
+        });
+        self.notes = notes;
+        self.needs_checkpoint = false;
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! Lists the policies that currently cannot act, based on the agreed readings and on the telemetry that this
+//! replica received.
+//!
+//! Only the status uses this module. The control loop does not depend on it.
+
+use crate::{Cycle, TelemetryProblemTracker, UndecidedReason};
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Condition, split_instance_name},
+    reading::IndicatorReading,
+};
+use quorate_knowledge::fold::ReplicatedState;
+use quorate_monitor::{Arrival, Catalog};
+use quorate_plan::{HoldReason, MAX_CONSECUTIVE_FAILURES, PlanningReport, PolicyReport};
+
+/// The value of `by` for a policy that has never read a value.
+pub const NEVER_SEEN: &str = "never_seen";
+/// The value of `by` for a policy whose metric arrives in a form that it can never read.
+pub const UNUSABLE: &str = "unusable_series";
+/// The value of `by` for a policy whose reading is unknown, or a range that is too wide.
+pub const UNDECIDED: &str = "undecided";
+/// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
+pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
+
+/// The value of `by` for a template that has halted.
+pub const HALTED: &str = "halted";
+
+/// A policy that currently cannot detect its symptom or act on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockedPolicy {
+    /// The policy's name.
+    pub policy: String,
+    /// The machine-readable reason, used as a metric label.
+    pub by: &'static str,
+    /// The human-readable description of the reason.
+    pub detail: String,
+}
+
+/// Returns whether the reason label `by` means that the policy currently cannot detect its symptom.
+#[must_use]
+pub fn is_blind(by: &str) -> bool {
+    [UNUSABLE, UNDECIDED].contains(&by)
+}
+
+/// Lists all blocked policies after a control cycle.
+#[must_use]
+pub fn all(
+    report: &PlanningReport,
+    cycle: &Cycle,
+    visibility: &TelemetryProblemTracker,
+    catalog: &Catalog,
+) -> Vec<BlockedPolicy> {
+    let genesis = cycle.state().genesis();
+    let learning = cycle.unready_detectors().map(|(policy, by, detail)| BlockedPolicy {
+        policy: policy.to_owned(),
+        by,
+        detail,
+    });
+    let halted = cycle.state().halts().iter().map(|(policy, halt)| BlockedPolicy {
+        policy: policy.clone(),
+        by: HALTED,
+        detail: HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }.to_string(),
+    });
+    let unseen =
+        without_data(report).map(|status| explain_unseen(status, genesis, visibility.readings(), catalog));
+    halted
+        .chain(unseen)
+        .chain(undecided(genesis, visibility, catalog))
+        .chain(failing(cycle.state()))
+        .chain(learning)
+        .collect()
+}
+
+/// Lists the policies that had no data to evaluate in a control cycle. A template is listed only if none of
+/// its instances had data. For example, most DAGs have never failed, and that should not raise an alert.
+pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = BlockedPolicy> {
+    fn declared_name(line: &PolicyReport) -> &str {
+        split_instance_name(&line.policy).map_or(line.policy.as_str(), |(template, _)| template)
+    }
+    report.policies.chunk_by(|one, next| declared_name(one) == declared_name(next)).filter_map(|lines| {
+        let (by, detail) = lines[0].decision.blocked_reason()?;
+        let none_sees = lines
+            .iter()
+            .all(|line| line.decision == lines[0].decision || line.decision.blocked_reason().is_some());
+        none_sees.then(|| BlockedPolicy { policy: declared_name(&lines[0]).to_owned(), by, detail })
+    })
+}
+
+/// Lists the policies that are suspended because too many of their plans in a row made things worse.
+pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = BlockedPolicy> {
+    let targets = (0..state.genesis().targets.len()).filter_map(|place| state.target(place));
+    let records = targets.flat_map(|target| &target.records);
+    records.filter(|(_, record)| record.failures_in_a_row >= MAX_CONSECUTIVE_FAILURES).map(
+        |(policy, record)| BlockedPolicy {
+            policy: policy.clone(),
+            by: "keeps_failing",
+            detail: HoldReason::KeepsFailing { times: record.failures_in_a_row }.to_string(),
+        },
+    )
+}
+
+/// Replaces the generic "never seen" detail with a description of what did arrive. `readings` are those of
+/// the newest closed window.
+fn explain_unseen(
+    mut status: BlockedPolicy,
+    genesis: &Genesis,
+    readings: &[IndicatorReading],
+    catalog: &Catalog,
+) -> BlockedPolicy {
+    let declaration = genesis
+        .declarations()
+        .find(|(declared, _)| status.by == NEVER_SEEN && declared.name == status.policy);
+    let Some((place, policy)) =
+        declaration.and_then(|(_, places)| Some((places.start, genesis.policies[places].first()?)))
+    else {
+        return status;
+    };
+    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
+    let mut unseen = indicators.zip(genesis.readings_of(place, readings));
+    let Some((indicator, _)) =
+        unseen.find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))
+    else {
+        return status;
+    };
+    let name = indicator.selector.name.escape_debug();
+    match catalog.explain(indicator) {
+        Arrival::Nothing => status.detail = format!("no samples of its series {name} have been received"),
+        Arrival::Pending(_) if matches!(policy.condition, Condition::Inactivity { .. }) => {
+            status.detail = format!("samples of {name} are arriving, but the value has not increased yet");
+        }
+        Arrival::Pending(detail) => status.detail = detail,
+        Arrival::Unusable(detail) => {
+            (status.by, status.detail) = (UNUSABLE, detail);
+        }
+    }
+    status
+}
+
+/// Lists the policies whose current reading is inconclusive, and those whose threshold cannot be evaluated
+/// with the histogram's bucket boundaries.
+fn undecided(
+    genesis: &Genesis,
+    visibility: &TelemetryProblemTracker,
+    catalog: &Catalog,
+) -> Vec<BlockedPolicy> {
+    let status = |policy: &str, by, detail| BlockedPolicy { policy: policy.to_owned(), by, detail };
+    let now = visibility.undecided().map(|(policy, why)| {
+        let detail = match why {
+            UndecidedReason::Unknown => {
+                "its reading is unknown, because samples of its source may be missing or reach too few replicas"
+                    .to_owned()
+            }
+            UndecidedReason::Range(value) => format!("its reading is the range {value}, which is too wide to evaluate the condition"),
+        };
+        status(policy, UNDECIDED, detail)
+    });
+    let always = genesis.declarations().filter_map(|(declared, places)| {
+        let detail = catalog.undecidable(genesis.policies[places].first()?, genesis.rules)?;
+        Some(status(&declared.name, INSIDE_BUCKET, detail))
+    });
+    now.chain(always).collect()
+}

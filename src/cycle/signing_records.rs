@@ -1,0 +1,260 @@
+//! Signing records: what this replica has signed outside consensus, stored so that it never signs a
+//! conflicting message.
+//!
+//! Invariant: the replica signs one report per window and one digest per subject, even across restarts.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeMap;
+
+use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
+use quorate_knowledge::log::command::EncodedCommand;
+use quorate_types::{ConductCounts, Digest, WindowIndex};
+
+/// The number of subjects remembered per target, shard and policy. A plan lapses within two or three cycles,
+/// and each head supersedes the previous one. Older subjects are never signed again, regardless of their
+/// content.
+const MAX_SUBJECTS_PER_NAME: usize = 16;
+
+/// The placeholder name that stores the highest number among all dropped names of one kind. No target or
+/// policy has an empty name.
+const DROPPED_NAMES: &str = "";
+
+/// A durable record of one message that this replica signed.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum SigningRecord {
+    /// A signed report. The exact bytes are stored so that only those are ever resent.
+    Report {
+        /// The window that the report covers.
+        window: WindowIndex,
+        /// The command's head, with the signature.
+        head: Vec<u8>,
+        /// The command's body.
+        body: Vec<u8>,
+    },
+    /// An endorsement.
+    Endorsed {
+        /// The subject of the endorsement.
+        subject: EndorsementSubject,
+        /// SHA-256 of the document's body.
+        digest: Digest,
+    },
+    /// A high-water mark. Any subject of this kind and name up to this number may have been signed, so none
+    /// of them is signed again.
+    Forgotten(EndorsementSubject),
+    /// A conduct statement.
+    Conduct {
+        /// The window that the statement covers.
+        window: WindowIndex,
+        /// The statement's totals. Later statements must not report lower ones.
+        totals: ConductCounts,
+    },
+}
+
+/// Whether this replica has already signed a subject.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SigningStatus {
+    /// The subject was never signed.
+    New,
+    /// This digest was signed for the subject.
+    Endorsed(Digest),
+    /// The subject is so old that its record was discarded, so nothing may be signed for it.
+    Forgotten,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SigningRecords {
+    /// The endorsed digests, keyed by subject kind and by target, shard or policy name. The names come from
+    /// the genesis.
+    endorsed: BTreeMap<(SubjectKind, String), EndorsementHistory>,
+    newest_report: Option<(WindowIndex, EncodedCommand)>,
+    newest_conduct: Option<(WindowIndex, ConductCounts)>,
+}
+
+/// The digests signed for one target, shard or policy, by subject number.
+#[derive(Debug, Default)]
+struct EndorsementHistory {
+    endorsed: BTreeMap<u64, Digest>,
+    /// The high-water mark of discarded records. Any number up to this one may have been signed.
+    forgotten: Option<u64>,
+}
+
+impl EndorsementHistory {
+    fn insert(&mut self, number: u64, digest: Digest) {
+        self.endorsed.insert(number, digest);
+        if self.endorsed.len() > MAX_SUBJECTS_PER_NAME
+            && let Some((oldest, _)) = self.endorsed.pop_first()
+        {
+            self.forgotten = self.forgotten.max(Some(oldest));
+        }
+    }
+
+    fn newest(&self) -> Option<u64> {
+        self.endorsed.last_key_value().map(|(number, _)| *number).max(self.forgotten)
+    }
+
+    fn status(&self, number: u64) -> SigningStatus {
+        match self.endorsed.get(&number) {
+            Some(digest) => SigningStatus::Endorsed(*digest),
+            None if self.forgotten.is_some_and(|forgotten| number <= forgotten) => SigningStatus::Forgotten,
+            None => SigningStatus::New,
+        }
+    }
+}
+
+impl SigningRecords {
+    pub(crate) fn insert(&mut self, seal: SigningRecord) {
+        match seal {
+            SigningRecord::Report { window, head, body } => {
+                self.newest_report = Some((window, EncodedCommand { head, body }));
+            }
+            // A checkpoint record repeats an older statement, and may come after a newer one in the journal.
+            SigningRecord::Conduct { window, .. }
+                if self.newest_conduct().is_some_and(|(newest, _)| window < *newest) => {}
+            SigningRecord::Conduct { window, totals } => self.newest_conduct = Some((window, totals)),
+            SigningRecord::Endorsed { subject, digest } => {
+                let EndorsementSubject { kind, number, of } = subject;
+                self.endorsed.entry((kind, of)).or_default().insert(number, digest);
+            }
+            SigningRecord::Forgotten(EndorsementSubject { kind, number, of }) => {
+                let numbers = self.endorsed.entry((kind, of)).or_default();
+                numbers.forgotten = numbers.forgotten.max(Some(number));
+            }
+        }
+    }
+
+    pub(crate) fn endorsed(&self, subject: &EndorsementSubject) -> SigningStatus {
+        let of_name = self.endorsed.get(&(subject.kind, subject.of.clone()));
+        match of_name.map_or(SigningStatus::New, |numbers| numbers.status(subject.number)) {
+            SigningStatus::New => {
+                let dropped = self.endorsed.get(&(subject.kind, DROPPED_NAMES.to_owned()));
+                dropped.map_or(SigningStatus::New, |dropped| dropped.status(subject.number))
+            }
+            known @ (SigningStatus::Endorsed(_) | SigningStatus::Forgotten) => known,
+        }
+    }
+
+    /// Drops the signing records of removed targets and policies whose numbers are all below `below`. One
+    /// high-water mark per kind replaces them, so nothing up to their newest number is signed again, even if
+    /// a name is reused.
+    pub(crate) fn drop_removed(&mut self, below: u64, is_removed: impl Fn(SubjectKind, &str) -> bool) {
+        let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut EndorsementHistory| {
+            name != DROPPED_NAMES && numbers.newest() < Some(below) && is_removed(*kind, name)
+        };
+        let dropped: Vec<_> = self.endorsed.extract_if(.., is_obsolete).collect();
+        for ((kind, _), numbers) in dropped {
+            let mark = self.endorsed.entry((kind, DROPPED_NAMES.to_owned())).or_default();
+            mark.forgotten = mark.forgotten.max(numbers.newest());
+        }
+    }
+
+    /// Returns all records that must survive a restart, in a valid order for restoring them.
+    pub(crate) fn all(&self) -> Vec<SigningRecord> {
+        let endorsed = self.endorsed.iter().flat_map(|((kind, of), numbers)| {
+            let subject = move |number| EndorsementSubject { kind: *kind, number, of: of.clone() };
+            let forgotten = numbers.forgotten.map(move |number| SigningRecord::Forgotten(subject(number)));
+            let kept = numbers.endorsed.iter();
+            let kept = kept.map(move |(number, digest)| SigningRecord::Endorsed {
+                subject: EndorsementSubject { kind: *kind, number: *number, of: of.clone() },
+                digest: *digest,
+            });
+            forgotten.into_iter().chain(kept)
+        });
+        let report = self.newest_report.iter().map(|(window, EncodedCommand { head, body })| {
+            SigningRecord::Report { window: *window, head: head.clone(), body: body.clone() }
+        });
+        let conduct =
+            self.newest_conduct.clone().map(|(window, totals)| SigningRecord::Conduct { window, totals });
+        report.chain(conduct).chain(endorsed).collect()
+    }
+
+    pub(crate) const fn newest_conduct(&self) -> Option<&(WindowIndex, ConductCounts)> {
+        self.newest_conduct.as_ref()
+    }
+
+    pub(crate) const fn newest_report(&self) -> Option<WindowIndex> {
+        match &self.newest_report {
+            Some((window, _)) => Some(*window),
+            None => None,
+        }
+    }
+
+    pub(crate) fn newest_report_command(&self) -> Option<EncodedCommand> {
+        self.newest_report.as_ref().map(|(_, command)| command.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MAX_SUBJECTS_PER_NAME, SigningRecord, SigningRecords, SigningStatus};
+    use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
+    use quorate_types::{Digest, WindowIndex};
+
+    fn subject(of: &str, number: u64) -> EndorsementSubject {
+        EndorsementSubject { kind: SubjectKind::Plan, number, of: of.to_owned() }
+    }
+
+    fn signed(of: &str, number: u64) -> SigningRecord {
+        SigningRecord::Endorsed { subject: subject(of, number), digest: Digest::of(&number.to_le_bytes()) }
+    }
+
+    #[test]
+    fn a_discarded_subject_is_never_treated_as_new_even_after_a_restore() {
+        let most = MAX_SUBJECTS_PER_NAME as u64;
+        let mut seals = SigningRecords::default();
+        seals.insert(SigningRecord::Report { window: WindowIndex::new(7), head: vec![1], body: vec![2] });
+        for number in 1..=most + 1 {
+            seals.insert(signed("pool", 10 * number));
+        }
+        seals.insert(signed("dag", 5));
+        let mut again = SigningRecords::default();
+        for seal in seals.all() {
+            again.insert(seal);
+        }
+        for seals in [&seals, &again] {
+            assert_eq!(seals.newest_report(), Some(WindowIndex::new(7)));
+            let known = |of, number| seals.endorsed(&subject(of, number));
+            let endorsed = |number: u64| SigningStatus::Endorsed(Digest::of(&number.to_le_bytes()));
+            let newest = 10 * (most + 1);
+            // A name that is signed often does not evict the records of a name that is signed rarely.
+            let cases = [
+                ("pool", 10, SigningStatus::Forgotten),
+                ("pool", 3, SigningStatus::Forgotten),
+                ("pool", 15, SigningStatus::New),
+                ("pool", 20, endorsed(20)),
+                ("pool", newest, endorsed(newest)),
+                ("pool", newest + 1, SigningStatus::New),
+                ("dag", 5, endorsed(5)),
+                ("dag", 4, SigningStatus::New),
+                ("other", 1, SigningStatus::New),
+            ];
+            for (of, number, expected) in cases {
+                assert_eq!(known(of, number), expected, "{of} {number}");
+            }
+        }
+    }
+
+    #[test]
+    fn removed_names_leave_one_mark_and_their_numbers_are_never_signed_again() {
+        let mut seals = SigningRecords::default();
+        (1..=100).for_each(|number| seals.insert(signed(&format!("removed-{number}"), number)));
+        seals.insert(signed("pool", 5));
+        seals.drop_removed(100, |_, name| name != "pool");
+        assert_eq!(seals.all().len(), 3, "the mark, the pool, and the name that was signed in this cycle");
+        let mut restarted = SigningRecords::default();
+        seals.all().into_iter().for_each(|seal| restarted.insert(seal));
+        restarted.insert(signed("removed-7", 101));
+        let known = |of, number| restarted.endorsed(&subject(of, number));
+        assert_eq!([known("removed-7", 7), known("removed-99", 99)], [SigningStatus::Forgotten; 2]);
+        assert_eq!([known("removed-7", 102), known("new", 100)], [SigningStatus::New; 2]);
+        assert!(matches!(known("pool", 5), SigningStatus::Endorsed(_)));
+    }
+
+    #[test]
+    fn the_number_of_records_per_name_is_bounded() {
+        let mut seals = SigningRecords::default();
+        for number in 0..10_000 {
+            seals.insert(signed("pool", number));
+        }
+        assert_eq!(seals.all().len(), MAX_SUBJECTS_PER_NAME + 1);
+    }
+}

@@ -1,0 +1,441 @@
+//! The settings and ports of a development cluster. They are saved as `dev.json` in its directory, so that a
+//! second start resumes it.
+//!
+//! Invariant: the settings that a cluster was created with never change, except for its ports and databases.
+
+use serde::{Deserialize, Serialize};
+use std::{
+    fs, io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use crate::database::DatabaseTemplate;
+use quorate_config::bootstrap::Layout;
+use quorate_runtime::durable::replace_file;
+
+/// The format version of the directory. It covers the layout and the formats of all files in it.
+const VERSION: u32 = 2;
+
+/// The options from the command line. An omitted option takes the saved value or the default.
+#[derive(Clone, Debug, Default)]
+pub struct DevOptions {
+    /// The number of replicas.
+    pub replicas: Option<u16>,
+    /// The first of the replicas' ports.
+    pub base_port: Option<u16>,
+    /// The relay's port.
+    pub otlp_port: Option<u16>,
+    /// The speed of the telemetry as a multiple of real time, as text.
+    pub speed: Option<String>,
+    /// The path of the policy file.
+    pub policy: Option<PathBuf>,
+    /// The URL template for the replicas' databases. Without it, the cluster uses a private Postgres server.
+    pub database: Option<DatabaseTemplate>,
+}
+
+/// The kind of Postgres server that a development cluster uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DatabaseKind {
+    /// A private server whose data is in the cluster's directory.
+    Private,
+    /// An existing, external server. Each replica's directory stores its database URL.
+    External,
+}
+
+/// The saved settings of a development cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DevSettings {
+    version: u32,
+    made_by: String,
+    /// The number of replicas.
+    pub replicas: u16,
+    /// The first of the replicas' ports. Each replica uses two.
+    pub base_port: u16,
+    /// The relay's port.
+    pub otlp_port: u16,
+    /// The speed of the telemetry as a multiple of real time.
+    pub speed: String,
+    /// The kind of Postgres server that the cluster uses.
+    pub database: DatabaseKind,
+    /// The policy file that the cluster is created from. `None` selects the default policies.
+    pub policy: Option<PathBuf>,
+}
+
+/// The fields of `dev.json` that are the same in every format version.
+#[derive(Deserialize)]
+struct DevVersionHeader {
+    version: u32,
+    made_by: Option<String>,
+}
+
+/// The settings for a directory, and whether its cluster has been created.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ResolvedDevSettings {
+    pub(crate) plan: DevSettings,
+    /// Whether the root exists, which means that the cluster was fully created.
+    pub(crate) is_created: bool,
+}
+
+/// The reason why a directory cannot be used with the given options.
+#[derive(Debug, thiserror::Error)]
+pub enum DevSettingsError {
+    /// The cluster was created with a different value for a flag.
+    #[error(
+        "{}: this cluster was created with {name} {made}, not {asked}; omit the flag to resume it, or \
+         choose another --data-dir", folder.display()
+    )]
+    MadeOtherwise {
+        /// The cluster directory.
+        folder: PathBuf,
+        /// The name of the flag.
+        name: &'static str,
+        /// The value that the cluster was created with.
+        made: String,
+        /// The requested value.
+        asked: String,
+    },
+    /// The directory has a format version that this version of quorate cannot read.
+    #[error(
+        "{}: created by quorate {made_by} (directory format {made}); this is quorate {}, which reads \
+         only format {VERSION}; choose another --data-dir, or delete this one if its data is not needed",
+        folder.display(), env!("CARGO_PKG_VERSION")
+    )]
+    OtherVersion {
+        /// The cluster directory.
+        folder: PathBuf,
+        /// The directory's format version.
+        made: u32,
+        /// The version of quorate that created the directory.
+        made_by: String,
+    },
+    /// `dev.json` cannot be parsed.
+    #[error(
+        "{}: damaged: {why}; restore it from a backup, or choose another --data-dir", path.display()
+    )]
+    Damaged {
+        /// The path of `dev.json`.
+        path: PathBuf,
+        /// The parse error.
+        why: String,
+    },
+    /// The directory contains a cluster that `quorate dev` did not create.
+    #[error(
+        "{}: contains a cluster (root.json) that `quorate dev` did not create (no dev.json); start its \
+         replicas with `quorate run`, or choose another --data-dir", folder.display()
+    )]
+    NotOurs {
+        /// The cluster directory.
+        folder: PathBuf,
+    },
+    /// Replicas have already run in the directory, but the root is missing.
+    #[error(
+        "{}: replicas have run here, but root.json is missing; restore it from a copy (each agent has \
+         one in its `envelopes`), or choose another --data-dir", folder.display()
+    )]
+    RootLost {
+        /// The cluster directory.
+        folder: PathBuf,
+    },
+    /// `dev.json` cannot be read or written.
+    #[error("{}: {error}", path.display())]
+    Io {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        #[source]
+        error: io::Error,
+    },
+    /// The replicas' ports would exceed 65535.
+    #[error(
+        "--base-port {base_port}: {replicas} replicas need {} consecutive ports, which would exceed \
+         port 65535; choose at most {}", replicas * 2, 65_536 - u32::from(*replicas) * 2
+    )]
+    Ports {
+        /// The first of the replicas' ports.
+        base_port: u16,
+        /// The number of replicas.
+        replicas: u16,
+    },
+    /// The relay's port is within the replicas' port range.
+    #[error(
+        "--otlp-port {otlp_port}: the replicas use ports {base_port} to {last}; choose a port outside \
+         that range, or another --base-port"
+    )]
+    Overlap {
+        /// The relay's port.
+        otlp_port: u16,
+        /// The replicas' first port.
+        base_port: u16,
+        /// The replicas' last port.
+        last: u16,
+    },
+}
+
+impl DevSettings {
+    /// Returns the directory's saved settings with the allowed overrides from `asked`, or new settings if
+    /// none are saved.
+    ///
+    /// # Errors
+    /// Returns [`DevSettingsError`] if the cluster was created with different settings, or not by `quorate dev`.
+    pub(crate) fn resolve(
+        directory: &Path,
+        asked: &DevOptions,
+    ) -> Result<ResolvedDevSettings, DevSettingsError> {
+        let layout = Layout::of(directory.to_owned());
+        let is_created = layout.root().exists();
+        let made = Self::read(directory)?;
+        if is_created && made.is_none() {
+            return Err(DevSettingsError::NotOurs { folder: directory.to_owned() });
+        }
+        if !is_created
+            && (0..u16::MAX).map_while(|place| existing_replica_directory(&layout, place)).any(has_journal)
+        {
+            return Err(DevSettingsError::RootLost { folder: directory.to_owned() });
+        }
+        if let (true, Some(made)) = (is_created, &made) {
+            made.check_unchanged(directory, asked)?;
+        }
+        let plan = Self::merged(made, asked);
+        plan.check_ports()?;
+        Ok(ResolvedDevSettings { plan, is_created })
+    }
+
+    fn read(directory: &Path) -> Result<Option<Self>, DevSettingsError> {
+        let path = Self::file(directory);
+        let text = match fs::read_to_string(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(DevSettingsError::Io { path, error }),
+        };
+        let damaged = |error: serde_json::Error| DevSettingsError::Damaged {
+            path: path.clone(),
+            why: error.to_string(),
+        };
+        let any: DevVersionHeader = serde_json::from_str(&text).map_err(damaged)?;
+        if any.version != VERSION {
+            return Err(DevSettingsError::OtherVersion {
+                folder: directory.to_owned(),
+                made: any.version,
+                made_by: any.made_by.unwrap_or_else(|| "of an earlier version".to_owned()),
+            });
+        }
+        serde_json::from_str(&text).map(Some).map_err(damaged)
+    }
+
+    /// Checks that the options do not change a setting that the root or the genesis depends on.
+    fn check_unchanged(&self, directory: &Path, asked: &DevOptions) -> Result<(), DevSettingsError> {
+        let replicas = asked.replicas.map(|number| number.to_string());
+        let policy = asked.policy.as_ref().map(|path| path.display().to_string());
+        let own = self.policy.as_ref().map_or("the default policies".to_owned(), |path| {
+            format!("{} (saved as genesis.toml)", path.display())
+        });
+        let kept = [
+            ("--replicas", self.replicas.to_string(), replicas),
+            ("--speed", self.speed.clone(), asked.speed.clone()),
+            ("--policy", own, policy.filter(|_| asked.policy != self.policy)),
+        ];
+        for (name, made, asked) in kept {
+            if let Some(asked) = asked.filter(|asked| *asked != made) {
+                return Err(DevSettingsError::MadeOtherwise {
+                    folder: directory.to_owned(),
+                    name,
+                    made,
+                    asked,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn merged(made: Option<Self>, asked: &DevOptions) -> Self {
+        let made = made.unwrap_or_else(|| Self {
+            version: VERSION,
+            made_by: env!("CARGO_PKG_VERSION").to_owned(),
+            replicas: 4,
+            base_port: 7100,
+            otlp_port: 4318,
+            speed: "1".to_owned(),
+            database: DatabaseKind::Private,
+            policy: None,
+        });
+        Self {
+            replicas: asked.replicas.unwrap_or(made.replicas),
+            base_port: asked.base_port.unwrap_or(made.base_port),
+            otlp_port: asked.otlp_port.unwrap_or(made.otlp_port),
+            speed: asked.speed.clone().unwrap_or(made.speed),
+            database: asked.database.as_ref().map_or(made.database, |_| DatabaseKind::External),
+            policy: asked.policy.clone().or(made.policy),
+            ..made
+        }
+    }
+
+    fn check_ports(&self) -> Result<(), DevSettingsError> {
+        let Self { replicas, base_port, otlp_port, .. } = *self;
+        let last = base_port.checked_add(replicas.saturating_mul(2).saturating_sub(1));
+        match last {
+            None => Err(DevSettingsError::Ports { base_port, replicas }),
+            Some(last) if (base_port..=last).contains(&otlp_port) => {
+                Err(DevSettingsError::Overlap { otlp_port, base_port, last })
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Saves the settings as `dev.json` in the directory.
+    ///
+    /// # Errors
+    /// Returns [`DevSettingsError::Io`] if the file cannot be written.
+    pub(crate) fn save(&self, directory: &Path) -> Result<(), DevSettingsError> {
+        let path = Self::file(directory);
+        let text = serde_json::to_vec_pretty(self).map_err(io::Error::other);
+        text.and_then(|text| replace_file(&path, &text)).map_err(|error| DevSettingsError::Io { path, error })
+    }
+
+    fn file(directory: &Path) -> PathBuf {
+        directory.join("dev.json")
+    }
+
+    /// Returns a replica's peer address and its API address.
+    #[must_use]
+    pub fn replica(&self, place: u16) -> (SocketAddr, SocketAddr) {
+        let peer = self.base_port + 2 * place;
+        (local(peer), local(peer + 1))
+    }
+
+    /// Returns the relay's listen address.
+    #[must_use]
+    pub fn otlp(&self) -> SocketAddr {
+        local(self.otlp_port)
+    }
+
+    /// Returns every address that must be free, with the flag that changes it.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
+        let replicas = (0..self.replicas).flat_map(|place| {
+            let (peer, http) = self.replica(place);
+            [(peer, "--base-port"), (http, "--base-port")]
+        });
+        replicas.chain([(self.otlp(), "--otlp-port")])
+    }
+}
+
+fn existing_replica_directory(layout: &Layout, place: u16) -> Option<PathBuf> {
+    Some(layout.replica(usize::from(place))).filter(|directory| directory.exists())
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is called on an iterator of owned paths")]
+fn has_journal(replica: PathBuf) -> bool {
+    replica.join("journal").exists()
+}
+
+fn local(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DatabaseKind, DevOptions, DevSettings, DevSettingsError, ResolvedDevSettings};
+    use std::{fs, path::Path};
+
+    fn resolve(directory: &Path, asked: &DevOptions) -> Result<ResolvedDevSettings, String> {
+        DevSettings::resolve(directory, asked).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn an_existing_cluster_can_change_its_ports_but_not_what_its_root_depends_on() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let asked = DevOptions { replicas: Some(5), speed: Some("20".to_owned()), ..DevOptions::default() };
+        let made = resolve(directory.path(), &asked).expect("the directory is new");
+        assert!(!made.is_created && made.plan.replicas == 5 && made.plan.otlp_port == 4318);
+        made.plan.save(directory.path()).expect("the directory exists");
+        fs::write(directory.path().join("root.json"), "").expect("the directory exists");
+
+        let again = resolve(directory.path(), &DevOptions::default()).expect("resumed");
+        assert_eq!(again, ResolvedDevSettings { is_created: true, ..made.clone() });
+        let moved = resolve(directory.path(), &DevOptions { base_port: Some(9100), ..DevOptions::default() });
+        assert_eq!(moved.expect("ports may change").plan, DevSettings { base_port: 9100, ..made.plan });
+        let rows = [
+            (DevOptions { replicas: Some(4), ..DevOptions::default() }, "created with --replicas 5, not 4"),
+            (
+                DevOptions { speed: Some("1".to_owned()), ..DevOptions::default() },
+                "created with --speed 20, not 1",
+            ),
+            (
+                DevOptions { policy: Some("my.toml".into()), ..DevOptions::default() },
+                "created with --policy the default policies, not my.toml",
+            ),
+        ];
+        for (asked, words) in rows {
+            let reported = resolve(directory.path(), &asked).expect_err(words);
+            assert!(reported.contains(words) && reported.contains("choose another --data-dir"), "{reported}");
+        }
+    }
+
+    #[test]
+    fn an_interrupted_bootstrap_can_be_repeated_with_any_flags() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let asked = DevOptions { replicas: Some(7), policy: Some("my.toml".into()), ..DevOptions::default() };
+        let made = resolve(directory.path(), &asked).expect("the directory is new").plan;
+        made.save(directory.path()).expect("the directory exists");
+        let again =
+            resolve(directory.path(), &DevOptions::default()).expect("the cluster is not created yet");
+        assert_eq!(again, ResolvedDevSettings { plan: made, is_created: false });
+        let other = resolve(directory.path(), &DevOptions { replicas: Some(1), ..DevOptions::default() });
+        assert_eq!(other.expect("nothing depends on it yet").plan.replicas, 1);
+    }
+
+    #[test]
+    fn incompatible_directories_are_rejected_with_advice() {
+        let plan = r#"{"version":2,"made_by":"0.1.0","replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1","database":"private","policy":null}"#;
+        let old = r#"{"version":1,"replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1"}"#;
+        let newer = plan.replace(":2,", ":3,").replace("0.1.0", "9.9.9").replace("null", "null,\"more\":1");
+        let rows: &[(&[(&str, &str)], &str)] = &[
+            (&[("dev.json", old)], "quorate of an earlier version (directory format 1)"),
+            (&[("dev.json", &newer)], "created by quorate 9.9.9 (directory format 3)"),
+            (&[("dev.json", &plan[..30])], "dev.json: damaged: EOF"),
+            (&[("dev.json", &plan.replace("speed", "sped"))], "dev.json: damaged: unknown field `sped`"),
+            (&[("root.json", "")], "that `quorate dev` did not create (no dev.json)"),
+            (&[("dev.json", plan), ("replicas/r0/journal", "")], "but root.json is missing; restore it"),
+        ];
+        for (files, words) in rows {
+            let directory = tempfile::tempdir().expect("a temporary directory");
+            for (name, text) in *files {
+                let path = directory.path().join(name);
+                fs::create_dir_all(path.parent().expect("the path has a parent"))
+                    .expect("the directory is writable");
+                fs::write(path, text).expect("the directory is writable");
+            }
+            let reported = resolve(directory.path(), &DevOptions::default()).expect_err(words);
+            assert!(reported.contains(words) && reported.contains("choose another --data-dir"), "{reported}");
+        }
+    }
+
+    #[test]
+    fn ports_must_be_in_range_and_not_overlap() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let refused = |base_port, otlp_port| {
+            let asked = DevOptions { base_port: Some(base_port), otlp_port, ..DevOptions::default() };
+            DevSettings::resolve(directory.path(), &asked)
+        };
+        let reported = refused(65_530, None).expect_err("eight ports are needed").to_string();
+        assert!(reported.contains("choose at most 65528"), "{reported}");
+        assert!(refused(65_528, None).is_ok());
+        assert!(matches!(refused(4311, None), Err(DevSettingsError::Overlap { last: 4318, .. })));
+        assert!(refused(4310, None).is_ok(), "the relay's port is the next one");
+        assert!(matches!(refused(7100, Some(7107)), Err(DevSettingsError::Overlap { .. })));
+    }
+
+    #[test]
+    fn the_use_of_external_databases_is_saved() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let database = "postgres://me@host/quorate_{replica}".parse().ok();
+        let made = resolve(directory.path(), &DevOptions { database, ..DevOptions::default() })
+            .expect("the directory is new");
+        made.plan.save(directory.path()).expect("the directory exists");
+        let again =
+            resolve(directory.path(), &DevOptions::default()).expect("the directory has saved settings");
+        assert_eq!(again.plan.database, DatabaseKind::External);
+    }
+}

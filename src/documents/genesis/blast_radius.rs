@@ -1,0 +1,69 @@
+//! Limits the blast radius. Tracks which targets are changing, overall and per template, and checks whether
+//! one more may change (PLAN-22, FOLD-P6).
+//!
+//! The caller decides what counts as changing. Invariant: no query scans all targets.
+
+use std::collections::BTreeSet;
+
+use super::Genesis;
+use crate::policy::Policy;
+
+/// The set of targets that have a change in flight, for one genesis.
+#[derive(Clone, Debug)]
+pub struct ChangingTargets {
+    target_indices: BTreeSet<usize>,
+    /// The number of changing targets for each template.
+    by_template: Vec<usize>,
+    /// The total number of targets, excluding removed ones.
+    target_count: usize,
+}
+
+impl ChangingTargets {
+    /// Creates the set from the indices of the changing targets.
+    pub fn new(genesis: &Genesis, places: impl IntoIterator<Item = usize>) -> Self {
+        let (by_template, target_count) =
+            (vec![0; genesis.templates().len()], genesis.present_targets().count());
+        let mut changing = Self { target_indices: BTreeSet::new(), by_template, target_count };
+        places.into_iter().for_each(|place| changing.set(genesis, place, true));
+        changing
+    }
+
+    /// Records whether the target at index `place` is changing.
+    pub fn set(&mut self, genesis: &Genesis, place: usize, is_changing: bool) {
+        let is_news =
+            if is_changing { self.target_indices.insert(place) } else { self.target_indices.remove(&place) };
+        let name = |place: &usize| &genesis.targets[*place].id;
+        for (template, count) in genesis.templates().iter().zip(&mut self.by_template) {
+            if is_news && template.targets.binary_search_by_key(&name(&place), name).is_ok() {
+                *count = if is_changing { *count + 1 } else { *count - 1 };
+            }
+        }
+    }
+
+    /// Checks whether a plan by `policy` for the target at index `place` would exceed a `changing_at_once`
+    /// limit. If so, returns the number of other changing targets and the limit.
+    #[must_use]
+    pub fn exceeded_limit(&self, genesis: &Genesis, policy: &Policy, place: usize) -> Option<(usize, usize)> {
+        let all = (self.target_indices.len(), self.target_count);
+        let set = genesis.template_for(policy).filter(|set| set.policy.acts_on_each()).and_then(|set| {
+            let index = genesis.templates().iter().position(|template| template.places == set.places)?;
+            Some((*self.by_template.get(index)?, set.targets.len()))
+        });
+        let own = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
+        let shares = [(all, Some(genesis.parameters.changing_milli)), (set.unwrap_or(all), own)];
+        let limits = shares.into_iter().filter_map(|((changing, targets), milli)| {
+            let others = changing.saturating_sub(usize::from(self.target_indices.contains(&place)));
+            Some((others, (targets * milli? as usize / 1000).max(1)))
+        });
+        limits.filter(|(others, most)| others >= most).min_by_key(|(_, most)| *most)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ChangingTargets {
+    #[must_use]
+    pub fn too_many(&self, genesis: &Genesis, policy: &Policy, place: usize) -> Option<(usize, usize)> {
+        self.exceeded_limit(genesis, policy, place)
+    }
+}

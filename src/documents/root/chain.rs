@@ -1,0 +1,264 @@
+//! The chain of roots. Each later root starts the next epoch, and is signed by the owners of both the
+//! previous root and the new one.
+//!
+//! This module checks signatures and keys. The fold decides whether the cluster can continue with the new
+//! root (rule FOLD-N6). Invariant: each root in [`Roots`] is the successor of the one before it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{Operators, ROOT_TYPE, RecoveryPoint, Root, RootError, VerifiedRoot};
+use quorate_types::{Committee, Digest, Envelope, Epoch, KeyId, PublicKey, SecretKey, from_strict_json, pae};
+
+/// The maximum length of a replica's address, in bytes. A host name has at most 253.
+const MAX_ADDRESS_BYTES: usize = 260;
+
+/// Returns whether `text` is a valid replica address of the form `host:port`.
+#[must_use]
+pub fn is_address(text: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_".contains(&byte);
+    text.len() <= MAX_ADDRESS_BYTES
+        && text.bytes().all(plain)
+        && text
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0))
+}
+
+/// The parts of the current root that the next root is verified against. It can be built without the current
+/// root's envelope.
+#[derive(Clone, Copy, Debug)]
+pub struct PredecessorRoot<'a> {
+    /// The current committee.
+    pub committee: &'a Committee,
+    /// The current operators and owners.
+    pub operators: &'a Operators,
+    /// The genesis digest, which is the same in every root of the cluster.
+    pub genesis: Digest,
+}
+
+impl Operators {
+    fn owner_keys(&self) -> impl Iterator<Item = &PublicKey> {
+        self.owners.values()
+    }
+}
+
+impl Root {
+    /// Signs a successor root like [`Self::sign`]. Owners of either the current root or this one may sign.
+    ///
+    /// # Errors
+    /// Returns [`RootError`] if signing fails or this root is not a valid successor of `before`.
+    pub fn sign_after(
+        &self,
+        before: PredecessorRoot<'_>,
+        earlier: Option<&Envelope>,
+        key: &SecretKey,
+    ) -> Result<Envelope, RootError> {
+        self.check_after(before)?;
+        let owners: Vec<PublicKey> =
+            self.owner_keys()?.into_iter().chain(before.operators.owner_keys().copied()).collect();
+        self.sign_as_one_of(&owners, earlier, key)
+    }
+
+    /// Validates this root as the successor of `before`, without checking signatures.
+    ///
+    /// # Errors
+    /// Returns a [`RootError`] for the first problem.
+    pub fn check_after(&self, before: PredecessorRoot<'_>) -> Result<(Committee, Operators), RootError> {
+        let committee = before.committee;
+        let expected = committee.epoch().next();
+        if self.v != 2 {
+            return Err(RootError::Body("every root after the first must have `v` 2".to_owned()));
+        }
+        if self.epoch != expected {
+            return Err(RootError::NotTheNextEpoch { got: self.epoch, expected });
+        }
+        if (self.cluster, self.prev, self.genesis) != (committee.cluster(), committee.root(), before.genesis)
+        {
+            return Err(RootError::OtherPredecessor);
+        }
+        if self.rules.is_none() {
+            return Err(RootError::Body("every root after the first must set `rules`".to_owned()));
+        }
+        if let Some(replica) = self.replicas.iter().find(|it| !it.address.as_deref().is_some_and(is_address))
+        {
+            return Err(RootError::Body(format!(
+                "replica {} needs an address of the form HOST:PORT",
+                replica.keyid
+            )));
+        }
+        self.committee_and_operators()
+    }
+
+    /// Returns the committee and the operators that this successor root defines.
+    fn committee_and_operators(&self) -> Result<(Committee, Operators), RootError> {
+        let (keys, operators) = self.members(&self.owner_keys()?)?;
+        let root = Digest::of(&self.to_bytes());
+        let committee =
+            Committee::new(self.cluster, self.epoch, keys)?.appointed_by(root).with_protocol(self.protocol);
+        let origin = self.recovery.as_ref().map(RecoveryPoint::origin);
+        Ok((origin.map_or(committee.clone(), |origin| committee.with_origin(origin)), operators))
+    }
+}
+
+impl VerifiedRoot {
+    /// Returns the parts of this root that its successor is verified against.
+    #[must_use]
+    pub const fn as_predecessor(&self) -> PredecessorRoot<'_> {
+        PredecessorRoot { committee: &self.committee, operators: &self.operators, genesis: self.root.genesis }
+    }
+
+    /// Verifies a root of any epoch that is trusted because it was distributed out of band. Enough of its own
+    /// owners must have signed it.
+    ///
+    /// # Errors
+    /// Returns a [`RootError`] for the check that failed.
+    pub fn pinned(envelope_bytes: &[u8]) -> Result<Self, RootError> {
+        let envelope = Envelope::from_json(envelope_bytes)?;
+        let root: Root = from_strict_json(envelope.unverified_body())
+            .map_err(|error| RootError::Body(error.to_string()))?;
+        if root.epoch <= Epoch::new(1) {
+            return Self::first(envelope_bytes);
+        }
+        if root.v != 2 {
+            return Err(RootError::Body("every root after the first must have `v` 2".to_owned()));
+        }
+        let (committee, operators) = root.committee_and_operators()?;
+        // Departing owners also signed this root, but it does not list their keys. Ignore their signatures.
+        let owners: BTreeSet<KeyId> = operators.owner_keys().map(PublicKey::id).collect();
+        let own =
+            envelope.signatures().iter().filter(|(signer, _)| owners.contains(signer)).copied().collect();
+        let own = Envelope::new(ROOT_TYPE, envelope.unverified_body().to_vec(), own);
+        own.verify(ROOT_TYPE, operators.owner_keys(), operators.owners_needed())?;
+        Ok(Self { root, committee, operators, envelope })
+    }
+
+    /// Verifies the root of the next epoch. Its signatures must meet the owner thresholds of both the
+    /// previous root and the new one. Replicas may also have signed it; see [`Self::accepted_by`].
+    ///
+    /// # Errors
+    /// Returns a [`RootError`] for the check that failed.
+    pub fn following(before: PredecessorRoot<'_>, envelope_bytes: &[u8]) -> Result<Self, RootError> {
+        let envelope = Envelope::from_json(envelope_bytes)?;
+        let root: Root = from_strict_json(envelope.unverified_body())
+            .map_err(|error| RootError::Body(error.to_string()))?;
+        let (committee, operators) = root.check_after(before)?;
+        let replicas = before.committee.iter().map(|(_, key)| key);
+        let all = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
+        let signers: BTreeSet<KeyId> = envelope.verify(ROOT_TYPE, all, 1)?.signers.into_iter().collect();
+        for (whose, operators) in [("the current", before.operators), ("the next root's", &operators)] {
+            let (got, needed) =
+                (signers.iter().filter(|key| operators.is_owner(**key)).count(), operators.owners_needed());
+            if got < needed {
+                return Err(RootError::TooFewOwners { whose, got, needed });
+            }
+        }
+        Ok(Self { root, committee, operators, envelope })
+    }
+
+    /// Returns the number of the committee's replicas that have signed this root. A replica signs to confirm
+    /// that its software supports the root.
+    #[must_use]
+    pub fn accepted_by(&self, committee: &Committee) -> usize {
+        let replicas: BTreeSet<KeyId> = committee.iter().map(|(_, key)| key.id()).collect();
+        self.envelope.signatures().iter().filter(|(signer, _)| replicas.contains(signer)).count()
+    }
+
+    /// Returns the root's envelope with a replica's signature added.
+    #[must_use]
+    pub fn accept(&self, key: &SecretKey) -> Envelope {
+        let body = self.root.to_bytes();
+        let own = (key.public().id(), key.sign(&pae(ROOT_TYPE, &body)));
+        let others = self.envelope.signatures().iter().filter(|(signer, _)| *signer != own.0).copied();
+        Envelope::new(ROOT_TYPE, body, others.chain([own]).collect())
+    }
+}
+
+/// A cluster's chain of verified roots, from the oldest to the newest known one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Roots {
+    former: Vec<Arc<VerifiedRoot>>,
+    newest: Arc<VerifiedRoot>,
+}
+
+impl Roots {
+    /// Creates a chain that contains a single root.
+    #[must_use]
+    pub fn new(first: VerifiedRoot) -> Self {
+        Self { former: Vec::new(), newest: Arc::new(first) }
+    }
+
+    /// Verifies the successor of the newest root and appends it.
+    ///
+    /// # Errors
+    /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
+    pub fn follow(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
+        let next = VerifiedRoot::following(self.newest.as_predecessor(), envelope_bytes)?;
+        self.push(next);
+        Ok(())
+    }
+
+    /// Verifies the predecessor of the oldest root, which must match that root's `prev` digest, and prepends
+    /// it.
+    ///
+    /// # Errors
+    /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
+    pub fn precede(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
+        let (earlier, oldest) = (VerifiedRoot::pinned(envelope_bytes)?, &self.oldest().root);
+        if earlier.committee.root() != oldest.prev {
+            return Err(RootError::NotThePredecessor(oldest.epoch));
+        }
+        self.former.insert(0, Arc::new(earlier));
+        Ok(())
+    }
+
+    /// Returns the oldest root in the chain.
+    #[must_use]
+    pub fn oldest(&self) -> &Arc<VerifiedRoot> {
+        self.former.first().unwrap_or(&self.newest)
+    }
+
+    /// Appends a root that was already verified against the newest one.
+    pub fn push(&mut self, next: VerifiedRoot) {
+        self.former.push(std::mem::replace(&mut self.newest, Arc::new(next)));
+    }
+
+    /// Returns the newest root in the chain.
+    #[must_use]
+    pub const fn newest(&self) -> &Arc<VerifiedRoot> {
+        &self.newest
+    }
+
+    /// Returns all roots except the newest, oldest first.
+    #[must_use]
+    pub fn former(&self) -> &[Arc<VerifiedRoot>] {
+        &self.former
+    }
+
+    /// Iterates over all roots, newest first.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<VerifiedRoot>> {
+        std::iter::once(&self.newest).chain(self.former.iter().rev())
+    }
+
+    /// Returns the root that started `epoch`.
+    #[must_use]
+    pub fn of(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
+        self.iter().find(|root| root.committee.epoch() == epoch)
+    }
+
+    /// Iterates over the committees of all epochs, newest first. Each document is signed by the committee of
+    /// its epoch.
+    pub fn committees(&self) -> impl Iterator<Item = &Committee> {
+        self.iter().map(|root| &root.committee)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl VerifiedRoot {
+    #[must_use]
+    pub const fn before(&self) -> PredecessorRoot<'_> {
+        self.as_predecessor()
+    }
+}
+
+#[cfg(test)]
+mod tests;

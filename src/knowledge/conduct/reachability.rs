@@ -1,0 +1,150 @@
+//! The reachability matrix between replicas, and the broken links and partitions that it shows.
+//!
+//! It assigns no blame. Invariant: the links of a replica that has not reported are evaluated only from the
+//! reports of its peers.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+use quorate_types::ReplicaIndex;
+
+/// The reachability matrix. For each replica, in index order, it lists the peers from which that replica
+/// receives no messages, if it has reported recently.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(into = "Vec<ReachabilityRow>", from = "Vec<ReachabilityRow>")]
+#[cfg_attr(feature = "schema", schemars(rename = "Reach"))]
+pub struct Reachability(pub Vec<Option<BTreeSet<ReplicaIndex>>>);
+
+/// The JSON form of one matrix row. It uses `"unknown"` because signed documents cannot contain null.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "UnheardPeers"))]
+#[serde(rename_all = "snake_case")]
+enum ReachabilityRow {
+    Unknown,
+    #[serde(untagged)]
+    Unheard(BTreeSet<ReplicaIndex>),
+}
+
+impl From<Reachability> for Vec<ReachabilityRow> {
+    fn from(reach: Reachability) -> Self {
+        reach
+            .0
+            .into_iter()
+            .map(|row| row.map_or(ReachabilityRow::Unknown, ReachabilityRow::Unheard))
+            .collect()
+    }
+}
+
+impl From<Vec<ReachabilityRow>> for Reachability {
+    fn from(rows: Vec<ReachabilityRow>) -> Self {
+        let unheard = |row| match row {
+            ReachabilityRow::Unknown => None,
+            ReachabilityRow::Unheard(peers) => Some(peers),
+        };
+        Self(rows.into_iter().map(unheard).collect())
+    }
+}
+
+impl Reachability {
+    /// Returns the indexes of all replicas, in order.
+    pub fn replicas(&self) -> impl Iterator<Item = ReplicaIndex> + Clone + use<> {
+        (0..=u16::MAX).map(ReplicaIndex::new).take(self.0.len())
+    }
+
+    /// Returns whether `observer` receives messages from `peer`, or `None` if `observer` has not reported
+    /// recently.
+    #[must_use]
+    pub fn receives_from(&self, observer: ReplicaIndex, peer: ReplicaIndex) -> Option<bool> {
+        self.0.get(observer.as_usize())?.as_ref().map(|unheard| !unheard.contains(&peer))
+    }
+
+    /// Returns whether the link works in every direction that was reported, or `None` if neither replica has
+    /// reported.
+    fn are_linked(&self, one: ReplicaIndex, other: ReplicaIndex) -> Option<bool> {
+        [self.receives_from(one, other), self.receives_from(other, one)]
+            .into_iter()
+            .flatten()
+            .reduce(|there, back| there && back)
+    }
+
+    /// Returns the connected components, largest first. More than one component means that the network is
+    /// partitioned.
+    #[must_use]
+    pub fn groups(&self) -> Vec<BTreeSet<ReplicaIndex>> {
+        let mut groups: Vec<BTreeSet<ReplicaIndex>> = Vec::new();
+        for replica in self.replicas() {
+            let reaches =
+                |group: &mut BTreeSet<_>| group.iter().any(|it| self.are_linked(replica, *it) == Some(true));
+            let joined = groups.extract_if(.., reaches).flatten().chain([replica]).collect();
+            groups.push(joined);
+        }
+        groups.sort_by_key(|group| (std::cmp::Reverse(group.len()), group.first().copied()));
+        groups
+    }
+
+    /// Returns the pairs of replicas within a connected component whose direct link is broken in one or both
+    /// directions.
+    #[must_use]
+    pub fn bad_links(&self) -> Vec<(ReplicaIndex, ReplicaIndex)> {
+        let mut pairs = Vec::new();
+        for group in self.groups() {
+            let all = group.iter().flat_map(|one| group.range(one..).skip(1).map(|other| (*one, *other)));
+            pairs.extend(all.filter(|(one, other)| self.are_linked(*one, *other) == Some(false)));
+        }
+        pairs
+    }
+
+    /// Returns one line for the partition, if any, and one for each broken link. The list is empty until a
+    /// replica has reported.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        let groups = self.groups();
+        let sides = groups.iter().map(super::comma_separated).collect::<Vec<_>>().join(" | ");
+        let is_split = groups.len() > 1 && self.0.iter().any(Option::is_some);
+        let links =
+            self.bad_links().into_iter().map(|(one, other)| format!("bad link between {one} and {other}"));
+        is_split.then(|| format!("partition: {sides}")).into_iter().chain(links).collect()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Reachability {
+    #[must_use]
+    pub fn hears(&self, observer: ReplicaIndex, peer: ReplicaIndex) -> Option<bool> {
+        self.receives_from(observer, peer)
+    }
+
+    #[must_use]
+    pub fn troubles(&self) -> Vec<String> {
+        self.problems()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reachability;
+    use quorate_types::ReplicaIndex;
+
+    #[test]
+    fn bad_links_and_partitions_are_reported() {
+        type Rows = [Option<&'static [u16]>; 4];
+        let cases: [(Rows, &[&str]); 6] = [
+            ([Some(&[]); 4], &[]),
+            ([None; 4], &[]),
+            ([Some(&[2]), Some(&[]), Some(&[]), Some(&[])], &["bad link between r0 and r2"]),
+            ([Some(&[3]), Some(&[3]), Some(&[3]), None], &["partition: r0, r1, r2 | r3"]),
+            ([Some(&[1, 3]), Some(&[0, 2]), Some(&[1, 3]), Some(&[0, 2])], &["partition: r0, r2 | r1, r3"]),
+            ([Some(&[]), Some(&[]), Some(&[]), None], &[]),
+        ];
+        for (rows, expected) in cases {
+            let row = |unheard: &[u16]| unheard.iter().copied().map(ReplicaIndex::new).collect();
+            assert_eq!(
+                Reachability(rows.map(|unheard| unheard.map(row)).to_vec()).problems(),
+                expected,
+                "{rows:?}"
+            );
+        }
+    }
+}

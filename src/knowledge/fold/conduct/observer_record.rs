@@ -1,0 +1,140 @@
+//! The counts that one observer has reported about its peers (rules COND-S3 to COND-S5, COND-P6).
+//!
+//! The counts are stored but not trusted. Invariant: a statement changes only the record of its own signer.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::conduct::{ConductFact, SignedConduct};
+use quorate_types::{CommitteeSize, ConductCounter, ConductCounts, ReplicaIndex};
+
+/// The fixed-point value of one incident. Recent counts are fractional because they decay.
+pub(super) const ONE_INCIDENT: u64 = 256;
+
+/// The number of evaluations for which a statement stays fresh. One or two statements may be ordered after
+/// their windows have closed.
+const FRESH_EVALUATIONS: u8 = 3;
+
+/// The silence bits of a peer from which the last two statements both counted no message.
+const SILENT_IN_LAST_TWO: u8 = 0b11;
+
+/// Returns a recent count after the 25% decay of one evaluation (COND-S4).
+pub(super) const fn decayed(recent: u64) -> u64 {
+    recent - recent.div_ceil(4)
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(super) struct ObserverRecord {
+    newest: Option<SignedConduct>,
+    pub(super) totals: ConductCounts,
+    /// The decaying recent counts, in fixed point with unit [`ONE_INCIDENT`].
+    pub(super) recent: ConductCounts,
+    /// For each peer, one bit for each of the last two statements that counted no message from it. The lowest
+    /// bit is the newest statement. A peer has no entry if both statements counted messages.
+    silences: BTreeMap<ReplicaIndex, u8>,
+    /// The number of further evaluations for which the observer stays fresh.
+    fresh_for: u8,
+}
+
+impl ObserverRecord {
+    pub(super) const fn newest(&self) -> Option<SignedConduct> {
+        self.newest
+    }
+
+    pub(super) const fn is_fresh(&self) -> bool {
+        self.fresh_for > 0
+    }
+
+    /// Returns the peers from which the observer's last two statements counted no message (COND-S5).
+    pub(super) fn silent_peers(&self) -> impl Iterator<Item = ReplicaIndex> {
+        self.silences.iter().filter(|(_, silence)| **silence == SILENT_IN_LAST_TWO).map(|(peer, _)| *peer)
+    }
+
+    /// Returns whether both of the observer's last two statements counted messages from the peer.
+    pub(super) fn receives_steadily_from(&self, peer: ReplicaIndex) -> bool {
+        !self.silences.contains_key(&peer)
+    }
+
+    /// Records the observer's next statement. Returns a fact for each link whose status changed, or `None` if
+    /// the totals are invalid or have decreased.
+    pub(super) fn apply_statement(
+        &mut self,
+        signed: SignedConduct,
+        totals: Option<ConductCounts>,
+        size: CommitteeSize,
+        excused: &BTreeSet<ReplicaIndex>,
+    ) -> Option<Vec<ConductFact>> {
+        let observer = signed.header.observer;
+        self.newest = Some(signed);
+        let totals = totals?;
+        let risen = totals.since(&self.totals)?;
+        self.totals = totals;
+        let before: BTreeSet<_> = self.silent_peers().collect();
+        self.update_silences(&risen, size.indices().filter(|peer| *peer != observer));
+        let counts = |peer| {
+            self.receives_steadily_from(peer) && !excused.contains(&peer) && !excused.contains(&observer)
+        };
+        let new =
+            risen.iter().map(|(peer, counter, rise)| (peer, counter, rise.saturating_mul(ONE_INCIDENT)));
+        self.recent = self.recent.iter().chain(new).filter(|(peer, ..)| counts(*peer)).collect();
+        self.fresh_for = FRESH_EVALUATIONS;
+        let after: BTreeSet<_> = self.silent_peers().collect();
+        let link = |peer: &ReplicaIndex| ConductFact::Link {
+            replica: observer,
+            peer: *peer,
+            heard: !after.contains(peer),
+        };
+        Some(before.symmetric_difference(&after).map(link).collect())
+    }
+
+    /// Updates the silence bits of each peer (COND-S5). A statement that counts no messages at all is
+    /// ignored, because a replica that reports several windows at once receives nothing between them.
+    fn update_silences(&mut self, risen: &ConductCounts, peers: impl Iterator<Item = ReplicaIndex> + Clone) {
+        let is_received = |peer| {
+            [ConductCounter::Messages, ConductCounter::Batches].iter().any(|it| risen.get(peer, *it) > 0)
+        };
+        if peers.clone().any(is_received) {
+            let before = |peer| self.silences.get(&peer).copied().unwrap_or(0);
+            let silences = peers
+                .map(|peer| (peer, (before(peer) << 1 | u8::from(!is_received(peer))) & SILENT_IN_LAST_TWO));
+            self.silences = silences.filter(|(_, silence)| *silence != 0).collect();
+        }
+    }
+
+    /// Applies the decay of one evaluation to the recent counts, and counts down the observer's freshness
+    /// (COND-S4).
+    pub(super) fn decay(&mut self) {
+        self.fresh_for = self.fresh_for.saturating_sub(1);
+        self.recent =
+            self.recent.iter().map(|(peer, counter, recent)| (peer, counter, decayed(recent))).collect();
+    }
+}
+
+/// Discards the recent vote and proposal counts about replicas at either end of a broken link (COND-P6).
+pub(super) fn exempt_broken_links(testimonies: &mut [ObserverRecord], size: CommitteeSize) {
+    use ConductCounter::{
+        ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited, VotesLate, VotesWithheld,
+    };
+    let misses = |observer: ReplicaIndex, peer| {
+        let testimony = &testimonies[observer.as_usize()];
+        testimony.is_fresh() && testimony.silences.get(&peer) == Some(&SILENT_IN_LAST_TWO)
+    };
+    let is_an_end =
+        |one: &ReplicaIndex| size.indices().any(|other| misses(*one, other) && misses(other, *one));
+    let ends: BTreeSet<_> = size.indices().filter(is_an_end).collect();
+    let is_excused = |peer, counter| {
+        ends.contains(&peer)
+            && matches!(
+                counter,
+                ProposalsAwaited
+                    | ProposalsLate
+                    | ProposalsWithheld
+                    | VotesAwaited
+                    | VotesLate
+                    | VotesWithheld
+            )
+    };
+    for ObserverRecord { recent, .. } in testimonies {
+        *recent = recent.iter().filter(|(peer, counter, _)| !is_excused(*peer, *counter)).collect();
+    }
+}

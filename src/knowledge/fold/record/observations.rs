@@ -1,0 +1,239 @@
+//! Updates one target's record from observations, receipts and unanswered plans (rules FOLD-S2 to FOLD-S8).
+
+use super::TargetRecord;
+use crate::{
+    fold::{
+        target_controls::TargetControls,
+        tracking::{Belief, ObservationTime, TargetTrackingState, Withdrawal},
+    },
+    log::change::TargetFact,
+    windows::restraints::TargetRestraints,
+};
+use quorate_documents::{
+    genesis::{Genesis, PLAN_HISTORY_RETENTION},
+    head::Mode,
+    plan::{DesiredState, Plan, PlanReason},
+    receipt::{Receipt, ReceiptOutcome, Refusal},
+    state_report::{TargetObservation, TargetReadResult},
+};
+use quorate_types::UnixMillis;
+
+/// A change to a target's state that no plan caused.
+#[derive(Clone, Debug)]
+pub(in crate::fold) struct ManualChange {
+    pub(in crate::fold) fact: TargetFact,
+    /// The policy for which this change counts as a setback, if any (FOLD-S9).
+    pub(in crate::fold) setback_for: Option<String>,
+}
+
+impl TargetRecord {
+    pub(in crate::fold) fn belief(&self) -> Belief {
+        let TargetTrackingState { as_of, is_observed, unreadable_since, withdrawal, .. } = self.tracking;
+        Belief {
+            state: is_observed.then_some(self.state.state),
+            unreadable_since,
+            withdrawn: withdrawal.filter(|it| !it.is_confirmed).map(|_| self.state.newest_seq),
+            restraints: self.restraints(),
+            as_of,
+            reported: self.reported,
+        }
+    }
+
+    /// Returns the conditions that restrict planning for the target. A pause that no plan caused counts as
+    /// manual, even before an agent has confirmed it (FOLD-S4).
+    pub(in crate::fold) fn restraints(&self) -> TargetRestraints {
+        let (mut restraints, paused) = (self.tracking.restraints, DesiredState::Paused {});
+        restraints.is_paused_by_hand |=
+            !self.tracking.is_observed && self.state.state == paused && !self.was_planned(paused);
+        restraints
+    }
+
+    fn was_planned(&self, state: DesiredState) -> bool {
+        self.newest.as_ref().is_some_and(|plan| plan.document().desired == state)
+    }
+
+    fn is_unanswered(&self) -> bool {
+        self.reported < self.state.newest_seq
+    }
+
+    /// Prepares the record for a new plan: clears the withdrawal and the backoff, and resets the count of
+    /// undone plans if it has expired (FOLD-S5).
+    pub(in crate::fold) fn track_plan(&mut self, now: UnixMillis) {
+        if self.tracking.undone.is_none_or(|at| now.since(at) >= PLAN_HISTORY_RETENTION) {
+            self.tracking.restraints.resets = 0;
+        }
+        (self.tracking.withdrawal, self.tracking.restraints.backoff_until) = (None, None);
+    }
+
+    /// Applies an observation that contains new information (FOLD-S2, FOLD-S8).
+    pub(in crate::fold) fn track_observation(
+        &mut self,
+        observation: &TargetObservation,
+        when: ObservationTime,
+        genesis: &Genesis,
+    ) -> (TargetFact, Option<String>) {
+        self.tracking.as_of = when.stated;
+        if observation.found == TargetReadResult::Unreadable {
+            self.tracking.unreadable_since = Some(when.agreed);
+            return (TargetFact::Unreadable, None);
+        }
+        self.tracking.unreadable_since = None;
+        let state = if let TargetReadResult::State(state) = observation.found { Some(state) } else { None };
+        let is_proof =
+            observation.seq == self.state.newest_seq && state.is_some() == self.state.state.is_lasting();
+        let manual = state.and_then(|state| self.record_observed_state(state, when, genesis));
+        let is_applied = is_proof && self.newest.as_ref().map(|plan| plan.document().desired) == state;
+        if let Some(withdrawal) = self.tracking.withdrawal.as_mut().filter(|_| is_applied) {
+            withdrawal.is_confirmed = true;
+            self.update_late_plan_time(when, genesis);
+            self.state.recent_plans.last_mut().into_iter().for_each(|plan| plan.applied = true);
+        } else if let Some(withdrawal) = self.tracking.withdrawal.take_if(|_| is_proof) {
+            self.state.recent_plans.pop_if(|plan| !plan.applied);
+            if !withdrawal.was_unreadable {
+                (self.tracking.restraints.unapplied, self.tracking.restraints.backoff_until) = (0, None);
+            }
+        }
+        match manual {
+            Some(ManualChange { fact, setback_for }) => (fact, setback_for),
+            None => (state.map_or(TargetFact::Readable, TargetFact::Observed), None),
+        }
+    }
+
+    /// Applies the newest receipt to the tracking state. Call it before the rest of the record is updated
+    /// (FOLD-S2, FOLD-S6, FOLD-S8, FOLD-S11).
+    pub(in crate::fold) fn track_receipt(
+        &mut self,
+        receipt: &Receipt,
+        when: ObservationTime,
+        genesis: &Genesis,
+    ) -> Option<ManualChange> {
+        let is_in_force = matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
+        let is_found = !is_in_force && receipt.before == receipt.after && receipt.after.is_lasting();
+        let manual = is_found.then(|| self.record_observed_state(receipt.after, when, genesis)).flatten();
+        self.set_state(receipt.after, when);
+        let tracking = &mut self.tracking;
+        (tracking.as_of, tracking.unreadable_since) = (tracking.as_of.max(when.stated), None);
+        if receipt.plan != self.state.newest_plan {
+            return manual;
+        }
+        if receipt.outcome == (ReceiptOutcome::Applied {}) {
+            self.update_late_plan_time(when, genesis);
+        }
+        let tracking = &mut self.tracking;
+        (tracking.withdraw_at, tracking.withdrawal) = (None, None);
+        if is_in_force {
+            (tracking.restraints.unapplied, tracking.restraints.backoff_until) = (0, None);
+            let answered = self.state.recent_plans.last().filter(|_| receipt.after.is_lasting());
+            tracking.answered.extend(answered.map(|plan| (plan.policy.clone(), when.latest())));
+        } else if receipt.outcome == (ReceiptOutcome::Refused { why: Refusal::TargetFailed }) {
+            tracking.back_off(when.agreed, genesis);
+        }
+        manual
+    }
+
+    /// Moves the time of the newest plan to when it was applied, if that was more than two windows after it
+    /// was logged (FOLD-S11).
+    fn update_late_plan_time(&mut self, when: ObservationTime, genesis: &Genesis) {
+        let Some((plan, newest)) = self.state.recent_plans.last_mut().zip(self.newest.as_ref()) else {
+            return;
+        };
+        // No agent applies an expired plan, so cap the time that the agent reported.
+        let applied_at = when.latest().min(newest.document().expires_at);
+        if !plan.applied && applied_at.since(plan.at) > genesis.parameters.window.times(2) {
+            plan.at = applied_at;
+        }
+    }
+
+    fn set_state(&mut self, state: DesiredState, when: ObservationTime) {
+        self.tracking.is_observed = true;
+        if std::mem::replace(&mut self.state.state, state) == state {
+            return;
+        }
+        (self.state.contradiction, self.claim) = (None, None); // FOLD-D2
+        self.tracking.restraints.is_paused_by_hand = false;
+        if matches!(state, DesiredState::Paused {} | DesiredState::Running {}) {
+            self.tracking.answered.values_mut().for_each(|until| *until = when.latest()); // FOLD-S6
+        }
+    }
+
+    /// Records the state in which an agent found the target. Returns the manual change, if the state implies
+    /// one (FOLD-S3 to FOLD-S5).
+    fn record_observed_state(
+        &mut self,
+        to: DesiredState,
+        when: ObservationTime,
+        genesis: &Genesis,
+    ) -> Option<ManualChange> {
+        let (from, is_first) = (self.state.state, !self.tracking.is_observed);
+        let is_open = self.is_unanswered() && (self.pending.is_some() || self.tracking.withdrawal.is_some());
+        let is_asked = is_open && self.was_planned(to);
+        self.set_state(to, when);
+        let is_unplanned = is_first && !self.was_planned(to);
+        if from == to && !is_unplanned || is_asked {
+            return None;
+        }
+        self.tracking.restraints.is_paused_by_hand = to == DesiredState::Paused {};
+        if is_first {
+            return None;
+        }
+        self.tracking.restraints.changed_by_hand = Some(when.latest());
+        self.state.failed = None;
+        let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
+        let undone = applied.filter(|plan| {
+            let is_back = match (plan.from.amount(), from.amount(), to.amount()) {
+                (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
+                (_, _, _) => true,
+            };
+            plan.to == from && is_back && when.agreed.since(plan.at) < PLAN_HISTORY_RETENTION
+        });
+        let is_new = undone.is_some_and(|plan| self.tracking.undone.replace(plan.at) != Some(plan.at));
+        let resets = &mut self.tracking.restraints.resets;
+        *resets = resets.saturating_add(is_new.into());
+        let is_unjudged = self.pending.as_ref().is_some_and(|pending| pending.applied);
+        let setback = undone.filter(|plan| {
+            let action = genesis.policy(&plan.policy).and_then(|policy| policy.action.as_ref());
+            let is_soon = action.is_some_and(|action| when.agreed.since(plan.at) < action.cooldown);
+            plan.reason != PlanReason::Rollback && (is_unjudged || is_soon)
+        });
+        let setback_for = setback.map(|plan| plan.policy.clone());
+        // Later readings no longer show the plan's effect.
+        self.pending.iter_mut().for_each(|pending| pending.applied = false);
+        Some(ManualChange { fact: TargetFact::ChangedByHand { from, to }, setback_for })
+    }
+
+    /// Updates the withdrawal deadline of an unanswered plan when a window closes (FOLD-S7). Returns whether
+    /// the plan is withdrawn now.
+    pub(in crate::fold) fn track_unanswered(
+        &mut self,
+        permit: Option<&TargetControls>,
+        now: UnixMillis,
+        genesis: &Genesis,
+    ) -> bool {
+        let is_valid = self.is_unanswered() && permit.is_some_and(|permit| permit.mode() == Mode::Act);
+        let plan = self.newest.as_ref().map(|newest| newest.document());
+        let is_exempt = |plan: &&Plan| {
+            plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. })
+        };
+        let Some(plan) = plan.filter(|plan| is_valid && !is_exempt(plan)) else {
+            self.tracking.withdraw_at = None;
+            return false;
+        };
+        let (parameters, was_unreadable) = (&genesis.parameters, self.tracking.unreadable_since.is_some());
+        let policy = self.pending.as_ref().and_then(|pending| genesis.policies.get(pending.policy));
+        if let Some(action) = policy.and_then(|policy| policy.action.as_ref()) {
+            let share = action.controls.changing_milli.unwrap_or(1_000).min(parameters.changing_milli);
+            if share < 1_000 || was_unreadable {
+                let patience = action.verify_within.min(parameters.stale_after.times(4));
+                self.tracking.withdraw_at.get_or_insert(now.plus(patience));
+            }
+        }
+        if self.tracking.withdraw_at.take_if(|at| now >= *at).is_none() {
+            return false;
+        }
+        let heads_are_stale = now.plus(parameters.stale_after);
+        let until = if was_unreadable { heads_are_stale } else { heads_are_stale.max(plan.verify.by) };
+        self.tracking.withdrawal = Some(Withdrawal { until, was_unreadable, is_confirmed: false });
+        self.tracking.back_off(now, genesis);
+        true
+    }
+}

@@ -1,0 +1,204 @@
+//! Sums merged values over a sliding period, for policies with `over` (rules FOLD-R6 and FOLD-R7).
+//!
+//! Invariant: the error of a count never makes the policy's symptom more likely, and is at most the events of
+//! one thirtieth of the period.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::windows::{merge::MergeOutcome, snapshot::Finality};
+use quorate_documents::{
+    finding::Interval,
+    genesis::Genesis,
+    policy::{Condition, Policy, ThresholdSide},
+};
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
+
+/// The number of buckets per period. It limits a count to 2 KiB of state, however long the period is.
+const BUCKETS: u64 = 30;
+
+const NO_EVENTS: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
+
+/// The sliding event counts, by policy index. A policy has an entry once its series has had samples.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct SlidingCounts(BTreeMap<usize, SlidingCount>);
+
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+struct SlidingCount {
+    /// The buckets that contain events, oldest first.
+    buckets: VecDeque<EventBucket>,
+    /// The start and end of the most recent range of event time in which no window was missed.
+    covered: (UnixMillis, UnixMillis),
+}
+
+/// The sum of the events in the windows that closed from `first` to `last`.
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+struct EventBucket {
+    first: UnixMillis,
+    last: UnixMillis,
+    events: Interval,
+}
+
+impl SlidingCounts {
+    /// Adds a window's value for the indicator at this index, and returns the sum over the policy's `over`
+    /// period. For a policy without `over`, returns the value unchanged.
+    pub(super) fn count(
+        &mut self,
+        genesis: &Genesis,
+        place: usize,
+        (window, finality): (WindowIndex, Finality),
+        merged: MergeOutcome,
+    ) -> MergeOutcome {
+        let Some((over, side)) = genesis.policies.get(place).and_then(period_and_side) else { return merged };
+        let events = match (finality, merged) {
+            (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown, // FOLD-R7
+            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&place) => return merged, // FOLD-R6
+            (_, MergeOutcome::NoSamples) => NO_EVENTS,
+            (_, MergeOutcome::Value(events)) => events,
+        };
+        let length = genesis.parameters.window;
+        let (start, close) = (window.start(length), window.close(length));
+        let is_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
+        // A series had no events before its first sample, so the earlier windows do not count as a gap.
+        let first = SlidingCount {
+            covered: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
+            ..SlidingCount::default()
+        };
+        let SlidingCount { buckets, covered } = self.0.entry(place).or_insert(first);
+        *covered = (if covered.1 >= start { covered.0 } else { start }, close);
+        match buckets.back_mut() {
+            _ if events == NO_EVENTS => {}
+            Some(bucket) if close.since(bucket.first).times(BUCKETS) < over => {
+                (bucket.last, bucket.events) = (close, bucket.events.plus(events));
+            }
+            Some(_) | None => buckets.push_back(EventBucket { first: close, last: close, events }),
+        }
+        buckets.retain(|bucket| match side {
+            ThresholdSide::Above => close.since(bucket.first) < over,
+            ThresholdSide::Below => close.since(bucket.last) < over,
+        });
+        let sum = buckets.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
+        // FOLD-R7.
+        let has_gap = close.since(covered.0) < over;
+        match side {
+            ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
+            ThresholdSide::Above if has_gap && is_bound && covered.0 > UnixMillis::ZERO => {
+                MergeOutcome::Value(sum.or_more())
+            }
+            ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),
+        }
+    }
+
+    /// Returns the policies whose events were already acted on: some events precede the time that `until`
+    /// returns for the policy, and too few have occurred since then to reach the threshold (FOLD-S6).
+    pub(super) fn answered_policies(
+        &self,
+        genesis: &Genesis,
+        until: impl Fn(&Policy) -> Option<UnixMillis>,
+    ) -> impl Iterator<Item = String> {
+        self.0.iter().filter(|(_, count)| !count.buckets.is_empty()).filter_map(move |(place, count)| {
+            let policy = genesis.policies.get(*place)?;
+            let Condition::Threshold { side: ThresholdSide::Above, enter, .. } = policy.condition else {
+                return None;
+            };
+            let until = until(policy)?.plus(genesis.parameters.window);
+            let (old, new): (Vec<&EventBucket>, Vec<&EventBucket>) =
+                count.buckets.iter().partition(|bucket| bucket.first < until);
+            let events = new.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
+            (!old.is_empty() && events.low < enter).then(|| policy.name.clone())
+        })
+    }
+
+    /// Keeps each count whose policy still has the same indicator, period and side, and drops the others
+    /// (FOLD-F1).
+    pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
+        let moved = std::mem::take(&mut self.0).into_iter().filter_map(|(place, count)| {
+            let old = before.get(place)?;
+            let place = genesis.policy_index(&old.name)?;
+            let new = &genesis.policies[place];
+            (old.indicator == new.indicator && period_and_side(old) == period_and_side(new))
+                .then_some((place, count))
+        });
+        self.0 = moved.collect();
+    }
+
+    /// Returns whether every count belongs to a policy with `over` and is within the bucket limit.
+    pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
+        self.0.iter().all(|(place, count)| {
+            genesis.policies.get(*place).and_then(period_and_side).is_some()
+                && count.buckets.len() as u64 <= BUCKETS + 1
+        })
+    }
+}
+
+fn period_and_side(policy: &Policy) -> Option<(Millis, ThresholdSide)> {
+    let Condition::Threshold { side, .. } = policy.condition else { return None };
+    Some((policy.over?, side))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::{
+        Condition, Finality, Genesis, Interval, MergeOutcome, Millis, Policy, Quantity, SlidingCounts,
+        ThresholdSide, WindowIndex,
+    };
+    use quorate_documents::{fixtures::finding_policy, genesis::Parameters, rules::Rules};
+
+    fn value(events: i64) -> MergeOutcome {
+        let point = Quantity::from_i64(events);
+        MergeOutcome::Value(Interval { low: point, median: point, high: point })
+    }
+
+    /// Returns the count after each value in `merged`, for a period of `windows` windows.
+    fn counts(
+        side: ThresholdSide,
+        windows: u64,
+        merged: impl IntoIterator<Item = MergeOutcome>,
+    ) -> Vec<MergeOutcome> {
+        let length = Millis::from_secs(10);
+        let condition =
+            Condition::Threshold { side, enter: Quantity::ONE, leave: Quantity::ONE, hold: Millis::ZERO };
+        let genesis = Genesis {
+            rules: Rules::NEWEST,
+            parameters: Parameters::for_window(length),
+            targets: Vec::new(),
+            sources: Vec::new(),
+            policies: vec![Policy { condition, over: Some(length.times(windows)), ..finding_policy("rare") }],
+            instances: Default::default(),
+        };
+        let mut spans = SlidingCounts::default();
+        let count = |(window, merged)| {
+            let count = spans.count(&genesis, 0, (WindowIndex::new(window), Finality::Confirmed), merged);
+            assert!(spans.is_consistent_with(&genesis));
+            count
+        };
+        (1000..).zip(merged).map(count).collect()
+    }
+
+    #[test]
+    fn an_above_count_is_known_immediately_and_a_below_count_only_after_a_full_period() {
+        use MergeOutcome::{NoSamples, Unknown};
+        let windows = [NoSamples, value(2), NoSamples, value(1), Unknown, NoSamples, NoSamples, NoSamples];
+        let at_least = |events| MergeOutcome::Value(Interval::point(Quantity::from_i64(events)).or_more());
+        let above = [NoSamples, value(2), value(2), value(3), Unknown, at_least(1), at_least(0), value(0)];
+        let below = [NoSamples, Unknown, Unknown, value(3), Unknown, Unknown, Unknown, value(0)];
+        assert_eq!(counts(ThresholdSide::Above, 3, windows), above);
+        assert_eq!(counts(ThresholdSide::Below, 3, windows), below);
+    }
+
+    proptest! {
+        #[test]
+        fn a_count_is_off_by_at_most_a_thirtieth_and_never_towards_the_symptom(span in 1_usize..200, events in vec(0_i64..3, 300)) {
+            for (side, fewest, most) in [(ThresholdSide::Above, span - span / 30, span), (ThresholdSide::Below, span, span + span / 30)] {
+                let counts = counts(side, span as u64, events.iter().copied().map(value));
+                for (now, count) in counts.into_iter().enumerate().skip(span) {
+                    let exact = |windows| Quantity::from_i64(events[..=now].iter().rev().take(windows).sum());
+                    let MergeOutcome::Value(count) = count else { panic!("the count must be known") };
+                    prop_assert!((exact(fewest)..=exact(most)).contains(&count.median));
+                }
+            }
+        }
+    }
+}

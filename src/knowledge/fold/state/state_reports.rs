@@ -1,0 +1,122 @@
+//! Applies agents' state reports, and handles plan withdrawals, template halts and roster changes (rules
+//! FOLD-S1 to FOLD-S10, FOLD-H4).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ReplicatedState;
+use crate::{
+    fold::{target_controls::TargetControls, tracking::Belief},
+    log::{change::FoldChange, refusal::ReceiptRefusal},
+    windows::restraints::TemplateHalt,
+};
+use quorate_documents::{
+    head::SHARD_TARGETS,
+    receipt::{Receipt, ReceiptOutcome},
+    state_report::{STATE_REPORT_LIFETIME, VerifiedStateReport},
+};
+use quorate_types::{Digest, TargetId, UnixMillis};
+
+impl ReplicatedState {
+    /// Returns the cluster's current view of the target at this index.
+    #[must_use]
+    pub fn belief(&self, place: usize) -> Option<Belief> {
+        self.targets.belief(place)
+    }
+
+    /// Returns the halted templates, by name.
+    #[must_use]
+    pub const fn halts(&self) -> &BTreeMap<String, TemplateHalt> {
+        self.targets.halts()
+    }
+
+    /// Verifies an agent's state report and applies its observations (FOLD-S1).
+    pub(super) fn apply_state_report(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
+        let permit = |target: &TargetId| self.operations.target(self.genesis.target_index(target)?);
+        let agents = |target: &TargetId| permit(target).map(TargetControls::agents);
+        let refused =
+            |why: String| FoldChange::ReceiptRefused { target: None, why: ReceiptRefusal::NotVerified(why) };
+        let verified = match VerifiedStateReport::verify(envelope, agents, self.committee.cluster()) {
+            Ok(verified) => verified,
+            Err(error) => return changes.push(refused(format!("invalid state report: {error}"))),
+        };
+        let Some(now) = self.agreed.now() else { return };
+        if now.since(verified.report().at) > STATE_REPORT_LIFETIME {
+            return changes.push(refused("a state report has expired".to_owned()));
+        }
+        let digest = Digest::of(verified.envelope().unverified_body());
+        for (target, observation) in &verified.report().targets {
+            let is_bound = |place: &usize| {
+                self.operations.target(*place).is_some_and(|it| it.is_bound(verified.signer()))
+            };
+            if let Some(place) = self.genesis.target_index(target).filter(is_bound) {
+                changes.extend(self.targets.observe(place, (observation, digest), &self.genesis, now));
+                self.update_resumable(place);
+            }
+        }
+    }
+
+    /// Applies the state that a receipt reports as an observation of the target (FOLD-S2).
+    pub(super) fn observe_receipt(&mut self, place: usize, receipt: &Receipt) -> Option<FoldChange> {
+        let now = self.agreed.now().filter(|_| self.genesis.rules.observes_targets())?;
+        let fact = self.targets.observe_receipt(place, receipt, &self.genesis, now);
+        self.update_resumable(place);
+        fact
+    }
+
+    /// Handles a receipt for a target whose newest plan was withdrawn. If the plan was applied, makes it
+    /// valid again and starts a new head (FOLD-S7).
+    pub(super) fn reinstate(&mut self, place: usize, receipt: &Receipt, changes: &mut Vec<FoldChange>) {
+        let is_applied = !self.targets.is_withdrawn(place) && receipt.outcome == (ReceiptOutcome::Applied {});
+        if is_applied && self.operations.reinstate(place, receipt.seq) {
+            self.renew_head(place / SHARD_TARGETS, changes);
+        }
+    }
+
+    /// Withdraws unanswered plans and halts failing templates after a window has closed (FOLD-S7, FOLD-S9).
+    pub(super) fn review_targets(&mut self, now: UnixMillis, changes: &mut Vec<FoldChange>) {
+        if !self.genesis.rules.withdraws_unanswered_plans() {
+            return;
+        }
+        let withdrawn = self.targets.withdraw_unanswered(&self.genesis, &mut self.operations, now);
+        let shards: BTreeSet<usize> = withdrawn.iter().map(|(place, _)| place / SHARD_TARGETS).collect();
+        changes.extend(withdrawn.into_iter().map(|(_, change)| change));
+        for shard in shards {
+            self.renew_head(shard, changes);
+        }
+        changes.extend(self.targets.halt_templates(&self.genesis, now));
+        self.operations.resumable = self.targets.resumable(&self.genesis);
+    }
+
+    /// Clears the failures and halts of the targets at these indexes after an operator has resumed them
+    /// (FOLD-E6, FOLD-S10).
+    pub(super) fn resume(&mut self, places: &BTreeSet<usize>) {
+        for place in places {
+            self.targets.clear_on_resume(*place);
+            self.targets.clear_halts(&self.genesis.targets[*place].id);
+        }
+        self.operations.resumable = self.targets.resumable(&self.genesis);
+    }
+
+    /// Updates whether the target at this index is in the set of targets that need a resume (FOLD-S10).
+    pub(super) fn update_resumable(&mut self, place: usize) {
+        let is_named =
+            || self.halts().values().any(|halt| halt.targets.contains(&self.genesis.targets[place].id));
+        if self.targets.needs_resume(place) || is_named() {
+            self.operations.resumable.insert(place);
+        } else {
+            self.operations.resumable.remove(&place);
+        }
+    }
+
+    /// Invalidates the rosters after policies, targets, timing parameters or agent keys have changed. Under
+    /// rules 3, also starts a new head for every shard (FOLD-H4).
+    pub(super) fn renew_rosters(&mut self, changes: &mut Vec<FoldChange>) {
+        let shards = self.targets.invalidate_rosters();
+        if self.genesis.rules.heads_carry_rosters() {
+            self.operations.resumable = self.targets.resumable(&self.genesis);
+            for shard in shards {
+                self.renew_head(shard, changes);
+            }
+        }
+    }
+}

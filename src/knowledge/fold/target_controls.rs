@@ -1,0 +1,369 @@
+//! [`TargetControls`]: the mode, stops, approvals and bound agent keys of one target.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::approvals::PlanApprovals;
+use crate::{
+    log::{change::ReceiptOrder, refusal::OperatorRefusal},
+    operator_request::StopMode,
+};
+use quorate_documents::{
+    head::Mode,
+    policy::Target,
+    root::{Operator, Operators},
+};
+use quorate_types::{CycleNumber, KeyId, PublicKey, UnixMillis};
+
+/// The maximum number of keys bound to one target at a time. It allows an agent and a spare on each of
+/// several machines.
+pub const MAX_BOUND_KEYS: usize = 8;
+
+/// The maximum number of distinct keys ever bound to one target. It bounds the stored counters: those of
+/// unbound keys are kept, so that old receipts cannot be replayed if a key is bound again.
+pub const MAX_KEYS_EVER_BOUND: usize = 256;
+
+/// The state that operators control for one target: its mode, stops, plan approvals and bound agent keys.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct TargetControls {
+    mode: Mode,
+    stops: BTreeMap<KeyId, Stop>,
+    /// The control cycle in which the last stop was lifted, or zero if no stop was ever lifted.
+    resumed_in_cycle: CycleNumber,
+    /// The approvals of the newest plan, if it needs any.
+    approvals: Option<PlanApprovals>,
+    /// The agent keys that were ever bound. The values are boxed because a map reserves space for eleven
+    /// entries and most targets have one key.
+    agents: BTreeMap<KeyId, Box<AgentKey>>,
+}
+
+/// One operator's stop of a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Stop {
+    /// The mode that the stop imposes on the target's newest plan.
+    pub mode: Mode,
+    /// The agreed time of the operator's first stop request, or `None` if there was no agreed time yet.
+    pub since: Option<UnixMillis>,
+    /// The counter of the operator's newest request to stop the target.
+    pub counter: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+struct AgentKey {
+    key: PublicKey,
+    bound: bool,
+    /// The counter of the key's newest logged receipt.
+    counter: u64,
+    /// The replay window: one bit for each of the 64 counters below `counter`, set if that counter was
+    /// logged. The lowest bit is `counter - 1`.
+    replay_window: u64,
+}
+
+impl TargetControls {
+    pub(super) fn initial(target: &Target) -> Self {
+        Self {
+            mode: Mode::Act,
+            stops: BTreeMap::new(),
+            resumed_in_cycle: CycleNumber::ZERO,
+            approvals: None,
+            agents: BTreeMap::from([(target.agent.id(), Box::new(AgentKey::new(target.agent)))]), // FOLD-O12
+        }
+    }
+
+    /// Marks the target as removed (FOLD-F7). Plans decided up to this cycle stay invalid even if the target
+    /// is added again.
+    pub(super) fn remove(&mut self, cycle: CycleNumber) {
+        self.stops.clear();
+        self.resumed_in_cycle = cycle;
+        self.mode = self.mode.max(Mode::Hold);
+    }
+
+    /// Resets the state of a removed target that was added again. If the target had a plan, that plan stays
+    /// on hold (FOLD-F7).
+    pub(super) fn readd(&mut self, target: &Target, has_plan: bool) {
+        let mode = if has_plan { self.mode } else { Mode::Act };
+        *self = Self { mode, resumed_in_cycle: self.resumed_in_cycle, ..Self::initial(target) };
+    }
+
+    /// Resets the state for a target that was added in this cycle (FOLD-F9). A returning target keeps the
+    /// receipt counters of its keys.
+    pub(super) fn reset_for_added_target(&mut self, target: &Target, cycle: CycleNumber, is_returning: bool) {
+        let former = std::mem::replace(self, Self { resumed_in_cycle: cycle, ..Self::initial(target) });
+        if is_returning {
+            let first = target.agent.id();
+            let (own, others): (Vec<_>, Vec<_>) = former.agents.into_iter().partition(|(id, _)| *id == first);
+            let kept = own.into_iter().chain(others.into_iter().take(MAX_KEYS_EVER_BOUND - 1));
+            self.agents
+                .extend(kept.map(|(id, agent)| (id, Box::new(AgentKey { bound: id == first, ..*agent }))));
+        }
+    }
+
+    /// Returns the mode, which determines what agents may do with the newest plan.
+    #[must_use]
+    pub const fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// Returns the active stops, each with its operator's key. There are none if the target is not stopped.
+    pub fn stops(&self) -> impl Iterator<Item = (KeyId, Stop)> {
+        self.stops.iter().map(|(key, stop)| (*key, *stop))
+    }
+
+    /// Returns whether any operator's stop is active.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        !self.stops.is_empty()
+    }
+
+    /// Returns the bound agent keys, whose receipts are accepted.
+    pub fn agents(&self) -> impl Iterator<Item = &PublicKey> {
+        self.agents.values().filter(|agent| agent.bound).map(|agent| &agent.key)
+    }
+
+    /// Returns the counter of the newest logged receipt signed with this key, or zero if there is none.
+    #[must_use]
+    pub fn receipt_counter(&self, key: KeyId) -> u64 {
+        self.agents.get(&key).map_or(0, |agent| agent.counter)
+    }
+
+    /// Returns whether a receipt with this counter would be the key's newest or a late one. Returns `None` if
+    /// the key is not bound, or the counter is already used or too old (FOLD-A3).
+    #[must_use]
+    pub fn receipt_turn(&self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
+        self.agents.get(&key).filter(|agent| agent.bound)?.classify_counter(counter)
+    }
+
+    /// Returns the control cycle in which the last stop was lifted. Plans decided up to that cycle are
+    /// refused (FOLD-O7).
+    #[must_use]
+    pub const fn lifted(&self) -> CycleNumber {
+        self.resumed_in_cycle
+    }
+
+    /// Returns the approvals of the newest plan, if it needs any.
+    #[must_use]
+    pub const fn consent(&self) -> Option<&PlanApprovals> {
+        self.approvals.as_ref()
+    }
+
+    /// Returns whether the agent keys and the approvals are well-formed and within their limits.
+    pub(super) fn is_valid(&self) -> bool {
+        self.agents.iter().all(|(id, agent)| *id == agent.key.id())
+            && (1..=MAX_BOUND_KEYS).contains(&self.agents().count())
+            && self.agents.len() <= MAX_KEYS_EVER_BOUND
+            && self.approvals.as_ref().is_none_or(PlanApprovals::is_valid)
+    }
+
+    /// Sets the mode for a newly logged plan: waiting if it needs approvals, and act otherwise (FOLD-O6,
+    /// FOLD-G1).
+    pub(super) fn plan_logged(&mut self, consent: Option<PlanApprovals>) {
+        self.mode = if consent.is_some() { Mode::Waiting } else { Mode::Act };
+        self.approvals = consent;
+    }
+
+    /// Records an approval, and sets the mode to act once the plan is fully approved (FOLD-G1).
+    pub(super) fn approve(&mut self, operator: &Operator, owner: &str, operators: &Operators) {
+        if let Some(consent) = &mut self.approvals
+            && consent.approve(operator, owner, operators)
+        {
+            self.mode = Mode::Act;
+        }
+    }
+
+    /// Puts the newest plan on hold, so that agents no longer apply it (FOLD-S7).
+    pub(super) fn withdraw(&mut self) {
+        self.mode = self.mode.max(Mode::Hold);
+    }
+
+    /// Makes the withdrawn plan `seq` valid again after it was reported as applied, unless the target was
+    /// stopped since. Returns whether the plan is valid (FOLD-S7).
+    pub(super) fn reinstate(&mut self, seq: CycleNumber) -> bool {
+        let is_valid = !self.is_stopped() && self.resumed_in_cycle < seq;
+        if is_valid {
+            self.mode = Mode::Act;
+        }
+        is_valid
+    }
+
+    /// Rejects the plan that is waiting for approvals (FOLD-G4).
+    pub(super) fn reject(&mut self) {
+        if let Some(consent) = &mut self.approvals {
+            consent.reject();
+        }
+    }
+
+    /// Cancels the wait for approvals because the plan's policy is no longer in effect (FOLD-G7).
+    pub(super) fn mark_plan_outdated(&mut self) {
+        if let Some(consent) = &mut self.approvals {
+            consent.mark_outdated();
+        }
+    }
+
+    /// Keeps only the pending approvals whose keys satisfy `stays` (FOLD-N5).
+    pub(super) fn keep_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
+        if let Some(consent) = &mut self.approvals {
+            consent.keep_approvals(stays);
+        }
+    }
+
+    /// Returns whether the newest plan can no longer be applied because it did not get its approvals.
+    pub(super) fn is_denied(&self) -> bool {
+        self.approvals.as_ref().is_some_and(PlanApprovals::is_denied)
+    }
+
+    /// Records an operator's stop, and cancels any wait for approvals (FOLD-O4, FOLD-G5).
+    pub(super) fn stop(&mut self, by: KeyId, mode: StopMode, counter: u64, now: Option<UnixMillis>) {
+        if let Some(consent) = &mut self.approvals {
+            consent.stop();
+        }
+        let mode = mode.mode();
+        self.mode = self.mode.max(mode);
+        let stop = self.stops.entry(by).or_insert(Stop { mode, since: now, counter });
+        stop.mode = stop.mode.max(mode);
+        stop.counter = counter;
+    }
+
+    /// Puts the target on hold after a lost quorum (FOLD-N8). The stop belongs to no operator, so only the
+    /// target's owner can lift it.
+    pub(super) fn hold_after_quorum_loss(&mut self, now: Option<UnixMillis>) {
+        self.stop(KeyId::ZERO, StopMode::Hold, 0, now);
+    }
+
+    /// Lifts the stops of the given operators (FOLD-O5). If no stop remains and the target has no plan, the
+    /// mode returns to act (FOLD-O6).
+    pub(super) fn lift(&mut self, stops: &BTreeSet<KeyId>, cycle: CycleNumber, has_plan: bool) {
+        self.stops.retain(|by, _| !stops.contains(by));
+        if self.is_stopped() {
+            return;
+        }
+        self.resumed_in_cycle = cycle;
+        if !has_plan {
+            self.mode = Mode::Act;
+        }
+    }
+
+    /// Checks that the key can be bound, optionally replacing a bound key (FOLD-O10).
+    pub(super) fn may_bind(&self, key: KeyId, replaces: Option<KeyId>) -> Result<(), OperatorRefusal> {
+        if self.is_bound(key) {
+            return Err(OperatorRefusal::AlreadyBound(key));
+        }
+        if let Some(replaced) = replaces.filter(|replaced| !self.is_bound(*replaced)) {
+            return Err(OperatorRefusal::NotBound(replaced));
+        }
+        if replaces.is_none() && self.agents().count() >= MAX_BOUND_KEYS {
+            return Err(OperatorRefusal::TooManyKeys { most: MAX_BOUND_KEYS, when: "are bound" });
+        }
+        if !self.agents.contains_key(&key) && self.agents.len() >= MAX_KEYS_EVER_BOUND {
+            return Err(OperatorRefusal::TooManyKeys { most: MAX_KEYS_EVER_BOUND, when: "were ever bound" });
+        }
+        Ok(())
+    }
+
+    /// Binds the key, and unbinds the key that it replaces. A key that was bound before keeps its counter
+    /// (FOLD-O10, FOLD-O12).
+    pub(super) fn bind(&mut self, key: PublicKey, replaces: Option<KeyId>) {
+        if let Some(replaced) = replaces {
+            self.unbind(replaced);
+        }
+        self.agents.entry(key.id()).or_insert_with(|| Box::new(AgentKey::new(key))).bound = true;
+    }
+
+    /// Checks that the key is bound and is not the only bound key (FOLD-O11).
+    pub(super) fn may_unbind(&self, key: KeyId) -> Result<(), OperatorRefusal> {
+        if !self.is_bound(key) {
+            Err(OperatorRefusal::NotBound(key))
+        } else if self.agents().count() == 1 {
+            Err(OperatorRefusal::LastKey)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Unbinds the key but keeps its counter (FOLD-O11).
+    pub(super) fn unbind(&mut self, key: KeyId) {
+        if let Some(agent) = self.agents.get_mut(&key) {
+            agent.bound = false;
+        }
+    }
+
+    /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
+    /// bound, or the counter is already used or too old.
+    pub(super) fn take_receipt_counter(&mut self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
+        self.agents.get_mut(&key).filter(|agent| agent.bound)?.consume_counter(counter)
+    }
+
+    /// Returns a copy with `bind` bound and `unbind` unbound. Steps that would change nothing are skipped
+    /// (FOLD-O19).
+    pub(super) fn with_agents(
+        &self,
+        bind: Option<PublicKey>,
+        unbind: Option<KeyId>,
+    ) -> Result<Self, OperatorRefusal> {
+        let (mut changed, unbind) = (self.clone(), unbind.filter(|key| self.is_bound(*key)));
+        if let Some(key) = bind.filter(|key| !self.is_bound(key.id())) {
+            self.may_bind(key.id(), unbind)?;
+            changed.bind(key, unbind);
+        } else if let Some(key) = unbind {
+            self.may_unbind(key)?;
+            changed.unbind(key);
+        }
+        Ok(changed)
+    }
+
+    /// Returns whether this agent key is bound, so that its receipts are accepted.
+    #[must_use]
+    pub fn is_bound(&self, key: KeyId) -> bool {
+        self.agents.get(&key).is_some_and(|agent| agent.bound)
+    }
+
+    /// Returns the stops that this operator may lift (FOLD-O5).
+    pub(super) fn liftable_stops(
+        &self,
+        operator: &Operator,
+        owner: &str,
+    ) -> impl Iterator<Item = (KeyId, Stop)> {
+        let (own, may_all) = (operator.key.id(), operator.owner == owner);
+        self.stops().filter(move |(by, _)| may_all || *by == own)
+    }
+}
+
+impl AgentKey {
+    const fn new(key: PublicKey) -> Self {
+        Self { key, bound: true, counter: 0, replay_window: 0 }
+    }
+
+    /// Returns whether a counter is the newest or is late, or `None` if it is already used or too old
+    /// (FOLD-A3).
+    fn classify_counter(&self, counter: u64) -> Option<ReceiptOrder> {
+        if counter > self.counter {
+            return Some(ReceiptOrder::Newest);
+        }
+        let bit = replay_window_bit(self.counter - counter)?;
+        (counter > 0 && self.replay_window & bit == 0).then_some(ReceiptOrder::Late)
+    }
+
+    fn consume_counter(&mut self, counter: u64) -> Option<ReceiptOrder> {
+        let turn = self.classify_counter(counter)?;
+        match turn {
+            ReceiptOrder::Newest => {
+                let step = counter - self.counter;
+                let kept = u32::try_from(step).ok().and_then(|step| self.replay_window.checked_shl(step));
+                self.replay_window = kept.unwrap_or(0) | replay_window_bit(step).unwrap_or(0);
+                self.counter = counter;
+            }
+            ReceiptOrder::Late => {
+                self.replay_window |= replay_window_bit(self.counter - counter).unwrap_or(0)
+            }
+        }
+        Some(turn)
+    }
+}
+
+/// Returns the replay window bit for a counter that is `distance` below the newest, or `None` unless the
+/// distance is 1 to 64.
+const fn replay_window_bit(distance: u64) -> Option<u64> {
+    match distance {
+        1..=64 => Some(1 << (distance - 1)),
+        _ => None,
+    }
+}

@@ -1,0 +1,184 @@
+//! Applies the rules on observed states (FOLD-S2 to FOLD-S10) to all targets.
+
+use borsh::{BorshDeserialize, BorshSerialize, io};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::TargetTable;
+use crate::{
+    fold::{
+        claim::AgentClaim,
+        operations::OperatorState,
+        record::observations::ManualChange,
+        sliding_counts::SlidingCounts,
+        tracking::{Belief, ObservationTime, TargetTrackingState},
+    },
+    log::change::{FoldChange, TargetFact},
+    windows::restraints::{Restraints, TargetRestraints, TemplateHalt},
+};
+use quorate_documents::{
+    genesis::{Genesis, PLAN_HISTORY_RETENTION, Template},
+    policy::Policy,
+    receipt::Receipt,
+    state_report::TargetObservation,
+};
+use quorate_types::{Digest, TargetId, UnixMillis};
+
+fn change(target: &TargetId, fact: TargetFact) -> FoldChange {
+    FoldChange::Target { target: target.clone(), fact: Box::new(fact) }
+}
+
+impl TargetTable {
+    /// Encodes the tracking state and the template setbacks, which exist only under rules 3.
+    pub(in crate::fold) fn write_tracking<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        self.records.iter().try_for_each(|record| record.tracking.serialize(writer))?;
+        self.setbacks.serialize(writer)
+    }
+
+    /// Reads what [`Self::write_tracking`] wrote.
+    pub(in crate::fold) fn read_tracking<R: io::Read>(&mut self, reader: &mut R) -> io::Result<()> {
+        for record in &mut self.records {
+            record.tracking = TargetTrackingState::deserialize_reader(reader)?;
+        }
+        self.setbacks = BorshDeserialize::deserialize_reader(reader)?;
+        Ok(())
+    }
+
+    pub(in crate::fold) fn belief(&self, place: usize) -> Option<Belief> {
+        self.records.get(place).map(super::TargetRecord::belief)
+    }
+
+    pub(in crate::fold) fn is_withdrawn(&self, place: usize) -> bool {
+        self.records.get(place).is_some_and(|record| record.tracking.withdrawal.is_some())
+    }
+
+    pub(in crate::fold) const fn halts(&self) -> &BTreeMap<String, TemplateHalt> {
+        &self.setbacks.halts
+    }
+
+    /// Applies one observation from the state report whose digest is `report` (FOLD-S2).
+    pub(in crate::fold) fn observe(
+        &mut self,
+        place: usize,
+        (observation, report): (&TargetObservation, Digest),
+        genesis: &Genesis,
+        now: UnixMillis,
+    ) -> Option<FoldChange> {
+        let (record, target) = self.records.get_mut(place).zip(genesis.targets.get(place))?;
+        if !record.belief().is_news(&target.kind, observation) {
+            return None;
+        }
+        let before = record.state.state;
+        let (fact, setback_for) = record.track_observation(
+            observation,
+            ObservationTime::new(now, observation.at, genesis),
+            genesis,
+        );
+        if record.state.state != before {
+            record.claim = Some(AgentClaim::new(observation.seq, report)); // FOLD-D2
+        }
+        if let Some(policy) = setback_for {
+            self.setbacks.record(&policy, &target.id, now, genesis);
+        }
+        Some(change(&target.id, fact))
+    }
+
+    /// Treats a receipt as an observation (FOLD-S2). Call it before [`Self::log_receipt`], and only for a
+    /// receipt with the newest counter of its key.
+    pub(in crate::fold) fn observe_receipt(
+        &mut self,
+        place: usize,
+        receipt: &Receipt,
+        genesis: &Genesis,
+        now: UnixMillis,
+    ) -> Option<FoldChange> {
+        let record = self.records.get_mut(place).filter(|record| receipt.seq >= record.reported)?;
+        let ManualChange { fact, setback_for } =
+            record.track_receipt(receipt, ObservationTime::new(now, receipt.at, genesis), genesis)?;
+        if let Some(policy) = setback_for {
+            self.setbacks.record(&policy, &receipt.target, now, genesis);
+        }
+        Some(change(&receipt.target, fact))
+    }
+
+    /// Withdraws the plans that have had no receipt for too long (FOLD-S7). Returns the index of each
+    /// affected target with its change.
+    pub(in crate::fold) fn withdraw_unanswered(
+        &mut self,
+        genesis: &Genesis,
+        operations: &mut OperatorState,
+        now: UnixMillis,
+    ) -> Vec<(usize, FoldChange)> {
+        let mut withdrawn = Vec::new();
+        for (place, target) in genesis.present_targets() {
+            let Some(record) = self.records.get_mut(place) else { continue };
+            if record.track_unanswered(operations.target(place), now, genesis) {
+                operations.withdraw(place);
+                withdrawn
+                    .push((place, change(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq))));
+            }
+        }
+        withdrawn
+    }
+
+    /// Halts the templates whose plans failed or were undone on too many targets (FOLD-S9).
+    pub(in crate::fold) fn halt_templates(&mut self, genesis: &Genesis, now: UnixMillis) -> Vec<FoldChange> {
+        let changed = |template: &Template| {
+            let instances = genesis.policies[template.places.clone()].iter().zip(&template.targets);
+            let has_changed = |(policy, place): &(&Policy, &usize)| {
+                let mut plans = self.records[**place].state.recent_plans.iter();
+                plans.any(|plan| {
+                    plan.applied && plan.policy == policy.name && now.since(plan.at) < PLAN_HISTORY_RETENTION
+                })
+            };
+            instances.filter(has_changed).count()
+        };
+        let halted = self.setbacks.halt(now, genesis, changed).into_iter();
+        halted.map(|(template, target)| change(&target, TargetFact::HaltedTemplate(template))).collect()
+    }
+
+    /// Clears the template halts that name `target`, after an operator resumes it (FOLD-S10).
+    pub(in crate::fold) fn clear_halts(&mut self, target: &TargetId) {
+        self.setbacks.resume(target);
+    }
+
+    /// Updates the template halts after the policies or targets change (FOLD-S10). `before` holds the
+    /// previous policies, as declared.
+    pub(in crate::fold) fn update_halts(&mut self, before: &[Policy], genesis: &Genesis) {
+        self.setbacks.remove_outdated(before, genesis);
+    }
+
+    /// Returns the indexes of the targets that can be resumed without being stopped first (FOLD-S10).
+    pub(in crate::fold) fn resumable(&self, genesis: &Genesis) -> BTreeSet<usize> {
+        let own = self.records.iter().enumerate().filter(|(_, record)| record.tracking.needs_resume());
+        let named = self.setbacks.halts.values().flat_map(|halt| &halt.targets);
+        own.map(|(place, _)| place).chain(named.filter_map(|target| genesis.target_index(target))).collect()
+    }
+
+    /// Returns whether the target at index `place` is in backoff or contested by repeated manual changes
+    /// (FOLD-S10).
+    pub(in crate::fold) fn needs_resume(&self, place: usize) -> bool {
+        self.records.get(place).is_some_and(|record| record.tracking.needs_resume())
+    }
+
+    /// Returns the conditions that restrict planning: per-target restraints, halted templates, and events
+    /// that were already handled.
+    pub(in crate::fold) fn restraints(&self, genesis: &Genesis, spans: &SlidingCounts) -> Restraints {
+        if !genesis.rules.observes_targets() {
+            return Restraints::default();
+        }
+        let tracked = genesis.present_targets().filter_map(|(place, target)| {
+            let restraints = self.records.get(place)?.restraints();
+            (restraints != TargetRestraints::default()).then(|| (target.id.clone(), restraints))
+        });
+        let answered_until = |policy: &Policy| {
+            let tracking =
+                &self.records.get(genesis.target_index(&policy.action.as_ref()?.target)?)?.tracking;
+            tracking.answered.get(&policy.name).copied().max(tracking.restraints.changed_by_hand)
+        };
+        Restraints {
+            targets: tracked.collect(),
+            halts: self.setbacks.halts.clone(),
+            answered: spans.answered_policies(genesis, answered_until).collect(),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Stores large windows compactly as arrays. `migrations/additions/0003_packed_windows.sql` describes the
+//! layout.
+//!
+//! Invariant: the views `all_values` and `all_readings` return exactly the values that were packed.
+
+use sqlx::PgConnection;
+use std::{
+    collections::BTreeMap,
+    fmt::{Display, Write as _},
+};
+
+use crate::{error::StatementError, values::ReadingRow};
+use quorate_documents::{finding::Interval, policy::Statistic, reading::IndicatorReading};
+
+/// The number of series or indicators per row. The SQL views use the same number. It is chosen so that two
+/// uncompressed rows fill an 8 KB page.
+const ENTRIES_PER_ROW: u16 = 470;
+
+/// A builder for a Postgres array literal. Elements must be set in index order, and skipped indexes become
+/// nulls.
+#[derive(Default)]
+struct SparseArray {
+    text: String,
+    length: i64,
+}
+
+impl SparseArray {
+    fn set(&mut self, place: i64, element: Option<impl Display>) {
+        let Some(element) = element else { return };
+        self.text.extend((self.length..place).map(|_| "NULL,"));
+        write!(self.text, "{element},").expect("writing to memory does not fail");
+        self.length = place + 1;
+    }
+
+    fn literal(&self) -> String {
+        format!("{{{}}}", self.text.trim_end_matches(','))
+    }
+}
+
+/// The array columns of one packed row. The last three are used only for readings.
+#[derive(Default)]
+struct PackedRow {
+    billionths: SparseArray,
+    median: SparseArray,
+    low: SparseArray,
+    high: SparseArray,
+    kind: SparseArray,
+    since_ms: SparseArray,
+    learned_interval_ms: SparseArray,
+}
+
+impl PackedRow {
+    fn set(&mut self, place: i64, Interval { low, median, high }: &Interval) {
+        let billionths = i64::try_from(median.as_nanos()).ok();
+        self.billionths.set(place, billionths);
+        self.median.set(place, billionths.is_none().then_some(median));
+        self.low.set(place, (low != median).then_some(low));
+        self.high.set(place, (high != median).then_some(high));
+    }
+}
+
+fn column<K>(rows: &BTreeMap<K, PackedRow>, of: fn(&PackedRow) -> &SparseArray) -> Vec<String> {
+    rows.values().map(|row| of(row).literal()).collect()
+}
+
+/// Stores a window's values in packed rows, indexed by series ID.
+pub(crate) async fn insert_values(
+    connection: &mut PgConnection,
+    start_ms: i64,
+    mut values: Vec<(i64, Statistic, &Interval)>,
+) -> Result<(), StatementError> {
+    values.sort_unstable_by_key(|(series, ..)| *series);
+    let mut rows: BTreeMap<(i64, Statistic), PackedRow> = BTreeMap::new();
+    for (series, statistic, interval) in values {
+        let place = series % i64::from(ENTRIES_PER_ROW);
+        rows.entry((series - place, statistic)).or_default().set(place, interval);
+    }
+    let (firsts, statistics): (Vec<i64>, Vec<String>) =
+        rows.keys().map(|(first, statistic)| (*first, statistic.as_str().to_owned())).unzip();
+    ensure_day_partition(connection, "packed_values", start_ms).await?;
+    sqlx::query!(
+        "INSERT INTO packed_values (start_at, first, statistic, billionths, median, low, high)
+         SELECT from_unix_ms($1), first, statistic, billionths::bigint[], median::numeric[], low::numeric[],
+                high::numeric[]
+         FROM UNNEST($2::bigint[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[])
+             AS v (first, statistic, billionths, median, low, high)",
+        start_ms,
+        &firsts,
+        &statistics,
+        &column(&rows, |row| &row.billionths),
+        &column(&rows, |row| &row.median),
+        &column(&rows, |row| &row.low),
+        &column(&rows, |row| &row.high),
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::for_table("packed_values"))?;
+    Ok(())
+}
+
+pub(crate) async fn insert_readings(
+    connection: &mut PgConnection,
+    start_ms: i64,
+    readings: &[IndicatorReading],
+) -> Result<(), StatementError> {
+    let mut rows: BTreeMap<i64, PackedRow> = BTreeMap::new();
+    for (reading, indicator) in readings.iter().zip(0_i64..) {
+        let ReadingRow { kind, value, since_ms, learned_interval_ms } = ReadingRow::of(reading);
+        let place = indicator % i64::from(ENTRIES_PER_ROW);
+        let row = rows.entry(indicator - place).or_default();
+        row.kind.set(place, Some(kind));
+        row.since_ms.set(place, since_ms);
+        row.learned_interval_ms.set(place, learned_interval_ms);
+        if let Some(value) = value {
+            row.set(place, value);
+        }
+    }
+    let firsts: Vec<i64> = rows.keys().copied().collect();
+    ensure_day_partition(connection, "packed_readings", start_ms).await?;
+    sqlx::query!(
+        "INSERT INTO packed_readings
+             (start_at, first, kind, billionths, median, low, high, since_ms, learned_interval_ms)
+         SELECT from_unix_ms($1), first, kind::text[], billionths::bigint[], median::numeric[], low::numeric[],
+                high::numeric[], since_ms::bigint[], learned_interval_ms::bigint[]
+         FROM UNNEST($2::bigint[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[])
+             AS r (first, kind, billionths, median, low, high, since_ms, learned_interval_ms)",
+        start_ms,
+        &firsts,
+        &column(&rows, |row| &row.kind),
+        &column(&rows, |row| &row.billionths),
+        &column(&rows, |row| &row.median),
+        &column(&rows, |row| &row.low),
+        &column(&rows, |row| &row.high),
+        &column(&rows, |row| &row.since_ms),
+        &column(&rows, |row| &row.learned_interval_ms),
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::for_table("packed_readings"))?;
+    Ok(())
+}
+
+/// Creates the table's partition for this day if it is missing. Only days with a large window need these
+/// partitions.
+async fn ensure_day_partition(
+    connection: &mut PgConnection,
+    table: &'static str,
+    start_ms: i64,
+) -> Result<(), StatementError> {
+    sqlx::query!("SELECT ensure_day_partition($1, from_unix_ms($2))", table, start_ms)
+        .execute(connection)
+        .await
+        .map_err(StatementError::for_table(table))?;
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Finds replicas that receive less or more telemetry than the others (rule MERGE-16). The result is shown in
+//! the status and affects no decision.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_documents::observation::{SeriesKey, WindowSummary};
+use quorate_types::{CommitteeSize, ReplicaIndex, SourceId};
+
+/// The maximum number of sources listed per replica and kind of difference. A faulty replica can invent
+/// thousands.
+const MAX_SOURCES: usize = 16;
+
+/// How one replica's telemetry from a source differs from that of the other replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TelemetryDifference {
+    /// The replica has nothing from a source that more than f replicas report.
+    Missing,
+    /// The replica reports a series that at most f replicas have. Either the source sends only to those
+    /// replicas, or they invented the series.
+    Extra,
+}
+
+/// A replica whose telemetry from one source differs from that of the other replicas.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UnevenTelemetry {
+    /// The replica whose report differs.
+    pub replica: ReplicaIndex,
+    /// How the replica's report differs.
+    pub difference: TelemetryDifference,
+    /// The source whose telemetry differs.
+    pub source: SourceId,
+}
+
+/// Compares the reports of one window. It considers only the series for which `is_read` returns `true`.
+pub(crate) fn compare(
+    reports: &[(ReplicaIndex, &WindowSummary)],
+    is_read: impl Fn(&SeriesKey) -> bool,
+    size: CommitteeSize,
+) -> Vec<UnevenTelemetry> {
+    // Identical reports share one allocation, so comparing pointers is enough.
+    if reports.iter().all(|(_, summary)| std::ptr::eq(*summary, reports[0].1)) {
+        return Vec::new();
+    }
+    let mut series: BTreeMap<&SeriesKey, usize> = BTreeMap::new();
+    for key in reports.iter().flat_map(|(_, summary)| sampled_keys(summary)).filter(|key| is_read(key)) {
+        *series.entry(key).or_default() += 1;
+    }
+    let is_common = |key: &SeriesKey| series.get(key).is_none_or(|reports| *reports > size.faults());
+    let common: BTreeSet<&SourceId> =
+        series.keys().filter(|key| is_common(key)).map(|key| &key.source).collect();
+    let mut uneven = Vec::new();
+    for (replica, summary) in reports {
+        let own: BTreeSet<&SourceId> = sampled_keys(summary).map(|key| &key.source).collect();
+        let extra: BTreeSet<&SourceId> =
+            sampled_keys(summary).filter(|key| !is_common(key)).map(|key| &key.source).collect();
+        for (difference, sources) in
+            [(TelemetryDifference::Missing, &common - &own), (TelemetryDifference::Extra, extra)]
+        {
+            let of =
+                |source: &SourceId| UnevenTelemetry { replica: *replica, difference, source: source.clone() };
+            uneven.extend(sources.into_iter().take(MAX_SOURCES).map(of));
+        }
+    }
+    uneven
+}
+
+fn sampled_keys(summary: &WindowSummary) -> impl Iterator<Item = &SeriesKey> {
+    summary.series.iter().filter(|(_, series)| !series.is_awaited()).map(|(key, _)| key)
+}

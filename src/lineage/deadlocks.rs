@@ -1,0 +1,225 @@
+//! Detects deadlocks with a wait-for graph over tasks and pool slots. Sensor events show what each sensor
+//! waits for. The engine's API shows which tasks hold slots and which wait for one.
+//!
+//! - **CIRCLE-1** A running task can finish unless it is a sensor that waits for a stuck task, or for a task
+//!   downstream of one.
+//! - **CIRCLE-2** A waiting task can start unless stuck tasks hold so many of its pool's slots that too few
+//!   remain.
+//! - **CIRCLE-3** The tasks that remain when no further task can finish or start are stuck (graph reduction,
+//!   Holt 1972).
+//! - **CIRCLE-4** Without the API, a deadlock is only visible afterwards: a task that has long been ready
+//!   starts just as its sensor fails.
+//!
+//! Invariant: a pool that is merely full is not reported as a deadlock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    event::{Content, Dataset, LineageEvent, PoolSnapshot, SlotClaim},
+    hazard::{Confidence, Hazard, HazardKind, HazardRun},
+    rows::NameHash,
+    run::{GRACE, LineageRun, RunEnding, Runs},
+};
+use quorate_types::{Millis, UnixMillis};
+
+/// The time within which a scheduler assigns a freed slot to a waiting task.
+const HANDOVER: Millis = Millis::from_secs(10);
+
+/// The maximum number of tasks in a hazard's example trace.
+const MAX_SHOWN: usize = 24;
+
+fn awaits(run: &LineageRun) -> &[String] {
+    run.facts.task.as_ref().map_or(&[], |task| &task.awaits)
+}
+
+pub(crate) fn sensors(runs: &Runs) -> Vec<&LineageRun> {
+    runs.valid_runs().filter(|run| !awaits(run).is_empty()).collect()
+}
+
+/// Returns a job's name, followed by the names of its enclosing task groups and workflow.
+fn enclosing(job: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(job), |name| Some(name.rsplit_once('.')?.0))
+}
+
+struct WaitNode<'a> {
+    pool: &'a PoolSnapshot,
+    claim: &'a SlotClaim,
+    /// The sensor's run, or `None` for a task that waits for a slot.
+    sensor: Option<&'a LineageRun>,
+    waits_for: BTreeSet<usize>,
+}
+
+/// Returns one hazard for each pool that has a stuck task in a snapshot of the engine's pools.
+pub(crate) fn find_in_pools(asked: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
+    let Content::Pools(pools) = &asked.content else { return Vec::new() };
+    let nodes = graph(asked, pools, sensors);
+    let stuck = reduce(&nodes);
+    let mut hazards = Vec::new();
+    for pool in pools {
+        let mut own: Vec<usize> =
+            stuck.iter().copied().filter(|it| nodes[*it].pool.name == pool.name).collect();
+        // Tasks that a sensor waits for come first. The others are only blocked behind them.
+        own.sort_by_cached_key(|it| {
+            (nodes[*it].sensor.is_some(), !stuck.iter().any(|by| nodes[*by].waits_for.contains(it)))
+        });
+        let Some(first) = own.first() else { continue };
+        // Sensors that wait for each other are stuck with any number of slots.
+        if nodes[*first].sensor.is_some() && stuck.iter().any(|it| nodes[*it].sensor.is_none()) {
+            continue;
+        }
+        hazards.push(build_hazard(asked, &nodes, &stuck, *first));
+    }
+    hazards
+}
+
+fn graph<'a>(
+    asked: &LineageEvent,
+    pools: &'a [PoolSnapshot],
+    sensors: &[&'a LineageRun],
+) -> Vec<WaitNode<'a>> {
+    let is_running = |run: &&LineageRun| {
+        run.start().is_some_and(|start| start <= asked.at())
+            && run.end().is_none_or(|(end, _)| end > asked.at())
+    };
+    let running =
+        sensors.iter().copied().filter(is_running).filter(|run| run.name.namespace == asked.run.namespace);
+    let running: BTreeMap<&str, &LineageRun> = running.map(|run| (run.name.job.as_str(), run)).collect();
+    let mut nodes = Vec::new();
+    for pool in pools {
+        let node = |claim, sensor| WaitNode { pool, claim, sensor, waits_for: BTreeSet::new() };
+        let first = nodes.len();
+        nodes.extend(
+            pool.running
+                .iter()
+                .filter_map(|claim| Some(node(claim, Some(*running.get(claim.job.as_str())?)))),
+        );
+        let holders = first..nodes.len();
+        // A task that needs more slots than the pool has is not waiting for another task.
+        let fitting = pool.waiting.iter().filter(|claim| claim.slots <= pool.slots);
+        nodes.extend(
+            fitting.map(|claim| WaitNode { waits_for: holders.clone().collect(), ..node(claim, None) }),
+        );
+    }
+    let awaited = running.values().flat_map(|sensor| awaits(sensor));
+    let mut holding_up: BTreeMap<&str, BTreeSet<usize>> =
+        awaited.map(|job| (job.as_str(), BTreeSet::new())).collect();
+    for (place, WaitNode { claim, .. }) in nodes.iter().enumerate() {
+        for name in claim.downstream.iter().chain([&claim.job]).flat_map(|job| enclosing(job)) {
+            if let Some(places) = holding_up.get_mut(name) {
+                places.insert(place);
+            }
+        }
+    }
+    for (place, node) in nodes.iter_mut().enumerate() {
+        let awaited = node.sensor.into_iter().flat_map(awaits).flat_map(|job| &holding_up[job.as_str()]);
+        // A sensor that names its own workflow waits for an earlier run of it.
+        node.waits_for.extend(awaited.filter(|other| **other != place));
+    }
+    nodes
+}
+
+/// Returns the indexes of the stuck tasks, by graph reduction (CIRCLE-3).
+fn reduce(nodes: &[WaitNode<'_>]) -> BTreeSet<usize> {
+    let mut stuck: BTreeSet<usize> = (0..nodes.len()).collect();
+    // For a sensor, count the stuck tasks that it waits for. For any other task, count the slots that they
+    // hold.
+    let share = |node: &WaitNode<'_>, other: usize| {
+        if node.sensor.is_some() { 1 } else { u64::from(nodes[other].claim.slots) }
+    };
+    let mut blocked: Vec<u64> =
+        nodes.iter().map(|node| node.waits_for.iter().map(|it| share(node, *it)).sum()).collect();
+    // CIRCLE-1, CIRCLE-2
+    let bearable = |node: &WaitNode<'_>| {
+        if node.sensor.is_some() { 0 } else { u64::from(node.pool.slots - node.claim.slots) }
+    };
+    while let Some(free) = stuck.iter().copied().find(|it| blocked[*it] <= bearable(&nodes[*it])) {
+        stuck.remove(&free);
+        for waiter in stuck.iter().filter(|it| nodes[**it].waits_for.contains(&free)) {
+            blocked[*waiter] -= share(&nodes[*waiter], free);
+        }
+    }
+    stuck
+}
+
+fn build_hazard(
+    asked: &LineageEvent,
+    nodes: &[WaitNode<'_>],
+    stuck: &BTreeSet<usize>,
+    first: usize,
+) -> Hazard {
+    let name = nodes[first].pool.name.clone();
+    let remedy = match nodes[first].sensor {
+        None => format!("add a slot to pool {name}, and make its sensors deferrable or reschedule them"),
+        Some(_) => "fail one of the sensors: they wait for each other".to_owned(),
+    };
+    let pool = Dataset { namespace: asked.run.namespace.clone(), name };
+    let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
+    let (mut next, mut shown) = (vec![first], BTreeSet::new());
+    while let Some(place) = next.pop().filter(|_| shown.len() < MAX_SHOWN) {
+        if !shown.insert(place) {
+            continue;
+        }
+        let WaitNode { pool: PoolSnapshot { name, slots, .. }, claim, sensor, waits_for } = &nodes[place];
+        next.extend(waits_for.intersection(stuck));
+        if let Some(sensor) = sensor {
+            let what = format!(
+                "holds {} of {slots} slots of pool {name}, and waits for {}",
+                claim.slots,
+                awaits(sensor).join(", ")
+            );
+            hazard.add(sensor.start().unwrap_or(asked.at()), &sensor.name, what);
+        } else {
+            hazard.add(
+                asked.at(),
+                HazardRun { job: claim.job.clone(), run_id: None },
+                format!("waits for a slot in pool {name}"),
+            );
+        }
+    }
+    hazard
+}
+
+/// Infers past deadlocks from the timing of runs, without pool snapshots (CIRCLE-4).
+pub(crate) fn infer_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Hazard> {
+    let mut gave_up: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
+    for sensor in sensors {
+        if let Some((at, RunEnding::Failed)) = sensor.end() {
+            for job in awaits(sensor) {
+                gave_up.entry((&sensor.name.namespace, job, at)).or_default().push(sensor);
+            }
+        }
+    }
+    let ends: BTreeSet<(NameHash, UnixMillis)> =
+        runs.valid_runs().filter_map(|run| Some((run.facts.parent?, run.end()?.0))).collect();
+    let hazard = |task: &LineageRun| {
+        let (start, workflow) = (task.start()?, runs.parent(task)?);
+        let (key, began) = (workflow.name.key, workflow.start().filter(|began| *began < start)?);
+        let ready = ends.range((key, began)..=(key, start)).next_back().map_or(began, |(_, at)| *at);
+        let namespace = task.name.namespace.as_str();
+        let lately = |job| gave_up.range((namespace, job, start.minus(HANDOVER))..=(namespace, job, start));
+        let held_up = |sensor: &&LineageRun| {
+            sensor.start().is_some_and(|since| since.max(ready).plus(GRACE) <= start)
+                && sensor.facts.pool == task.facts.pool
+        };
+        let sensors = enclosing(&task.name.job).flat_map(lately).flat_map(|(_, sensors)| sensors).copied();
+        let sensors: Vec<&LineageRun> = sensors.filter(held_up).take(MAX_SHOWN).collect();
+        sensors.first()?;
+        let name = task.facts.pool.clone().unwrap_or_else(|| format!("the pool of {}", task.name.job));
+        let remedy = "add a slot to the pool, and make its sensors deferrable or reschedule them";
+        let pool = Dataset { namespace: namespace.to_owned(), name };
+        let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
+        for sensor in sensors {
+            hazard.add(
+                sensor.start()?,
+                &sensor.name,
+                format!("starts, and waits for {}", awaits(sensor).join(", ")),
+            );
+            hazard.add(sensor.end()?.0, &sensor.name, "fails, which frees its slot");
+        }
+        hazard.add(ready, &task.name, "is ready");
+        hazard.add(start, &task.name, "starts");
+        hazard.notes.push("inferred from timing: no event shows how full the pool was".to_owned());
+        Some(hazard)
+    };
+    runs.valid_runs().filter_map(hazard).collect()
+}

@@ -1,0 +1,200 @@
+//! Chooses the series to include in a report when not all of them fit.
+//!
+//! Sources that policies name have priority, because any client can make up other sources. One eighth of the
+//! report is reserved for the other sources. Within each group, capacity is divided fairly by how much of the
+//! report each source's series need, so no source can starve another: a source that needs less than its fair
+//! share keeps all of its series. Within a source, series are taken in key order, which is the same on every
+//! replica and in every window.
+//!
+//! Invariant: every omitted series is counted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::partition::SummariesByKind;
+use quorate_documents::{
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    rules::Rules,
+};
+use quorate_types::SourceId;
+
+/// The fraction (1/N) of a report reserved for sources that no policy names. Policies can still read their
+/// series through selectors without a source.
+const UNNAMED_RESERVE_DIVISOR: usize = 8;
+
+/// The capacity of a report, in series and bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReportCapacity {
+    pub(crate) series: usize,
+    pub(crate) bytes: usize,
+}
+
+struct CandidateSeries {
+    /// Whether the series belongs to a source that no policy names.
+    is_other: bool,
+    /// The sort key: how much of the report the source's series need, up to and including this one.
+    rank: u128,
+    bytes: usize,
+    key: SeriesKey,
+    summary: SeriesSummary,
+}
+
+impl ReportCapacity {
+    /// Returns the capacity that remains after `summary`.
+    pub(crate) fn remaining_after(self, summary: &WindowSummary) -> Self {
+        let bytes = borsh::object_length(summary).unwrap_or(self.bytes);
+        Self {
+            series: self.series.saturating_sub(summary.series.len()),
+            bytes: self.bytes.saturating_sub(bytes),
+        }
+    }
+
+    /// Returns the sort key of a series whose source needs `needed` up to and including it. Rules 1 consider
+    /// only bytes, so many small series can displace a large one.
+    fn rank(self, needed: Self, rules: Rules) -> u128 {
+        let of = |needed: usize, limit: usize| needed as u128 * limit as u128;
+        if rules.report_quotas_count_series() {
+            of(needed.bytes, self.series).max(of(needed.series, self.bytes))
+        } else {
+            needed.bytes as u128
+        }
+    }
+
+    /// Returns the series that fit and the number of omitted series per source. The sources in `first` have
+    /// priority. If one identity has two metric kinds, only the first is included.
+    pub(crate) fn allocate(
+        self,
+        kinds: SummariesByKind,
+        first: &BTreeSet<SourceId>,
+        rules: Rules,
+    ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
+        let mut left_out: BTreeMap<SourceId, usize> = BTreeMap::new();
+        let mut line: Vec<CandidateSeries> = Vec::with_capacity(kinds.len());
+        let mut needed = Self::default();
+        for ((key, _), summary) in kinds {
+            let before = line.last().filter(|before| before.key.source == key.source);
+            if before.is_some_and(|before| before.key == key) {
+                *left_out.entry(key.source).or_default() += 1;
+                continue;
+            }
+            let bytes = borsh::object_length(&(&key, &summary)).unwrap_or(self.bytes);
+            let earlier = before.map_or(Self::default(), |_| needed);
+            needed = Self { series: earlier.series + 1, bytes: earlier.bytes + bytes };
+            let is_other = before.map_or_else(|| !first.contains(&key.source), |before| before.is_other);
+            line.push(CandidateSeries { is_other, rank: self.rank(needed, rules), bytes, key, summary });
+        }
+        line.sort_by_key(|waiting| (waiting.is_other, waiting.rank));
+        let named = line.partition_point(|waiting| !waiting.is_other);
+        let others = &line[named..];
+        let kept = Self {
+            series: others.len().min(self.series / UNNAMED_RESERVE_DIVISOR),
+            bytes: others
+                .iter()
+                .map(|waiting| waiting.bytes)
+                .sum::<usize>()
+                .min(self.bytes / UNNAMED_RESERVE_DIVISOR),
+        };
+        let mut series = Vec::with_capacity(line.len().min(self.series));
+        let mut taken = Self::default();
+        let mut line = line.into_iter();
+        for (count, kept) in [(named, kept), (usize::MAX, Self::default())] {
+            let mut needed = taken.bytes;
+            for CandidateSeries { bytes, key, summary, .. } in line.by_ref().take(count) {
+                needed += bytes;
+                if taken.series < self.series - kept.series && needed <= self.bytes - kept.bytes {
+                    taken = Self { series: taken.series + 1, bytes: needed };
+                    series.push((key, summary));
+                } else {
+                    *left_out.entry(key.source).or_default() += 1;
+                }
+            }
+        }
+        (WindowSummary { series: series.into_iter().collect() }, left_out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::{ReportCapacity, Rules, SeriesKey, SeriesSummary, SourceId};
+    use crate::MetricKind;
+    use quorate_types::Quantity;
+
+    fn source(name: &str) -> SourceId {
+        SourceId::new(name).expect("it is a valid name")
+    }
+
+    fn series(of: &str, count: usize) -> impl Iterator<Item = ((SeriesKey, MetricKind), SeriesSummary)> {
+        let key = move |n| SeriesKey {
+            source: source(of),
+            name: format!("m{n:04}"),
+            attributes: Default::default(),
+            resource: Default::default(),
+        };
+        let summary = SeriesSummary::Increase { increase: Quantity::ZERO, samples: 1 };
+        (0..count).map(move |n| ((key(n), MetricKind::RisingSum), summary.clone()))
+    }
+
+    #[test]
+    fn a_source_with_many_series_does_not_starve_other_sources() {
+        // All names have the same length, so every series has the same size.
+        let kinds = || series("a", 100).chain(series("b", 10)).chain(series("c", 60)).collect();
+        let one = borsh::object_length(&series("a", 1).map(|((key, _), summary)| (key, summary)).next())
+            .expect("the series is serializable")
+            - 1;
+        for capacity in [
+            ReportCapacity { series: 70, bytes: usize::MAX },
+            ReportCapacity { series: usize::MAX, bytes: 70 * one },
+        ] {
+            let (summary, left_out) = capacity.allocate(kinds(), &BTreeSet::new(), Rules::NEWEST);
+            let of = |name: &str| summary.series.keys().filter(|key| key.source == source(name)).count();
+            assert_eq!([of("a"), of("b"), of("c")], [30, 10, 30], "{capacity:?}");
+            assert_eq!(left_out, BTreeMap::from([(source("a"), 70), (source("c"), 30)]), "{capacity:?}");
+        }
+        let (summary, left_out) = ReportCapacity { series: 170, bytes: 170 * one }.allocate(
+            kinds(),
+            &BTreeSet::new(),
+            Rules::NEWEST,
+        );
+        assert_eq!((summary.series.len(), left_out.len()), (170, 0));
+    }
+
+    #[test]
+    fn unnamed_sources_do_not_displace_a_source_that_policies_name() {
+        let names: Vec<String> = (0..50).map(|n| format!("invented-{n:02}")).collect();
+        let invented = names.iter().flat_map(|name| series(name, 100));
+        let capacity = ReportCapacity { series: 100, bytes: usize::MAX };
+        let first = BTreeSet::from([source("named")]);
+        let (summary, left_out) =
+            capacity.allocate(invented.chain(series("named", 60)).collect(), &first, Rules::NEWEST);
+        assert!(!left_out.contains_key(&source("named")), "{left_out:?}");
+        assert_eq!(summary.series.len(), 100, "the other sources fill the remaining capacity");
+    }
+
+    #[test]
+    fn many_small_series_do_not_displace_a_few_large_ones() {
+        let large = |(key, _)| {
+            let value = Quantity::from_i64(1);
+            (key, SeriesSummary::Level { last: value, min: value, max: value, sum: value, samples: 1 })
+        };
+        let capacity = ReportCapacity { series: 10, bytes: 1_000_000 };
+        let kept = |rules| {
+            let kinds = series("large", 5).map(large).chain(series("small", 20)).collect();
+            let (summary, _) = capacity.allocate(kinds, &BTreeSet::new(), rules);
+            summary.series.keys().filter(|key| key.source == source("large")).count()
+        };
+        assert_eq!((kept(Rules::Two), kept(Rules::One)), (5, 3));
+    }
+
+    #[test]
+    fn a_named_source_cannot_use_the_capacity_reserved_for_others() {
+        let capacity = ReportCapacity { series: 80, bytes: usize::MAX };
+        let first = BTreeSet::from([source("named")]);
+        for (others, expected) in [(3, 3), (10, 10), (60, 10)] {
+            let kinds = series("named", 100).chain(series("other", others)).collect();
+            let (summary, _) = capacity.allocate(kinds, &first, Rules::NEWEST);
+            let found = summary.series.keys().filter(|key| key.source == source("other")).count();
+            assert_eq!((found, summary.series.len()), (expected, 80), "of {others}");
+        }
+    }
+}

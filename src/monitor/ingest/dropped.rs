@@ -1,0 +1,129 @@
+//! Tracks the sources and time ranges of samples that were dropped before they reached the monitor, until the
+//! monitor task collects them. The samples themselves are not stored.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+};
+
+use crate::permits::AllowedSources;
+use quorate_monitor::{Batch, LossCause};
+use quorate_types::{SourceId, UnixMillis};
+
+/// The sources that a loss of samples applies to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AffectedSources {
+    /// Any source, because the body was not read and its token lists no sources.
+    AnySource,
+    /// The sources without a reserved quota. This sorts before `Source`, so that a source that is about to get a
+    /// reserved quota inherits the loss.
+    UnreservedSources,
+    /// One source that has a reserved quota.
+    Source(SourceId),
+}
+
+/// A time range, from the first to the last timestamp.
+type LossRange = (UnixMillis, UnixMillis);
+
+#[derive(Debug, Default)]
+struct DroppedRanges {
+    reserved_sources: BTreeSet<SourceId>,
+    spans: BTreeMap<AffectedSources, LossRange>,
+    /// The losses from requests that were never decoded. The map is bounded, because each client has a
+    /// limited number of sources.
+    unread: BTreeMap<(SourceId, LossCause), LossRange>,
+}
+
+/// The time ranges of dropped samples that have not been passed to the monitor yet.
+#[derive(Debug, Default)]
+pub(crate) struct DroppedSamples(Mutex<DroppedRanges>);
+
+impl DroppedSamples {
+    /// Starts tracking losses separately for a source that now has a reserved quota.
+    pub(crate) fn track_separately(&self, source: SourceId) {
+        self.with_state(|known| {
+            // Earlier losses of unreserved sources may have included this source.
+            if let Some(span) = known.spans.get(&AffectedSources::UnreservedSources).copied() {
+                known.add(AffectedSources::Source(source.clone()), span);
+            }
+            known.reserved_sources.insert(source);
+        });
+    }
+
+    pub(crate) fn add(&self, whose: AffectedSources, from: UnixMillis, to: UnixMillis) {
+        self.with_state(|known| known.add(whose, (from, to)));
+    }
+
+    /// Records the time range of a dropped batch for each of its sources. A source listed in the token is
+    /// always tracked separately, even before [`Self::track_separately`] is called for it.
+    pub(crate) fn add_batch(&self, batch: &Batch, client: Option<&AllowedSources>, now: UnixMillis) {
+        let mut spans: BTreeMap<&str, LossRange> = BTreeMap::new();
+        for point in batch.points() {
+            let time = point.sample.time.to_millis();
+            // The range includes `now`, because late points mark the window in which they arrive.
+            let (first, last) = spans.entry(point.source()).or_insert((now, now));
+            (*first, *last) = ((*first).min(time), (*last).max(time));
+        }
+        self.with_state(|known| {
+            for (source, span) in spans {
+                let named = client.and_then(|AllowedSources(sources)| sources.get(source));
+                let own = named.or_else(|| known.reserved_sources.get(source)).cloned();
+                let whose = own.map_or(AffectedSources::UnreservedSources, AffectedSources::Source);
+                known.add(whose, span);
+            }
+        });
+    }
+
+    pub(crate) fn take(&self) -> BTreeMap<AffectedSources, LossRange> {
+        self.with_state(|known| std::mem::take(&mut known.spans))
+    }
+
+    pub(crate) fn add_unread(
+        &self,
+        sources: BTreeSet<SourceId>,
+        loss: LossCause,
+        from: UnixMillis,
+        to: UnixMillis,
+    ) {
+        self.with_state(|known| {
+            for source in sources {
+                let (first, last) = known.unread.entry((source, loss)).or_insert((from, to));
+                (*first, *last) = ((*first).min(from), (*last).max(to));
+            }
+        });
+    }
+
+    pub(crate) fn take_unread(&self) -> BTreeMap<(SourceId, LossCause), LossRange> {
+        self.with_state(|known| std::mem::take(&mut known.unread))
+    }
+
+    fn with_state<T>(&self, change: impl FnOnce(&mut DroppedRanges) -> T) -> T {
+        // Every change leaves the state valid, so a poisoned lock is safe to use.
+        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl DroppedRanges {
+    fn add(&mut self, whose: AffectedSources, (from, to): LossRange) {
+        let (first, last) = self.spans.entry(whose).or_insert((from, to));
+        (*first, *last) = ((*first).min(from), (*last).max(to));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AffectedSources, DroppedSamples, SourceId, UnixMillis};
+
+    #[test]
+    fn a_newly_tracked_source_inherits_earlier_losses_of_unreserved_sources() {
+        let (turned_away, source) =
+            (DroppedSamples::default(), SourceId::new("airflow").expect("a valid name"));
+        let span = (UnixMillis::new(5), UnixMillis::new(7));
+        turned_away.add(AffectedSources::UnreservedSources, span.0, span.1);
+        turned_away.track_separately(source.clone());
+        assert_eq!(
+            turned_away.take(),
+            [(AffectedSources::UnreservedSources, span), (AffectedSources::Source(source), span)].into()
+        );
+    }
+}

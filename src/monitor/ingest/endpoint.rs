@@ -1,0 +1,493 @@
+//! The ingest endpoint: HTTP routes for OTLP, Prometheus remote write, plain JSON samples and lineage events.
+//!
+//! A body is read on its connection's task, decoded on a blocking thread ([`decoding`]), and queued for the
+//! task that owns the monitor. The response waits at most [`INGEST_RESULT_TIMEOUT`] for that task, because an
+//! engine's short-lived processes hold their worker slots until they get a response. Responses ([`response`])
+//! are chosen for how real clients react to them. Traces and logs are accepted and dropped, because engines
+//! send them to the same base URL. All formats share the limits, the queue and the counters.
+//!
+//! Invariant: memory use is bounded before and after decompression, whatever a client sends.
+
+pub mod decoding;
+pub mod reading;
+pub mod response;
+
+use axum::{
+    Json, Router,
+    body::{Body, Bytes},
+    extract::State,
+    http::{Extensions, HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+    routing::post,
+};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use self::{
+    decoding::{DecodeFailure, DecoderPool, EncodedBody},
+    reading::BodyReadError,
+    response::{IngestProgress, OVERLOADED, overloaded, refusal, status_of, success},
+};
+use crate::{
+    body::{DecodeError, MAX_BODY_BYTES},
+    form::{BodyFormat, IngestProtocol},
+    lineage::{self, EventsOutcome},
+    origins::{LossGuard, client_of},
+    otlp::DROPPED_PATHS,
+    permits::PermitPool,
+    relays::{
+        FORGET_PATH, ForgetRelay, ForgetRelayResponse, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer,
+        MAX_RELAY_BYTES,
+    },
+    task::{LogThrottle, MonitorHandle},
+};
+use quorate_monitor::{Batch, IngestOutcome, LossCause, RequestOrigin};
+use quorate_types::{Millis, SourceId};
+
+pub use crate::permits::AllowedSources;
+
+pub use self::{decoding::QUICK_BYTES, reading::BODY_TIMEOUT};
+
+const LOG_TARGET: &str = "quorate::monitor::door";
+
+/// The maximum bytes of undecoded bodies that one tenant may hold in memory: 16 bodies of the maximum size.
+pub const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
+
+/// How long a response waits for the monitor to report which points it rejected. After this timeout the
+/// request is reported as accepted, and later rejections appear only in the metrics and the log.
+pub const INGEST_RESULT_TIMEOUT: Duration = Duration::from_millis(5);
+
+/// The assumed maximum age of the samples in a request that is rejected unread: one export interval of a fast
+/// engine.
+const UNREAD_SAMPLE_AGE: Millis = Millis::from_secs(10);
+
+/// The number of requests that the ingest endpoint has handled, by outcome.
+#[derive(Debug, Default)]
+pub struct EndpointCounters {
+    accepted: AtomicU64,
+    dropped: AtomicU64,
+    refused: AtomicU64,
+    overloaded: AtomicU64,
+}
+
+impl EndpointCounters {
+    /// Returns the number of requests whose points were accepted, fully or in part.
+    #[must_use]
+    pub fn taken(&self) -> u64 {
+        self.accepted.load(Relaxed)
+    }
+
+    /// Returns the number of trace and log requests, which are dropped without being decoded.
+    #[must_use]
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Relaxed)
+    }
+
+    /// Returns the number of requests rejected as malformed or too large.
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
+    /// Returns the number of requests rejected because of overload.
+    #[must_use]
+    pub fn overloaded(&self) -> u64 {
+        self.overloaded.load(Relaxed)
+    }
+}
+
+#[derive(Clone)]
+struct IngestEndpoint {
+    monitor: MonitorHandle,
+    result_timeout: Duration,
+    body_memory: PermitPool,
+    decoding: DecoderPool,
+    counters: Arc<EndpointCounters>,
+    refused_log: Arc<LogThrottle>,
+    overloaded_log: Arc<LogThrottle>,
+}
+
+/// Returns the ingest endpoint's router for a monitor, and its request counters.
+pub fn routes(monitor: MonitorHandle) -> (Router, Arc<EndpointCounters>) {
+    routes_with_timeout(monitor, INGEST_RESULT_TIMEOUT)
+}
+
+/// Returns the router and counters like [`routes`], with a custom timeout instead of [`INGEST_RESULT_TIMEOUT`].
+pub fn routes_with_timeout(monitor: MonitorHandle, patience: Duration) -> (Router, Arc<EndpointCounters>) {
+    let endpoint = IngestEndpoint::new(monitor, patience);
+    let counters = Arc::clone(&endpoint.counters);
+    (build_router(endpoint), counters)
+}
+
+fn build_router(endpoint: IngestEndpoint) -> Router {
+    let mut routes = Router::new();
+    for protocol in IngestProtocol::ALL {
+        let take = async move |State(endpoint): State<IngestEndpoint>,
+                               headers: HeaderMap,
+                               by: Extensions,
+                               body: Body| {
+            let client = client_of(&headers, &by);
+            let refused = LossGuard::new(|| endpoint.note_refused(protocol, &client, by.get()));
+            let mut answer = endpoint.handle_request(protocol, &headers, &by, &client, body).await;
+            match &mut answer {
+                IngestResponse::Accepted(..) | IngestResponse::Events(_) | IngestResponse::Overloaded(_) => {
+                    refused.disarm();
+                }
+                IngestResponse::Refused { why, .. } => {
+                    if endpoint.loses_events(protocol, &client, by.get()) {
+                        lineage::explain_unreadable(why);
+                    }
+                    drop(refused);
+                }
+            }
+            endpoint.record_response(&answer);
+            answer.into_response()
+        };
+        routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
+    }
+    let all = DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_traces_or_logs)));
+    all.route(HEARTBEATS_PATH, post(handle_heartbeat))
+        .route(FORGET_PATH, post(handle_forget_relay))
+        .with_state(endpoint)
+}
+
+/// Handles a relay's heartbeat. It does not wait for the monitor, because all requests acknowledged earlier
+/// are already queued.
+async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions, body: Body) -> Response {
+    let refused = |status, why: &str| refusal(Some(BodyFormat::Samples), status, why);
+    let (body, _capacity) = match reading::read(body, Some(&endpoint.body_memory.of(by.get()))).await {
+        Ok(read) => read,
+        Err(unread) => {
+            let (status, why) = answer_to(&unread);
+            return refused(status, &why);
+        }
+    };
+    if body.len() > QUICK_BYTES {
+        let why = format!("a heartbeat must be at most {QUICK_BYTES} bytes");
+        return refused(StatusCode::PAYLOAD_TOO_LARGE, &why);
+    }
+    match serde_json::from_slice::<Heartbeat>(&body) {
+        Ok(heartbeat) if !(1..=MAX_RELAY_BYTES).contains(&heartbeat.relay.len()) => refused(
+            StatusCode::BAD_REQUEST,
+            &format!("a relay's name must be 1 to {MAX_RELAY_BYTES} bytes long"),
+        ),
+        Ok(heartbeat) => {
+            let again_in_ms = endpoint.monitor.record_heartbeat(&heartbeat, by.get()).as_millis();
+            let mut over_quota = endpoint.monitor.counters().over_quota().as_ref().clone();
+            let may_know =
+                |source: &SourceId| by.get().is_none_or(|AllowedSources(own)| own.contains(source));
+            over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && may_know(source));
+            Json(HeartbeatAnswer { again_in_ms, over_quota }).into_response()
+        }
+        Err(error) => {
+            refused(StatusCode::BAD_REQUEST, &format!("the body is not a valid heartbeat: {error}"))
+        }
+    }
+}
+
+/// Handles a request to stop waiting for a relay. It needs the same permission as sending that relay's
+/// heartbeats.
+async fn handle_forget_relay(
+    State(endpoint): State<IngestEndpoint>,
+    by: Extensions,
+    body: Bytes,
+) -> Response {
+    let relay = match serde_json::from_slice(&body) {
+        Ok(ForgetRelay { relay }) if relay.is_empty() => {
+            return refusal(
+                Some(BodyFormat::Samples),
+                StatusCode::BAD_REQUEST,
+                "the relay's identifier is empty",
+            );
+        }
+        Ok(ForgetRelay { relay }) => relay,
+        Err(error) => {
+            return refusal(
+                Some(BodyFormat::Samples),
+                StatusCode::BAD_REQUEST,
+                &format!("the body does not name a relay: {error}"),
+            );
+        }
+    };
+    let permitted = by.get().map(|AllowedSources(sources)| &**sources);
+    let sources = endpoint.monitor.origins.with(|origins| origins.forget_relay(&relay, permitted));
+    if !sources.is_empty() {
+        tracing::info!(target: LOG_TARGET, ?relay, sources = sources.len(), "no longer waiting for a relay, on request");
+    }
+    Json(ForgetRelayResponse { sources }).into_response()
+}
+
+async fn drop_traces_or_logs(
+    State(endpoint): State<IngestEndpoint>,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    endpoint.counters.dropped.fetch_add(1, Relaxed);
+    answer_dropped(&headers, body).await
+}
+
+/// Drains a trace or log request and responds. Read errors are ignored, because the body is dropped anyway.
+pub async fn answer_dropped(headers: &HeaderMap, body: Body) -> Response {
+    reading::drain(body).await;
+    match IngestProtocol::Otlp.form(content_type(headers)) {
+        Ok(form) => success(form, &IngestProgress::Queued(IngestOutcome::default())),
+        Err(error) => refusal(None, status_of(&error), &error.to_string()),
+    }
+}
+
+/// Returns the HTTP status and error message for a body that could not be read.
+pub fn answer_to(unread: &BodyReadError) -> (StatusCode, String) {
+    match unread {
+        BodyReadError::TooLarge => {
+            let error = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
+            (StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
+        }
+        BodyReadError::BudgetExhausted => (StatusCode::SERVICE_UNAVAILABLE, OVERLOADED.to_owned()),
+        BodyReadError::Broken(why) => (StatusCode::BAD_REQUEST, format!("the body cannot be read: {why}")),
+        BodyReadError::TooSlow => {
+            let seconds = BODY_TIMEOUT.as_secs();
+            (StatusCode::REQUEST_TIMEOUT, format!("the body did not arrive within {seconds} s"))
+        }
+    }
+}
+
+impl AllowedSources {
+    /// Checks that a batch only has points from sources that the request's token permits. Otherwise the whole
+    /// request is rejected, because the client is misconfigured.
+    ///
+    /// # Errors
+    /// Returns the HTTP status and error message for the client.
+    #[doc(hidden)]
+    pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
+        let Some(Self(sources)) = extensions.get() else { return Ok(()) };
+        let Some(other) = batch.other_source(sources) else { return Ok(()) };
+        let known: Vec<&str> = sources.iter().map(SourceId::as_str).collect();
+        let why = format!(
+            "the request is rejected: it has points from source {other}, but its token only permits {}",
+            known.join(", ")
+        );
+        // The token is valid and the body is at fault. On a 403, a relay would keep the body and wait for a
+        // new token.
+        Err((StatusCode::UNPROCESSABLE_ENTITY, why))
+    }
+}
+
+enum IngestResponse {
+    Accepted(BodyFormat, IngestProgress),
+    Events(EventsOutcome),
+    Refused { form: Option<BodyFormat>, status: StatusCode, why: String },
+    Overloaded(BodyFormat),
+}
+
+impl IngestEndpoint {
+    fn new(monitor: MonitorHandle, result_timeout: Duration) -> Self {
+        Self {
+            result_timeout,
+            body_memory: reading::memory_budget(MAX_BODIES_BYTES),
+            decoding: DecoderPool::new(monitor.rules()),
+            monitor,
+            counters: Arc::default(),
+            refused_log: Arc::default(),
+            overloaded_log: Arc::default(),
+        }
+    }
+
+    async fn handle_request(
+        &self,
+        protocol: IngestProtocol,
+        headers: &HeaderMap,
+        by: &Extensions,
+        client: &RequestOrigin,
+        body: Body,
+    ) -> IngestResponse {
+        let encoding = content_encoding(headers);
+        let form = protocol.form(content_type(headers));
+        let refused = |status, why| IngestResponse::Refused { form: form.clone().ok(), status, why };
+        let tenant = by.get();
+        let read = reading::read(body, Some(&self.body_memory.of(tenant))).await;
+        let form = match &form {
+            Ok(form) => *form,
+            Err(error) => return refused(status_of(error), error.to_string()),
+        };
+        let (body, capacity) = match read {
+            Ok(read) => read,
+            Err(BodyReadError::BudgetExhausted) => return self.reject_overloaded(form, client, tenant),
+            // A relay treats 400 as an invalid event and would not retry this body.
+            Err(BodyReadError::Broken(_)) if form == BodyFormat::Lineage && client.is_relay() => {
+                return self.reject_overloaded(form, client, tenant);
+            }
+            Err(unread @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
+                let (status, why) = answer_to(&unread);
+                return refused(status, why);
+            }
+        };
+        let content_encoding = encoding.map(str::to_owned);
+        let encoded = EncodedBody { body, form, content_encoding, reservation: capacity.map(Arc::new) };
+        let batch = match self.decoding.decode_with(encoded, tenant, self.monitor.type_hints()).await {
+            Ok(batch) => batch,
+            Err(DecodeFailure::Overloaded) => return self.reject_overloaded(form, client, tenant),
+            Err(DecodeFailure::Refused(error)) => return refused(status_of(&error), error.to_string()),
+        };
+        if let Err((status, why)) = AllowedSources::check(by, &batch) {
+            return refused(status, why);
+        }
+        self.monitor.record_request(client, tenant, &batch);
+        if form == BodyFormat::Lineage {
+            return self.ingest_events(batch, client, tenant);
+        }
+        if batch.has_unattributed_loss() {
+            self.monitor.note_unread(client, tenant, LossCause::InvalidPoint, self.monitor.now());
+        }
+        let as_decoded = IngestOutcome::as_decoded(&batch);
+        let over_quota = batch.over_quota(&self.monitor.counters().over_quota());
+        let Ok(counted) = self.monitor.queue(batch, tenant) else {
+            return IngestResponse::Overloaded(form);
+        };
+        match tokio::time::timeout(self.result_timeout, counted).await {
+            Ok(Ok(ingested)) => IngestResponse::Accepted(
+                form,
+                IngestProgress::Counted(IngestOutcome { over_quota, ..ingested }),
+            ),
+            // The monitor task stopped before it processed the batch.
+            Ok(Err(_)) => IngestResponse::Overloaded(form),
+            Err(_) => IngestResponse::Accepted(
+                form,
+                IngestProgress::Queued(IngestOutcome { over_quota, ..as_decoded }),
+            ),
+        }
+    }
+
+    fn ingest_events(
+        &self,
+        mut batch: Batch,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+    ) -> IngestResponse {
+        if !self.monitor.rules().accepts_lineage() {
+            let why = "lineage needs rules 2, and this cluster has rules 1: see docs/upgrade.md".to_owned();
+            return IngestResponse::Refused {
+                form: Some(BodyFormat::Lineage),
+                status: StatusCode::UNPROCESSABLE_ENTITY,
+                why,
+            };
+        }
+        let Some(outcome) =
+            self.monitor.lineage.accept_events(&mut batch, self.monitor.now(), self.monitor.rules())
+        else {
+            return self.reject_overloaded(BodyFormat::Lineage, client, tenant);
+        };
+        if !outcome.ingested.rejected.is_empty() {
+            // Only rejections remain in the batch, for the monitor's counters. Their placeholder events mark
+            // the affected data sets as incomplete, instead of the whole source.
+            batch.ignore_losses();
+            drop(self.monitor.queue(batch, tenant));
+        }
+        IngestResponse::Events(outcome)
+    }
+
+    /// Rejects a request because of overload, and marks the sources that it may contain as incomplete. Other
+    /// replicas may have received it.
+    fn reject_overloaded(
+        &self,
+        form: BodyFormat,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+    ) -> IngestResponse {
+        let now = self.monitor.now();
+        if form == BodyFormat::Lineage {
+            if self.loses_events(IngestProtocol::Lineage, client, tenant) {
+                self.monitor.lineage.note_unreadable(now);
+            } else if lineage::may_hold_events(IngestProtocol::Lineage, tenant) {
+                self.monitor.lineage.note_overload(now);
+            }
+        } else if !self.monitor.rules().reports_name_missed_sources()
+            || tenant.is_some() && !client.is_relay()
+        {
+            self.monitor.note_missed(tenant, now.minus(UNREAD_SAMPLE_AGE), now);
+        } else {
+            self.monitor.note_unread(client, tenant, LossCause::Overloaded, now.minus(UNREAD_SAMPLE_AGE));
+        }
+        IngestResponse::Overloaded(form)
+    }
+
+    /// Marks the sources that a rejected or abandoned body may contain as incomplete.
+    fn note_refused(
+        &self,
+        protocol: IngestProtocol,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+    ) {
+        if protocol != IngestProtocol::Lineage {
+            self.monitor.note_unread(client, tenant, LossCause::RefusedBody, self.monitor.now());
+        } else if self.loses_events(protocol, client, tenant) {
+            self.monitor.lineage.note_unreadable(self.monitor.now());
+        }
+    }
+
+    /// Returns whether refusing a request makes lineage partial. A relay reports its own losses in its heartbeats.
+    fn loses_events(
+        &self,
+        protocol: IngestProtocol,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+    ) -> bool {
+        lineage::may_hold_events(protocol, tenant)
+            && !client.is_relay()
+            && self.monitor.rules().joins_lineage_names_and_runs()
+    }
+
+    fn record_response(&self, answer: &IngestResponse) {
+        let counter = match answer {
+            // The monitor logs the invalid event together with the other rejected events.
+            IngestResponse::Events(EventsOutcome { invalid: Some(_), .. }) => &self.counters.refused,
+            IngestResponse::Accepted(..) | IngestResponse::Events(_) => &self.counters.accepted,
+            IngestResponse::Refused { status, why, .. } => {
+                if self.refused_log.is_due(self.monitor.now()) {
+                    tracing::warn!(
+                        target: LOG_TARGET, status = status.as_u16(), why, "rejected a telemetry request"
+                    );
+                }
+                &self.counters.refused
+            }
+            IngestResponse::Overloaded(_) => {
+                if self.overloaded_log.is_due(self.monitor.now()) {
+                    tracing::warn!(
+                        target: LOG_TARGET, "telemetry ingest is overloaded; rejecting requests"
+                    );
+                }
+                &self.counters.overloaded
+            }
+        };
+        counter.fetch_add(1, Relaxed);
+    }
+}
+
+impl IntoResponse for IngestResponse {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Accepted(form, reported) => success(form, &reported),
+            Self::Events(outcome) => response::events(&outcome, None),
+            Self::Refused { form, status, why } => refusal(form, status, &why),
+            Self::Overloaded(form) => overloaded(form),
+        }
+    }
+}
+
+/// Returns the `Content-Type` header, or `None` if it is missing or not valid text.
+pub fn content_type(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok())
+}
+
+/// Returns the `Content-Encoding` header. A value that is not valid text becomes `?`, which decoders reject
+/// as unsupported.
+pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::CONTENT_ENCODING).map(|value| value.to_str().unwrap_or("?"))
+}
+
+#[cfg(test)]
+mod tests;

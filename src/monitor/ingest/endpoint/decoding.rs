@@ -1,0 +1,192 @@
+//! Decodes bodies on blocking threads, with limited concurrency and bounded queues.
+//!
+//! There are two queues. The fast queue handles bodies that are small both before and after decompression. A
+//! body that turns out to be large moves to the second queue, which decodes one body at a time. In both
+//! queues each tenant (the set of sources that a token permits) has a quota.
+//!
+//! Invariant: a large body never delays a small one.
+
+use axum::body::Bytes;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::{
+    body::{DecodeError, MAX_DECOMPRESSED_BYTES},
+    form::BodyFormat,
+    permits::{AllowedSources, PermitPool, QuotaPermit},
+    remote_write::{DecodeContext, MetricTypes, TypeHints},
+};
+use quorate_documents::rules::Rules;
+use quorate_monitor::Batch;
+
+/// The maximum size of a small body, before and after decompression. This is about 50 exports from a busy
+/// engine, and decodes in a millisecond.
+pub const QUICK_BYTES: usize = 256 * 1024;
+
+/// The number of small bodies that are decoded concurrently.
+const QUICK_WORKERS: usize = 2;
+
+/// The maximum number of small bodies that one tenant may have queued or in progress. For an engine's
+/// exports, that is some tens of milliseconds of work.
+const MAX_QUEUED_SMALL_BODIES: usize = 512;
+
+/// The maximum total size, as received, of one tenant's queued small bodies.
+const MAX_QUEUED_SMALL_BYTES: usize = 4 * 1024 * 1024;
+
+/// The number of large bodies that are decoded concurrently. Each is up to 16 MiB, and needs several times
+/// that during decoding.
+const LARGE_WORKERS: usize = 1;
+
+/// The maximum number of large bodies that one tenant may have queued or in progress. Each takes up to 200 ms
+/// to decode.
+pub(crate) const MAX_QUEUED_LARGE_BODIES: usize = 8;
+
+/// The reason why a body was not decoded.
+#[derive(Debug)]
+pub enum DecodeFailure {
+    /// The decoding queue is full.
+    Overloaded,
+    /// The entire body is rejected as invalid or too large.
+    Refused(DecodeError),
+}
+
+/// An undecoded request body with its format, its content encoding and the permit for its memory.
+#[derive(Debug)]
+pub struct EncodedBody {
+    /// The bytes as they were received.
+    pub body: Bytes,
+    /// The format that the path and `Content-Type` select.
+    pub form: BodyFormat,
+    /// The `Content-Encoding` header.
+    pub content_encoding: Option<String>,
+    /// The permit for its memory, which is released when the body is dropped.
+    pub reservation: Option<Arc<QuotaPermit>>,
+}
+
+impl EncodedBody {
+    fn decode(&self, context: &DecodeContext, most: usize) -> Result<Batch, DecodeError> {
+        self.form.decode_with_context(context, &self.body, self.content_encoding.as_deref(), most)
+    }
+}
+
+/// The decoding queues for small and large bodies. Clones share them.
+#[derive(Clone, Debug)]
+pub struct DecoderPool {
+    quick: DecodeQueue,
+    quick_bytes: PermitPool,
+    large: DecodeQueue,
+    rules: Rules,
+    types: MetricTypes,
+}
+
+#[derive(Clone, Debug)]
+struct DecodeQueue {
+    permits: PermitPool,
+    workers: Arc<Semaphore>,
+}
+
+impl DecodeQueue {
+    fn new(places: usize, workers: usize) -> Self {
+        Self { permits: PermitPool::new(places), workers: Arc::new(Semaphore::new(workers)) }
+    }
+
+    /// Acquires a queue permit or fails immediately, then waits for a worker.
+    async fn enter(
+        &self,
+        by: Option<&AllowedSources>,
+    ) -> Result<(QuotaPermit, OwnedSemaphorePermit), DecodeFailure> {
+        let place = self.permits.of(by).try_acquire(1).ok_or(DecodeFailure::Overloaded)?;
+        let worker = Arc::clone(&self.workers).acquire_owned().await;
+        Ok((place, worker.map_err(|_| DecodeFailure::Overloaded)?))
+    }
+}
+
+/// A pool with the newest rules, for callers that only need each point's source.
+impl Default for DecoderPool {
+    fn default() -> Self {
+        Self::new(Rules::NEWEST)
+    }
+}
+
+impl DecoderPool {
+    /// Creates a pool that decodes bodies under the given rules version.
+    pub(crate) fn new(rules: Rules) -> Self {
+        Self {
+            rules,
+            types: MetricTypes::default(),
+            quick: DecodeQueue::new(MAX_QUEUED_SMALL_BODIES, QUICK_WORKERS),
+            quick_bytes: PermitPool::new(MAX_QUEUED_SMALL_BYTES),
+            large: DecodeQueue::new(MAX_QUEUED_LARGE_BODIES, LARGE_WORKERS),
+        }
+    }
+
+    /// Decodes a body into a batch. Fails immediately if the queue is full.
+    pub async fn decode(
+        &self,
+        encoded: EncodedBody,
+        by: Option<&AllowedSources>,
+    ) -> Result<Batch, DecodeFailure> {
+        self.decode_with(encoded, by, Arc::default()).await
+    }
+
+    /// Decodes a body like [`Self::decode`], with hints for remote-write metrics that have no declared type (REMOTE-7).
+    pub async fn decode_with(
+        &self,
+        encoded: EncodedBody,
+        by: Option<&AllowedSources>,
+        hints: Arc<TypeHints>,
+    ) -> Result<Batch, DecodeFailure> {
+        let batch = self.decode_in_queue(encoded, by, hints).await?;
+        self.types.learn(by, &batch.metric_types);
+        Ok(batch)
+    }
+
+    async fn decode_in_queue(
+        &self,
+        encoded: EncodedBody,
+        by: Option<&AllowedSources>,
+        hints: Arc<TypeHints>,
+    ) -> Result<Batch, DecodeFailure> {
+        let context = DecodeContext { rules: self.rules, types: self.types.of(by), hints };
+        let encoded = if encoded.body.len() <= QUICK_BYTES {
+            let bytes =
+                self.quick_bytes.of(by).try_acquire(encoded.body.len()).ok_or(DecodeFailure::Overloaded)?;
+            let held = (self.quick.enter(by).await?, bytes);
+            match decode_on_blocking_thread(encoded, context.clone(), QUICK_BYTES, held).await? {
+                (encoded, Err(DecodeError::TooLarge { decompressed: true, .. })) => encoded,
+                (_, decoded) => return decoded.map_err(DecodeFailure::Refused),
+            }
+        } else {
+            encoded
+        };
+        let held = self.large.enter(by).await?;
+        let (_, decoded) = decode_on_blocking_thread(encoded, context, MAX_DECOMPRESSED_BYTES, held).await?;
+        decoded.map_err(DecodeFailure::Refused)
+    }
+
+    /// Acquires all workers for large bodies, to simulate a busy decoder.
+    #[cfg(test)]
+    pub(crate) async fn occupy_large(&self) -> OwnedSemaphorePermit {
+        let workers = u32::try_from(LARGE_WORKERS).expect("the worker count fits in u32");
+        Arc::clone(&self.large.workers)
+            .acquire_many_owned(workers)
+            .await
+            .expect("the semaphore is never closed")
+    }
+}
+
+/// Decodes a body on a blocking thread. Releases `held` when decoding finishes, even if the client has
+/// disconnected.
+async fn decode_on_blocking_thread<H: Send + 'static>(
+    encoded: EncodedBody,
+    context: DecodeContext,
+    most: usize,
+    held: H,
+) -> Result<(EncodedBody, Result<Batch, DecodeError>), DecodeFailure> {
+    let decode = move || {
+        let decoded = encoded.decode(&context, most);
+        drop(held);
+        (encoded, decoded)
+    };
+    tokio::task::spawn_blocking(decode).await.map_err(|_| DecodeFailure::Overloaded)
+}

@@ -1,0 +1,111 @@
+//! Reads request bodies within limits on size, time and memory, which are checked as the bytes arrive.
+//!
+//! A rejected body is still drained, up to a limit. If the connection closed while the client was writing,
+//! the client would see a connection error and resend everything.
+//!
+//! Invariant: buffered bodies never exceed their shared memory budget, and no request waits for memory.
+
+use axum::body::{Body, Bytes};
+use http_body_util::BodyExt as _;
+use std::time::Duration;
+
+use crate::{
+    body::MAX_BODY_BYTES,
+    permits::{PermitPool, QuotaPermit, TenantQuota},
+};
+
+/// The maximum time to receive a body. Exporters time out after 10 s.
+pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum number of bytes to drain from a rejected body.
+const MAX_DRAINED_BYTES: usize = 64 * 1024 * 1024;
+
+/// The number of bytes of body memory that one permit represents.
+const BYTES_PER_PERMIT: usize = 1_024;
+
+/// Creates a memory budget that allows each tenant `bytes` bytes of buffered bodies.
+pub fn memory_budget(bytes: usize) -> PermitPool {
+    PermitPool::new(bytes / BYTES_PER_PERMIT)
+}
+
+/// The reason why a request body could not be read.
+#[derive(Debug)]
+pub enum BodyReadError {
+    /// The body exceeds the size limit.
+    TooLarge,
+    /// The memory budget for bodies is exhausted.
+    BudgetExhausted,
+    /// The body is truncated or violates the HTTP protocol.
+    Broken(String),
+    /// The body did not arrive within [`BODY_TIMEOUT`].
+    TooSlow,
+}
+
+/// Reads a body and charges its memory to the budget `capacity`. Without a budget, the only memory limit is the
+/// maximum body size.
+pub async fn read(
+    body: Body,
+    capacity: Option<&TenantQuota>,
+) -> Result<(Bytes, Option<QuotaPermit>), BodyReadError> {
+    let read = tokio::time::timeout(BODY_TIMEOUT, read_to_end(body, capacity));
+    read.await.unwrap_or(Err(BodyReadError::TooSlow))
+}
+
+/// Reads and discards a body.
+pub(crate) async fn drain(body: Body) {
+    // Errors do not matter, because the body is discarded.
+    let _ = read(body, Some(&memory_budget(0).of(None))).await;
+}
+
+async fn read_to_end(
+    mut body: Body,
+    budget: Option<&TenantQuota>,
+) -> Result<(Bytes, Option<QuotaPermit>), BodyReadError> {
+    let mut kept = BodyBuffer { bytes: Vec::new(), permits: None, budget };
+    let (mut read, mut refused) = (0_usize, None);
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| BodyReadError::Broken(error.to_string()))?;
+        let Ok(data) = frame.into_data() else { continue };
+        read = read.saturating_add(data.len());
+        if refused.is_none() {
+            refused = kept.add(&data).err();
+        }
+        if refused.is_some() {
+            kept = BodyBuffer { bytes: Vec::new(), permits: None, budget };
+            if read > MAX_DRAINED_BYTES {
+                break;
+            }
+        }
+    }
+    match refused {
+        Some(unread) => Err(unread),
+        None => Ok((kept.bytes.into(), kept.permits)),
+    }
+}
+
+struct BodyBuffer<'a> {
+    bytes: Vec<u8>,
+    permits: Option<QuotaPermit>,
+    budget: Option<&'a TenantQuota>,
+}
+
+impl BodyBuffer<'_> {
+    fn add(&mut self, data: &[u8]) -> Result<(), BodyReadError> {
+        let size = self.bytes.len() + data.len();
+        if size > MAX_BODY_BYTES {
+            return Err(BodyReadError::TooLarge);
+        }
+        if let Some(capacity) = self.budget {
+            let held = self.permits.as_ref().map_or(0, QuotaPermit::num_permits);
+            let more = capacity
+                .try_acquire(size.div_ceil(BYTES_PER_PERMIT).saturating_sub(held))
+                .ok_or(BodyReadError::BudgetExhausted)?;
+            match &mut self.permits {
+                Some(held) => held.merge(more),
+                None => self.permits = Some(more),
+            }
+        }
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+}

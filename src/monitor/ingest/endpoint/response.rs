@@ -1,0 +1,245 @@
+//! Builds the ingest endpoint's responses (accepted, rejected or overloaded) in the format of the request.
+//!
+//! Invariant: a response quotes at most a short excerpt of the request body.
+
+use axum::{
+    http::{StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+use opentelemetry_proto::tonic::collector::metrics::v1::{
+    ExportMetricsPartialSuccess, ExportMetricsServiceResponse,
+};
+use prost::Message as _;
+
+use crate::{body::DecodeError, form::BodyFormat, lineage::EventsOutcome, otlp::OtlpFormat};
+use quorate_monitor::IngestOutcome;
+
+/// The `Retry-After` value for OTLP clients during overload, in seconds. It exceeds every such client's
+/// timeout, so that none blocks waiting to retry.
+pub const RETRY_AFTER_SECONDS: &str = "30";
+
+/// The `Retry-After` value for other clients, which hold no engine slot while they wait. It is within a
+/// window's grace period, so that retried samples are still counted.
+pub const RETRY_SOON_SECONDS: &str = "1";
+
+pub(super) const OVERLOADED: &str = "ingest is overloaded: too much telemetry is waiting to be processed";
+
+/// The header that carries warnings in a remote write response, which has no body.
+const WARNING_HEADER: &str = "quorate-warning";
+
+/// The maximum number of sources that one response warns about. Header size is limited, and the status lists
+/// all of them.
+const MAX_WARNINGS: usize = 4;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The result for a request's points at the time of the response.
+#[derive(Clone, Debug)]
+pub enum IngestProgress {
+    /// The monitor has processed the points.
+    Counted(IngestOutcome),
+    /// The points are queued. The monitor may still reject some of them.
+    Queued(IngestOutcome),
+}
+
+impl IngestProgress {
+    const fn ingested(&self) -> &IngestOutcome {
+        match self {
+            Self::Counted(ingested) | Self::Queued(ingested) => ingested,
+        }
+    }
+}
+
+/// Builds the response to an accepted request. It includes the number of rejected points and the reasons, if
+/// there are any.
+#[must_use]
+pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
+    match (form, reported) {
+        (BodyFormat::Otlp(format), _) => otlp_success(format, reported.ingested()),
+        // Prometheus only logs error responses, and then drops the body. That loses nothing here, because no
+        // point was accepted.
+        (BodyFormat::RemoteWrite, _) => match reported.ingested().refused_in_words() {
+            Some(why) if reported.ingested().is_misnamed() => {
+                refusal(Some(form), StatusCode::BAD_REQUEST, &format!("not counted: {why}"))
+            }
+            Some(_) | None => (
+                StatusCode::NO_CONTENT,
+                warning(reported.ingested()).map(|warning| [(WARNING_HEADER, warning)]),
+                (),
+            )
+                .into_response(),
+        },
+        (BodyFormat::Lineage, _) => lineage_success(reported.ingested(), None),
+        (BodyFormat::Samples, IngestProgress::Counted(ingested)) => samples_success(StatusCode::OK, ingested),
+        (BodyFormat::Samples, IngestProgress::Queued(ingested)) => {
+            samples_success(StatusCode::ACCEPTED, ingested)
+        }
+    }
+}
+
+/// Builds the response to lineage events. A relay passes the losses from the client's earlier requests in
+/// `earlier_losses`.
+#[must_use]
+pub fn events(outcome: &EventsOutcome, earlier_losses: Option<String>) -> Response {
+    let losses = (!outcome.losses.is_empty()).then(|| outcome.losses.to_string());
+    let warnings: Vec<String> = losses.into_iter().chain(earlier_losses).collect();
+    match &outcome.invalid {
+        Some(error) => {
+            let why = Vec::from_iter([error.to_string()].into_iter().chain(warnings)).join("; ");
+            refusal(Some(BodyFormat::Lineage), status_of(error), &why)
+        }
+        None => lineage_success(&outcome.ingested, (!warnings.is_empty()).then(|| warnings.join("; "))),
+    }
+}
+
+/// Adds the fields that OpenLineage's batch endpoint requires.
+fn lineage_success(ingested: &IngestOutcome, losses: Option<String>) -> Response {
+    let (mut body, successful, failed) =
+        (counts_json(ingested), ingested.accepted, ingested.rejected.values().sum::<u64>());
+    if let Some(losses) = losses {
+        body["lost"] = losses.into();
+    }
+    body["status"] = if failed == 0 { "success" } else { "partial_success" }.into();
+    body["summary"] = serde_json::json!({
+        "received": successful + failed, "successful": successful, "failed": failed, "retriable": 0, "non_retriable": failed,
+    });
+    build_response(StatusCode::OK, BodyFormat::Lineage.content_type(), body.to_string().into_bytes())
+}
+
+fn samples_success(status: StatusCode, ingested: &IngestOutcome) -> Response {
+    build_response(status, BodyFormat::Samples.content_type(), counts_json(ingested).to_string().into_bytes())
+}
+
+fn counts_json(ingested: &IngestOutcome) -> serde_json::Value {
+    let rejected: serde_json::Map<_, _> =
+        ingested.rejected.iter().map(|(reason, points)| (reason.to_string(), (*points).into())).collect();
+    let mut body = serde_json::json!({"accepted": ingested.accepted, "rejected": rejected});
+    if let Some(why) = ingested.refused_in_words() {
+        body["why"] = why.into();
+    }
+    if let Some(warning) = warning(ingested) {
+        body["warning"] = warning.into();
+    }
+    body
+}
+
+/// Returns a warning about sources that are over quota, which is sent even if all points were accepted.
+fn warning(ingested: &IngestOutcome) -> Option<String> {
+    let reported: Vec<_> = ingested
+        .over_quota
+        .iter()
+        .take(MAX_WARNINGS)
+        .map(|(source, over)| format!("source {source} {over}"))
+        .collect();
+    (!reported.is_empty()).then(|| reported.join("; "))
+}
+
+fn otlp_success(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
+    let rejected: u64 = ingested.rejected.values().sum();
+    let refused = ingested.refused_in_words().map(|why| format!("not counted: {why}"));
+    let reported: Vec<String> = refused.into_iter().chain(warning(ingested)).collect();
+    // In OTLP, a message with zero rejected points is a warning.
+    let partial_success = (!reported.is_empty()).then(|| ExportMetricsPartialSuccess {
+        rejected_data_points: i64::try_from(rejected).unwrap_or(i64::MAX),
+        error_message: reported.join("; "),
+    });
+    let body = match format {
+        OtlpFormat::Protobuf => ExportMetricsServiceResponse { partial_success }.encode_to_vec(),
+        OtlpFormat::Json => match partial_success {
+            None => b"{}".to_vec(),
+            Some(partial) => serde_json::json!({"partialSuccess": {
+                "rejectedDataPoints": partial.rejected_data_points.to_string(),
+                "errorMessage": partial.error_message,
+            }})
+            .to_string()
+            .into_bytes(),
+        },
+    };
+    build_response(StatusCode::OK, format.content_type(), body)
+}
+
+/// Builds the response to a request that is rejected because of overload.
+#[must_use]
+pub fn overloaded(form: BodyFormat) -> Response {
+    unavailable(form, OVERLOADED)
+}
+
+/// Builds the response for a temporary failure, with `why` as the error message.
+#[must_use]
+pub fn unavailable(form: BodyFormat, why: &str) -> Response {
+    let (status, seconds) = match form {
+        // On 503, OpenTelemetry's Python SDKs block the process while they retry, which holds an engine's
+        // slot for up to a minute.
+        BodyFormat::Otlp(_) => (StatusCode::TOO_MANY_REQUESTS, RETRY_AFTER_SECONDS),
+        // Prometheus drops the samples on 429.
+        BodyFormat::RemoteWrite | BodyFormat::Samples => {
+            (StatusCode::SERVICE_UNAVAILABLE, RETRY_SOON_SECONDS)
+        }
+        // On 503 or any `Retry-After`, OpenLineage's Python client retries and blocks its task for 9 s per
+        // event.
+        BodyFormat::Lineage => return refusal(Some(form), StatusCode::TOO_MANY_REQUESTS, why),
+    };
+    let mut response = refusal(Some(form), status, why);
+    response.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static(seconds));
+    response
+}
+
+/// The `google.rpc.Status` message, which OTLP requires as the body of an error response.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RpcStatus {
+    #[prost(int32, tag = "1")]
+    code: i32,
+    #[prost(string, tag = "2")]
+    message: String,
+}
+
+/// Builds an error response in the request's format, or in plain text if the format is unknown.
+#[must_use]
+pub fn refusal(form: Option<BodyFormat>, status: StatusCode, why: &str) -> Response {
+    match form {
+        Some(BodyFormat::Otlp(format)) => otlp_refusal(format, status, why),
+        Some(BodyFormat::Samples | BodyFormat::Lineage) => {
+            let body = serde_json::json!({"error": why}).to_string();
+            build_response(status, BodyFormat::Samples.content_type(), body.into_bytes())
+        }
+        // Prometheus logs the first line of the text.
+        Some(BodyFormat::RemoteWrite) | None => build_response(status, TEXT, format!("{why}\n").into_bytes()),
+    }
+}
+
+fn otlp_refusal(format: OtlpFormat, status: StatusCode, why: &str) -> Response {
+    /// Values of `google.rpc.Code`.
+    const INVALID_ARGUMENT: i32 = 3;
+    const PERMISSION_DENIED: i32 = 7;
+    const RESOURCE_EXHAUSTED: i32 = 8;
+    const UNAVAILABLE: i32 = 14;
+    const UNAUTHENTICATED: i32 = 16;
+    let code = match status {
+        StatusCode::UNAUTHORIZED => UNAUTHENTICATED,
+        StatusCode::FORBIDDEN => PERMISSION_DENIED,
+        StatusCode::TOO_MANY_REQUESTS => RESOURCE_EXHAUSTED,
+        status if status.is_server_error() => UNAVAILABLE,
+        _ => INVALID_ARGUMENT,
+    };
+    let body = match format {
+        OtlpFormat::Protobuf => RpcStatus { code, message: why.to_owned() }.encode_to_vec(),
+        OtlpFormat::Json => serde_json::json!({"code": code, "message": why}).to_string().into_bytes(),
+    };
+    build_response(status, format.content_type(), body)
+}
+
+fn build_response(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Response {
+    (status, [(header::CONTENT_TYPE, content_type)], body).into_response()
+}
+
+/// Returns the HTTP status for a decode error.
+#[must_use]
+pub const fn status_of(error: &DecodeError) -> StatusCode {
+    match error {
+        DecodeError::UnsupportedType { .. } | DecodeError::UnsupportedEncoding { .. } => {
+            StatusCode::UNSUPPORTED_MEDIA_TYPE
+        }
+        DecodeError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        DecodeError::Compression { .. } | DecodeError::Malformed { .. } => StatusCode::BAD_REQUEST,
+    }
+}

@@ -1,0 +1,223 @@
+//! A partition holds the monitor's state for one source, or for all sources that have no dedicated partition.
+//!
+//! Each partition has separate quotas for series, stored streams and samples in open windows. A source that
+//! exceeds them loses its own oldest streams and newest samples.
+//!
+//! Invariant: data sent to one partition never changes the output of another.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    point::{BatchPoint, MetricKind, UnixNanos},
+    reason::RefusalReason,
+    selection_tracker::SelectionTracker,
+    series::{SERIES_IDLE, SeriesEntry, SeriesId, SeriesIndex},
+    streams::Streams,
+    unselected::{UnselectedList, UnselectedSeries},
+    windows::{PartitionLimits, PartitionSummary, PartitionWindows},
+};
+use quorate_documents::{
+    observation::{PendingSeries, SeriesKey, SeriesSummary},
+    rules::Rules,
+};
+use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
+
+/// The maximum number of series per source that are stored only because their names end in `heartbeat`. This
+/// keeps them from exhausting the source's quota.
+const MAX_HEARTBEATS: usize = 64;
+
+/// The summaries of a closed window, by series key and metric kind.
+pub(crate) type SummariesByKind = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
+
+/// The monitor's state for one source, or for several sources that share quotas.
+#[derive(Clone, Debug)]
+pub(crate) struct SourcePartition {
+    index: SeriesIndex,
+    streams: Streams,
+    windows: PartitionWindows,
+    pub(crate) unselected: UnselectedList,
+}
+
+impl SourcePartition {
+    /// Creates the partition shared by all sources without a dedicated one, for a monitor that started at
+    /// `started_at`.
+    pub(crate) const fn new_shared(rules: Rules, limits: PartitionLimits, started_at: UnixMillis) -> Self {
+        Self {
+            index: SeriesIndex::new(),
+            streams: Streams::new(rules, limits.streams, UnixNanos::from_millis(started_at)),
+            windows: PartitionWindows::new_shared(rules, limits),
+            unselected: UnselectedList::new(),
+        }
+    }
+
+    pub(crate) const fn set_series_quota(&mut self, series: usize) {
+        self.index.quota = series;
+    }
+
+    /// Moves a source's state into a new dedicated partition.
+    pub(crate) fn split(&mut self, limits: PartitionLimits, source: &SourceId) -> Self {
+        let (index, moved) = self.index.split(source);
+        Self {
+            index,
+            streams: self.streams.split(&moved),
+            windows: self.windows.split(source, &moved, limits),
+            unselected: self.unselected.split(source),
+        }
+    }
+
+    /// Adds a point to its window, or skips it if its series is not selected.
+    pub(crate) fn add_point(
+        &mut self,
+        point: &BatchPoint<'_>,
+        source: &str,
+        window: WindowIndex,
+        per_stream: usize,
+        selecting: &mut SelectionTracker,
+        on_new_series: impl FnOnce(&SeriesKey, bool),
+    ) -> Result<(), RefusalReason> {
+        match self.resolve_series(point, source, selecting, on_new_series)? {
+            Some(series) => self.windows.add(window, series, point, source, per_stream)?,
+            None => selecting.pin_window(window),
+        }
+        Ok(())
+    }
+
+    /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not
+    /// selected.
+    fn resolve_series(
+        &mut self,
+        point: &BatchPoint<'_>,
+        source: &str,
+        selecting: &SelectionTracker,
+        on_new_series: impl FnOnce(&SeriesKey, bool),
+    ) -> Result<Option<SeriesId>, RefusalReason> {
+        if self.unselected.try_skip(point, source) {
+            return Ok(None);
+        }
+        if let Some(series) = self.index.find(point) {
+            return Ok(Some(series));
+        }
+        let key = point.series_key();
+        let is_wanted = selecting.wants(&key);
+        on_new_series(&key, is_wanted);
+        let is_surplus = || self.index.heartbeats_of(source) >= MAX_HEARTBEATS && !selecting.names(&key);
+        if !is_wanted || is_surplus() {
+            let series =
+                UnselectedSeries::new(point.identity, point.sample.kind, point.sample.time.to_millis());
+            self.unselected.add(key.source, point.fingerprint, series);
+            return Ok(None);
+        }
+        let series = self.index.add(point, key)?;
+        if let Some(passed) = self.unselected.remove(point, source) {
+            self.index.forget_stream(series, UnixNanos::from_millis(passed.plus(Millis::new(1))));
+        }
+        Ok(Some(series))
+    }
+
+    /// Drops the series that are no longer selected, which frees their samples and their quota.
+    pub(crate) fn drop_leftovers(&mut self, selecting: &mut SelectionTracker) {
+        let leftovers = self.index.ids_where(|entry| !selecting.wants(&entry.key));
+        self.windows.drop_series(&leftovers).into_iter().for_each(|window| selecting.pin_window(window));
+        for series in leftovers {
+            if let Some(SeriesEntry { key, kind, identity, fingerprint, last_sample, .. }) =
+                self.index.entry(series)
+            {
+                self.unselected.add(
+                    key.source.clone(),
+                    *fingerprint,
+                    UnselectedSeries::new(identity, *kind, *last_sample),
+                );
+            }
+            self.streams.drop_series(series);
+            self.index.drop_series(series, UnixNanos::ZERO);
+        }
+    }
+
+    /// Closes a window and any earlier open windows, and appends the window's summaries to `kinds`. Returns
+    /// the number of streams per source that were evicted to stay within the quota.
+    pub(crate) fn close(
+        &mut self,
+        window: WindowIndex,
+        length: Millis,
+        kinds: &mut Vec<((SeriesKey, MetricKind), SeriesSummary)>,
+        without_baseline: &mut BTreeSet<SourceId>,
+    ) -> BTreeMap<SourceId, u64> {
+        while let Some(oldest) = self.windows.oldest().filter(|oldest| *oldest < window) {
+            let PartitionSummary { ended, .. } = self.close_window(oldest, length);
+            self.drop_ended(&ended);
+        }
+        let closed = self.close_window(window, length);
+        let entries = closed.without_baseline.iter().filter_map(|series| self.index.entry(*series));
+        without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
+        let PartitionSummary { mut summaries, ended, .. } = closed;
+        // Sorting references is much cheaper than moving keys and summaries.
+        let mut sorted: Vec<_> = summaries
+            .iter_mut()
+            .filter_map(|(id, summary)| Some((self.index.entry(*id)?, summary)))
+            .collect();
+        sorted
+            .sort_unstable_by(|(one, _), (other, _)| one.key.cmp(&other.key).then(one.kind.cmp(&other.kind)));
+        kinds.extend(sorted.into_iter().map(|(entry, summary)| {
+            (
+                ((*entry.key).clone(), entry.kind),
+                std::mem::replace(summary, SeriesSummary::Awaited(PendingSeries::Unseen)),
+            )
+        }));
+        self.drop_ended(&ended);
+        self.evict(window.start(length).minus(SERIES_IDLE))
+    }
+
+    fn close_window(&mut self, window: WindowIndex, length: Millis) -> PartitionSummary {
+        let closed = self.windows.close(window, &mut self.streams, &self.index);
+        for (series, time) in &closed.newest {
+            if let Some(summary) = closed.summaries.get(series) {
+                self.index.note_export(*series, time.to_millis(), summary, length);
+            }
+        }
+        closed
+    }
+
+    /// Returns the series whose samples are stored.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &SeriesEntry> {
+        self.index.entries()
+    }
+
+    /// Immediately drops the gauges that ended and did not resume. Counters and histograms stay in the index,
+    /// because their streams may continue.
+    fn drop_ended(&mut self, ended: &BTreeMap<SeriesId, UnixNanos>) {
+        for (series, time) in ended {
+            let gone = |entry: &SeriesEntry| {
+                matches!(entry.kind, MetricKind::Gauge | MetricKind::Sum)
+                    && entry.last_sample <= time.to_millis()
+            };
+            if self.index.entry(*series).is_some_and(gone) {
+                self.index.drop_series(*series, UnixNanos::ZERO);
+            }
+        }
+    }
+
+    fn evict(&mut self, idle_since: UnixMillis) -> BTreeMap<SourceId, u64> {
+        self.unselected.forget_idle(idle_since);
+        for series in self.index.ids_where(|entry| entry.last_sample < idle_since) {
+            let newest_start = self.streams.drop_series(series);
+            self.index.drop_series(series, newest_start);
+        }
+        self.streams.forget_idle(&mut self.index, idle_since);
+        self.streams.evict(&mut self.index)
+    }
+
+    /// Returns the number of series that a source has, selected or not.
+    pub(crate) fn series_of(&self, source: &str) -> usize {
+        self.index.series_of(source) + self.unselected.series_of(source)
+    }
+
+    /// Returns the number of series, selected or not.
+    pub(crate) fn series_count(&self) -> usize {
+        self.index.len() + self.unselected.len()
+    }
+
+    /// Returns the number of cumulative streams whose last value is stored.
+    pub(crate) fn stream_count(&self) -> usize {
+        self.streams.len()
+    }
+}

@@ -1,0 +1,98 @@
+//! Tracks which selection applies to each open window while policies change.
+//!
+//! A window can be reported under any selection until one of its points is skipped. From then on it is pinned
+//! to the selection that was current at that time.
+//!
+//! Invariant: samples of every series in a window's selection are stored until that window closes.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use quorate_documents::observation::SeriesKey;
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::{SourceId, WindowIndex};
+
+#[derive(Clone, Debug)]
+pub(crate) struct SelectionTracker {
+    /// The current selection. If it is `None`, all series are stored.
+    current: Option<Arc<SeriesSelection>>,
+    pinned: BTreeMap<WindowIndex, Arc<SeriesSelection>>,
+    /// Whether some stored series may no longer be in any selection.
+    has_leftovers: bool,
+}
+
+impl SelectionTracker {
+    pub(crate) const fn new() -> Self {
+        Self { current: None, pinned: BTreeMap::new(), has_leftovers: false }
+    }
+
+    /// Sets the current selection. Returns whether it changed.
+    pub(crate) fn set_current(&mut self, selection: Arc<SeriesSelection>) -> bool {
+        let differs = !self.is_current(&selection);
+        self.current = Some(selection);
+        self.has_leftovers |= differs;
+        differs
+    }
+
+    /// Returns whether a selection has been set.
+    pub(crate) const fn has_selection(&self) -> bool {
+        self.current.is_some()
+    }
+
+    fn is_current(&self, selection: &SeriesSelection) -> bool {
+        self.current.as_ref().is_some_and(|in_force| in_force.digest() == selection.digest())
+    }
+
+    fn older_selections(&self) -> impl Iterator<Item = &Arc<SeriesSelection>> {
+        self.pinned.values().filter(|selection| !self.is_current(selection))
+    }
+
+    pub(crate) fn wants(&self, key: &SeriesKey) -> bool {
+        self.any(|selection| selection.has(key))
+    }
+
+    fn any(&self, holds: impl Fn(&SeriesSelection) -> bool) -> bool {
+        self.current.as_deref().is_none_or(&holds)
+            || self.older_selections().any(|selection| holds(selection))
+    }
+
+    /// Returns whether a policy or target reads this series in some open window.
+    pub(crate) fn names(&self, key: &SeriesKey) -> bool {
+        self.any(|selection| selection.names(key))
+    }
+
+    /// Returns whether a policy or target reads this metric in some open window.
+    pub(crate) fn names_metric(&self, source: &SourceId, name: &str) -> bool {
+        self.any(|selection| selection.names_metric(source, name))
+    }
+
+    /// Returns whether a policy or target names no source, and so reads all of them.
+    pub(crate) fn reads_any_source(&self) -> bool {
+        // Selectors without a source sort first.
+        self.any(|selection| selection.selectors().first().is_some_and(|selector| selector.source.is_none()))
+    }
+
+    /// Records that samples of this window were skipped, which pins the window to the current selection.
+    pub(crate) fn pin_window(&mut self, window: WindowIndex) {
+        if let Some(in_force) = &self.current {
+            self.pinned.entry(window).or_insert_with(|| Arc::clone(in_force));
+        }
+    }
+
+    pub(crate) fn for_window(&self, window: WindowIndex) -> Option<&Arc<SeriesSelection>> {
+        self.pinned.get(&window).or(self.current.as_ref())
+    }
+
+    /// Closes a window and all earlier ones, and returns the window's selection.
+    pub(crate) fn close(&mut self, window: WindowIndex) -> Option<Arc<SeriesSelection>> {
+        let selection = self.for_window(window).cloned();
+        self.pinned.retain(|open, _| *open > window);
+        selection
+    }
+
+    /// Returns whether the caller must now drop series that are no longer selected. The flag stays set while
+    /// a window is pinned to an older selection.
+    pub(crate) fn take_leftovers(&mut self) -> bool {
+        let will_have_more = self.older_selections().next().is_some();
+        std::mem::replace(&mut self.has_leftovers, will_have_more)
+    }
+}

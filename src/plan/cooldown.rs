@@ -1,0 +1,87 @@
+//! Decides when a policy may plan again for its target (rules PLAN-4, PLAN-14, PLAN-18, PLAN-21 and PLAN-25).
+//! It covers cooldowns, backoff after failures, and hourly plan limits, and ignores what the plan would
+//! change.
+//!
+//! Invariant: only logged plans are counted.
+
+use crate::report::HoldReason;
+use quorate_documents::{
+    genesis::PLAN_HISTORY_RETENTION,
+    policy::{Policy, PolicyAction, Target},
+};
+use quorate_knowledge::windows::snapshot::{Snapshot, TargetState};
+use quorate_types::{Digest, Millis, UnixMillis};
+
+pub(crate) const HOUR: Millis = Millis::from_secs(60 * 60);
+
+/// The number of consecutive harmful plans after which a policy is suspended until an operator intervenes. By
+/// then it has waited for one, two, four and eight times its cooldown.
+pub const MAX_CONSECUTIVE_FAILURES: u32 = 4;
+
+/// Checks the cooldowns and hourly plan limits of the policy and the target.
+///
+/// # Errors
+/// Returns a [`HoldReason`] that describes what the policy must wait for.
+pub(crate) fn check_cooldowns(
+    snapshot: &Snapshot<'_>,
+    policy: &Policy,
+    action: &PolicyAction,
+    target: &Target,
+    state: &TargetState,
+) -> Result<(), HoldReason> {
+    let (now, window) = (snapshot.now, snapshot.genesis.parameters.window);
+    // PLAN-14: back off after plans that made things worse.
+    let failures = state.records.get(&policy.name).map_or(0, |record| record.failures_in_a_row);
+    if failures >= MAX_CONSECUTIVE_FAILURES {
+        return Err(HoldReason::KeepsFailing { times: failures });
+    }
+    let of_policy =
+        || state.recent_plans.iter().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
+    let cooldown = with_jitter(action.cooldown.times(1 << failures), window, state, target);
+    if let Some(until) = of_policy().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
+        return Err(match failures {
+            0 => HoldReason::PolicyCooldown { until },
+            times => HoldReason::BackedOff { times, until },
+        });
+    }
+    // PLAN-21: wait until the policy's last plan has been evaluated.
+    if let Some(judging) = state.judging.as_ref().filter(|judging| judging.policy == policy.name) {
+        return Err(HoldReason::Judging { by: judging.by });
+    }
+    let of_any = || state.recent_plans.iter().map(|plan| plan.at);
+    let cooldown = with_jitter(target.cooldown, window, state, target);
+    if let Some(until) = of_any().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
+        return Err(HoldReason::TargetCooldown { until });
+    }
+    check_hourly_limit(now, of_any(), target.plans_per_hour)
+        .map_err(|until| HoldReason::PlansPerHour { until })?;
+    // PLAN-18: apply the policy's own hourly limit.
+    let most = action.controls.plans_per_hour.unwrap_or(u32::MAX);
+    check_hourly_limit(now, of_policy(), most).map_err(|until| HoldReason::PolicyPlansPerHour { until })
+}
+
+/// Returns the cooldown extended by jitter, in whole windows, derived from the target's newest plan
+/// (PLAN-25).
+fn with_jitter(rest: Millis, window: Millis, state: &TargetState, target: &Target) -> Millis {
+    let drawn = Digest::of_value(&(&target.id, state.newest_seq, state.newest_plan));
+    let parts = u64::from(drawn.as_bytes()[0]);
+    let longer = rest.as_millis().saturating_mul(parts) / 1024;
+    let windows = longer.checked_div(window.as_millis()).unwrap_or(0);
+    rest.plus(window.times(windows)).min(PLAN_HISTORY_RETENTION)
+}
+
+/// Checks that one more plan fits within the hourly limit. The error holds the time at which it will fit, or
+/// `None` if it never will.
+fn check_hourly_limit(
+    now: UnixMillis,
+    logged: impl Iterator<Item = UnixMillis>,
+    most: u32,
+) -> Result<(), Option<UnixMillis>> {
+    let mut ends: Vec<UnixMillis> = logged.map(|at| at.plus(HOUR)).filter(|end| now < *end).collect();
+    ends.sort_unstable();
+    match ends.len().checked_sub(usize::try_from(most).unwrap_or(usize::MAX)) {
+        None => Ok(()),
+        // `surplus + 1` plans must age out of the hour before another one fits.
+        Some(surplus) => Err(ends.get(surplus).copied()),
+    }
+}

@@ -1,0 +1,289 @@
+//! The relay's ingest endpoint. It accepts the same formats and paths as a replica, and responds once the
+//! body is durable in the queue.
+//!
+//! The responses match a replica's, except that the relay cannot predict what a replica's monitor will
+//! reject. Invariants: a success response means that the body is durable, unless it is a signal type that is
+//! always dropped. The total memory of all requests is bounded.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::State,
+    http::{Extensions, HeaderMap, StatusCode},
+    response::Response,
+    routing::post,
+};
+
+use crate::{
+    heartbeats::SharedDeliveryState,
+    queue::{MAX_HEADER_BYTES, QueueClient, QueuedRequest},
+    status::RelayEndpointStatus,
+    writer::{QueueWriter, QueueWriterError},
+};
+use quorate_api::tokens::TokenName;
+use quorate_ingest::{
+    body::MAX_BODY_BYTES,
+    endpoint::{
+        AllowedSources, answer_dropped, answer_to, content_encoding, content_type,
+        decoding::{DecodeFailure, DecoderPool, EncodedBody},
+        reading::{self, BodyReadError},
+        response::{IngestProgress, events, overloaded, refusal, status_of, success, unavailable},
+    },
+    form::{BodyFormat, IngestProtocol},
+    lineage::{self, EventsOutcome},
+    origins::{LossGuard, SharedOrigins, direct_client},
+    otlp::DROPPED_PATHS,
+    permits::PermitPool,
+    task::LogThrottle,
+};
+use quorate_monitor::{Batch, IngestOutcome, RequestOrigin};
+use quorate_runtime::clock::wall_clock;
+
+const LOG_TARGET: &str = "quorate::relay::door";
+
+/// The maximum bytes of one client's bodies that are being read, decoded or written at once: 16 bodies of the
+/// maximum size.
+const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
+
+#[derive(Debug, Default)]
+struct Counters {
+    taken: AtomicU64,
+    dropped: AtomicU64,
+    refused: AtomicU64,
+    overloaded: AtomicU64,
+    unwritable: AtomicU64,
+    refusal_logged: LogThrottle,
+}
+
+/// The ingest endpoint, which passes accepted bodies to the queue writer. Clones share their counters.
+#[derive(Clone, Debug)]
+pub(crate) struct RelayEndpoint {
+    writer: QueueWriter,
+    memory_permits: PermitPool,
+    decoding: DecoderPool,
+    delivery: SharedDeliveryState,
+    origins: SharedOrigins,
+    counters: Arc<Counters>,
+}
+
+impl RelayEndpoint {
+    pub(crate) fn new(writer: QueueWriter, carried: SharedDeliveryState, origins: SharedOrigins) -> Self {
+        Self { origins, ..Self::with_capacity(writer, carried, MAX_BODIES_BYTES) }
+    }
+
+    /// Creates an endpoint that holds at most `bytes` bytes of request bodies in memory.
+    pub(crate) fn with_capacity(writer: QueueWriter, delivery: SharedDeliveryState, bytes: usize) -> Self {
+        let memory_permits = reading::memory_budget(bytes);
+        Self {
+            writer,
+            memory_permits,
+            decoding: DecoderPool::default(),
+            delivery,
+            origins: SharedOrigins::default(),
+            counters: Arc::default(),
+        }
+    }
+
+    /// Returns the ingest routes, which use the same paths as a replica.
+    pub(crate) fn routes(&self) -> Router {
+        let mut routes = Router::new();
+        for protocol in IngestProtocol::ALL {
+            let take = async move |State(endpoint): State<Self>,
+                                   headers: HeaderMap,
+                                   by: Extensions,
+                                   body: Body| {
+                let client = direct_client(&by);
+                let lost = LossGuard::new(|| endpoint.note_lost(protocol, &client, &by));
+                let mut answer = endpoint.ingest(protocol, &headers, &by, &client, body).await;
+                if let RelayResponse::Refused(_, status, why) = &answer
+                    && endpoint.counters.refusal_logged.is_due(wall_clock())
+                {
+                    tracing::warn!(target: LOG_TARGET, ?client, %status, why, "refused a request");
+                }
+                match &mut answer {
+                    RelayResponse::Taken(..) | RelayResponse::Events(..) | RelayResponse::Unwritable(..) => {
+                        lost.disarm();
+                    }
+                    RelayResponse::Refused(_, _, why) if lineage::may_hold_events(protocol, by.get()) => {
+                        lineage::explain_unreadable(why);
+                        drop(lost);
+                    }
+                    RelayResponse::Refused(..) | RelayResponse::Overloaded(_) => drop(lost),
+                }
+                endpoint.count_and_respond(answer)
+            };
+            routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
+        }
+        let all = DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_signal)));
+        all.with_state(self.clone())
+    }
+
+    #[cfg(feature = "kafka")]
+    pub(crate) fn delivery_state(&self) -> SharedDeliveryState {
+        self.delivery.clone()
+    }
+
+    pub(crate) fn status(&self) -> RelayEndpointStatus {
+        RelayEndpointStatus {
+            taken: self.counters.taken.load(Relaxed),
+            dropped: self.counters.dropped.load(Relaxed),
+            refused: self.counters.refused.load(Relaxed),
+            overloaded: self.counters.overloaded.load(Relaxed),
+            unwritable: self.counters.unwritable.load(Relaxed),
+        }
+    }
+
+    async fn ingest(
+        &self,
+        protocol: IngestProtocol,
+        headers: &HeaderMap,
+        by: &Extensions,
+        client: &RequestOrigin,
+        body: Body,
+    ) -> RelayResponse {
+        let encoding = content_encoding(headers);
+        let form = protocol.form(content_type(headers));
+        let tenant = by.get();
+        let read = reading::read(body, Some(&self.memory_permits.of(tenant))).await;
+        let form = match form {
+            Ok(form) => form,
+            Err(error) => return RelayResponse::Refused(None, status_of(&error), error.to_string()),
+        };
+        let refused = |status, why| RelayResponse::Refused(Some(form), status, why);
+        // The memory permit is held while the body is in memory, even after the request has timed out.
+        let (body, capacity) = match read {
+            Ok((body, capacity)) => (body, capacity.map(Arc::new)),
+            Err(BodyReadError::BudgetExhausted) => return RelayResponse::Overloaded(form),
+            Err(unread @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
+                let (status, why) = answer_to(&unread);
+                return refused(status, why);
+            }
+        };
+        let content_encoding = encoding.map(str::to_owned);
+        let encoded =
+            EncodedBody { body: body.clone(), form, content_encoding, reservation: capacity.clone() };
+        let batch = match self.decoding.decode(encoded, tenant).await {
+            Ok(batch) => batch,
+            Err(DecodeFailure::Overloaded) => return RelayResponse::Overloaded(form),
+            Err(DecodeFailure::Refused(error)) => return refused(status_of(&error), error.to_string()),
+        };
+        if let Err((status, why)) = AllowedSources::check(by, &batch) {
+            return refused(status, why);
+        }
+        if encoding.is_some_and(|encoding| encoding.len() > MAX_HEADER_BYTES) {
+            return refused(StatusCode::BAD_REQUEST, "the content encoding is too long".to_owned());
+        }
+        let tenant = client_name_of(by, &batch);
+        let now = wall_clock();
+        self.delivery.with(|carried| carried.note(&batch, &tenant, now));
+        self.origins.with(|origins| {
+            batch.source_runs().for_each(|source| origins.record_client(client, source, now));
+        });
+        if batch.has_unattributed_loss() {
+            self.note_lost(protocol, client, by);
+        }
+        let kept = QueuedRequest {
+            speaker: tenant.clone(),
+            protocol,
+            content_type: form.content_type().to_owned(),
+            content_encoding: encoding.map(str::to_owned),
+            body: body.into(),
+        };
+        let ingested = IngestOutcome {
+            over_quota: self.delivery.over_quota(&batch),
+            ..IngestOutcome::as_decoded(&batch)
+        };
+        let events = (form == BodyFormat::Lineage).then(|| EventsOutcome::as_decoded(&batch));
+        drop(batch);
+        let kept = self.writer.commit(kept, capacity).await;
+        if kept.is_err() {
+            self.delivery.with(|carried| carried.miss(Some(&tenant), wall_clock()));
+        }
+        match kept {
+            // An invalid event is forwarded too, so that the replicas mark its data sets as unknown.
+            Ok(()) => events.map_or(RelayResponse::Taken(form, ingested), |outcome| {
+                RelayResponse::Events(outcome, self.delivery.notices.take(&tenant))
+            }),
+            Err(QueueWriterError::Overloaded) => RelayResponse::Overloaded(form),
+            Err(
+                error @ (QueueWriterError::Disk(_) | QueueWriterError::Stalled | QueueWriterError::Ended),
+            ) => RelayResponse::Unwritable(form, error.to_string()),
+        }
+    }
+
+    /// Withdraws delivery confirmation for the sources that a failed request may have contained.
+    fn note_lost(&self, protocol: IngestProtocol, client: &RequestOrigin, by: &Extensions) {
+        if lineage::may_hold_events(protocol, by.get()) {
+            self.delivery.with(|carried| carried.miss_source(&lineage::source(), wall_clock()));
+        } else if protocol != IngestProtocol::Lineage {
+            let sent = self.origins.with(|origins| origins.sources_of(client));
+            let permitted = by.get().map(|AllowedSources(sources)| &**sources);
+            self.delivery.with(|carried| carried.miss_sources(&sent, permitted, wall_clock()));
+        }
+    }
+
+    fn count_and_respond(&self, answer: RelayResponse) -> Response {
+        let counters = &self.counters;
+        let (counter, response) = match answer {
+            RelayResponse::Taken(form, ingested) => {
+                (&counters.taken, success(form, &IngestProgress::Queued(ingested)))
+            }
+            RelayResponse::Events(outcome, earlier_losses) => {
+                let counter = if outcome.invalid.is_some() { &counters.refused } else { &counters.taken };
+                (counter, events(&outcome, earlier_losses))
+            }
+            RelayResponse::Refused(form, status, why) => (&counters.refused, refusal(form, status, &why)),
+            RelayResponse::Overloaded(form) => (&counters.overloaded, overloaded(form)),
+            RelayResponse::Unwritable(form, why) => (&counters.unwritable, unavailable(form, &why)),
+        };
+        counter.fetch_add(1, Relaxed);
+        response
+    }
+}
+
+/// Returns the client name under which a body is queued, which is the name of its token. Without a token, the
+/// name is the unauthenticated source of the body's first point. That separates engines that run on the same
+/// machine.
+fn client_name_of(by: &Extensions, batch: &Batch) -> QueueClient {
+    let token = by.get().map(TokenName::as_str);
+    token.or_else(|| batch.sources().next()).map_or_else(QueueClient::default, QueueClient::named)
+}
+
+enum RelayResponse {
+    Taken(BodyFormat, IngestOutcome),
+    /// The outcome for lineage events, with a description of any losses from the client's earlier requests.
+    Events(EventsOutcome, Option<String>),
+    Refused(Option<BodyFormat>, StatusCode, String),
+    Overloaded(BodyFormat),
+    Unwritable(BodyFormat, String),
+}
+
+async fn drop_signal(State(endpoint): State<RelayEndpoint>, headers: HeaderMap, body: Body) -> Response {
+    endpoint.counters.dropped.fetch_add(1, Relaxed);
+    answer_dropped(&headers, body).await
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Extensions;
+
+    use super::{QueueClient, TokenName, client_name_of};
+    use quorate_ingest::form::BodyFormat;
+    use quorate_monitor::Batch;
+
+    #[test]
+    fn a_body_is_queued_under_its_token_name_or_else_its_source() {
+        let samples = br#"{"source":"etl","samples":[{"name":"m","at_ms":5,"value":1,"kind":"gauge"}]}"#;
+        let batch = BodyFormat::Samples.decode(samples, None, samples.len()).expect("it is valid");
+        let mut by = Extensions::new();
+        assert_eq!(client_name_of(&by, &batch), QueueClient::named("etl"));
+        assert_eq!(client_name_of(&by, &Batch::default()), QueueClient::default());
+        by.insert("airflow".parse::<TokenName>().expect("a valid name"));
+        assert_eq!(client_name_of(&by, &batch), QueueClient::named("airflow"));
+    }
+}

@@ -1,0 +1,540 @@
+//! The sender: the task that forwards queued bodies to one replica.
+//!
+//! While the replica responds, several bodies are in flight at once, because their order does not matter to
+//! it. Failures that the OTLP specification calls retryable are retried (no response, 408, 429, 502, 503,
+//! 504), as are 401 and 403. Any other response settles the body. The sender distinguishes two kinds of
+//! failure:
+//!
+//! - The replica is down: it does not respond, or a proxy responds in its place. The sender backs off for
+//!   increasing periods, and then sends one body at a time until it gets a response.
+//! - The replica has no capacity for one client: it responds with 503 or 429 and a `Retry-After` header. Only
+//!   that client backs off, in the same way. The sender returns the client's buffered bodies to the queue, to
+//!   free memory and connections for other clients.
+//!
+//! The queue schedules the clients. Invariant: a body leaves the sender only when it is settled or requeued,
+//! or when the process exits.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use axum::{
+    body::Bytes,
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+};
+use tokio::{sync::watch, task::JoinSet, time::Instant};
+
+use crate::{
+    notices::LossNotices,
+    queue::{DeliveryOutcome, MAX_QUEUE_CLIENTS, QueueClient, QueueEntry, QueuedRequest, TakeLimits},
+    run::RelayDestination,
+    status::ReplicaReachability,
+    writer::{QueueWriter, QueueWriterError},
+};
+use quorate_ingest::{form::IngestProtocol, relays::RELAY_HEADER};
+use quorate_runtime::{
+    causes::with_causes,
+    circuit_breaker::CircuitBreakerLimits,
+    clock::{Stopwatch, wall_clock},
+    dependencies::{InFlightAttempt, SharedCircuitBreaker},
+    http::client::{HttpClient, HttpResponse, ResponseLimits},
+};
+use quorate_types::Millis;
+
+const LOG_TARGET: &str = "quorate::relay::lane";
+
+/// The concurrency and backoff limits for one replica. `Retry-After` is capped at 1 s. A replica requests a
+/// longer delay than exporters wait, so that they give up and resume work immediately. The relay's bodies are
+/// already acknowledged, and must arrive before their window closes.
+pub(crate) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
+    at_once: 8,
+    first: Millis::new(100),
+    longest: Millis::from_secs(5),
+    longest_asked: Millis::from_secs(1),
+};
+
+/// The maximum number of bodies that a sender takes from the queue at once. The next constant is their
+/// approximate size limit. The limits keep the sender busy while the writer syncs, and are small enough for
+/// 13 senders.
+const MAX_HELD: usize = 64;
+const MAX_HELD_BYTES: u64 = 4 * 1024 * 1024;
+
+/// The timeout and size limit for a replica's response, which is normally a few bytes.
+pub(crate) const BOUNDS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
+
+/// The interval at which a sender checks for expired bodies and logs changes in reachability.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The delay before retrying a failed read of the queue.
+const READ_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// How long a replica that applies backpressure still counts as up after it last accepted a body.
+const RECENT_SUCCESS_PERIOD: Duration = Duration::from_secs(60);
+
+/// The minimum interval between two log lines about one replica.
+const MIN_LOG_INTERVAL: Millis = Millis::from_secs(10);
+
+/// The state of a sender, as shown in the relay's status.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SenderState {
+    pub(crate) reach: ReplicaReachability,
+    pub(crate) last_error: Option<String>,
+    pub(crate) retries: u64,
+    /// The number of clients in backoff because the replica has no capacity for them.
+    pub(crate) postponed: usize,
+}
+
+/// A sender's state, shared with the status and metrics endpoints.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedSenderState(Arc<Mutex<SenderState>>);
+
+impl SharedSenderState {
+    pub(crate) fn snapshot(&self) -> SenderState {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut SenderState)) {
+        // Nothing panics while it holds the lock.
+        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+}
+
+/// The inputs of a sender task.
+#[derive(Debug)]
+pub(crate) struct SenderParts {
+    /// The ID by which replicas identify the relay.
+    pub(crate) relay: String,
+    /// The replica's index in the queue's list of replicas.
+    pub(crate) replica_index: usize,
+    pub(crate) replica: RelayDestination,
+    pub(crate) writer: QueueWriter,
+    pub(crate) client: HttpClient,
+    pub(crate) breaker: SharedCircuitBreaker,
+    pub(crate) state: SharedSenderState,
+    pub(crate) notices: LossNotices,
+    pub(crate) max_age: Millis,
+    /// The shutdown signal. Once it is true, the sender sends what it can and does not wait for a replica
+    /// that is down.
+    pub(crate) shutdown: watch::Receiver<bool>,
+}
+
+/// Runs a sender until the relay stops or the task is dropped.
+pub(crate) async fn run(parts: SenderParts) {
+    let durable = parts.writer.durable();
+    let ending = parts.shutdown.clone();
+    let sender = ReplicaSender {
+        parts,
+        held: VecDeque::new(),
+        sends: JoinSet::new(),
+        postponed: BTreeMap::new(),
+        served: BTreeMap::new(),
+        next_read: Instant::now(),
+        last_logged: LoggedReachability { reach: ReplicaReachability::Untried, at: None },
+    };
+    sender.run(durable, ending).await;
+}
+
+#[derive(Debug)]
+enum SendResult {
+    /// The replica responded with this status and body.
+    Settled(DeliveryOutcome, StatusCode, Vec<u8>),
+    /// The replica has no capacity for the body's client.
+    Throttled { why: String, asked: Duration },
+    /// The replica is down, or the request failed with a retryable error.
+    Retry { why: String, asked: Option<Duration> },
+}
+
+#[derive(Debug)]
+struct ReplicaSender {
+    parts: SenderParts,
+    held: VecDeque<QueueEntry>,
+    sends: JoinSet<(QueueEntry, SendResult, InFlightAttempt)>,
+    postponed: BTreeMap<QueueClient, ClientBackoff>,
+    /// The last time the replica accepted a body, for each client that is not in backoff.
+    served: BTreeMap<QueueClient, Instant>,
+    next_read: Instant,
+    last_logged: LoggedReachability,
+}
+
+/// The backoff state of a client for which the replica has no capacity.
+#[derive(Debug)]
+struct ClientBackoff {
+    /// The number of consecutive failures.
+    failures: u32,
+    next_try: Instant,
+    /// The sequence number of the single body that is sent to probe for capacity.
+    probe: Option<u64>,
+}
+
+impl ClientBackoff {
+    fn is_due(&self) -> bool {
+        self.probe.is_none() && Instant::now() >= self.next_try
+    }
+}
+
+/// The replica's last logged reachability, and when it was logged.
+#[derive(Debug)]
+struct LoggedReachability {
+    reach: ReplicaReachability,
+    at: Option<Stopwatch>,
+}
+
+impl ReplicaSender {
+    async fn run(mut self, mut durable: watch::Receiver<u64>, mut ending: watch::Receiver<bool>) {
+        let mut look = tokio::time::interval(CHECK_INTERVAL);
+        let mut may_have_more = true;
+        loop {
+            self.settle_too_old().await;
+            // Check this before reading the queue, so that a body committed in between triggers another read.
+            if durable.has_changed().unwrap_or(false) {
+                durable.mark_unchanged();
+                may_have_more = true;
+            }
+            let is_due = self.postponed.values().any(ClientBackoff::is_due);
+            if (may_have_more || is_due) && self.has_capacity() && Instant::now() >= self.next_read {
+                match self.take().await {
+                    Ok(has_taken) => may_have_more = has_taken,
+                    Err(QueueWriterError::Ended) => return,
+                    Err(error) => {
+                        let replica = &self.parts.replica.name;
+                        tracing::warn!(target: LOG_TARGET, replica, %error, "the queue cannot be read");
+                        self.next_read = Instant::now() + READ_RETRY_DELAY;
+                    }
+                }
+            }
+            self.start_sends();
+            let is_ending = *ending.borrow_and_update();
+            let is_idle = self.sends.is_empty() && self.held.is_empty() && !may_have_more;
+            if is_ending && (is_idle || self.is_down()) {
+                return;
+            }
+            let waits = self.is_down() && self.sends.is_empty() && !self.held.is_empty();
+            let due = self.postponed.values().filter(|it| it.probe.is_none()).map(|it| it.next_try).min();
+            let due = due.filter(|_| self.has_capacity()).map(|due| due.max(self.next_read));
+            tokio::select! {
+                Some(done) = self.sends.join_next() => may_have_more |= self.handle_result(done).await,
+                changed = durable.changed() => if changed.is_err() { return } else { may_have_more = true },
+                () = tokio::time::sleep(self.parts.breaker.remaining_backoff()), if waits => {}
+                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                changed = ending.changed(), if !is_ending => if changed.is_err() { return },
+                _ = look.tick() => self.log_reachability(),
+            }
+        }
+    }
+
+    fn is_down(&self) -> bool {
+        self.parts.breaker.is_down()
+    }
+
+    fn has_capacity(&self) -> bool {
+        self.held.len() < MAX_HELD / 2
+    }
+
+    /// Takes more bodies from the queue, and returns whether there were any. Takes at most one body per
+    /// client in backoff.
+    async fn take(&mut self) -> Result<bool, QueueWriterError> {
+        let most = |(client, it): (&QueueClient, &ClientBackoff)| (client.clone(), usize::from(it.is_due()));
+        let of: BTreeMap<QueueClient, usize> = self.postponed.iter().map(most).collect();
+        let wanted = TakeLimits { bodies: MAX_HELD, bytes: MAX_HELD_BYTES, of: of.clone() };
+        let taken = self.parts.writer.take(self.parts.replica_index, wanted).await?;
+        for body in &taken {
+            if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker) {
+                postponed.probe = Some(body.sequence);
+            }
+        }
+        if taken.is_empty() {
+            // The clients that are due for a probe have no bodies left, so end their backoff.
+            self.postponed.retain(|client, _| of.get(client) == Some(&0));
+            let postponed = self.postponed.len();
+            self.parts.state.change(|view| view.postponed = postponed);
+        }
+        let has_taken = !taken.is_empty();
+        self.held.extend(taken);
+        Ok(has_taken)
+    }
+
+    /// Removes and returns the buffered bodies that match the predicate. A removed body no longer counts as a
+    /// probe.
+    fn withdraw(&mut self, is_withdrawn: impl Fn(&QueueEntry) -> bool) -> Vec<QueueEntry> {
+        if !self.held.iter().any(&is_withdrawn) {
+            return Vec::new();
+        }
+        let (withdrawn, held): (Vec<_>, Vec<_>) = self.held.drain(..).partition(is_withdrawn);
+        self.held = held.into();
+        for body in &withdrawn {
+            if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker) {
+                postponed.probe = postponed.probe.filter(|probe| *probe != body.sequence);
+            }
+        }
+        withdrawn
+    }
+
+    async fn settle_too_old(&mut self) {
+        let oldest = wall_clock().minus(self.parts.max_age);
+        for body in self.withdraw(|body| body.at < oldest) {
+            self.settle(&body, DeliveryOutcome::TooOld).await;
+        }
+    }
+
+    async fn settle(&self, body: &QueueEntry, outcome: DeliveryOutcome) {
+        self.parts.writer.settle(self.parts.replica_index, body.sequence, outcome).await;
+    }
+
+    fn start_sends(&mut self) {
+        while !self.held.is_empty()
+            && let Some(under_way) = self.parts.breaker.try_start()
+            && let Some(body) = self.held.pop_front()
+        {
+            let (client, address) = (self.parts.client.clone(), self.parts.replica.address.clone());
+            let headers = headers(&body.kept, &self.parts.relay);
+            self.sends.spawn(async move {
+                let attempt = attempt(&client, &address, headers, &body.kept).await;
+                (body, attempt, under_way)
+            });
+        }
+    }
+
+    /// Handles the result of a send. Returns whether the queue may now have more bodies to take.
+    async fn handle_result(
+        &mut self,
+        done: Result<(QueueEntry, SendResult, InFlightAttempt), tokio::task::JoinError>,
+    ) -> bool {
+        // A send task neither panics nor is aborted while its sender runs.
+        let Ok((body, attempt, under_way)) = done else { return false };
+        let mut has_more = false;
+        match attempt {
+            SendResult::Settled(outcome, status, response) => {
+                if body.kept.protocol == IngestProtocol::Lineage {
+                    self.parts.notices.note_response(&body.kept.speaker, body.sequence, &response);
+                }
+                under_way.succeeded();
+                has_more = self.postponed.remove(&body.kept.speaker).is_some();
+                self.note_served(body.kept.speaker.clone());
+                if outcome == DeliveryOutcome::Refused {
+                    self.parts.state.change(|view| view.last_error = Some(format!("it answered {status}")));
+                }
+                self.settle(&body, outcome).await;
+            }
+            SendResult::Throttled { why, asked } => {
+                under_way.succeeded();
+                self.postpone(&body, asked);
+                self.record_failure(why);
+                let client = &body.kept.speaker;
+                let held = self.withdraw(|other| other.kept.speaker == *client);
+                let sequences = held.iter().chain([&body]).map(|body| body.sequence).collect();
+                self.parts.writer.requeue(self.parts.replica_index, sequences).await;
+                // There is now capacity for other clients' bodies.
+                has_more = true;
+            }
+            SendResult::Retry { why, asked } => {
+                self.served.clear();
+                under_way.failed(&why, asked);
+                self.record_failure(why);
+                // Probe with a different body next, in case this body caused the failure.
+                self.held.push_back(body);
+            }
+        }
+        self.log_reachability();
+        has_more
+    }
+
+    fn note_served(&mut self, client: QueueClient) {
+        if self.served.len() > MAX_QUEUE_CLIENTS {
+            self.served.clear();
+        }
+        self.served.insert(client, Instant::now());
+        let postponed = self.postponed.len();
+        self.parts.state.change(|view| (view.reach, view.postponed) = (ReplicaReachability::Up, postponed));
+    }
+
+    /// Records a failed send. Marks the replica as down if it has not recently accepted a body from any
+    /// client.
+    fn record_failure(&mut self, why: String) {
+        let now = Instant::now();
+        self.served.retain(|_, at| now.duration_since(*at) < RECENT_SUCCESS_PERIOD);
+        let (is_away, postponed) = (self.served.is_empty(), self.postponed.len());
+        self.parts.state.change(|view| {
+            if is_away {
+                view.reach = ReplicaReachability::Away;
+            }
+            view.last_error = Some(why);
+            view.retries += 1;
+            view.postponed = postponed;
+        });
+    }
+
+    /// Starts or extends the backoff of a body's client. Requests that were in flight together count as one
+    /// failure.
+    fn postpone(&mut self, body: &QueueEntry, asked: Duration) {
+        let client = body.kept.speaker.clone();
+        self.served.remove(&client);
+        let is_known = self.postponed.contains_key(&client);
+        let new = ClientBackoff { failures: 0, next_try: Instant::now(), probe: None };
+        let postponed = self.postponed.entry(client).or_insert(new);
+        if !is_known || postponed.probe == Some(body.sequence) {
+            postponed.failures = postponed.failures.saturating_add(1);
+            let asked = Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX));
+            // Without randomness, the backoff only loses its jitter.
+            let random = getrandom::u64().unwrap_or_default();
+            let pause = LIMITS.backoff(postponed.failures, Some(asked), random);
+            postponed.next_try = Instant::now() + Duration::from_millis(pause.as_millis());
+            postponed.probe = None;
+        }
+    }
+
+    /// Logs that the replica went down or came back, subject to a rate limit.
+    fn log_reachability(&mut self) {
+        let view = self.parts.state.snapshot();
+        let is_news = view.reach != self.last_logged.reach;
+        let is_quiet = self.last_logged.at.is_none_or(|at| at.elapsed() >= MIN_LOG_INTERVAL);
+        if !is_news || !is_quiet {
+            return;
+        }
+        let (replica, address) = (&self.parts.replica.name, &self.parts.replica.address);
+        match view.reach {
+            ReplicaReachability::Untried => return,
+            ReplicaReachability::Up if self.last_logged.reach == ReplicaReachability::Untried => {
+                // The first successful contact is expected, so it is not logged.
+                self.last_logged.reach = ReplicaReachability::Up;
+                return;
+            }
+            ReplicaReachability::Up => {
+                tracing::info!(target: LOG_TARGET, replica, address, "the replica is reachable again");
+            }
+            ReplicaReachability::Away => {
+                let why = view.last_error.unwrap_or_default();
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    replica, address, why, "the replica is unreachable; its requests stay in the queue"
+                );
+            }
+        }
+        self.last_logged = LoggedReachability { reach: view.reach, at: Some(Stopwatch::start()) };
+    }
+}
+
+async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &QueuedRequest) -> SendResult {
+    let again = |why: String, asked| SendResult::Retry { why, asked };
+    let body = Bytes::copy_from_slice(&kept.body);
+    let address = address_for(address, kept.protocol);
+    match client.forward(&address, headers, body, BOUNDS).await {
+        Ok(HttpResponse { status, body, .. }) if status.is_success() => {
+            SendResult::Settled(DeliveryOutcome::Sent, status, body.into())
+        }
+        // The relay has decoded this body, so it is one invalid event. Counting it as lost would make all of lineage partial.
+        Ok(HttpResponse { status: status @ StatusCode::BAD_REQUEST, .. })
+            if kept.protocol == IngestProtocol::Lineage =>
+        {
+            SendResult::Settled(DeliveryOutcome::Sent, status, Vec::new())
+        }
+        Ok(HttpResponse { status, retry_after: Some(asked), .. }) if is_backpressure(status) => {
+            SendResult::Throttled { why: format!("it answered {status}"), asked }
+        }
+        // Responses on the lineage path never include `Retry-After`.
+        Ok(HttpResponse { status: status @ StatusCode::TOO_MANY_REQUESTS, .. })
+            if kept.protocol == IngestProtocol::Lineage =>
+        {
+            SendResult::Throttled { why: format!("it answered {status}"), asked: Duration::ZERO }
+        }
+        Ok(HttpResponse { status, retry_after, .. }) if is_retryable(status) => {
+            again(format!("it answered {status}"), retry_after)
+        }
+        Ok(HttpResponse { status, .. }) => SendResult::Settled(DeliveryOutcome::Refused, status, Vec::new()),
+        Err(error) => again(with_causes(&error), None),
+    }
+}
+
+/// Returns the replica's URL for a protocol, given its OTLP URL.
+fn address_for(endpoint: &str, protocol: IngestProtocol) -> String {
+    match protocol {
+        IngestProtocol::Otlp => endpoint.to_owned(),
+        IngestProtocol::RemoteWrite | IngestProtocol::Samples | IngestProtocol::Lineage => {
+            sibling_url(endpoint, protocol.paths().first().copied().unwrap_or_default())
+        }
+    }
+}
+
+/// Returns the URL of another path on a replica, given its OTLP URL.
+pub(crate) fn sibling_url(endpoint: &str, path: &str) -> String {
+    let own = IngestProtocol::Otlp.paths().first().copied().unwrap_or_default();
+    let base = endpoint.trim_end_matches('/');
+    format!("{}{path}", base.strip_suffix(own).unwrap_or(base))
+}
+
+/// Returns whether a replica uses this status, together with `Retry-After`, for a client that exceeds its
+/// quota.
+fn is_backpressure(status: StatusCode) -> bool {
+    [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status)
+}
+
+/// Returns whether a status is retryable. This covers the statuses in the OTLP specification, 408, 401 and 403.
+/// The last two are caused by the token rather than the body, and a new token fixes them.
+fn is_retryable(status: StatusCode) -> bool {
+    [
+        StatusCode::UNAUTHORIZED,
+        StatusCode::FORBIDDEN,
+        StatusCode::REQUEST_TIMEOUT,
+        StatusCode::TOO_MANY_REQUESTS,
+        StatusCode::BAD_GATEWAY,
+        StatusCode::SERVICE_UNAVAILABLE,
+        StatusCode::GATEWAY_TIMEOUT,
+    ]
+    .contains(&status)
+}
+
+fn headers(kept: &QueuedRequest, relay: &str) -> HeaderMap {
+    let named = [
+        (header::HeaderName::from_static(RELAY_HEADER), Some(relay)),
+        (header::CONTENT_TYPE, Some(kept.content_type.as_str())),
+        (header::CONTENT_ENCODING, kept.content_encoding.as_deref()),
+    ];
+    // The ingest endpoint never accepts an invalid header value. If one is skipped here, the replica reports
+    // the missing header.
+    named.into_iter().filter_map(|(name, value)| Some((name, HeaderValue::from_str(value?).ok()?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use axum::http::{Extensions, StatusCode};
+
+    use super::{address_for, is_retryable};
+    use quorate_documents::observation::SeriesKey;
+    use quorate_ingest::{endpoint::AllowedSources, form::IngestProtocol};
+    use quorate_monitor::{Batch, MetricKind, MetricSample, SampleValue, UnixNanos};
+    use quorate_types::{Quantity, SourceId};
+
+    /// Retrying a body that no replica will ever accept would block all later bodies.
+    #[test]
+    fn authorization_errors_are_retried_but_a_wrong_source_is_not() {
+        assert!(is_retryable(StatusCode::UNAUTHORIZED) && is_retryable(StatusCode::FORBIDDEN));
+        let source = SourceId::new("prefect").expect("a valid name");
+        let (attributes, resource) = Default::default();
+        let key = SeriesKey { source, name: "m".to_owned(), attributes, resource };
+        let measure = SampleValue::Level(Quantity::ZERO);
+        let (start, time) = (UnixNanos::ZERO, UnixNanos::new(1));
+        let mut batch = Batch::default();
+        batch.push(&key, MetricSample { kind: MetricKind::Gauge, start, time, measure });
+        let mut by = Extensions::new();
+        by.insert(AllowedSources(Arc::default()));
+        let (status, _) = AllowedSources::check(&by, &batch).expect_err("the token permits no source");
+        assert!(!is_retryable(status), "{status}");
+    }
+
+    #[test]
+    fn protocol_urls_are_derived_from_the_otlp_url() {
+        for (endpoint, base) in [
+            ("http://a:1/v1/metrics", "http://a:1"),
+            ("https://gate/r0/v1/metrics/", "https://gate/r0"),
+            ("https://gate/r0", "https://gate/r0"),
+        ] {
+            assert_eq!(address_for(endpoint, IngestProtocol::Otlp), endpoint);
+            assert_eq!(address_for(endpoint, IngestProtocol::RemoteWrite), format!("{base}/api/v1/write"));
+            assert_eq!(address_for(endpoint, IngestProtocol::Samples), format!("{base}/v1/samples"));
+        }
+    }
+}

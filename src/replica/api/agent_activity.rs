@@ -1,0 +1,296 @@
+//! Tracks which targets have a live agent. A target's plans are not applied without one.
+//!
+//! Current agents sign state reports for the targets that they serve. Agents of the second release only send
+//! their target or key in an unauthenticated header when they request heads. Agents of the first release do
+//! not identify themselves at all. Invariant: the number of stored names is bounded, regardless of what
+//! clients send.
+//!
+//! Agents also send the newest rules version that they support. Outdated agents block an upgrade to newer
+//! rules.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use axum::http::{HeaderMap, header::USER_AGENT};
+
+use quorate_documents::rules::Rules;
+use quorate_execute::feed::{AGENT_HEADER, RULES_HEADER, TARGET_HEADER};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
+
+/// The maximum number of stored agent names, which exceeds the number of targets in a cluster. Further names
+/// are dropped.
+const MAX_NAMES: usize = 32_768;
+
+/// The time without a request after which an agent counts as silent. An agent polls again within a third of
+/// the head staleness limit, and a response takes at most 30 s.
+pub(super) const SILENT_AFTER: Millis = Millis::from_secs(60);
+
+/// The minimum interval between lookups of a key's targets. While plans are being logged, an agent sends a
+/// request after every block.
+const LOOK_UP_EVERY: Millis = Millis::from_secs(5);
+
+/// The time of the last request from each target's agent, by this replica's clock.
+#[derive(Clone, Debug)]
+pub struct AgentActivity(Arc<Mutex<AgentActivityState>>);
+
+impl Default for AgentActivity {
+    fn default() -> Self {
+        Self::started_at(wall_clock())
+    }
+}
+
+/// How an agent identifies itself in a request for heads.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum AgentName {
+    Target(TargetId),
+    Key(KeyId),
+    /// An agent of the first release, or one whose name did not fit into the table.
+    Unnamed,
+}
+
+#[derive(Debug, Default)]
+struct AgentActivityState {
+    named: BTreeMap<TargetId, UnixMillis>,
+    /// For each target, the key that last reported being able to read it, and the time of that report.
+    reported: BTreeMap<TargetId, (KeyId, UnixMillis)>,
+    /// For each bound key, the time when its targets were last looked up.
+    keys: BTreeMap<KeyId, UnixMillis>,
+    /// The time of the last anonymous request, which may have come from any target's agent.
+    unnamed: Option<UnixMillis>,
+    /// The time of the last request from each agent that does not support the newest rules, keyed by name and
+    /// declared rules version (0 if none). Current agents never clear an entry, because an old and a new
+    /// agent can serve one target at once.
+    outdated: BTreeMap<(AgentName, u32), UnixMillis>,
+    /// The time when recording started.
+    started: UnixMillis,
+}
+
+impl AgentActivityState {
+    fn last_seen(&self, target: &TargetId) -> Option<UnixMillis> {
+        self.named.get(target).copied().max(self.reported.get(target).map(|(_, at)| *at))
+    }
+}
+
+/// Returns the newest rules version that the request's sender supports, or 0 if the request declares none.
+pub(super) fn stated_rules(headers: &HeaderMap) -> u32 {
+    headers.get(RULES_HEADER).and_then(|number| number.to_str().ok()?.parse().ok()).unwrap_or(0)
+}
+
+impl AgentActivity {
+    /// Creates an empty record that covers the time since `started`.
+    pub(super) fn started_at(started: UnixMillis) -> Self {
+        Self(Arc::new(Mutex::new(AgentActivityState { started, ..AgentActivityState::default() })))
+    }
+
+    /// Records a request for heads if it comes from an agent that does not support the newest rules.
+    ///
+    /// Agents of the first release send no name. They differ from the CLI and curl in that they poll one
+    /// shard (`polls_a_shard`) and send no `User-Agent`.
+    pub(super) fn record_supported_rules(&self, headers: &HeaderMap, polls_a_shard: bool, now: UnixMillis) {
+        let text = |name: &'static str| headers.get(name).and_then(|value| value.to_str().ok());
+        let rules = stated_rules(headers);
+        if rules >= Rules::NEWEST.number() {
+            return;
+        }
+        let key = text(AGENT_HEADER).and_then(|key| key.parse().ok()).map(AgentName::Key);
+        let target = text(TARGET_HEADER).and_then(|name| TargetId::new(name).ok()).map(AgentName::Target);
+        let unnamed = (polls_a_shard && !headers.contains_key(USER_AGENT)).then_some(AgentName::Unnamed);
+        let Some(name) = key.or(target).or(unnamed) else { return };
+        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = (name, rules);
+        let fits = received.outdated.len() < MAX_NAMES || received.outdated.contains_key(&entry);
+        received.outdated.insert(if fits { entry } else { (AgentName::Unnamed, rules) }, now);
+    }
+
+    /// Returns the active agents that do not support `rules`.
+    pub(super) fn outdated(&self, rules: Rules, now: UnixMillis) -> BTreeSet<AgentName> {
+        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let active = received.outdated.iter().filter(|(_, last)| now.since(**last) < SILENT_AFTER);
+        active.filter(|((_, known), _)| *known < rules.number()).map(|((name, _), _)| name.clone()).collect()
+    }
+
+    /// Returns whether recording has run long enough for every active agent to have sent a request.
+    pub(super) fn is_complete(&self, now: UnixMillis) -> bool {
+        now.since(self.0.lock().unwrap_or_else(PoisonError::into_inner).started) >= SILENT_AFTER
+    }
+
+    /// Records a request from the agent of the target named in `headers`, or an anonymous request if none is
+    /// named.
+    pub(super) fn record_request(&self, headers: &HeaderMap, now: UnixMillis) {
+        let target = headers.get(TARGET_HEADER).and_then(|name| TargetId::new(name.to_str().ok()?).ok());
+        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match target {
+            Some(target) if received.named.len() < MAX_NAMES || received.named.contains_key(&target) => {
+                received.named.insert(target, now);
+            }
+            Some(_) => {}
+            None => received.unnamed = Some(now),
+        }
+    }
+
+    /// Records a request from the agent whose `key` is bound to `targets`.
+    pub(super) fn record_key_request<'a>(
+        &self,
+        key: KeyId,
+        targets: impl Iterator<Item = &'a TargetId>,
+        now: UnixMillis,
+    ) {
+        let received = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if received().keys.get(&key).is_some_and(|last| now.since(*last) < LOOK_UP_EVERY) {
+            return;
+        }
+        let asked: Vec<_> = targets.map(|target| (target.clone(), now)).collect();
+        if !asked.is_empty() {
+            let mut received = received();
+            received.keys.insert(key, now);
+            received.named.extend(asked);
+        }
+    }
+
+    /// Records that a bound key has reported on a target. Returns false if that agent cannot read the target
+    /// while another agent can.
+    pub(super) fn record_report(
+        &self,
+        target: &TargetId,
+        key: KeyId,
+        can_read: bool,
+        now: UnixMillis,
+    ) -> bool {
+        let reported = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner).reported;
+        if can_read {
+            reported.insert(target.clone(), (key, now));
+        }
+        reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENT_AFTER)
+    }
+
+    /// Drops the entries of removed targets and of keys and agents that have gone silent.
+    pub(crate) fn retain(&self, is_present: impl Fn(&TargetId) -> bool, now: UnixMillis) {
+        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        received.named.retain(|target, _| is_present(target));
+        received.reported.retain(|target, _| is_present(target));
+        received.keys.retain(|_, last| now.since(*last) < SILENT_AFTER);
+        received.outdated.retain(|_, last| now.since(*last) < SILENT_AFTER);
+    }
+
+    /// Returns the time of the last request or report from this target's agent.
+    #[must_use]
+    pub fn last_asked(&self, target: &TargetId) -> Option<UnixMillis> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).last_seen(target)
+    }
+
+    /// Returns the time since which the target's agent has been silent, or `None` if it is active.
+    ///
+    /// For an agent that this replica has never seen, the silence starts at the later of `unheard` and the
+    /// last anonymous request. If `unheard` is `None`, such an agent does not count as silent.
+    #[must_use]
+    pub fn silent_since(
+        &self,
+        target: &TargetId,
+        unheard: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
+        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let unheard = unheard.map(|unheard| received.unnamed.map_or(unheard, |unnamed| unnamed.max(unheard)));
+        received.last_seen(target).or(unheard).filter(|last| now.since(*last) >= SILENT_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AgentActivity, AgentName, MAX_NAMES, RULES_HEADER, Rules, TARGET_HEADER};
+    use axum::http::HeaderMap;
+    use quorate_types::{TargetId, UnixMillis};
+
+    fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse().expect("a header"), value.parse().expect("a value")))
+            .collect()
+    }
+
+    fn outdated(received: &AgentActivity, rules: Rules, now: u64) -> Vec<AgentName> {
+        received.outdated(rules, UnixMillis::new(now)).into_iter().collect()
+    }
+
+    #[test]
+    fn an_agent_that_stops_polling_becomes_silent() {
+        let received = AgentActivity::default();
+        let of = |name: &str| {
+            HeaderMap::from_iter([(TARGET_HEADER.parse().expect("a header"), name.parse().expect("a value"))])
+        };
+        received.record_request(&of("airflow/pool"), UnixMillis::new(1_000));
+        received.record_request(&of("no name!"), UnixMillis::new(1_000));
+        received.record_request(&HeaderMap::new(), UnixMillis::new(1_000));
+        let since = |name: &str, unheard: Option<u64>, now| {
+            let target = TargetId::new(name).expect("a name");
+            received.silent_since(&target, unheard.map(UnixMillis::new), UnixMillis::new(now))
+        };
+        assert_eq!(
+            received.last_asked(&TargetId::new("airflow/pool").expect("a name")),
+            Some(UnixMillis::new(1_000))
+        );
+        assert_eq!(since("airflow/pool", Some(0), 60_999), None);
+        assert_eq!(since("airflow/pool", Some(0), 61_000), Some(UnixMillis::new(1_000)));
+        assert_eq!(since("airflow/other", None, 61_000), None);
+        assert_eq!(since("airflow/other", Some(500), 61_000), Some(UnixMillis::new(1_000)));
+        // An agent of the first release, which does not send its name.
+        received.record_request(&HeaderMap::new(), UnixMillis::new(50_000));
+        assert_eq!(since("airflow/other", Some(500), 109_999), None);
+        assert_eq!(
+            since("airflow/pool", None, 61_000),
+            Some(UnixMillis::new(1_000)),
+            "an anonymous request does not count for an agent that sent its name"
+        );
+    }
+
+    #[test]
+    fn an_old_agent_counts_for_a_minute_even_beside_a_new_one() {
+        let (received, newest) = (AgentActivity::default(), Rules::NEWEST.number().to_string());
+        received.record_supported_rules(&headers(&[(TARGET_HEADER, "pool")]), true, UnixMillis::new(1_000));
+        let new = headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, newest.as_str())]);
+        received.record_supported_rules(&new, true, UnixMillis::new(2_000));
+        let pool = AgentName::Target(TargetId::new("pool").expect("a name"));
+        assert_eq!(outdated(&received, Rules::NEWEST, 60_999), [pool]);
+        assert!(outdated(&received, Rules::NEWEST, 61_000).is_empty());
+    }
+
+    #[test]
+    fn an_agent_is_outdated_only_for_rules_above_those_it_states() {
+        let received = AgentActivity::default();
+        received.record_supported_rules(
+            &headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, "2")]),
+            true,
+            UnixMillis::new(0),
+        );
+        assert!(outdated(&received, Rules::Two, 0).is_empty());
+        assert_eq!(outdated(&received, Rules::Three, 0).len(), 1);
+    }
+
+    #[test]
+    fn other_programs_do_not_count_as_unnamed_agents() {
+        let (received, now) = (AgentActivity::default(), UnixMillis::new(0));
+        received.record_supported_rules(&HeaderMap::new(), false, now);
+        received.record_supported_rules(&headers(&[("user-agent", "curl/8.5.0")]), true, now);
+        assert!(outdated(&received, Rules::NEWEST, 0).is_empty());
+        received.record_supported_rules(&HeaderMap::new(), true, now);
+        assert_eq!(outdated(&received, Rules::NEWEST, 0), [AgentName::Unnamed]);
+    }
+
+    #[test]
+    fn old_agents_beyond_the_limit_count_as_unnamed() {
+        let received = AgentActivity::default();
+        for index in 0..MAX_NAMES + 10 {
+            let name = format!("pool-{index}");
+            received.record_supported_rules(
+                &headers(&[(TARGET_HEADER, name.as_str())]),
+                true,
+                UnixMillis::new(0),
+            );
+        }
+        let names = outdated(&received, Rules::NEWEST, 0);
+        assert_eq!((names.len(), names.last()), (MAX_NAMES + 1, Some(&AgentName::Unnamed)));
+    }
+}

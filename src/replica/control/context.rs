@@ -1,0 +1,98 @@
+//! The channels and handles that the control task receives at startup, and their distribution to its
+//! components.
+//!
+//! This module starts no tasks. Invariant: each component holds only the handles that it needs.
+
+use std::{path::PathBuf, sync::Arc};
+use tokio::sync::{mpsc, watch};
+
+use super::{
+    ControlTask, endorsements::ConsensusRequestSender, events::ReplicaEventEmitter, feed::FeedPublisher,
+    oversight::Oversight, store::StoreHandle, windows::WindowCloser,
+};
+use crate::{
+    api::Submissions, event::ReplicaEvent, external::ExternalState, gate::Gate, metrics::Metrics,
+    publisher::StatePublisher, status_builder::ReplicaStatusBuilder, storing::StoreChannels,
+    tracing_cycle::CycleTimes,
+};
+use quorate_api::status::StatusSnapshot;
+use quorate_consensus_io::{
+    task::{ConsensusEvent, ConsensusRequest, ConsensusStatus},
+    transport::LinkSender,
+};
+use quorate_cycle::Cycle;
+use quorate_execute::feed::Feed;
+use quorate_ingest::task::MonitorHandle;
+use quorate_knowledge::conduct::DrillFault;
+use quorate_runtime::{clock, telemetry::CycleTracer};
+use quorate_types::{Committee, Height, KeyId, PublicKey, ReplicaIndex};
+
+/// The channels, handles and settings that the control task starts with.
+pub(crate) struct ControlContext {
+    pub(crate) committee: Arc<Committee>,
+    pub(crate) me: ReplicaIndex,
+    pub(crate) requests: mpsc::Sender<ConsensusRequest>,
+    pub(crate) events: mpsc::Receiver<ConsensusEvent>,
+    pub(crate) consensus: watch::Receiver<ConsensusStatus>,
+    pub(crate) links: LinkSender,
+    pub(crate) monitor: MonitorHandle,
+    pub(crate) submissions: Submissions,
+    pub(crate) store: Option<StoreChannels>,
+    /// The number of blocks by which the database may lag before the replica stops signing plans.
+    pub(crate) store_lag_max: u64,
+    pub(crate) feed: watch::Sender<Arc<Feed>>,
+    pub(crate) published: StatePublisher,
+    pub(crate) status: watch::Sender<StatusSnapshot>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) tracer: CycleTracer,
+    pub(crate) outside: ExternalState,
+    pub(crate) injected_fault: watch::Sender<Option<DrillFault>>,
+    /// The directory that contains the journal.
+    pub(crate) data_dir: PathBuf,
+    pub(crate) event_sender: mpsc::Sender<ReplicaEvent>,
+    pub(crate) stop: watch::Receiver<bool>,
+}
+
+/// The channels that the control task receives from.
+pub(super) struct ControlInputs {
+    pub(super) consensus: mpsc::Receiver<ConsensusEvent>,
+    pub(super) submissions: Submissions,
+    pub(super) stop: watch::Receiver<bool>,
+}
+
+impl ControlContext {
+    /// Builds the control task and its input channels, giving each component the handles that it needs.
+    pub(super) fn into_control(self, cycle: Cycle, feed: Feed) -> (ControlTask, ControlInputs) {
+        let Self { committee, me, requests, events, consensus, links, monitor, submissions, .. } = self;
+        let Self {
+            store, feed: served, published, status, metrics, tracer, outside, event_sender, stop, ..
+        } = self;
+        let genesis = cycle.state().genesis();
+        let (parameters, tolerance) = (genesis.parameters, genesis.parameters.clock_tolerance(genesis.rules));
+        let key = committee.key(me).map_or(KeyId::ZERO, PublicKey::id);
+        let first = status.borrow().clone();
+        let control = ControlTask {
+            me,
+            gate: Gate::new(committee.size().quorum(), tolerance, self.store_lag_max),
+            windows: WindowCloser::new(monitor, parameters, clock::wall_clock()),
+            endorsements: ConsensusRequestSender(requests),
+            published,
+            feed: FeedPublisher::new(feed, served),
+            times: CycleTimes::new(committee.cluster(), parameters.window, tracer),
+            metrics,
+            status_builder: ReplicaStatusBuilder::new(first, parameters, key),
+            status,
+            events: ReplicaEventEmitter::new(me, committee, parameters.window, event_sender),
+            store: StoreHandle(store),
+            oversight: Oversight::new(me, self.injected_fault, self.data_dir, clock::wall_clock()),
+            consensus,
+            links,
+            outside,
+            replaying: false,
+            ended: None,
+            installed: Height::ZERO,
+            cycle,
+        };
+        (control, ControlInputs { consensus: events, submissions, stop })
+    }
+}

@@ -1,0 +1,233 @@
+//! Publishes parts of the replicated state to the API: which agents' receipts are accepted, the operators'
+//! orders, and the outcomes of their requests. This module makes no decisions.
+//!
+//! Invariant: published data reflects committed blocks, never commands that are only queued.
+
+use std::sync::Arc;
+use tokio::sync::watch;
+
+use crate::api::{
+    ActivePolicies, AgentActivity, AgentApi, ClosedEpoch, EpochMembers, KnownSeries, PendingDocuments,
+    RefusedDocuments, RejectionStage, RequestLog, SubmissionKind, Submissions, queues,
+};
+use quorate_consensus::{Block, Command};
+use quorate_execute::feed::Feed;
+use quorate_knowledge::{
+    fold::{Belief, ConductState, EvidenceLog, OperatorState, ReplicatedState},
+    log::change::FoldChange,
+};
+use quorate_monitor::{Catalog, UnselectedSeries};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{SecretKey, TargetId};
+
+/// The sending ends of the channels through which the API reads the replicated state.
+#[derive(Debug)]
+pub(crate) struct StatePublisher {
+    operations: watch::Sender<Arc<OperatorState>>,
+    beliefs: watch::Sender<Arc<Vec<Belief>>>,
+    seen_agents: AgentActivity,
+    in_force: watch::Sender<Arc<ActivePolicies>>,
+    requests: watch::Sender<Arc<RequestLog>>,
+    series: watch::Sender<Arc<KnownSeries>>,
+    evidence: watch::Sender<Arc<EvidenceLog>>,
+    conduct: watch::Sender<Option<Arc<ConductState>>>,
+    refused: RefusedDocuments,
+    waiting: PendingDocuments,
+}
+
+impl StatePublisher {
+    /// Publishes the initial state. Returns the publisher, the API that reads from it, and the receiver for
+    /// the API's submissions.
+    pub(crate) fn new(
+        state: &ReplicatedState,
+        key: SecretKey,
+        feed: watch::Receiver<Arc<Feed>>,
+        closed: ClosedEpoch,
+    ) -> (Self, AgentApi, Submissions) {
+        let (operations, seen) = watch::channel(Arc::new(state.operations().clone()));
+        let (beliefs, believed) = watch::channel(Arc::new(all_beliefs(state)));
+        let (in_force, policies) = watch::channel(ActivePolicies::new(state.genesis()));
+        let (requests, outcomes) = watch::channel(Arc::default());
+        let (series, known) = watch::channel(Arc::default());
+        let (evidence, proven) = watch::channel(Arc::new(state.evidence().clone()));
+        let (conduct, held) = watch::channel(state.conduct().cloned().map(Arc::new));
+        let refused = RefusedDocuments::default();
+        let (submitter, submissions) = queues(refused.clone());
+        let (operators, committee) = (state.operators().clone(), state.committee().clone());
+        let members = EpochMembers { operators, committee, key };
+        let api = AgentApi {
+            feed,
+            members: Arc::new(members),
+            in_force: policies,
+            operations: seen,
+            beliefs: believed,
+            requests: outcomes,
+            series: known,
+            evidence: proven,
+            conduct: held,
+            heard: AgentActivity::default(),
+            submitter,
+            refused: refused.clone(),
+            closed,
+        };
+        let (waiting, seen_agents) = (api.submitter.waiting().clone(), api.heard.clone());
+        (
+            Self {
+                operations,
+                beliefs,
+                seen_agents,
+                in_force,
+                requests,
+                series,
+                evidence,
+                conduct,
+                refused,
+                waiting,
+            },
+            api,
+            submissions,
+        )
+    }
+
+    /// Returns the counts of refused documents.
+    pub(crate) const fn refused(&self) -> &RefusedDocuments {
+        &self.refused
+    }
+
+    /// Publishes the series that are received but not reported, and the catalog of received data by metric
+    /// name.
+    pub(crate) fn publish_ingested_series(
+        &self,
+        unselected: Arc<Vec<UnselectedSeries>>,
+        catalog: Arc<Catalog>,
+    ) {
+        self.series.send_modify(|known| {
+            let known = Arc::make_mut(known);
+            (known.unselected, known.catalog) = (unselected, catalog);
+        });
+    }
+
+    /// Publishes the parts of the state that a block changed.
+    pub(crate) fn publish_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
+        let mut has_operations = false;
+        for change in changes {
+            match change {
+                FoldChange::ReceiptRefused { why, .. } => {
+                    self.refused.count(SubmissionKind::Receipt, RejectionStage::Fold, why.as_str());
+                }
+                FoldChange::OperatorRequestRefused { why, .. } => {
+                    self.refused.count(SubmissionKind::OperatorRequest, RejectionStage::Fold, why.as_str());
+                    has_operations = true;
+                }
+                // These also change the operations state: a receipt consumes its counter, and a plan may be
+                // waiting for approvals.
+                FoldChange::OperatorRequestLogged { .. } => has_operations = true,
+                FoldChange::ReceiptLogged { receipt, .. } => {
+                    has_operations = true;
+                    self.publish_belief(&receipt.target, state);
+                }
+                FoldChange::PlanLogged(plan) => {
+                    has_operations = true;
+                    self.publish_belief(&plan.document().target, state);
+                }
+                FoldChange::Target { target, .. } => {
+                    has_operations = true;
+                    self.publish_belief(target, state);
+                }
+                FoldChange::PoliciesChanged(_) => self.publish_policies(state),
+                FoldChange::RootRefused(why) => {
+                    self.refused.count(SubmissionKind::Root, RejectionStage::Fold, why.as_str());
+                }
+                FoldChange::WindowClosed(closed) => {
+                    let most = state.genesis().parameters.series_limit as usize;
+                    self.series.send_modify(|known| Arc::make_mut(known).see(closed, most));
+                }
+                FoldChange::TimeMoved(_)
+                | FoldChange::Gap { .. }
+                | FoldChange::Found { .. }
+                | FoldChange::PlanRefused { .. }
+                | FoldChange::HeadDerived(_)
+                | FoldChange::EffectSettled { .. }
+                | FoldChange::AdviceScored { .. }
+                | FoldChange::ReportRefused { .. }
+                | FoldChange::EvidenceLogged(_)
+                | FoldChange::EvidenceRefused { .. }
+                | FoldChange::Conduct(_)
+                | FoldChange::EpochEnded(_)
+                | FoldChange::Malformed => {}
+            }
+        }
+        if changes.iter().any(FoldChange::touches_conduct) {
+            self.publish_conduct(state);
+        }
+        if has_operations {
+            self.publish_operations(state);
+        }
+    }
+
+    /// Publishes the outcomes of the requests and receipts in a block.
+    ///
+    /// Their effects must already be visible in the API and the status. For example, a client may send an
+    /// agent's receipts as soon as it sees that the agent's key is bound.
+    pub(crate) fn publish_outcomes(&self, changes: &[FoldChange], block: &Block) {
+        self.requests.send_if_modified(|log| {
+            let log = Arc::make_mut(log);
+            changes.iter().filter(|change| log.note(change, block.height())).count() > 0
+        });
+        // Release queue slots last, so a client that sees its slot released can also read the outcome.
+        self.waiting.ordered(block.payload().commands().iter().map(Command::digest));
+    }
+
+    /// Publishes a state that was fetched from peers or restored from the journal.
+    pub(crate) fn publish_state(&self, state: &ReplicatedState) {
+        self.publish_policies(state);
+        self.publish_operations(state);
+        self.publish_conduct(state);
+    }
+
+    /// Publishes the request outcomes that an installed state records for blocks that this replica did not
+    /// fold.
+    pub(crate) fn publish_skipped_outcomes(&self, state: &ReplicatedState) {
+        self.requests
+            .send_if_modified(|log| Arc::make_mut(log).restore(state.operations(), state.operators()));
+        self.waiting.clear();
+    }
+
+    /// Publishes the policies in force.
+    fn publish_policies(&self, state: &ReplicatedState) {
+        if self.in_force.borrow().genesis != *state.genesis() {
+            self.in_force.send_replace(ActivePolicies::new(state.genesis()));
+            self.seen_agents.retain(|target| state.genesis().target_index(target).is_some(), wall_clock());
+        }
+        self.beliefs.send_replace(Arc::new(all_beliefs(state)));
+    }
+
+    /// Publishes the last known state of one target.
+    fn publish_belief(&self, target: &TargetId, state: &ReplicatedState) {
+        let Some(place) = state.genesis().target_index(target) else { return };
+        self.beliefs.send_modify(|beliefs| {
+            if let Some((kept, belief)) = Arc::make_mut(beliefs).get_mut(place).zip(state.belief(place)) {
+                *kept = belief;
+            }
+        });
+    }
+
+    /// Publishes the operators' orders.
+    fn publish_operations(&self, state: &ReplicatedState) {
+        if **self.operations.borrow() != *state.operations() {
+            self.operations.send_replace(Arc::new(state.operations().clone()));
+        }
+    }
+
+    /// Publishes the evidence against replicas and the committee's assessment of their conduct.
+    fn publish_conduct(&self, state: &ReplicatedState) {
+        if **self.evidence.borrow() != *state.evidence() {
+            self.evidence.send_replace(Arc::new(state.evidence().clone()));
+        }
+        self.conduct.send_replace(state.conduct().cloned().map(Arc::new));
+    }
+}
+
+fn all_beliefs(state: &ReplicatedState) -> Vec<Belief> {
+    (0..).map_while(|place| state.belief(place)).collect()
+}

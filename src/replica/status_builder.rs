@@ -1,0 +1,533 @@
+//! Builds the replica's status from the state of all its components.
+//!
+//! The builder only observes: the control loop passes in its [`Blockers`] and never reads the status back.
+//! Invariant: the status lists a not-ready reason exactly while that reason applies.
+
+mod target_rows;
+
+use std::{collections::BTreeMap, mem::take, sync::Arc};
+
+use self::target_rows::TargetRowTracker;
+use crate::{
+    api::{RefusedDocuments, RejectionStage, SubmissionKind},
+    event::describe,
+    external::ExternalState,
+    gate::Blockers,
+    storing::StoreProgress,
+};
+use quorate_api::status::{
+    AlarmKind, BlockedPolicyStatus, CheckpointStatus, DrillReport, EvidenceStatus, FindingStatus, GapStatus,
+    HeadStatus, Margin, NotReady, NotReadyReason, PeerStatus, PoliciesStatus, RefusedStatus, SourceStatus,
+    StatusSnapshot, StoreState, StoreStatus, TransferStatus, Vital,
+};
+use quorate_consensus::{
+    CLOSED,
+    certify::{EndorsementError, SubjectKind},
+};
+use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
+use quorate_cycle::{
+    Cycle, CycleAlarm, FoldedBlock, TelemetryProblemTracker, blocked_policies, health::WindowProgress,
+};
+use quorate_documents::{
+    finding::Finding,
+    genesis::{Genesis, Parameters},
+    head::Head,
+};
+use quorate_knowledge::{
+    fold::ReplicatedState,
+    log::change::{FoldChange, MergedWindow},
+    windows::uneven_telemetry::TelemetryDifference,
+};
+use quorate_monitor::{Catalog, IngestTally};
+use quorate_plan::PlanningReport;
+use quorate_types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex};
+
+/// The number of committed blocks by which the store may lag before the replica reports not ready.
+const STORE_LAG_HEIGHTS: u64 = 1_000;
+
+pub(crate) struct ReplicaStatusBuilder {
+    snapshot: StatusSnapshot,
+    lines: TargetRowTracker,
+    /// Whether the findings or blocked policies have changed since the status was last published.
+    analysis_changed: bool,
+    parameters: Parameters,
+    /// The identifier of this replica's key.
+    key: KeyId,
+    /// For each peer, how many times a replaced process had reconnected as of the last check. An increase
+    /// means that two processes share its key.
+    returned_process_counts: BTreeMap<ReplicaIndex, u64>,
+    progress: WindowProgress,
+    visibility: TelemetryProblemTracker,
+    catalog: Arc<Catalog>,
+}
+
+impl ReplicaStatusBuilder {
+    pub(crate) fn new(snapshot: StatusSnapshot, parameters: Parameters, key: KeyId) -> Self {
+        Self {
+            snapshot,
+            lines: TargetRowTracker::default(),
+            analysis_changed: false,
+            parameters,
+            key,
+            returned_process_counts: BTreeMap::new(),
+            progress: WindowProgress::default(),
+            visibility: TelemetryProblemTracker::default(),
+            catalog: Arc::default(),
+        }
+    }
+
+    /// Reloads the timing parameters from the genesis.
+    pub(crate) const fn update_parameters(&mut self, genesis: &Genesis) {
+        self.parameters = genesis.parameters;
+    }
+
+    /// Updates the previously published status `shown` and returns whether it changed. Lists that grow with
+    /// the fleet are compared and copied only if they were modified.
+    pub(crate) fn publish_into(&mut self, shown: &mut StatusSnapshot) -> bool {
+        let lists = |of: &mut StatusSnapshot| {
+            (take(&mut of.targets), (take(&mut of.findings), take(&mut of.hindered)))
+        };
+        let own = &mut self.snapshot;
+        let ((targets, judged), (mut shown_targets, mut shown_judged)) = (lists(own), lists(shown));
+        let mut differs = update(shown, own);
+        differs |= self.lines.publish_into(&targets, &mut shown_targets);
+        differs |= take(&mut self.analysis_changed) && update(&mut shown_judged, &judged);
+        (own.targets, (own.findings, own.hindered)) = (targets, judged);
+        (shown.targets, (shown.findings, shown.hindered)) = (shown_targets, shown_judged);
+        differs
+    }
+
+    /// Raises the alarm that a quorum certified a different state.
+    pub(crate) fn raise_divergence_alarm(&mut self, detail: String, me: ReplicaIndex, now: UnixMillis) {
+        self.snapshot.raise(AlarmKind::Diverged, &me.to_string(), detail, now);
+    }
+
+    /// Rebuilds the status of plans and windows from a restored state.
+    pub(crate) fn restore_from(&mut self, state: &ReplicatedState) {
+        self.lines.rebuild(&mut self.snapshot.targets, state);
+        self.update_operations(state);
+        self.snapshot.windows.closed = state.newest_closed();
+        self.update_conduct(state);
+    }
+
+    /// Updates the status from components that must be polled: consensus, peer links and the store.
+    pub(crate) fn poll_components(
+        &mut self,
+        consensus: &ConsensusStatus,
+        links: &LinksStatus,
+        store: Option<StoreProgress>,
+        blockers: Blockers,
+        state: &ReplicatedState,
+        now: UnixMillis,
+    ) {
+        self.detect_shared_keys(links, now);
+        let snapshot = &mut self.snapshot;
+        snapshot.view = consensus.view;
+        // Consensus publishes its height periodically, so a newer block may already have been applied.
+        snapshot.height = snapshot.height.max(consensus.height);
+        snapshot.checkpoint = consensus
+            .checkpoint
+            .map(|stable| CheckpointStatus { height: stable.height, state: stable.state.root() });
+        snapshot.transfer = consensus.transfer.map(|transfer| TransferStatus {
+            height: transfer.height,
+            here: transfer.here,
+            chunks: transfer.chunks,
+            from: transfer.from.map(|peer| peer.to_string()),
+        });
+        snapshot.agreed_time_ms = state.now().unwrap_or_default();
+        self.progress.record_time(snapshot.agreed_time_ms);
+        snapshot.cycle = state.cycle();
+        snapshot.peers = links
+            .peers
+            .iter()
+            .map(|link| PeerStatus {
+                replica: link.peer.to_string(),
+                address: link.address.clone(),
+                connected: link.sending_since.is_some() && link.receiving_since.is_some(),
+                not_voting: consensus.not_voting.contains(&link.peer),
+            })
+            .collect();
+        if let Some(store) = store {
+            let lag_heights = consensus.height.number().saturating_sub(store.applied.number());
+            let lag_max_heights = snapshot.store.lag_max_heights;
+            snapshot.store = StoreStatus {
+                state: store.state,
+                applied_height: store.applied,
+                lag_heights,
+                lag_ms: store_lag(snapshot.agreed_time_ms, store.agreed_time, self.progress.started_at()),
+                lag_max_heights,
+                holds_plans: blockers.holds_plans,
+                failure: store.failure,
+                gap: store.gap.map(|gap| GapStatus { first: gap.first, last: gap.last }),
+                retries: store.retries,
+                tables_dropped: store.tables_dropped,
+                sweeps_failed: store.sweeps_failed,
+            };
+        }
+        self.snapshot.windows.lag_ms = self.progress.lag(self.snapshot.windows.closed, now, &self.parameters);
+        self.snapshot.not_ready = self.not_ready_reasons(consensus, blockers);
+    }
+
+    /// Updates the status of external dependencies and agents, and recomputes the overall health level.
+    pub(crate) fn update_dependencies(
+        &mut self,
+        outside: &ExternalState,
+        state: &ReplicatedState,
+        now: UnixMillis,
+    ) {
+        (self.snapshot.edges, self.snapshot.expires) = (outside.dependency_statuses(), outside.expiries());
+        self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
+        self.lines.check_agents(&mut self.snapshot.targets, outside, state, now);
+        let is_settled = self.progress.is_settled(self.snapshot.agreed_time_ms, &self.parameters);
+        self.snapshot.update_service_level(&self.parameters, is_settled);
+    }
+
+    /// Updates the fault tolerance margin, the drill report and, if newly measured, the health indicators.
+    pub(crate) fn update_health(
+        &mut self,
+        vitals: Option<Vec<Vital>>,
+        drill: Option<DrillReport>,
+        blockers: Blockers,
+        state: &ReplicatedState,
+    ) {
+        let snapshot = &mut self.snapshot;
+        let absent = snapshot.peers.iter().filter(|peer| !peer.connected || peer.not_voting);
+        let missing = absent
+            .map(|peer| &peer.replica)
+            .chain(blockers.is_silent.then_some(&snapshot.replica))
+            .filter_map(|name| name.parse().ok());
+        let size = state.committee().size();
+        let margin = Margin::of(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
+        let [lacking, extra] =
+            [TelemetryDifference::Missing, TelemetryDifference::Extra].map(|it| self.visibility.uneven(it));
+        snapshot.margin = Some(margin.with_telemetry(size, &lacking, &extra));
+        snapshot.drill = drill;
+        if let Some(vitals) = vitals {
+            snapshot.vitals = vitals;
+        }
+    }
+
+    /// Raises an alarm for each peer whose key is used by two processes.
+    fn detect_shared_keys(&mut self, links: &LinksStatus, now: UnixMillis) {
+        for link in &links.peers {
+            let seen = self.returned_process_counts.entry(link.peer).or_default();
+            if link.returned_processes > *seen {
+                *seen = link.returned_processes;
+                let detail = "two processes connect alternately with this peer's key: one is a duplicate, or the \
+                     key was stolen";
+                let by = link.peer.to_string();
+                self.snapshot.raise(AlarmKind::KeyInUse, &by, detail.to_owned(), now);
+            }
+        }
+    }
+
+    fn not_ready_reasons(&self, consensus: &ConsensusStatus, blockers: Blockers) -> Vec<NotReady> {
+        let mut reasons = Vec::new();
+        let mut reason = |reason, detail| reasons.push(NotReady { reason, detail });
+        let linked = 1 + self.snapshot.peers.iter().filter(|peer| peer.connected).count();
+        if linked < self.snapshot.quorum {
+            let detail =
+                format!("{linked} of at least {} required replicas are connected", self.snapshot.quorum);
+            reason(NotReadyReason::NoQuorum, detail);
+        }
+        if consensus.forgotten == Some(CLOSED) {
+            let detail =
+                "this replica has closed its epoch after the quorum was lost, and is waiting for the \
+                 next root"
+                    .to_owned();
+            reason(NotReadyReason::EpochClosed, detail);
+        } else if let Some(view) = consensus.forgotten {
+            let detail = format!(
+                "this replica signed in view {view}, but its journal has no record of that: the \
+                 journal was lost or is an older copy; nothing is signed until the key is replaced"
+            );
+            reason(NotReadyReason::JournalRefused, detail);
+        }
+        if !consensus.key_in_use.is_empty() {
+            let tellers: Vec<_> = consensus.key_in_use.iter().map(ToString::to_string).collect();
+            let detail = format!(
+                "another process has this replica's key {}: it connected to {} after this process did; \
+                 nothing is signed until a restart. Stop the other process, and start this one with \
+                 the data directory that signed last; if you do not run another process, the key was \
+                 stolen and must be replaced",
+                self.key,
+                tellers.join(", ")
+            );
+            reason(NotReadyReason::KeyInUse, detail);
+        }
+        if let Some(height) = blockers.diverged {
+            let detail = format!(
+                "the state that a quorum certified at height {height} differs from this replica's; \
+                 nothing is endorsed until the certified state is installed"
+            );
+            reason(NotReadyReason::Diverged, detail);
+        }
+        if let Some(transfer) = &self.snapshot.transfer {
+            let from = transfer.from.as_deref().unwrap_or("no peer yet");
+            let detail = format!(
+                "downloading the certified state at height {} from peers: {} of {} chunks, requested \
+                 from {from}",
+                transfer.height, transfer.here, transfer.chunks
+            );
+            reason(NotReadyReason::CatchingUp, detail);
+        } else if let Some(target) = consensus.fetching {
+            let detail = format!("fetching blocks up to height {target}, now at {}", consensus.height);
+            reason(NotReadyReason::CatchingUp, detail);
+        }
+        if let Some((kind, detail)) = store_reason(&self.snapshot.store) {
+            reason(kind, detail);
+        }
+        if let Some(off) = blockers.clock_off_ms {
+            let detail =
+                format!("the clock is {off} ms from the quorum's median: correct this machine's clock");
+            reason(NotReadyReason::ClockOff, detail);
+        }
+        reasons
+    }
+
+    /// Updates the status with a block's changes. A block that only advances time is reflected at the next
+    /// poll.
+    pub(crate) fn apply_block(&mut self, folded: &FoldedBlock, state: &ReplicatedState) {
+        for change in &folded.changes {
+            if let FoldChange::Found { finding, .. } = change {
+                self.add_finding(finding);
+            } else if let FoldChange::WindowClosed(closed) = change {
+                self.record_closed_window(closed);
+                self.visibility.observe(closed, state.genesis());
+            }
+        }
+        if folded.changes.iter().any(FoldChange::touches_conduct) {
+            self.update_conduct(state);
+        }
+        if folded.changes.iter().any(|change| !matches!(change, FoldChange::TimeMoved(_))) {
+            self.snapshot.height = self.snapshot.height.max(folded.block.height());
+        }
+        let is_request = |change: &FoldChange| {
+            matches!(
+                change,
+                FoldChange::OperatorRequestLogged { .. } | FoldChange::OperatorRequestRefused { .. }
+            )
+        };
+        if folded.changes.iter().any(is_request) {
+            self.update_operations(state);
+        }
+        self.lines.apply_changes(&mut self.snapshot.targets, &folded.changes, state);
+    }
+
+    /// Updates the policy status and the operators' request counters.
+    fn update_operations(&mut self, state: &ReplicatedState) {
+        self.snapshot.policies = PoliciesStatus::of(state);
+        self.snapshot.counters =
+            state.operations().newest().map(|(key, newest)| (key, newest.counter)).collect();
+    }
+
+    /// Updates the evidence against replicas and their agreed conduct.
+    fn update_conduct(&mut self, state: &ReplicatedState) {
+        self.snapshot.conduct = state.conduct().map(|it| it.overview(state.committee(), state.operators()));
+        self.snapshot.evidence = state.evidence().iter().map(EvidenceStatus::of).collect();
+    }
+
+    /// Updates the ingest counts of each source.
+    pub(crate) fn update_sources(&mut self, tally: &IngestTally, catalog: Arc<Catalog>) {
+        self.catalog = catalog;
+        self.snapshot.sources = SourceStatus::all(tally);
+    }
+
+    /// Updates the counts of rejected documents.
+    pub(crate) fn update_rejections(&mut self, refused: &RefusedDocuments) {
+        let line =
+            |(kind, stage, reason, count): (SubmissionKind, RejectionStage, &str, u64)| RefusedStatus {
+                document: kind.as_str().to_owned(),
+                stage: stage.as_str().to_owned(),
+                reason: reason.to_owned(),
+                count,
+            };
+        self.snapshot.refused = refused.counts().into_iter().map(line).collect();
+    }
+
+    /// Records that this replica missed no telemetry in `window`.
+    pub(crate) const fn set_complete_window(&mut self, window: WindowIndex) {
+        self.snapshot.windows.whole = Some(window);
+    }
+
+    pub(crate) const fn set_reported(&mut self, window: Option<WindowIndex>) {
+        self.snapshot.windows.reported = window;
+    }
+
+    /// Adds a finding to the status. A window's findings arrive before the change that closes the window.
+    fn add_finding(&mut self, finding: &Finding) {
+        self.analysis_changed = true;
+        self.snapshot.findings.push(FindingStatus::of(finding));
+    }
+
+    /// Records a closed window and drops the findings of all other windows.
+    fn record_closed_window(&mut self, closed: &MergedWindow) {
+        self.analysis_changed = true;
+        self.snapshot.findings.retain(|finding| finding.window == closed.window);
+        self.snapshot.windows.closed = Some(closed.window);
+        self.snapshot.windows.lag_ms = self.progress.record_window(closed, &self.parameters);
+        self.snapshot.windows.without_series_since_ms = self.progress.without_series_since();
+    }
+
+    /// Updates the list of policies that are currently blocked from acting.
+    pub(crate) fn update_blocked_policies(&mut self, report: &PlanningReport, cycle: &Cycle) {
+        let blocked = blocked_policies::all(report, cycle, &self.visibility, &self.catalog);
+        self.analysis_changed = true;
+        self.snapshot.hindered = blocked.into_iter().map(BlockedPolicyStatus::from).collect();
+    }
+
+    pub(crate) const fn record_head(&mut self, head: &Head) {
+        if head.shard.number() == 0 {
+            self.snapshot.head = Some(HeadStatus { number: head.number, time_ms: head.time });
+        }
+    }
+
+    /// Adds an alarm to the status and returns the name of the replica that it concerns.
+    pub(crate) fn raise_alarm(&mut self, alarm: &CycleAlarm, me: ReplicaIndex, now: UnixMillis) -> String {
+        let (kind, by) = match alarm {
+            CycleAlarm::Disagreement { subject, by, .. } => match subject.kind {
+                SubjectKind::Plan | SubjectKind::Advice => (AlarmKind::OtherPlan, *by),
+                SubjectKind::Head => (AlarmKind::OtherHead, *by),
+            },
+            CycleAlarm::OwnContradiction { .. } => (AlarmKind::OwnContradiction, me),
+        };
+        let by = by.to_string();
+        self.snapshot.raise(kind, &by, describe(alarm), now);
+        by
+    }
+
+    pub(crate) fn bad_signature(&mut self, from: ReplicaIndex, error: &EndorsementError, now: UnixMillis) {
+        self.snapshot.raise(AlarmKind::BadSignature, &from.to_string(), error.to_string(), now);
+    }
+}
+
+/// Overwrites `copy` with `original` if they differ, and returns whether they did.
+fn update<T: Clone + PartialEq>(copy: &mut T, original: &T) -> bool {
+    let differs = copy != original;
+    if differs {
+        copy.clone_from(original);
+    }
+    differs
+}
+
+/// Returns how far the newest stored block lags behind agreed time. If `stored` is zero (unknown), the lag is
+/// measured from startup, as it is for heights.
+fn store_lag(now: UnixMillis, stored: UnixMillis, began: UnixMillis) -> Millis {
+    now.since(if stored == UnixMillis::ZERO { began } else { stored })
+}
+
+fn store_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
+    let held = if store.holds_plans { "; no plans are signed until it is caught up" } else { "" };
+    let behind = format!("behind by {} blocks{held}", store.lag_heights);
+    match store.state {
+        StoreState::Trouble(problem) => {
+            let failure = store.failure.as_deref().unwrap_or_default();
+            Some((NotReadyReason::StoreFailing, format!("{}: {failure}; {behind}", problem.as_str())))
+        }
+        StoreState::Absent | StoreState::Connecting | StoreState::Storing => {
+            let is_far = store.holds_plans || store.lag_heights > STORE_LAG_HEIGHTS;
+            is_far.then_some((NotReadyReason::StoreBehind, behind))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::{ReplicaStatusBuilder, store_lag, store_reason};
+    use quorate_api::{
+        status::{NotReadyReason, StoreState, StoreStatus},
+        testing::snapshot,
+    };
+    use quorate_documents::{
+        finding::{Finding, Symptom},
+        genesis::Parameters,
+    };
+    use quorate_knowledge::{StoreFailureKind, log::change::MergedWindow, windows::snapshot::Finality};
+    use quorate_types::{CycleNumber, KeyId, Millis, Quantity, UnixMillis, WindowIndex};
+
+    #[test]
+    fn a_failing_or_lagging_store_gives_a_not_ready_reason_with_its_error_and_lag() {
+        let failure = StoreState::Trouble(StoreFailureKind::DiskFull);
+        let at = |state, lag_heights, holds_plans| StoreStatus {
+            state,
+            lag_heights,
+            holds_plans,
+            failure: Some("no room".to_owned()),
+            ..StoreStatus::default()
+        };
+        let held = "; no plans are signed until it is caught up";
+        let cases = [
+            (
+                at(StoreState::Absent, 5_000_000, false),
+                Some((NotReadyReason::StoreBehind, "behind by 5000000 blocks".to_owned())),
+            ),
+            (at(StoreState::Storing, 1_000, false), None),
+            (at(StoreState::Connecting, 3, false), None),
+            (
+                at(StoreState::Storing, 21, true),
+                Some((NotReadyReason::StoreBehind, format!("behind by 21 blocks{held}"))),
+            ),
+            (
+                at(failure, 7, false),
+                Some((NotReadyReason::StoreFailing, "disk_full: no room; behind by 7 blocks".to_owned())),
+            ),
+            (
+                at(failure, 70, true),
+                Some((
+                    NotReadyReason::StoreFailing,
+                    format!("disk_full: no room; behind by 70 blocks{held}"),
+                )),
+            ),
+        ];
+        for (store, expected) in cases {
+            assert_eq!(store_reason(&store), expected, "{store:?}");
+        }
+    }
+
+    #[test]
+    fn store_lag_is_measured_from_the_newest_block_or_from_startup_if_unknown() {
+        let at = UnixMillis::new;
+        for (now, stored, began, expected) in
+            [(100, 90, 50, 10), (100, 0, 50, 50), (100, 120, 50, 0), (0, 0, 0, 0)]
+        {
+            assert_eq!(store_lag(at(now), at(stored), at(began)), Millis::new(expected), "{stored} at {now}");
+        }
+    }
+
+    #[test]
+    fn a_finding_is_shown_until_a_window_closes_without_it() {
+        let found = |window| Finding {
+            policy: Some("scheduler-silent".to_owned()),
+            symptom: Symptom::Absence,
+            window: WindowIndex::new(window),
+            since: UnixMillis::new(70_000),
+            claim: None,
+            observed: None,
+            against: Some(Quantity::from_i64(30)),
+        };
+        let closed = |window| MergedWindow {
+            window: WindowIndex::new(window),
+            cycle: CycleNumber::ZERO,
+            closed_at: UnixMillis::new(100_000),
+            finality: Finality::Confirmed,
+            reporters: Vec::new(),
+            readings: Vec::new(),
+            series: BTreeMap::new(),
+            by_report: BTreeMap::new(),
+            uneven: Vec::new(),
+        };
+        let parameters = Parameters::for_window(Millis::from_secs(10));
+        let mut status_builder = ReplicaStatusBuilder::new(snapshot(), parameters, KeyId::ZERO);
+        for (window, is_found) in [(8, true), (9, true), (10, false), (11, true)] {
+            if is_found {
+                status_builder.add_finding(&found(window));
+            }
+            status_builder.record_closed_window(&closed(window));
+            let shown: Vec<_> =
+                status_builder.snapshot.findings.iter().map(|finding| finding.window).collect();
+            assert_eq!(shown, Vec::from_iter(is_found.then_some(WindowIndex::new(window))), "{window}");
+        }
+    }
+}

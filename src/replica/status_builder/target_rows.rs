@@ -1,0 +1,226 @@
+//! Maintains the per-target rows of the status incrementally, so that the cost is proportional to what
+//! changed.
+//!
+//! This module makes no decisions. Invariant: the rows are in genesis order, and removed targets have no row.
+
+use std::{collections::BTreeMap, mem::take};
+
+use super::update;
+use crate::external::ExternalState;
+use quorate_api::status::{
+    AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus,
+};
+use quorate_cycle::health;
+use quorate_documents::{
+    head::Mode,
+    policy::{Approvals, OwnersApproval},
+};
+use quorate_knowledge::{
+    fold::{PlanApprovals, ReplicatedState, TargetControls},
+    log::change::FoldChange,
+    windows::snapshot::TrackRecord,
+};
+use quorate_types::{KeyId, Millis, PublicKey, TargetId, UnixMillis};
+
+/// The time after a plan is issued within which an agent must send a receipt. It allows for an actuator
+/// waiting on an engine that reflects changes late.
+const RECEIPT_TIMEOUT: Millis = Millis::from_secs(60);
+
+/// The number of targets whose agent liveness is checked per poll. This covers 5,000 targets within one
+/// window, and an agent counts as silent only after a minute.
+const ROWS_PER_POLL: usize = 128;
+
+/// The mapping from status rows to targets, and the set of rows modified since the status was last published.
+#[derive(Debug, Default)]
+pub(super) struct TargetRowTracker {
+    /// For each row, the index of its target in the genesis.
+    target_indexes: Vec<usize>,
+    dirty_rows: Vec<usize>,
+    /// The row at which the next liveness check starts.
+    next: usize,
+    /// The time when each target was first found without an agent. A new target's agent needs time to start.
+    first_missed: BTreeMap<TargetId, UnixMillis>,
+}
+
+impl TargetRowTracker {
+    /// Rebuilds all rows after the targets or policies may have changed.
+    pub(super) fn rebuild(&mut self, lines: &mut Vec<TargetStatus>, state: &ReplicatedState) {
+        let genesis = state.genesis();
+        let agents = take(lines)
+            .into_iter()
+            .map(|line| (line.target, (line.agent_silent_since_ms, line.agent_asked_ms)));
+        let agents: BTreeMap<TargetId, _> = agents.collect();
+        *self = Self { first_missed: take(&mut self.first_missed), ..Self::default() };
+        self.first_missed.retain(|target, _| genesis.target_index(target).is_some());
+        for (place, target) in genesis.present_targets() {
+            let (agent_silent_since_ms, agent_asked_ms) = agents.get(&target.id).copied().unwrap_or_default();
+            lines.push(TargetStatus {
+                agent_silent_since_ms,
+                agent_asked_ms,
+                ..TargetStatus::without_plan(target)
+            });
+            self.target_indexes.push(place);
+        }
+        for policy in genesis.policies.iter().filter(|policy| policy.is_judged()) {
+            if let Some(line) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
+                lines[line].records.push(RecordStatus::of(&policy.name, &TrackRecord::default()));
+            }
+        }
+        self.write(0..lines.len(), lines, state);
+    }
+
+    /// Updates the rows affected by a block's changes.
+    pub(super) fn apply_changes(
+        &mut self,
+        lines: &mut Vec<TargetStatus>,
+        changes: &[FoldChange],
+        state: &ReplicatedState,
+    ) {
+        let has = |is: fn(&FoldChange) -> bool| changes.iter().any(is);
+        if has(|change| matches!(change, FoldChange::PoliciesChanged(_))) {
+            return self.rebuild(lines, state);
+        }
+        if has(|change| {
+            matches!(change, FoldChange::WindowClosed(_) | FoldChange::OperatorRequestLogged { .. })
+        }) {
+            return self.write(0..self.target_indexes.len(), lines, state);
+        }
+        let mut touched = Vec::new();
+        if has(|change| matches!(change, FoldChange::TimeMoved(_))) {
+            let waits = |line: &usize| {
+                lines[*line].awaits.is_some() || state.unreported(self.target_indexes[*line]).is_some()
+            };
+            touched.extend((0..self.target_indexes.len()).filter(waits));
+        }
+        for change in changes {
+            if let FoldChange::PlanLogged(plan) = change {
+                touched.extend(self.row_of(&plan.document().target, state));
+            } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
+                touched.extend(self.row_of(&receipt.target, state));
+            } else if let FoldChange::Target { target, .. } = change {
+                touched.extend(self.row_of(target, state));
+            }
+        }
+        self.write(touched, lines, state);
+    }
+
+    /// Checks whether the agents of the next batch of targets are still active.
+    pub(super) fn check_agents(
+        &mut self,
+        lines: &mut [TargetStatus],
+        outside: &ExternalState,
+        state: &ReplicatedState,
+        now: UnixMillis,
+    ) {
+        let end = self.target_indexes.len().min(self.next + ROWS_PER_POLL);
+        for (nth, line) in (self.next..).zip(&mut lines[self.next..end]) {
+            let (place, asked) = (self.target_indexes[nth], outside.agents.last_asked(&line.target));
+            let has_receipts =
+                |permit: &TargetControls| line.agents.iter().any(|key| permit.receipt_counter(*key) > 0);
+            let expected_since = if state.genesis().rules.observes_targets() {
+                let is_expected = asked.is_none() && health::needs_agent(state, place);
+                is_expected.then(|| *self.first_missed.entry(line.target.clone()).or_insert(now))
+            } else {
+                // An operator who removes an agent permanently also stops its target, so stopped targets need
+                // no agent.
+                let permit = state.operations().target(place).filter(|permit| !permit.is_stopped());
+                permit.is_some_and(has_receipts).then_some(outside.started_at)
+            };
+            let silent = outside.agents.silent_since(&line.target, expected_since, now);
+            if (line.agent_silent_since_ms, line.agent_asked_ms) != (silent, asked) {
+                (line.agent_silent_since_ms, line.agent_asked_ms) = (silent, asked);
+                self.dirty_rows.push(nth);
+            }
+        }
+        self.next = if end == self.target_indexes.len() { 0 } else { end };
+    }
+
+    /// Copies the modified rows into `shown` and returns whether anything changed.
+    pub(super) fn publish_into(&mut self, lines: &[TargetStatus], shown: &mut Vec<TargetStatus>) -> bool {
+        let mut differs = shown.len() != lines.len();
+        if differs {
+            *shown = lines.to_vec();
+        }
+        for line in self.dirty_rows.drain(..) {
+            differs |= update(&mut shown[line], &lines[line]);
+        }
+        differs
+    }
+
+    fn row_of(&self, target: &TargetId, state: &ReplicatedState) -> Option<usize> {
+        self.target_indexes.binary_search(&state.genesis().target_index(target)?).ok()
+    }
+
+    fn write(
+        &mut self,
+        which: impl IntoIterator<Item = usize>,
+        lines: &mut [TargetStatus],
+        state: &ReplicatedState,
+    ) {
+        for line in which {
+            write(&mut lines[line], self.target_indexes[line], state);
+            self.dirty_rows.push(line);
+        }
+    }
+}
+
+/// Fills a status row from the state of the target at genesis index `place`.
+fn write(line: &mut TargetStatus, place: usize, state: &ReplicatedState) {
+    let Some(permit) = state.operations().target(place) else { return };
+    let name = |key| {
+        if key == KeyId::ZERO {
+            return "a lost quorum".to_owned(); // FOLD-N8
+        }
+        let operator = state.operators().by_key(key);
+        operator.map_or_else(|| format!("{key}"), |operator| operator.name.clone())
+    };
+    line.mode = permit.mode();
+    line.stopped_by = permit
+        .stops()
+        .map(|(key, stop)| StopStatus {
+            operator: name(key),
+            mode: stop.mode,
+            keyid: key,
+            counter: stop.counter,
+            since_ms: stop.since,
+        })
+        .collect();
+    line.awaits = permit.consent().and_then(|consent| awaited_approvals(consent, state));
+    line.agents = permit.agents().map(PublicKey::id).collect();
+    let unreported = state.unreported(place).filter(|_| line.mode == Mode::Act && line.awaits.is_none());
+    let issued = unreported.map(|plan| plan.document().issued_at);
+    let now = state.now().unwrap_or_default();
+    line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
+    if let Some(belief) = state.belief(place) {
+        let restraints = belief.restraints;
+        (line.state, line.unreadable_since_ms) = (belief.state, belief.unreadable_since);
+        (line.changed_by_hand_ms, line.contested) =
+            (restraints.changed_by_hand, restraints.is_contested().then_some(restraints.resets));
+        line.backoff_until_ms = restraints.backoff_until.filter(|until| now < *until);
+    }
+    if let Some(known) = state.target(place) {
+        line.contradicted_since_ms = known.contradiction.map(|contradiction| contradiction.since);
+        (line.seq, line.plan) = (known.newest_seq, known.newest_plan);
+        for shown in &mut line.records {
+            let record = known.records.get(&shown.policy).copied().unwrap_or_default();
+            (shown.better, shown.worse, shown.inconclusive) =
+                (record.better, record.worse, record.inconclusive);
+        }
+        line.advice = known.advice.iter().map(|(policy, record)| AdviceStatus::of(policy, record)).collect();
+    }
+}
+
+/// Returns the approvals that a plan still needs, or `None` if it is no longer awaiting any.
+fn awaited_approvals(consent: &PlanApprovals, state: &ReplicatedState) -> Option<AwaitedApprovals> {
+    let until = consent.awaited(state.now()?)?;
+    let Approvals { needed, of_owner, within: _ } = consent.asked();
+    let approved = consent.given().filter_map(|key| state.operators().by_key(key));
+    Some(AwaitedApprovals {
+        needed,
+        of_owner: of_owner == OwnersApproval::Required,
+        until_ms: until,
+        approved_by: approved
+            .map(|operator| ApprovalStatus { operator: operator.name.clone(), owner: operator.owner.clone() })
+            .collect(),
+    })
+}

@@ -1,0 +1,152 @@
+//! The first database connection, which reports permanent database errors before the replica signs anything.
+//!
+//! A database that is only unreachable does not prevent startup, because votes are recorded in the journal.
+//! Invariant: the replica never signs with a journal that the database proves to be stale.
+
+use std::{num::NonZeroU32, path::PathBuf, time::Duration};
+
+use quorate_config::DatabaseUrl;
+use quorate_consensus::Slot;
+use quorate_cycle::JournalMark;
+use quorate_knowledge::StoreFailureKind;
+use quorate_runtime::clock::Stopwatch;
+use quorate_store::{ConnectError, StoreIdentity, StoreWriter};
+use quorate_types::{Height, Millis, View};
+
+/// The total time that startup waits for the database. If the database hangs or a schema migration takes
+/// longer, the store task connects later.
+const START_WAIT: Duration = Duration::from_secs(20);
+
+/// The time that startup waits for another process to release the database. The server drops a killed
+/// process's session immediately, but takes about 30 s if that process's machine disappeared.
+const IN_USE_WAIT: Millis = Millis::from_secs(10);
+
+/// The interval between connection attempts while another process holds the database.
+const IN_USE_POLL: Duration = Duration::from_millis(250);
+
+/// The configuration of the store task.
+#[derive(Clone, Debug)]
+pub(crate) struct StoreConfig {
+    /// The database's connection URL.
+    pub(crate) url: DatabaseUrl,
+    /// The identity of the replica that owns the database.
+    pub(crate) identity: StoreIdentity,
+    /// The window length.
+    pub(crate) window: Millis,
+    /// The retention period for windows, in days.
+    pub(crate) keep_days: NonZeroU32,
+    /// The database size limit set by the operator, in GB.
+    pub(crate) max_gb: Option<NonZeroU32>,
+    /// The journal's path, used in error messages.
+    pub(crate) journal: PathBuf,
+    /// The journal's position at startup, before this process signed anything.
+    pub(crate) journal_at_start: JournalMark,
+}
+
+/// A database error that prevents a replica from starting or makes it exit.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreStartError {
+    /// The URL cannot be used.
+    #[error(transparent)]
+    Url(ConnectError),
+    /// The database does not belong to this replica.
+    #[error(transparent)]
+    Refused(ConnectError),
+    /// The database proves that the journal was lost or is stale.
+    #[error(
+        "the journal in {} was lost or is an older copy, so this replica does not vote: its database has reached \
+         view {database} and height {height}, and the journal view {journal} and height {journal_height}", folder.display()
+    )]
+    JournalLost {
+        /// The journal's directory.
+        folder: PathBuf,
+        /// The newest signed view recorded in the database.
+        database: View,
+        /// The newest height stored in the database, or its newest signed height if that is what proves the
+        /// journal stale.
+        height: Height,
+        /// The newest view in which the journal holds a signature.
+        journal: View,
+        /// The journal's counterpart to `height`: its newest committed or signed height.
+        journal_height: Height,
+    },
+}
+
+impl StoreConfig {
+    pub(super) async fn connect(&self) -> Result<StoreWriter, ConnectError> {
+        StoreWriter::connect(self.url.reveal(), self.identity, self.window, &self.process_name()).await
+    }
+
+    /// Connects to the database that this process used before.
+    pub(super) async fn reconnect(&self) -> Result<StoreWriter, ConnectError> {
+        StoreWriter::reconnect(self.url.reveal(), self.identity, self.window, &self.process_name()).await
+    }
+
+    /// Returns the name of this process, which is shown to any other process that tries to use the database.
+    fn process_name(&self) -> String {
+        format!("quorate {} (process {})", self.identity.replica, std::process::id())
+    }
+
+    /// Checks that the journal is not older than the position that the database has recorded for this
+    /// replica.
+    pub(super) fn check_journal(&self, writer: &StoreWriter) -> Result<(), StoreStartError> {
+        let applied = writer.applied();
+        let signed = Slot { view: applied.signed_view, height: applied.signed_height };
+        let recorded = JournalMark { epoch: applied.signed_epoch, signed, height: applied.height };
+        if !self.journal_at_start.is_older_than(recorded) {
+            return Ok(());
+        }
+        let (height, journal_height) =
+            if signed.view == self.journal_at_start.signed.view && signed > self.journal_at_start.signed {
+                (signed.height, self.journal_at_start.signed.height)
+            } else {
+                (applied.height, self.journal_at_start.height)
+            };
+        Err(StoreStartError::JournalLost {
+            folder: self.journal.clone(),
+            database: applied.signed_view,
+            height,
+            journal: self.journal_at_start.signed.view,
+            journal_height,
+        })
+    }
+}
+
+/// Makes the first connection, before anything is signed. Returns `None` if the database is temporarily
+/// unavailable.
+///
+/// # Errors
+/// Returns [`StoreStartError`] if retrying would not help.
+pub(crate) async fn connect_first(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
+    tokio::time::timeout(START_WAIT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
+}
+
+async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
+    let watch = Stopwatch::start();
+    loop {
+        let error = match config.connect().await {
+            Ok(writer) => return config.check_journal(&writer).map(|()| Some(writer)),
+            Err(error @ (ConnectError::Url(_) | ConnectError::UrlParameter(_))) => {
+                return Err(StoreStartError::Url(error));
+            }
+            Err(error) => error,
+        };
+        match error.failure_kind() {
+            StoreFailureKind::InUse if watch.elapsed() < IN_USE_WAIT => tokio::time::sleep(IN_USE_POLL).await,
+            // `InUse` is fatal, because two processes with the same key would equivocate regardless of the
+            // database.
+            StoreFailureKind::InUse | StoreFailureKind::RefusedIdentity | StoreFailureKind::RefusedTables => {
+                return Err(StoreStartError::Refused(error));
+            }
+            StoreFailureKind::Unreachable
+            | StoreFailureKind::Timeout
+            | StoreFailureKind::Locked
+            | StoreFailureKind::DiskFull
+            | StoreFailureKind::Overloaded
+            | StoreFailureKind::NotWriting
+            | StoreFailureKind::Refused
+            | StoreFailureKind::Diverged
+            | StoreFailureKind::Faulty => return Ok(None),
+        }
+    }
+}

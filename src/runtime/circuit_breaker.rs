@@ -1,0 +1,327 @@
+//! A circuit breaker for one network dependency of this process. It decides when a request to the dependency
+//! may be attempted.
+//!
+//! It performs no I/O, reads no clock and generates no random numbers; [`crate::edges`] supplies all three.
+//! The time is passed as a function, because reading the clock costs more than everything else here and is
+//! not needed while the dependency is up. Rules:
+//!
+//! - **EDGE-1** While the dependency is up, the number of attempts in flight is capped by the limits.
+//! - **EDGE-2** A failure starts a backoff, which doubles with each further failure up to a maximum.
+//!   Concurrent attempts that fail count as one failure.
+//! - **EDGE-3** After the backoff, a single attempt probes the dependency. No other attempt starts until the
+//!   probe finishes.
+//! - **EDGE-4** The backoff is at least as long as the dependency requested, up to a maximum. It is jittered,
+//!   so that clients that failed together do not retry together.
+//!
+//! Invariant: for a dependency that never responds, the gap between attempts grows to at least 80% of the
+//! maximum backoff.
+
+use quorate_types::Millis;
+
+/// The concurrency and backoff limits of a circuit breaker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CircuitBreakerLimits {
+    /// The maximum number of attempts in flight.
+    pub at_once: u32,
+    /// The backoff after the first failure.
+    pub first: Millis,
+    /// The maximum backoff. A dependency that recovers is noticed within this time.
+    pub longest: Millis,
+    /// The maximum retry delay that the dependency may request.
+    pub longest_asked: Millis,
+}
+
+impl CircuitBreakerLimits {
+    /// Returns the backoff after `failures` consecutive failures (starting at 1). `asked` is the delay that
+    /// the dependency requested, and `random` is any random number, used for jitter.
+    #[must_use]
+    pub fn backoff(&self, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
+        let doublings = failures.saturating_sub(1).min(63);
+        let doubled = self.first.as_millis().saturating_mul(1 << doublings).min(self.longest.as_millis());
+        let spread = (doubled / 5).max(1);
+        let jittered = doubled - spread + random % spread;
+        Millis::new(jittered.max(asked.unwrap_or(Millis::ZERO).min(self.longest_asked).as_millis()))
+    }
+}
+
+/// The health of a dependency.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, strum::IntoStaticStr,
+)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum EdgeState {
+    /// No attempt has completed yet.
+    #[default]
+    Untried,
+    /// The last attempt succeeded.
+    Up,
+    /// The last attempt failed. The next one waits for a backoff.
+    Away,
+    /// The last attempt failed, and a retry is in flight.
+    Probing,
+}
+
+/// A token for one attempt in flight. Its holder must report the outcome to the circuit breaker.
+#[derive(Debug)]
+#[must_use]
+pub struct AttemptToken {
+    is_probe: bool,
+}
+
+/// A circuit breaker for one dependency. All times must come from the same monotonic clock.
+#[derive(Clone, Debug)]
+pub struct CircuitBreaker {
+    limits: CircuitBreakerLimits,
+    in_flight: u32,
+    probe_in_flight: bool,
+    /// The number of consecutive failures, or 0 while the dependency is up.
+    failures: u32,
+    next_try: Millis,
+    /// When the dependency last came up or went down, or `None` before the first attempt completes.
+    since: Option<Millis>,
+    attempts: u64,
+    failed: u64,
+}
+
+impl CircuitBreaker {
+    /// Creates a circuit breaker with no attempts yet.
+    #[must_use]
+    pub const fn new(limits: CircuitBreakerLimits) -> Self {
+        Self {
+            limits,
+            in_flight: 0,
+            probe_in_flight: false,
+            failures: 0,
+            next_try: Millis::ZERO,
+            since: None,
+            attempts: 0,
+            failed: 0,
+        }
+    }
+
+    /// Starts an attempt, or returns `None` if none is allowed now.
+    pub fn try_start(&mut self, now: impl FnOnce() -> Millis) -> Option<AttemptToken> {
+        let is_probe = self.failures > 0;
+        let may = if is_probe {
+            !self.probe_in_flight && now() >= self.next_try // EDGE-3
+        } else {
+            self.in_flight < self.limits.at_once // EDGE-1
+        };
+        if !may {
+            return None;
+        }
+        self.in_flight += 1;
+        self.probe_in_flight |= is_probe;
+        Some(AttemptToken { is_probe })
+    }
+
+    /// Records a successful attempt. Returns `true` if the dependency was down until now.
+    pub fn record_success(
+        &mut self,
+        AttemptToken { is_probe }: AttemptToken,
+        now: impl FnOnce() -> Millis,
+    ) -> bool {
+        self.finish_attempt(is_probe);
+        self.attempts += 1;
+        let was_away = self.failures > 0;
+        if was_away || self.since.is_none() {
+            self.since = Some(now());
+        }
+        self.failures = 0;
+        was_away
+    }
+
+    /// Records a failed attempt. `asked` is the retry delay that the dependency requested, and `random` is
+    /// any random number, used for jitter.
+    pub fn record_failure(
+        &mut self,
+        AttemptToken { is_probe }: AttemptToken,
+        now: Millis,
+        asked: Option<Millis>,
+        random: u64,
+    ) {
+        self.finish_attempt(is_probe);
+        self.attempts += 1;
+        self.failed += 1;
+        // Concurrent attempts that fail count as one failure (EDGE-2).
+        if is_probe || self.failures == 0 {
+            if self.failures == 0 {
+                self.since = Some(now);
+            }
+            self.failures = self.failures.saturating_add(1);
+            self.next_try = now.plus(self.limits.backoff(self.failures, asked, random)); // EDGE-4
+        }
+    }
+
+    /// Records a cancelled attempt, which counts as neither a success nor a failure.
+    pub const fn cancelled(&mut self, attempt: &AttemptToken) {
+        self.finish_attempt(attempt.is_probe);
+    }
+
+    const fn finish_attempt(&mut self, is_probe: bool) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        if is_probe {
+            self.probe_in_flight = false;
+        }
+    }
+
+    /// Ends the backoff early. Call this when there is another sign that the dependency may have recovered.
+    pub fn wake(&mut self, now: Millis) {
+        self.next_try = self.next_try.min(now);
+    }
+
+    /// Returns the remaining backoff. Attempts in flight may delay the next attempt further.
+    #[must_use]
+    pub fn remaining_backoff(&self, now: Millis) -> Millis {
+        if self.failures > 0 {
+            Millis::new(self.next_try.as_millis().saturating_sub(now.as_millis()))
+        } else {
+            Millis::ZERO
+        }
+    }
+
+    /// Returns the dependency's current state.
+    #[must_use]
+    pub const fn state(&self) -> EdgeState {
+        match (self.since, self.failures, self.probe_in_flight) {
+            (None, ..) => EdgeState::Untried,
+            (Some(_), 0, _) => EdgeState::Up,
+            (Some(_), _, false) => EdgeState::Away,
+            (Some(_), _, true) => EdgeState::Probing,
+        }
+    }
+
+    /// Returns when the dependency last came up or went down.
+    #[must_use]
+    pub const fn since(&self) -> Option<Millis> {
+        self.since
+    }
+
+    /// Returns the number of completed attempts and the number of failed ones.
+    #[must_use]
+    pub const fn counts(&self) -> (u64, u64) {
+        (self.attempts, self.failed)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CircuitBreakerLimits {
+    #[must_use]
+    pub fn pause(&self, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
+        self.backoff(failures, asked, random)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CircuitBreaker {
+    pub fn begin(&mut self, now: impl FnOnce() -> Millis) -> Option<AttemptToken> {
+        self.try_start(now)
+    }
+
+    pub fn answered(
+        &mut self,
+        AttemptToken { is_probe }: AttemptToken,
+        now: impl FnOnce() -> Millis,
+    ) -> bool {
+        self.record_success(AttemptToken { is_probe }, now)
+    }
+
+    pub fn failed(
+        &mut self,
+        AttemptToken { is_probe }: AttemptToken,
+        now: Millis,
+        asked: Option<Millis>,
+        random: u64,
+    ) {
+        self.record_failure(AttemptToken { is_probe }, now, asked, random)
+    }
+
+    #[must_use]
+    pub fn pause_left(&self, now: Millis) -> Millis {
+        self.remaining_backoff(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CircuitBreaker, CircuitBreakerLimits, EdgeState};
+    use quorate_types::Millis;
+
+    const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
+        at_once: 3,
+        first: Millis::new(100),
+        longest: Millis::from_secs(5),
+        longest_asked: Millis::from_secs(1),
+    };
+
+    fn at(millis: u64) -> Millis {
+        Millis::new(millis)
+    }
+
+    #[test]
+    fn the_backoff_doubles_with_jitter_and_honours_a_requested_delay_up_to_a_limit() {
+        let pause = |failures, random| LIMITS.backoff(failures, None, random).as_millis();
+        assert_eq!([pause(1, 0), pause(1, 19), pause(2, 0), pause(2, 39)], [80, 99, 160, 199]);
+        for failures in [7, 40, 100, u32::MAX] {
+            for random in [0, 1, u64::MAX] {
+                assert!((4_000..5_000).contains(&pause(failures, random)), "{failures} {random}");
+            }
+        }
+        for (asked, pause) in [(0, 87), (200, 200), (30_000, 1_000), (u64::MAX, 1_000)] {
+            assert_eq!(LIMITS.backoff(1, Some(at(asked)), 7), at(pause), "{asked}");
+        }
+    }
+
+    #[test]
+    fn attempts_in_flight_are_limited_and_concurrent_failures_count_once() {
+        let mut edge = CircuitBreaker::new(LIMITS);
+        assert_eq!((edge.state(), edge.since()), (EdgeState::Untried, None));
+        let mut attempts: Vec<_> = std::iter::from_fn(|| edge.try_start(|| at(0))).collect();
+        assert_eq!(attempts.len(), 3);
+        assert!(!edge.record_success(attempts.pop().expect("there are three"), || at(10)));
+        assert_eq!((edge.state(), edge.since()), (EdgeState::Up, Some(at(10))));
+        for attempt in attempts {
+            edge.record_failure(attempt, at(20), None, 0);
+        }
+        assert_eq!((edge.state(), edge.since(), edge.counts()), (EdgeState::Away, Some(at(20)), (3, 2)));
+        assert_eq!(edge.remaining_backoff(at(20)), at(80), "two concurrent failures count as one");
+    }
+
+    #[test]
+    fn only_one_probe_is_in_flight_at_a_time() {
+        let mut edge = CircuitBreaker::new(LIMITS);
+        let first = edge.try_start(|| at(0)).expect("the first attempt is allowed");
+        edge.record_failure(first, at(0), None, 0);
+        assert!(edge.try_start(|| at(79)).is_none());
+        let probe = edge.try_start(|| at(80)).expect("the backoff has expired");
+        assert_eq!(edge.state(), EdgeState::Probing);
+        assert!(edge.try_start(|| at(9_000)).is_none());
+        edge.cancelled(&probe);
+        let probe = edge.try_start(|| at(9_000)).expect("the previous probe was cancelled");
+        edge.record_failure(probe, at(9_000), None, 0);
+        assert_eq!((edge.remaining_backoff(at(9_000)), edge.since()), (at(160), Some(at(0))));
+        edge.wake(at(9_001));
+        let probe = edge.try_start(|| at(9_001)).expect("the backoff was ended early");
+        assert!(edge.record_success(probe, || at(9_002)), "the dependency was down");
+        assert_eq!((edge.state(), edge.since()), (EdgeState::Up, Some(at(9_002))));
+        assert!(edge.try_start(|| at(9_002)).is_some() && edge.try_start(|| at(9_002)).is_some());
+    }
+
+    /// Checks the module's invariant with a dependency that is down for an hour.
+    #[test]
+    fn a_dependency_that_never_responds_is_retried_rarely() {
+        let (mut edge, mut tried) = (CircuitBreaker::new(LIMITS), Vec::new());
+        for time in (0..3_600_000).step_by(10) {
+            if let Some(attempt) = edge.try_start(|| at(time)) {
+                edge.record_failure(attempt, at(time), None, time.wrapping_mul(7_919));
+                tried.push(time);
+            }
+        }
+        let late = tried.iter().filter(|now| **now >= 30_000).count();
+        assert!((714..=893).contains(&late), "{late} in {} s", 3_570);
+    }
+}

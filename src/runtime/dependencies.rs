@@ -1,0 +1,265 @@
+//! Circuit breakers that tasks can share. Each adds a clock, a source of randomness, the dependency's name
+//! and its last error.
+//!
+//! Invariant: an attempt that is dropped, for example because its task is cancelled, does not block other
+//! attempts.
+
+use std::{
+    fmt::Display,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    circuit_breaker::{AttemptToken, CircuitBreaker, CircuitBreakerLimits, EdgeState},
+    clock::{Stopwatch, wall_clock},
+};
+use quorate_types::{Millis, UnixMillis};
+
+/// The interval at which to poll a circuit breaker that has the maximum number of attempts in flight.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A circuit breaker that several tasks can share.
+#[derive(Clone, Debug)]
+pub struct SharedCircuitBreaker(Arc<SharedBreakerInner>);
+
+#[derive(Debug)]
+struct SharedBreakerInner {
+    name: String,
+    clock: Stopwatch,
+    state: Mutex<SharedBreakerState>,
+}
+
+#[derive(Debug)]
+struct SharedBreakerState {
+    breaker: CircuitBreaker,
+    last_error: Option<String>,
+    /// The wall-clock time at which the dependency last came up or went down. `next_try` is also wall-clock
+    /// time.
+    since: Option<UnixMillis>,
+    next_try: Option<UnixMillis>,
+}
+
+/// The current status of one dependency of the process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct EdgeStatus {
+    /// The name of the dependency.
+    pub name: String,
+    /// Whether the dependency is up or down.
+    pub state: EdgeState,
+    /// When the dependency last came up or went down, by this process's clock. Absent until the first attempt
+    /// completes.
+    pub since_ms: Option<UnixMillis>,
+    /// The most recent error, if any. It is kept after the dependency recovers.
+    pub trouble: Option<String>,
+    /// When the next retry is due. Absent while the dependency is up.
+    pub next_try_ms: Option<UnixMillis>,
+    /// The number of attempts completed since the process started.
+    pub attempts: u64,
+    /// The number of attempts that failed since the process started.
+    pub failures: u64,
+}
+
+impl SharedCircuitBreaker {
+    /// Creates a circuit breaker for the named dependency.
+    #[must_use]
+    pub fn new(name: impl Into<String>, limits: CircuitBreakerLimits) -> Self {
+        let state = Mutex::new(SharedBreakerState {
+            breaker: CircuitBreaker::new(limits),
+            last_error: None,
+            since: None,
+            next_try: None,
+        });
+        Self(Arc::new(SharedBreakerInner { name: name.into(), clock: Stopwatch::start(), state }))
+    }
+
+    /// Starts an attempt, or returns `None` if none is allowed now.
+    #[must_use]
+    pub fn try_start(&self) -> Option<InFlightAttempt> {
+        let attempt = self.lock().breaker.try_start(|| self.0.clock.elapsed())?;
+        Some(InFlightAttempt { breaker: self.clone(), attempt: Some(attempt) })
+    }
+
+    /// Waits until an attempt is allowed, then starts it.
+    pub async fn ready(&self) -> InFlightAttempt {
+        loop {
+            match self.try_start() {
+                Some(attempt) => return attempt,
+                None => tokio::time::sleep(self.remaining_backoff().max(BUSY_POLL_INTERVAL)).await,
+            }
+        }
+    }
+
+    /// Returns the remaining backoff. Attempts in flight may delay the next attempt further.
+    #[must_use]
+    pub fn remaining_backoff(&self) -> Duration {
+        Duration::from_millis(self.lock().breaker.remaining_backoff(self.0.clock.elapsed()).as_millis())
+    }
+
+    /// Ends the backoff early. Call this when there is another sign that the dependency may have recovered.
+    pub fn wake(&self) {
+        self.lock().breaker.wake(self.0.clock.elapsed());
+    }
+
+    /// Returns whether the dependency is down.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        matches!(self.lock().breaker.state(), EdgeState::Away | EdgeState::Probing)
+    }
+
+    /// Returns the dependency's current status.
+    #[must_use]
+    pub fn status(&self) -> EdgeStatus {
+        let known = self.lock();
+        let (attempts, failures) = known.breaker.counts();
+        EdgeStatus {
+            name: self.0.name.clone(),
+            state: known.breaker.state(),
+            since_ms: known.since,
+            trouble: known.last_error.clone(),
+            next_try_ms: known.next_try,
+            attempts,
+            failures,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SharedBreakerState> {
+        // Poisoning is harmless: each update leaves the state consistent, even after a panic.
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Encodes the metrics of the given dependencies, labelled by name.
+///
+/// # Errors
+/// Returns an error if the encoder cannot write.
+pub fn encode_dependency_metrics(
+    encoder: &mut DescriptorEncoder<'_>,
+    edges: &[EdgeStatus],
+) -> Result<(), std::fmt::Error> {
+    let help = "1 while the dependency is up, otherwise 0";
+    let mut up = encoder.encode_descriptor("edge_up", help, None, MetricType::Gauge)?;
+    for edge in edges {
+        let labels = [("edge", edge.name.as_str())];
+        ConstGauge::new(u64::from(edge.state == EdgeState::Up)).encode(up.encode_family(&labels)?)?;
+    }
+    type Count = fn(&EdgeStatus) -> u64;
+    let counts: [(&str, &str, Count); 2] = [
+        ("edge_attempts", "Completed attempts to reach the dependency", |edge| edge.attempts),
+        ("edge_failures", "Failed attempts to reach the dependency", |edge| edge.failures),
+    ];
+    for (name, help, count) in counts {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for edge in edges {
+            let labels = [("edge", edge.name.as_str())];
+            ConstCounter::new(count(edge)).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    Ok(())
+}
+
+/// An attempt in flight. If it is dropped without an outcome, it counts as neither a success nor a failure.
+#[derive(Debug)]
+#[must_use]
+pub struct InFlightAttempt {
+    breaker: SharedCircuitBreaker,
+    attempt: Option<AttemptToken>,
+}
+
+impl InFlightAttempt {
+    /// Records that the attempt succeeded. Returns `true` if the dependency was down until now.
+    pub fn succeeded(mut self) -> bool {
+        let Some(attempt) = self.attempt.take() else { return false };
+        let mut known = self.breaker.lock();
+        let was_away = known.breaker.record_success(attempt, || self.breaker.0.clock.elapsed());
+        if was_away || known.since.is_none() {
+            (known.since, known.next_try) = (Some(wall_clock()), None);
+        }
+        was_away
+    }
+
+    /// Records that the attempt failed with the given error. `asked` is the retry delay that the dependency
+    /// requested.
+    pub fn failed(mut self, failure: impl Display, asked: Option<Duration>) {
+        let asked = asked.map(|asked| Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX)));
+        // If no random number is available, the only effect is that the backoff has no jitter.
+        let (now, random) = (self.breaker.0.clock.elapsed(), getrandom::u64().unwrap_or_default());
+        if let Some(attempt) = self.attempt.take() {
+            let (mut known, wall) = (self.breaker.lock(), wall_clock());
+            if !matches!(known.breaker.state(), EdgeState::Away | EdgeState::Probing) {
+                known.since = Some(wall);
+            }
+            known.breaker.record_failure(attempt, now, asked, random);
+            known.next_try = Some(wall.plus(known.breaker.remaining_backoff(now)));
+            known.last_error = Some(failure.to_string());
+        }
+    }
+}
+
+impl Drop for InFlightAttempt {
+    fn drop(&mut self) {
+        if let Some(attempt) = &self.attempt {
+            self.breaker.lock().breaker.cancelled(attempt);
+        }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SharedCircuitBreaker {
+    #[must_use]
+    pub fn begin(&self) -> Option<InFlightAttempt> {
+        self.try_start()
+    }
+
+    #[must_use]
+    pub fn pause_left(&self) -> Duration {
+        self.remaining_backoff()
+    }
+
+    #[must_use]
+    pub fn is_away(&self) -> bool {
+        self.is_down()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl InFlightAttempt {
+    pub fn answered(self) -> bool {
+        self.succeeded()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CircuitBreakerLimits, EdgeState, SharedCircuitBreaker};
+    use quorate_types::Millis;
+
+    #[tokio::test]
+    async fn a_breaker_reports_its_status_and_a_dropped_attempt_does_not_block_others() {
+        let limits = CircuitBreakerLimits {
+            at_once: 1,
+            first: Millis::new(50),
+            longest: Millis::new(50),
+            longest_asked: Millis::ZERO,
+        };
+        let edge = SharedCircuitBreaker::new("database", limits);
+        drop(edge.try_start().expect("no attempt is in flight"));
+        edge.try_start().expect("the other one was dropped").failed("it is away", None);
+        let status = edge.status();
+        assert_eq!((status.name.as_str(), status.state), ("database", EdgeState::Away));
+        assert_eq!((status.trouble.as_deref(), status.attempts, status.failures), (Some("it is away"), 1, 1));
+        assert!(status.since_ms.is_some() && status.next_try_ms.is_some() && edge.is_down());
+        assert!(edge.ready().await.succeeded(), "the dependency was down");
+        let status = edge.status();
+        assert_eq!((status.state, status.next_try_ms, status.failures), (EdgeState::Up, None, 1));
+    }
+}

@@ -1,0 +1,155 @@
+//! Tests epoch changes combined with other failures: a restore from backup, a departing replica that holds
+//! the only certificate, an unneeded recovery root, and a frozen replica.
+
+use std::{fs, process::Command};
+
+use super::{
+    EpochChangeFiles, Height, ManualCluster, move_to, poll, run_with_replicas, start_loaded_cluster,
+    submit_to, wait_for_epoch,
+};
+use crate::harness::{
+    fixture::sign_envelope,
+    journal,
+    processes::{Signal, signal},
+};
+use quorate_config::key_file::read_secret_key;
+use quorate_cycle::EpochEndProof;
+use quorate_documents::root::{ROOT_TYPE, RecoveryPoint, Root};
+use quorate_replica::Membership;
+use quorate_types::{Digest, Epoch};
+
+/// Starts a replica that must refuse to run, and returns its log.
+fn start_expecting_refusal(cluster: &mut ManualCluster, place: usize) -> String {
+    fs::write(cluster.log(place, "log"), "").expect("the directory is writable");
+    cluster.start_without_waiting(place);
+    let ended = poll(|| cluster.exit_status(place)).expect("the replica exits by itself");
+    let log = fs::read_to_string(cluster.log(place, "log")).expect("it was written");
+    assert_eq!(ended.code(), Some(4), "{log}");
+    log
+}
+
+/// Returns the file names in the guide's table of backups, for a replica in epoch 2.
+fn documented_backup_files() -> Vec<String> {
+    let table = include_str!("../../../docs/recovery.md").lines().filter(|line| line.starts_with("| "));
+    let names = table.flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2));
+    names.flat_map(|name| ["-1", "-2"].map(|epoch| name.replace("-N", epoch))).collect()
+}
+
+#[test]
+fn a_replica_restored_as_documented_votes_again_and_a_missing_journal_is_refused() {
+    let (mut cluster, _engine) = start_loaded_cluster();
+    move_to(&cluster, 2, "pbft");
+    cluster.wait_for_checkpoints(3, 1);
+    cluster.kill(3);
+    let (home, backup) = (cluster.layout.replica(3), cluster.directory.path().join("backup"));
+    fs::rename(&home, &backup).expect("the directory is writable");
+    let restore = |without: &[&str]| {
+        let _ = fs::remove_dir_all(&home);
+        fs::create_dir(&home).expect("the directory is writable");
+        for name in documented_backup_files().iter().filter(|name| !without.contains(&name.as_str())) {
+            if backup.join(name).exists() {
+                let copied = Command::new("cp").arg("-a").args([&backup.join(name), &home]).status();
+                assert!(copied.expect("cp starts").success());
+            }
+        }
+    };
+
+    restore(&["journal-2"]);
+    assert!(start_expecting_refusal(&mut cluster, 3).contains("started, it has run in epoch 2"));
+    restore(&["journal-2", "started", "ended-1"]);
+    assert!(start_expecting_refusal(&mut cluster, 3).contains("according to its peers"));
+    assert!(!home.join("journal-2").exists());
+
+    restore(&[]);
+    cluster.start(3);
+    wait_for_epoch(&cluster, 3, 2);
+    // Without r2, nothing commits unless r3 votes.
+    cluster.kill(2);
+    cluster.wait_for_checkpoints(0, 2);
+    assert_eq!(cluster.status(0).expect("the replica is running").evidence, []);
+}
+
+#[test]
+fn a_removed_replica_serves_its_final_checkpoint_across_restarts_until_the_next_committee_has_it() {
+    let (mut cluster, _engine) = start_loaded_cluster();
+    let change = EpochChangeFiles::for_epoch(&cluster, 2);
+    run_with_replicas(
+        &cluster.http,
+        cluster.directory.path(),
+        &[],
+        &change.substitute_paths("cluster remove next.toml r3"),
+    );
+    cluster.kill(2);
+    assert!(
+        submit_to(&cluster.http, &cluster, &change)
+            .wait()
+            .expect("the child process can be awaited")
+            .success()
+    );
+    assert!(
+        poll(|| cluster.exit_status(3))
+            .expect("r3 exits once two of the three remaining replicas have the final checkpoint")
+            .success()
+    );
+
+    // Simulate that r3 was killed before it finished leaving, and is the only replica that r2 can reach.
+    [0, 1].into_iter().for_each(|place| cluster.kill(place));
+    fs::remove_file(cluster.layout.replica(3).join("left")).expect("it has finished once");
+    cluster.start_without_waiting(3);
+    cluster.start(2);
+    cluster.eventually("r2 to reach epoch 2", || cluster.status(2).filter(|it| it.epoch == Epoch::new(2)));
+    assert_eq!(cluster.exit_status(3), None, "the other two are a quorum without it");
+    cluster.start(0);
+    assert_eq!(poll(|| cluster.exit_status(3)).expect("the replica exits").code(), Some(4));
+    [0, 2].into_iter().for_each(|place| cluster.kill(place));
+    assert!(start_expecting_refusal(&mut cluster, 3).contains("it has left the cluster"));
+}
+
+#[test]
+fn an_unneeded_recovery_root_raises_an_alarm_and_rolls_back_no_replica() {
+    let (mut cluster, _engine) = start_loaded_cluster();
+    cluster.kill(3);
+    let config = journal::config(&cluster.layout.replica_config(3));
+    let before = Membership::read(&config).expect("it ran with these files").root;
+    let mut next = Root {
+        v: 2,
+        cluster: before.committee().cluster(),
+        epoch: Epoch::new(2),
+        prev: before.committee().root(),
+        rules: Some(3),
+        recovery: Some(RecoveryPoint { height: Height::new(2), state: Digest::ZERO, chunks: 1, bytes: 1 }),
+        ..before.root().clone()
+    };
+    next.replicas.iter_mut().zip(config.peers).for_each(|(replica, peer)| replica.address = Some(peer));
+    next.replicas.pop();
+    let owners =
+        [0, 1, 2].map(|place| read_secret_key(&cluster.layout.owner_key(place)).expect("it is there"));
+    let ending = EpochEndProof::Lost { next: sign_envelope(ROOT_TYPE, next.to_bytes(), &owners) };
+    fs::write(
+        config.data_dir.join("ended-1"),
+        borsh::to_vec(&ending).expect("serializing to memory cannot fail"),
+    )
+    .expect("the test has write access");
+    cluster.start_without_waiting(3);
+
+    for place in 0..3 {
+        let alarm = cluster.eventually("an alarm", || cluster.status(place)?.recovery_alarm);
+        assert!(alarm.contains("quorate cluster close"), "{alarm}");
+    }
+    cluster.wait_for_checkpoints(0, 2);
+    assert!((0..3).all(|place| cluster.status(place).is_some_and(|it| it.epoch == Epoch::new(1))));
+    assert_eq!(cluster.events(0, "alarm").len(), 1);
+}
+
+#[test]
+fn a_frozen_replica_is_shown_as_not_voting_until_it_votes_again() {
+    let (cluster, _engine) = start_loaded_cluster();
+    let frozen = cluster.running[3].as_ref().expect("the replica is running").id();
+    let not_voting = || Some(Vec::from_iter(cluster.status(0)?.peers.iter().map(|peer| peer.not_voting)));
+    signal(frozen, Signal::STOP);
+    cluster.eventually("only r3 to be shown as not voting", || {
+        not_voting().filter(|peers| *peers == [false, false, true])
+    });
+    signal(frozen, Signal::CONT);
+    cluster.eventually("r3 to vote again", || not_voting().filter(|peers| *peers == [false; 3]));
+}

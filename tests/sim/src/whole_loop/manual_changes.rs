@@ -1,0 +1,48 @@
+//! Simulates the people and external controllers that change targets outside quorate.
+
+use super::{
+    fault::LoopFaultKind,
+    scenario::LoopScenario,
+    target::{SimulatedTarget, other_than},
+    time::Seconds,
+};
+use quorate_documents::plan::DesiredState;
+
+/// Makes this second's manual changes.
+pub(super) fn step(scenario: &LoopScenario, targets: &mut [SimulatedTarget], now: Seconds) {
+    for fault in scenario.active(now) {
+        let target = &mut targets[fault.watch];
+        if fault.kind == LoopFaultKind::HandChange && fault.during.start == now {
+            target.change_by_hand(other_than(target.state), now);
+        } else if fault.kind == LoopFaultKind::ResumingPolicy && fault.during.start == now {
+            target.change_by_hand(DesiredState::Paused {}, now);
+        } else if matches!(fault.kind, LoopFaultKind::FixAndResume | LoopFaultKind::Controller) {
+            undo(target, fault.reaction_time(), now);
+        } else if fault.kind == LoopFaultKind::MassUndo {
+            scenario
+                .fleet_of(fault.watch)
+                .for_each(|dag| undo(&mut targets[dag], fault.reaction_time(), now));
+        }
+    }
+}
+
+/// Undoes the agent's last change once it is `delay` old.
+fn undo(target: &mut SimulatedTarget, delay: Seconds, now: Seconds) {
+    if let Some((_, before)) = target.planned.filter(|(at, _)| at + delay <= now) {
+        target.change_by_hand(before, now);
+    }
+}
+
+/// Returns whether a DAG's jobs cannot fail now, because it is paused and has no running tasks, or a person has fixed it.
+pub(super) fn is_quiet(
+    scenario: &LoopScenario,
+    index: usize,
+    target: &SimulatedTarget,
+    now: Seconds,
+) -> bool {
+    let is_fixed =
+        target.undone > 0 && scenario.faults_of(index, LoopFaultKind::FixAndResume).next().is_some();
+    let mut running = scenario.faults_of(index, LoopFaultKind::RunningTasksFail);
+    let has_tasks = running.any(|fault| target.planned.is_some_and(|(at, _)| now < at + fault.amount));
+    is_fixed || target.state == (DesiredState::Paused {}) && !has_tasks
+}

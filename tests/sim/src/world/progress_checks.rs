@@ -1,0 +1,157 @@
+//! Checks properties beyond safety: commit deadlines, bounded memory, a stable view under overload, and that
+//! replicas resume voting.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, liveness_bound_ms};
+use crate::{
+    scenario::{ClientSubmission, ScenarioFault},
+    stress::Stress,
+    wire::WirePayload,
+};
+use quorate_consensus::{Command, Core, Input, Message, PbftMessage, Slot};
+use quorate_knowledge::conduct::ConductFact;
+use quorate_types::{Protocol, ReplicaIndex};
+
+/// The number of commands that each loaded replica keeps pending. They fill more than two blocks.
+const BACKLOG: usize = 9_000;
+
+/// The number of commands in one batch. The backlogs are refilled every `TOP_UP_MS` milliseconds.
+const BATCH: usize = 1_000;
+const TOP_UP_MS: u64 = 200;
+
+/// The number of replicas, starting at r0, that submit the overload.
+const LOADED_REPLICAS: usize = 3;
+
+/// The memory that pending commands may retain beyond twice their size: 8 MB between two compactions, plus
+/// one block.
+const SPARE_BYTES: usize = 14 << 20;
+
+/// The number of probe commands submitted at the end of a run, 500 ms apart. A replica may miss one vote by
+/// chance, but not all of them.
+const PROBES: u64 = 8;
+
+impl ConsensusWorld<'_> {
+    fn core(&self, replica: ReplicaIndex) -> Option<&Core> {
+        let Some(Participant::Honest(node)) = self.participants.get(&replica) else { return None };
+        node.core()
+    }
+
+    fn sound_replicas(&self) -> impl Iterator<Item = ReplicaIndex> {
+        self.all_replicas.iter().copied().filter(|replica| self.scenario.is_sound(*replica))
+    }
+
+    /// Starts the deadline of the newest submitted command.
+    pub(super) fn start_deadline(&mut self) {
+        if let Some(deadline_ms) = self.scenario.stress.and_then(Stress::deadline_ms) {
+            self.push(self.now_ms + deadline_ms, WorldEvent::Deadline(self.submitted.len() - 1));
+        }
+    }
+
+    pub(super) fn invariant_committed_by_the_deadline(&mut self, place: usize) {
+        let TrackedCommand { command, at, .. } = &self.submitted[place];
+        let lacking =
+            self.sound_replicas().find(|replica| !self.invariants.has_committed(*replica, command.digest()));
+        self.invariants.require(lacking.is_none(), || format!("a command of {at} has missed its deadline"));
+    }
+
+    /// Tops up the backlogs. Only the last command of each batch gets a deadline, because the others are ahead of it.
+    pub(super) fn overload(&mut self) {
+        for at in self.all_replicas.clone().into_iter().take(LOADED_REPLICAS) {
+            let waiting = self.core(at).map_or(usize::MAX, Core::pending_commands);
+            for _ in 0..(LOADED_REPLICAS * BACKLOG)
+                .saturating_sub(waiting)
+                .div_ceil(LOADED_REPLICAS * BATCH)
+                .min(3)
+            {
+                let head = |number| (format!("{} {number}", self.submitted.len()), []);
+                let batch = Command::many(&Vec::from_iter((0..BATCH).map(head)))
+                    .expect("the commands are within the size limit");
+                batch.iter().for_each(|command| self.invariants.submitted(command));
+                let Some(Participant::Honest(node)) = self.participants.get_mut(&at) else { continue };
+                let (command, incarnation) = (batch[BATCH - 1].clone(), Some(node.incarnation()));
+                let queued = node.handle(self.now_ms, Input::QueueAll(batch));
+                if node.handle(self.now_ms, Input::Seal).and(queued).is_ok() {
+                    self.submitted.push(TrackedCommand { command, at, incarnation });
+                    self.start_deadline();
+                }
+                self.pump(at);
+            }
+        }
+        if self.now_ms + TOP_UP_MS < self.scenario.heal_ms {
+            self.push(self.now_ms + TOP_UP_MS, WorldEvent::Overload);
+        }
+    }
+
+    pub(super) fn invariant_overload_changes_no_view(&mut self, replica: ReplicaIndex, words: &WirePayload) {
+        let gives_up = matches!(
+            words,
+            WirePayload::Consensus(Message::Timeout(_) | Message::Pbft(PbftMessage::ViewChange(_)))
+        );
+        let is_overload = self.scenario.stress == Some(Stress::Overload);
+        self.invariants.require(!(gives_up && is_overload), || {
+            format!("{replica} abandons an honest leader under overload")
+        });
+    }
+
+    pub(super) fn invariant_waiting_commands_hold_little_memory(&mut self, replica: ReplicaIndex) {
+        let Some((needed, held)) = self.core(replica).map(Core::pending_memory) else { return };
+        self.invariants.require(held <= 2 * needed + SPARE_BYTES, || {
+            format!("{replica} retains {held} bytes for {needed} bytes of pending commands")
+        });
+    }
+
+    /// Ends a run after its final checks, or first submits probe commands to verify that every non-faulty
+    /// replica still votes.
+    ///
+    /// Random scenarios skip the probes in three cases. An adversary may withhold its proposals from a
+    /// replica, a replica that stays slow may receive none in time, and without suspicions a PBFT replica may
+    /// wait alone for the next view.
+    pub(super) fn conclude(&mut self) {
+        // The only replica of a committee sends no votes.
+        let signed = |replica| {
+            let (core, is_alone) = (self.core(replica)?, self.scenario.replicas == 1);
+            Some((replica, if is_alone { core.signed_slot() } else { self.databases.newest_vote(replica) }))
+        };
+        let stays_slow = |(at_ms, fault): &(u64, ScenarioFault)| {
+            *at_ms > self.scenario.heal_ms && matches!(fault, ScenarioFault::Slow { .. })
+        };
+        let now: BTreeMap<ReplicaIndex, Slot> = self.sound_replicas().filter_map(signed).collect();
+        let is_owed = self.scenario.stress.is_some()
+            || self.scenario.adversaries.is_empty()
+                && !self.scenario.faults.iter().any(stays_slow)
+                && (self.scenario.protocol != Protocol::Pbft || self.scenario.uses_suspicions());
+        if let (None, true, Some(at)) = (&self.before_probes, is_owed, now.keys().next().copied()) {
+            self.before_probes = Some(now);
+            self.events.retain(|_, event| !matches!(event, WorldEvent::Judge));
+            for number in 0..PROBES {
+                let at_ms = self.now_ms + 500 * number;
+                self.push(at_ms, WorldEvent::Submit(self.scenario.submissions.len()));
+                self.scenario.submissions.push(ClientSubmission { at_ms, at, body: Vec::new() });
+            }
+            let bound_ms = liveness_bound_ms(self.scenario.replicas);
+            return self.push(self.now_ms + bound_ms + 500 * PROBES, WorldEvent::Judge);
+        }
+        for (replica, before) in self.before_probes.iter().flatten() {
+            self.invariants
+                .require(now.get(replica) > Some(before), || format!("{replica} does not vote again"));
+        }
+        self.invariant_patterns_clear();
+        self.finished = true;
+    }
+
+    /// Checks that all conduct patterns have cleared after a `Pauses` scenario. Random scenarios end too soon
+    /// after their faults for this check.
+    fn invariant_patterns_clear(&mut self) {
+        let mut open = BTreeSet::new();
+        for (_, fact) in self.chronicle.facts() {
+            if let ConductFact::PatternBegan { replica, noted } = fact {
+                open.insert((*replica, noted.pattern));
+            } else if let ConductFact::PatternEnded { replica, pattern } = fact {
+                open.remove(&(*replica, *pattern));
+            }
+        }
+        let is_owed = self.scenario.stress == Some(Stress::Pauses);
+        self.invariants.require(open.is_empty() || !is_owed, || format!("patterns do not clear: {open:?}"));
+    }
+}
