@@ -1,13 +1,13 @@
-# Tests of alerts.yml: promtool test rules dashboards/alerts.test.yml
+# Tests for alerts.yml. Run them with: promtool test rules dashboards/alerts.test.yml
 #
-# Each alert fires in one case and stays silent in one that is close to it, often beside it in the same test: `exp_alerts` lists all
-# that fire under that name.
+# Each alert has a case in which it fires and a similar case in which it must not, often in the same test. `exp_alerts` lists every
+# firing alert with that name.
 
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
-  - name: Four replicas that restart in turn, each away at two scrapes and starting at the third, raise nothing at any time
+  - name: A rolling restart of four replicas, each down for two scrapes and starting up at the third, never fires an alert
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x9 0 0 1+0x30'}
@@ -34,7 +34,7 @@ tests:
       - {series: 'quorate_source_unheard{source="airflow",instance="r1"}', values: '0+0x11 stale stale 1 0+0x27'}
       - {series: 'quorate_source_unheard{source="airflow",instance="r2"}', values: '0+0x13 stale stale 1 0+0x25'}
       - {series: 'quorate_source_unheard{source="airflow",instance="r3"}', values: '0+0x15 stale stale 1 0+0x23'}
-      # One refused receipt, which each replica counts again when it replays its journal.
+      # A single refused receipt. Each replica counts it again when it replays its journal.
       - {series: 'quorate_receipts_logged_total{kind="refused",instance="r0"}', values: '0+0x5 1+0x3 stale stale 1+0x30'}
       - {series: 'quorate_receipts_logged_total{kind="refused",instance="r1"}', values: '0+0x5 1+0x5 stale stale 1+0x28'}
       - {series: 'quorate_receipts_logged_total{kind="refused",instance="r2"}', values: '0+0x5 1+0x7 stale stale 1+0x26'}
@@ -44,7 +44,7 @@ tests:
         eval_time: 40m
         exp_samples: []
 
-  - name: Two of four replicas are gone from the tenth minute on, so the others hold
+  - name: Two of four replicas go down at minute 10, so the other two are `holding`
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -63,12 +63,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "Fewer replicas work than a quorum needs: no plan, stop or resume takes effect"
+              summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
               runbook_url: docs/runbooks.md#quoratequorumlost
       - {alertname: QuorateQuorumAtRisk, eval_time: 25m, exp_alerts: []}
       - {alertname: QuorateHeadsStale, eval_time: 25m, exp_alerts: []}
 
-  - name: One of four replicas is gone, which a quorum survives
+  - name: One of four replicas goes down, and the quorum survives
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -87,10 +87,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "Only 3 replicas work, just a quorum: one more failure stops the cluster"
+              summary: "Only 3 replicas are working, the minimum for a quorum: one more failure will stop the cluster"
               runbook_url: docs/runbooks.md#quoratequorumatrisk
 
-  - name: Of seven replicas two may fail, so one that is gone puts nothing at risk
+  - name: Seven replicas tolerate two failures, so losing one does not put the quorum at risk
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -109,7 +109,7 @@ tests:
     alert_rule_test:
       - {alertname: QuorateQuorumAtRisk, eval_time: 25m, exp_alerts: []}
 
-  - name: A lone replica is its own quorum, which is no reason to page anyone
+  - name: A single replica is its own quorum and does not page anyone
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -118,7 +118,7 @@ tests:
       - {alertname: QuorateQuorumLost, eval_time: 25m, exp_alerts: []}
       - {alertname: QuorateQuorumAtRisk, eval_time: 25m, exp_alerts: []}
 
-  - name: One replica never gets a new head, and from the tenth minute on none does
+  - name: One replica never gets a new head, and from minute 10 no replica does
     interval: 1m
     input_series:
       - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x30'}
@@ -132,10 +132,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "No new head for 3 minutes, though replicas work: agents apply nothing new"
+              summary: "No new head has been certified for 3 minutes although replicas are working: agents cannot apply new plans"
               runbook_url: docs/runbooks.md#quorateheadsstale
 
-  - name: Two replicas raise an alarm and all know of evidence; refused evidence proves nothing
+  - name: Two replicas raise an alarm and three report evidence; rejected evidence does not fire the alert
     interval: 1m
     input_series:
       - {series: 'quorate_alarms{replica="r3",kind="other_plan",instance="r0"}', values: '_ _ 1+1x5'}
@@ -152,14 +152,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, replica: r3, kind: other_plan}
             exp_annotations:
-              summary: "Alarm about r3: other_plan, known to 2 of the replicas"
+              summary: "Alarm about r3: other_plan, reported by 2 of the replicas"
               runbook_url: docs/runbooks.md#quoratereplicafaulty
           - exp_labels: {severity: page, kind: double_vote}
             exp_annotations:
-              summary: "Evidence against a replica: double_vote, known to 3 of the replicas"
+              summary: "Evidence against a replica: double_vote, reported by 3 of the replicas"
               runbook_url: docs/runbooks.md#quoratereplicafaulty
 
-  - name: Three replicas agree on conduct, and r2 says otherwise of everything
+  - name: Three replicas agree on conduct, and r2 contradicts them on every metric
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x40'}
@@ -195,7 +195,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, replica: r2}
             exp_annotations:
-              summary: "r2 weakens the committee: `quorate replica show r2` says how"
+              summary: "Replica r2 shows a pattern of faulty behaviour: run `quorate replica show r2` for details"
               runbook_url: docs/runbooks.md#quoratereplicanoted
       - {alertname: QuorateRemovalProposed, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateRemovalProposed
@@ -203,7 +203,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, replica: r2}
             exp_annotations:
-              summary: "r2 has offended repeatedly: the owners should remove it or replace its key"
+              summary: "Replica r2 has misbehaved repeatedly: the owners should remove it or replace its key"
               runbook_url: docs/runbooks.md#quorateremovalproposed
       - {alertname: QuorateThreatCritical, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateThreatCritical
@@ -211,7 +211,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "More replicas are suspect than the committee bears"
+              summary: "More replicas are suspected of being faulty than the cluster can tolerate"
               runbook_url: docs/runbooks.md#quoratethreatcritical
       - {alertname: QuorateBadLink, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateBadLink
@@ -219,7 +219,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, one: r0, other: r1}
             exp_annotations:
-              summary: "Messages do not pass between r0 and r1"
+              summary: "Replicas r0 and r1 cannot exchange messages"
               runbook_url: docs/runbooks.md#quoratebadlink
       - {alertname: QuorateHealthDeclines, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateHealthDeclines
@@ -227,10 +227,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, kind: vote_delay, replica: r2, instance: r1}
             exp_annotations:
-              summary: "r1 sees vote_delay get worse for r2"
+              summary: "Replica r1 reports worsening vote_delay for r2"
               runbook_url: docs/runbooks.md#quoratehealthdeclines
 
-  - name: An alarm that is raised once more counts for another hour, and no longer
+  - name: A repeated alarm keeps the alert firing for exactly one more hour
     interval: 1m
     input_series:
       - {series: 'quorate_alarms{replica="r3",kind="bad_signature",instance="r0"}', values: '_ 1+0x69 2+0x90'}
@@ -241,11 +241,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, replica: r3, kind: bad_signature}
             exp_annotations:
-              summary: "Alarm about r3: bad_signature, known to 1 of the replicas"
+              summary: "Alarm about r3: bad_signature, reported by 1 of the replicas"
               runbook_url: docs/runbooks.md#quoratereplicafaulty
       - {alertname: QuorateReplicaFaulty, eval_time: 140m, exp_alerts: []}
 
-  - name: One of four replicas never gets telemetry, and from the tenth minute on none does
+  - name: One of four replicas never receives telemetry, and from minute 10 no replica does
     interval: 1m
     input_series:
       - {series: 'quorate_points_accepted_total{instance="r0"}', values: '0+60x9 540+0x20'}
@@ -259,10 +259,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "No telemetry for 5 minutes: policies see nothing"
+              summary: "No telemetry accepted for 5 minutes: policies have no data to evaluate"
               runbook_url: docs/runbooks.md#quoratetelemetrystopped
 
-  - name: A relay is away and another one's disk is full; one that restarts, and one that writes, are not told of
+  - name: One relay is down and another has a full disk; a restarting relay and a healthy relay do not fire the alert
     interval: 1m
     input_series:
       - {series: 'quorate_source_unheard{source="airflow",instance="r0"}', values: '0+0x9 1+0x20'}
@@ -279,14 +279,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, source: airflow}
             exp_annotations:
-              summary: "A relay that carries source airflow is away or behind for 2 of the replicas"
+              summary: "A relay for source airflow is down or lagging, according to 2 of the replicas"
               runbook_url: docs/runbooks.md#quoraterelayaway
           - exp_labels: {severity: ticket, job: relay, instance: a}
             exp_annotations:
-              summary: "Relay a refuses telemetry, because it cannot write to its queue"
+              summary: "Relay a is rejecting telemetry because it cannot write to its queue"
               runbook_url: docs/runbooks.md#quoraterelayaway
 
-  - name: A source stays unknown for changing causes; a short loss and a relay do not fire this alert
+  - name: A source stays unknown while the cause changes; a brief loss or a relay problem does not fire this alert
     interval: 1m
     input_series:
       - {series: 'quorate_source_unknown{source="airflow",cause="late",instance="r0"}', values: '1 1 1 stale'}
@@ -300,10 +300,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, source: airflow}
             exp_annotations:
-              summary: "1 of the replicas keep losing samples of source airflow, so they cannot prove its silence"
+              summary: "Samples from source airflow keep getting lost at 1 of the replicas, so silence cannot be distinguished from data loss"
               runbook_url: docs/runbooks.md#quoratesourceunknown
 
-  - name: Three of four replicas miss a receipt, an approval and an agent of `pool`; of `dag`, one lies
+  - name: Three of four replicas report a missing receipt, approval and agent for `pool`; one replica falsely reports the same for `dag`
     interval: 1m
     input_series:
       - {series: 'quorate_plan_unapplied{target="pool",instance="r0"}', values: '1+0x20'}
@@ -337,7 +337,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, target: pool}
             exp_annotations:
-              summary: "No agent says what became of the newest plan for pool"
+              summary: "No agent has reported the outcome of the latest plan for pool"
               runbook_url: docs/runbooks.md#quorateplannotapplied
       - {alertname: QuorateApprovalsWaiting, eval_time: 1m, exp_alerts: []}
       - alertname: QuorateApprovalsWaiting
@@ -345,7 +345,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, target: pool}
             exp_annotations:
-              summary: "The newest plan for pool waits for operators' approval"
+              summary: "The latest plan for pool is waiting for operator approval"
               runbook_url: docs/runbooks.md#quorateapprovalswaiting
       - {alertname: QuorateAgentSilent, eval_time: 4m, exp_alerts: []}
       - alertname: QuorateAgentSilent
@@ -353,10 +353,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, target: pool}
             exp_annotations:
-              summary: "No live agent serves pool and can read it"
+              summary: "Target pool has no live agent that can read it"
               runbook_url: docs/runbooks.md#quorateagentsilent
 
-  - name: One replica is gone and one is not ready; others lack only their database, or were away for five minutes
+  - name: One replica is down and one is not ready; a database problem alone or a 5-minute outage does not fire the alert
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '0+0x20'}
@@ -380,14 +380,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quorate, instance: r0}
             exp_annotations:
-              summary: "Replica r0 has been away or not ready for 10 minutes"
+              summary: "Replica r0 has been down or not ready for 10 minutes"
               runbook_url: docs/runbooks.md#quoratereplicadown
           - exp_labels: {severity: ticket, job: quorate, instance: r1}
             exp_annotations:
-              summary: "Replica r1 has been away or not ready for 10 minutes"
+              summary: "Replica r1 has been down or not ready for 10 minutes"
               runbook_url: docs/runbooks.md#quoratereplicadown
 
-  - name: One template has halted, and another policy has only never seen its series
+  - name: A halted template fires the alert; a policy that has never received its series does not
     interval: 1m
     input_series:
       - {series: 'quorate_policy_hindered{policy="keeps-failing",by="halted",instance="r0"}', values: '1+0x5'}
@@ -401,7 +401,7 @@ tests:
               summary: "Template keeps-failing has halted for all its targets"
               runbook_url: docs/runbooks.md#quoratepolicyhalted
 
-  - name: A policy has given up, one failed three times and agents refused three plans; two failures, and a series never seen, are usual
+  - name: A suspended policy, three harmful plans and three refused plans fire the alert; two failures or a missing series do not
     interval: 1m
     input_series:
       - {series: 'quorate_policy_hindered{policy="backlog",by="keeps_failing",instance="r0"}', values: '1+0x400'}
@@ -418,18 +418,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, policy: backlog}
             exp_annotations:
-              summary: "Plans of policy backlog keep making things worse"
+              summary: "Plans from policy backlog repeatedly made the symptom worse"
               runbook_url: docs/runbooks.md#quorateplansfailing
           - exp_labels: {severity: ticket, policy: ingest}
             exp_annotations:
-              summary: "Plans of policy ingest keep making things worse"
+              summary: "Plans from policy ingest repeatedly made the symptom worse"
               runbook_url: docs/runbooks.md#quorateplansfailing
           - exp_labels: {severity: ticket, kind: refused}
             exp_annotations:
-              summary: "3 receipts within an hour say refused"
+              summary: "3 agent receipts in the last hour have the outcome refused"
               runbook_url: docs/runbooks.md#quorateplansfailing
 
-  - name: One database is 40 minutes behind and one 6,000 blocks; a third is being changed by an upgrade
+  - name: One database is 40 minutes behind and one is 6,000 blocks behind; a third is being migrated by an upgrade and does not fire the alert
     interval: 1m
     input_series:
       - {series: 'quorate_store_lag_milliseconds{instance="r0"}', values: '2400000+0x30'}
@@ -452,7 +452,7 @@ tests:
               summary: "The database of r1 is more than 30 minutes or 5,000 blocks behind"
               runbook_url: docs/runbooks.md#quoratepostgresbehind
 
-  - name: One disk is nearly full and one will be within a day; one fills faster but is half empty, and one stands at a tenth
+  - name: One disk is nearly full and one will be within a day; a faster-filling but half-empty disk and one steady at 10% free do not fire the alert
     interval: 1m
     input_series:
       - {series: 'quorate_disk_available_bytes{instance="r0"}', values: '3221225472+0x240'}
@@ -465,27 +465,27 @@ tests:
       - {series: 'quorate_disk_size_bytes{instance="r3"}', values: '107374182400+0x240'}
     alert_rule_test:
       - {alertname: QuorateDiskFilling, eval_time: 14m, exp_alerts: []}
-      # The forecast is the same from the beginning, on too little history.
+      # The forecast has been the same since the start, but there is not enough history to use it yet.
       - alertname: QuorateDiskFilling
         eval_time: 120m
         exp_alerts:
           - exp_labels: {severity: ticket, instance: r0}
             exp_annotations:
-              summary: "The disk with the journal of r0 has 3GiB left"
+              summary: "The journal disk of r0 has only 3GiB free"
               runbook_url: docs/runbooks.md#quoratediskfilling
       - alertname: QuorateDiskFilling
         eval_time: 240m
         exp_alerts:
           - exp_labels: {severity: ticket, instance: r0}
             exp_annotations:
-              summary: "The disk with the journal of r0 has 3GiB left"
+              summary: "The journal disk of r0 has only 3GiB free"
               runbook_url: docs/runbooks.md#quoratediskfilling
           - exp_labels: {severity: ticket, instance: r1}
             exp_annotations:
-              summary: "The disk with the journal of r1 has 20GiB left"
+              summary: "The journal disk of r1 has only 20GiB free"
               runbook_url: docs/runbooks.md#quoratediskfilling
 
-  - name: A sync takes 200 ms at one replica and 50 ms at another
+  - name: A journal sync takes 200 ms on one replica and 50 ms on another
     interval: 1m
     input_series:
       - {series: 'quorate_journal_sync_seconds_total{instance="r0"}', values: '0+12x40'}
@@ -499,10 +499,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: r0}
             exp_annotations:
-              summary: "A sync of the journal of r0 takes 200ms on average"
+              summary: "Journal syncs on r0 take 200ms on average"
               runbook_url: docs/runbooks.md#quoratejournalslow
 
-  - name: At day 0 a certificate has 20 days left, a token 2, another token 22 and the root ten years
+  - name: A certificate expires in 20 days, one token in 2 days, another in 22 days, and the root in 10 years
     interval: 1m
     input_series:
       - {series: 'quorate_expires_seconds{what="certificate",instance="r0"}', values: '1728000+0x5'}
@@ -515,18 +515,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: r0, what: certificate}
             exp_annotations:
-              summary: "At r0, the certificate expires within 21 days"
+              summary: "The certificate on r0 expires within 21 days"
               runbook_url: docs/runbooks.md#quorateexpires
           - exp_labels: {severity: ticket, instance: r0, what: token airflow}
             exp_annotations:
-              summary: "At r0, the token airflow expires within 21 days"
+              summary: "The token airflow on r0 expires within 21 days"
               runbook_url: docs/runbooks.md#quorateexpires
           - exp_labels: {severity: page, instance: r0, what: token airflow}
             exp_annotations:
-              summary: "At r0, the token airflow expires within 3 days or has expired"
+              summary: "The token airflow on r0 expires within 3 days or has expired"
               runbook_url: docs/runbooks.md#quorateexpires
 
-  - name: An edge fails often for an hour and one less often for six; one rarely fails, and one Postgres was restarted
+  - name: One dependency fails often for 1 hour and one less often for 6 hours; rare failures and a Postgres restart do not fire the alert
     interval: 1m
     input_series:
       - {series: 'quorate_edge_attempts_total{edge="traces",instance="r0"}', values: '0+60x400'}
@@ -543,9 +543,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: r0, edge: traces}
             exp_annotations:
-              summary: "At r0, 20% of the attempts on the edge traces fail"
+              summary: "On r0, 20% of attempts to reach the traces dependency are failing"
               runbook_url: docs/runbooks.md#quorateedgefailing
           - exp_labels: {severity: ticket, instance: r1, edge: traces}
             exp_annotations:
-              summary: "At r1, 8% of the attempts on the edge traces fail"
+              summary: "On r1, 8% of attempts to reach the traces dependency are failing"
               runbook_url: docs/runbooks.md#quorateedgefailing

@@ -1,11 +1,12 @@
-# Alerts for Prometheus; docs/runbooks.md says what to do about each.
+# Prometheus alerting rules. docs/runbooks.md has a runbook for each alert.
 #
-# Scrape all replicas of one cluster, and nothing else, with the job `quorate`: their number gives the quorum. Relays have another job.
-# Scrapes and evaluations may be a minute apart. Times fit the default window of 10 s.
+# Scrape all replicas of one cluster, and nothing else, under the job `quorate`: the rules derive the quorum from the number of scrape targets.
+# Use a different job for relays. Scrape and evaluation intervals can be up to 1 minute. The durations assume the default window of 10 s.
 #
-# - A replica counts as working if it did so at any scrape of a range: min_over_time(...) == 0. So those that restart in turn never seem to be
-#   away together.
-# - Where all replicas should say the same, their median decides: one that lies or lags neither raises an alert nor hides it.
+# - A replica counts as working if it was not `holding` in at least one scrape of the range: min_over_time(...) == 0. A rolling restart
+#   therefore never looks like several replicas being down at once.
+# - When all replicas should report the same value, the rules use the median. One faulty or lagging replica can then neither trigger nor
+#   suppress an alert.
 
 groups:
   - name: quorate
@@ -19,10 +20,10 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "Fewer replicas work than a quorum needs: no plan, stop or resume takes effect"
+          summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
           runbook_url: docs/runbooks.md#quoratequorumlost
 
-      # Ten minutes in all: longer than a machine takes to restart.
+      # The range and `for` add up to 10 minutes, which is longer than a machine takes to reboot.
       - alert: QuorateQuorumAtRisk
         expr: |
           count(min_over_time(quorate_works{word="holding"}[5m]) == 0)
@@ -32,20 +33,20 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "Only {{ $value }} replicas work, just a quorum: one more failure stops the cluster"
+          summary: "Only {{ $value }} replicas are working, the minimum for a quorum: one more failure will stop the cluster"
           runbook_url: docs/runbooks.md#quoratequorumatrisk
 
-      # A head is due every 10 s, and agents call theirs stale after 30 s. If all replicas hold, QuorateQuorumLost says so.
+      # A new head is due every 10 s, and agents treat a head as stale after 30 s. If all replicas are `holding`, QuorateQuorumLost fires instead.
       - alert: QuorateHeadsStale
         expr: max(changes(quorate_head_number[3m])) == 0 and min(quorate_works{word="holding"}) == 0
         for: 1m
         labels:
           severity: page
         annotations:
-          summary: "No new head for 3 minutes, though replicas work: agents apply nothing new"
+          summary: "No new head has been certified for 3 minutes although replicas are working: agents cannot apply new plans"
           runbook_url: docs/runbooks.md#quorateheadsstale
 
-      # An alarm counts for an hour after it was last raised. Evidence does not name the replica here.
+      # An alarm keeps this alert firing for 1 hour after it was last raised. The evidence metric has no label for the offending replica.
       - alert: QuorateReplicaFaulty
         expr: |
           count by (replica, kind) (quorate_alarms unless quorate_alarms offset 1h or quorate_alarms > quorate_alarms offset 1h)
@@ -55,17 +56,17 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.replica }}Alarm about {{ . }}{{ else }}Evidence against a replica{{ end -}}
-            : {{ $labels.kind }}, known to {{ $value }} of the replicas
+            : {{ $labels.kind }}, reported by {{ $value }} of the replicas
           runbook_url: docs/runbooks.md#quoratereplicafaulty
 
-      # Longer than a restart, and than the pattern takes to fade after it.
+      # 15 minutes is longer than a restart plus the time that the resulting pattern takes to decay.
       - alert: QuorateReplicaNoted
         expr: quantile by (replica) (0.5, quorate_response{response="noted"}) == 1
         for: 15m
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.replica }} weakens the committee: `quorate replica show {{ $labels.replica }}` says how"
+          summary: "Replica {{ $labels.replica }} shows a pattern of faulty behaviour: run `quorate replica show {{ $labels.replica }}` for details"
           runbook_url: docs/runbooks.md#quoratereplicanoted
 
       - alert: QuorateRemovalProposed
@@ -74,7 +75,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.replica }} has offended repeatedly: the owners should remove it or replace its key"
+          summary: "Replica {{ $labels.replica }} has misbehaved repeatedly: the owners should remove it or replace its key"
           runbook_url: docs/runbooks.md#quorateremovalproposed
 
       - alert: QuorateThreatCritical
@@ -83,7 +84,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "More replicas are suspect than the committee bears"
+          summary: "More replicas are suspected of being faulty than the cluster can tolerate"
           runbook_url: docs/runbooks.md#quoratethreatcritical
 
       - alert: QuorateBadLink
@@ -92,7 +93,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Messages do not pass between {{ $labels.one }} and {{ $labels.other }}"
+          summary: "Replicas {{ $labels.one }} and {{ $labels.other }} cannot exchange messages"
           runbook_url: docs/runbooks.md#quoratebadlink
 
       - alert: QuorateHealthDeclines
@@ -101,20 +102,21 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} sees {{ $labels.kind }} get worse{{ with $labels.replica }} for {{ . }}{{ end }}"
+          summary: "Replica {{ $labels.instance }} reports worsening {{ $labels.kind }}{{ with $labels.replica }} for {{ . }}{{ end }}"
           runbook_url: docs/runbooks.md#quoratehealthdeclines
 
-      # Engines export once a minute or more often.
+      # Engines export telemetry at least once a minute.
       - alert: QuorateTelemetryStopped
         expr: quantile(0.5, increase(quorate_points_accepted_total[5m])) == 0
         for: 1m
         labels:
           severity: page
         annotations:
-          summary: "No telemetry for 5 minutes: policies see nothing"
+          summary: "No telemetry accepted for 5 minutes: policies have no data to evaluate"
           runbook_url: docs/runbooks.md#quoratetelemetrystopped
 
-      # A relay drops what has waited for 10 minutes: this leaves four. What a relay refuses, engines drop sooner.
+      # A relay drops data that has been queued for 10 minutes. This alert fires after 6, which leaves 4 to react.
+      # If a relay rejects data, the engines drop it sooner than that.
       - alert: QuorateRelayAway
         expr: |
           sum by (source) (min_over_time(quorate_source_unheard[5m])) > 0
@@ -124,41 +126,41 @@ groups:
           severity: ticket
         annotations:
           summary: >-
-            {{ with $labels.source }}A relay that carries source {{ . }} is away or behind for {{ $value }} of the replicas
-            {{- else }}Relay {{ $labels.instance }} refuses telemetry, because it cannot write to its queue{{ end }}
+            {{ with $labels.source }}A relay for source {{ . }} is down or lagging, according to {{ $value }} of the replicas
+            {{- else }}Relay {{ $labels.instance }} is rejecting telemetry because it cannot write to its queue{{ end }}
           runbook_url: docs/runbooks.md#quoraterelayaway
 
-      # QuorateRelayAway covers relays. The cause can change from one window to the next, so it is not a label here.
+      # QuorateRelayAway covers relay problems. The cause can change from one window to the next, so it is not a label here.
       - alert: QuorateSourceUnknown
         expr: count by (source) (max by (source, instance) (quorate_source_unknown{cause!="relay_unconfirmed"})) > 0
         for: 5m
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $value }} of the replicas keep losing samples of source {{ $labels.source }}, so they cannot prove its silence"
+          summary: "Samples from source {{ $labels.source }} keep getting lost at {{ $value }} of the replicas, so silence cannot be distinguished from data loss"
           runbook_url: docs/runbooks.md#quoratesourceunknown
 
-      # It is 1 from a minute after the plan's issue, and a plan expires after 15 minutes unless its policy says otherwise.
+      # The metric becomes 1 one minute after the plan is issued. A plan expires after 15 minutes unless its policy overrides that.
       - alert: QuoratePlanNotApplied
         expr: quantile by (target) (0.5, quorate_plan_unapplied) > 0
         for: 3m
         labels:
           severity: page
         annotations:
-          summary: "No agent says what became of the newest plan for {{ $labels.target }}"
+          summary: "No agent has reported the outcome of the latest plan for {{ $labels.target }}"
           runbook_url: docs/runbooks.md#quorateplannotapplied
 
-      # Operators have 15 minutes unless the policy says otherwise.
+      # Operators have 15 minutes to approve a plan unless its policy overrides that.
       - alert: QuorateApprovalsWaiting
         expr: quantile by (target) (0.5, quorate_approvals_awaited) > 0
         for: 2m
         labels:
           severity: page
         annotations:
-          summary: "The newest plan for {{ $labels.target }} waits for operators' approval"
+          summary: "The latest plan for {{ $labels.target }} is waiting for operator approval"
           runbook_url: docs/runbooks.md#quorateapprovalswaiting
 
-      # A replica that lacks only its database is a matter of the alerts on that; 1,000 missing blocks make it unready.
+      # A replica is also not ready if its database is down or more than 1,000 blocks behind. The database alerts cover those cases.
       - alert: QuorateReplicaDown
         expr: |
           up{job="quorate"} == 0
@@ -168,7 +170,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Replica {{ $labels.instance }} has been away or not ready for 10 minutes"
+          summary: "Replica {{ $labels.instance }} has been down or not ready for 10 minutes"
           runbook_url: docs/runbooks.md#quoratereplicadown
 
       - alert: QuorateAgentSilent
@@ -177,7 +179,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "No live agent serves {{ $labels.target }} and can read it"
+          summary: "Target {{ $labels.target }} has no live agent that can read it"
           runbook_url: docs/runbooks.md#quorateagentsilent
 
       - alert: QuoratePolicyHalted
@@ -189,7 +191,8 @@ groups:
           summary: "Template {{ $labels.policy }} has halted for all its targets"
           runbook_url: docs/runbooks.md#quoratepolicyhalted
 
-      # After each failure a policy rests longer, an hour at most, so three fit into six hours. After four in a row it gives up.
+      # A policy backs off for longer after each failure, up to 1 hour, so three failures fit into 6 hours. After four consecutive failures,
+      # the policy is suspended.
       - alert: QuoratePlansFailing
         expr: |
           count by (policy) (quorate_policy_hindered{by="keeps_failing"})
@@ -202,11 +205,12 @@ groups:
           severity: ticket
         annotations:
           summary: >-
-            {{ with $labels.policy }}Plans of policy {{ . }} keep making things worse
-            {{- else }}{{ printf "%.0f" $value }} receipts within an hour say {{ $labels.kind }}{{ end }}
+            {{ with $labels.policy }}Plans from policy {{ . }} repeatedly made the symptom worse
+            {{- else }}{{ printf "%.0f" $value }} agent receipts in the last hour have the outcome {{ $labels.kind }}{{ end }}
           runbook_url: docs/runbooks.md#quorateplansfailing
 
-      # An upgrade may change tables for half an hour. A replica that lacks 10,000 blocks signs no plans: this comes at half of that.
+      # Schema migrations during an upgrade can take 30 minutes. A replica stops signing plans when its database is 10,000 blocks behind, so this
+      # alert fires at half of that.
       - alert: QuoratePostgresBehind
         expr: quorate_store_lag_milliseconds > 30 * 60 * 1000 or quorate_store_lag_heights > 5000
         for: 5m
@@ -216,8 +220,8 @@ groups:
           summary: "The database of {{ $labels.instance }} is more than 30 minutes or 5,000 blocks behind"
           runbook_url: docs/runbooks.md#quoratepostgresbehind
 
-      # While Postgres is behind, a journal may take 4 GiB. A forecast needs hours of history, because a journal grows at first and then keeps
-      # its size, and is left alone while more than a quarter of the disk is free.
+      # While Postgres is behind, the journal can grow to 4 GiB. The forecast needs hours of history, because a new journal grows at first and
+      # then levels off. The forecast is ignored while more than 25% of the disk is free.
       - alert: QuorateDiskFilling
         expr: |
           quorate_disk_available_bytes < 4 * 2^30
@@ -228,17 +232,17 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The disk with the journal of {{ $labels.instance }} has {{ humanize1024 $value }}B left"
+          summary: "The journal disk of {{ $labels.instance }} has only {{ humanize1024 $value }}B free"
           runbook_url: docs/runbooks.md#quoratediskfilling
 
-      # A command takes four syncs in a row, and a leader has one second.
+      # Committing a command takes four sequential syncs, and the leader timeout is 1 s.
       - alert: QuorateJournalSlow
         expr: rate(quorate_journal_sync_seconds_total[10m]) / rate(quorate_journal_syncs_total[10m]) > 0.1
         for: 10m
         labels:
           severity: ticket
         annotations:
-          summary: "A sync of the journal of {{ $labels.instance }} takes {{ humanizeDuration $value }} on average"
+          summary: "Journal syncs on {{ $labels.instance }} take {{ humanizeDuration $value }} on average"
           runbook_url: docs/runbooks.md#quoratejournalslow
 
       - alert: QuorateExpires
@@ -246,7 +250,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "At {{ $labels.instance }}, the {{ $labels.what }} expires within 21 days"
+          summary: "The {{ $labels.what }} on {{ $labels.instance }} expires within 21 days"
           runbook_url: docs/runbooks.md#quorateexpires
 
       - alert: QuorateExpires
@@ -254,11 +258,12 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "At {{ $labels.instance }}, the {{ $labels.what }} expires within 3 days or has expired"
+          summary: "The {{ $labels.what }} on {{ $labels.instance }} expires within 3 days or has expired"
           runbook_url: docs/runbooks.md#quorateexpires
 
-      # The budget is 1 % of the attempts in 30 days: these rates burn 2 % of it in an hour, or 5 % in six. What is away is tried every 5 to
-      # 15 s, so 30 failures take 2 to 8 minutes. Fewer are a restart: a connection that holds is one attempt, however long it holds.
+      # The error budget is 1% of attempts over 30 days. These burn rates use 2% of it in 1 hour, or 5% in 6 hours. An unreachable dependency is
+      # retried every 5 to 15 s, so 30 failures take 2 to 8 minutes. Requiring more than 30 keeps a restart from firing the alert: a healthy
+      # connection counts as one attempt however long it lasts, so even a few failures produce a high ratio.
       - alert: QuorateEdgeFailing
         expr: |
           (
@@ -272,5 +277,5 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "At {{ $labels.instance }}, {{ humanizePercentage $value }} of the attempts on the edge {{ $labels.edge }} fail"
+          summary: "On {{ $labels.instance }}, {{ humanizePercentage $value }} of attempts to reach the {{ $labels.edge }} dependency are failing"
           runbook_url: docs/runbooks.md#quorateedgefailing
