@@ -260,7 +260,7 @@ mod tests {
         insight.record_event(&target(), &AgentEvent::AlreadyThere { seq: CycleNumber::new(7), state });
         insight.record_event(&target(), &AgentEvent::Idle { why: "up to date".to_owned() });
         let fails = |edge: &SharedCircuitBreaker| {
-            edge.try_start().expect("the circuit breaker allows an attempt").failed("it is down", None)
+            edge.try_start().expect("the circuit breaker allows an attempt").failed("it is down", None);
         };
         fails(&insight.0.replicas[0]);
         assert_eq!(ask(&insight, "/readyz").await, (200, r#"{"ready":true,"reasons":[]}"#.to_owned()));

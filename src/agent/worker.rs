@@ -229,6 +229,7 @@ impl<A: Actuator> TargetWorker<A> {
     /// Performs the steps returned by the decision logic until none are left. Each step is decided against
     /// the latest head, because an operator may stop the target during a read or while it waits for a permit.
     async fn run_steps(&mut self) -> Result<(), AgentError> {
+        use AgentStep::{AlreadyBack, AlreadyThere, Apply, Discard, Fetch, Read, Refuse, Stop, Wait};
         let (mut plan, mut observed, mut judged_by) = (None, None, None);
         for _ in 0..STEPS_PER_ROUND {
             let has_risen = self.catch_up().await?;
@@ -247,12 +248,11 @@ impl<A: Actuator> TargetWorker<A> {
                 }
             }
             // Only a new head can end the hold, and deciding again would mean re-parsing the old head.
-            let stays_held =
-                premises.1 && !has_risen && self.last_emitted.idle == Some(IdleReason::StaleOnHold);
-            if stays_held || self.context.halt.borrow().is_halted() {
+            let is_held = self.last_emitted.idle == Some(IdleReason::StaleOnHold);
+            if (is_held && premises.1 && !has_risen) || self.context.halt.borrow().is_halted() {
                 return Ok(());
             }
-            if has_risen && self.last_emitted.idle == Some(IdleReason::StaleOnHold) {
+            if has_risen && is_held {
                 self.last_emitted.idle = None;
             }
             if judged_by.as_ref() != Some(&premises) {
@@ -267,39 +267,37 @@ impl<A: Actuator> TargetWorker<A> {
                 wall: wall_clock(),
             };
             match judge(&self.trust, &self.state, &now) {
-                AgentStep::Fetch { seq, digest } => {
+                Fetch { seq, digest } => {
                     plan = Box::pin(self.fetch_plan(seq, digest)).await?;
                     if plan.is_none() {
                         return Ok(());
                     }
                 }
-                AgentStep::Read(of) => {
+                Read(of) => {
                     observed = self.read(&of, Priority::Normal).await?;
                     if observed.is_none() {
                         return Ok(());
                     }
                 }
-                AgentStep::Wait(idle) => {
+                Wait(idle) => {
                     self.emit_idle(idle).await?;
                     return Box::pin(self.observe_if_due(idle)).await;
                 }
-                AgentStep::Discard(refusal) => {
+                Discard(refusal) => {
                     self.state.count_refused_documents(1);
                     return self.emit_document_refused(refusal.to_string()).await;
                 }
-                AgentStep::Stop(proof) => return self.context.halt_on_contradiction(*proof),
-                AgentStep::Apply { plan, before, aim } => {
-                    return Box::pin(self.apply(*plan, before, aim)).await;
-                }
-                AgentStep::AlreadyThere { plan, state } => {
+                Stop(proof) => return self.context.halt_on_contradiction(*proof),
+                Apply { plan, before, aim } => return Box::pin(self.apply(*plan, before, aim)).await,
+                AlreadyThere { plan, state } => {
                     self.emit_verified(&plan).await?;
                     self.emit(AgentEvent::AlreadyThere { seq: plan.document().seq, state }).await?;
                     return Box::pin(self.finish_plan(*plan, ReceiptOutcome::Noop {}, state, state)).await;
                 }
-                AgentStep::AlreadyBack { plan, state } => {
+                AlreadyBack { plan, state } => {
                     return Box::pin(self.finish_rollback(*plan, state, state)).await;
                 }
-                AgentStep::Refuse { plan, why } => return Box::pin(self.refuse(*plan, why, observed)).await,
+                Refuse { plan, why } => return Box::pin(self.refuse(*plan, why, observed)).await,
             }
         }
         Ok(())

@@ -242,7 +242,7 @@ impl BacktestCommittee {
                 }
             }
             CycleOutput::Decided(decided) if is_first => {
-                self.notifications.push(CommitteeNotification::Decided(Box::new(decided)))
+                self.notifications.push(CommitteeNotification::Decided(Box::new(decided)));
             }
             CycleOutput::HeadCertified(head) => {
                 let (number, shard) = (head.document().number, head.document().shard);

@@ -148,7 +148,7 @@ pub async fn measure(
     show: impl FnMut(HistoryBenchResults),
 ) -> Result<(), HistoryBenchError> {
     let agent = SecretKey::from_seed(&[7; 32]);
-    let (mut flags, cluster) = create_cluster(setting, &agent)?;
+    let (mut flags, cluster) = prepare_cluster(setting, &agent)?;
     let mut postgres = None;
     if setting.has_database {
         let server = postgres.insert(PrivatePostgres::temporary().await?);
@@ -184,7 +184,7 @@ pub async fn measure(
     result
 }
 
-fn create_cluster(
+fn prepare_cluster(
     setting: &HistoryBenchConfig,
     agent: &SecretKey,
 ) -> Result<(ReplicaFlags, Digest), HistoryBenchError> {

@@ -350,6 +350,6 @@ fn check_address(address: &str) -> Result<(), DraftError> {
 #[doc(hidden)]
 impl Draft {
     pub const fn agree_by(&mut self, protocol: Protocol, standby: bool) {
-        self.set_protocol(protocol, standby)
+        self.set_protocol(protocol, standby);
     }
 }

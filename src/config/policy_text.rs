@@ -35,7 +35,7 @@ pub fn policy_text(genesis: &Genesis) -> String {
 /// Returns the same policy file as [`policy_text`], but with a separate table for each target.
 pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
     render_with_targets(genesis, |lines| {
-        genesis.present_targets().for_each(|(_, target)| put_target(lines, target))
+        genesis.present_targets().for_each(|(_, target)| put_target(lines, target));
     })
 }
 

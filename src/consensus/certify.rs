@@ -624,7 +624,7 @@ impl EndorsementCollector {
     }
 
     pub fn begin_after(&mut self, cycle: u64) {
-        self.reset_to_cycle(cycle)
+        self.reset_to_cycle(cycle);
     }
 
     #[must_use]

@@ -298,7 +298,7 @@ impl LocalCommittee {
 #[doc(hidden)]
 impl LocalCommittee {
     pub fn heed(&mut self, caution: &TimerAdjustment) {
-        self.set_caution(caution)
+        self.set_caution(caution);
     }
 }
 

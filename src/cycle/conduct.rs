@@ -57,6 +57,6 @@ impl Cycle {
 #[doc(hidden)]
 impl Cycle {
     pub fn testify(&mut self, window: WindowIndex, observed: &ConductCounts) {
-        self.submit_conduct_statement(window, observed)
+        self.submit_conduct_statement(window, observed);
     }
 }

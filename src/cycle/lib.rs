@@ -609,7 +609,7 @@ impl Cycle {
             }
             SigningStatus::Endorsed(_) => {}
             SigningStatus::New => {
-                self.record_signature(SigningRecord::Endorsed { subject: subject.clone(), digest: derived })
+                self.record_signature(SigningRecord::Endorsed { subject: subject.clone(), digest: derived });
             }
             SigningStatus::Forgotten => {
                 let output = self.collector.collect(subject, document_type, body);

@@ -181,7 +181,7 @@ impl CycleTestCluster {
                 CycleOutput::PlanCertified(plan) => text.certified_plans.push(*plan),
                 CycleOutput::HeadCertified(head) => text.certified_heads.push(*head),
                 CycleOutput::AdviceCertified { policy, advice } => {
-                    text.certified_advice.push((policy, *advice))
+                    text.certified_advice.push((policy, *advice));
                 }
                 CycleOutput::Alarm(alarm) => text.alarms.push(alarm),
             }

@@ -582,6 +582,6 @@ fn event_marker(name: &str) -> String {
 #[doc(hidden)]
 impl DevCluster {
     pub async fn end(self, show: &mut impl FnMut(DevClusterUpdate)) {
-        self.stop(show).await
+        self.stop(show).await;
     }
 }

@@ -358,11 +358,11 @@ fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
 #[doc(hidden)]
 impl Feed {
     pub fn know(&mut self, targets: impl IntoIterator<Item = TargetId>) {
-        self.add_targets(targets)
+        self.add_targets(targets);
     }
 
     pub fn recall(&mut self, documents: RestoredDocuments) {
-        self.restore(documents)
+        self.restore(documents);
     }
 }
 

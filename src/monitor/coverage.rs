@@ -126,7 +126,7 @@ impl CoverageTracker {
                     }
                     (LossScope::Source(_) | LossScope::Others, LossMarker::Missed) => unseen.others = true,
                     (LossScope::Source(source), LossMarker::Unproven) => {
-                        unseen.unheard.extend([source.clone()])
+                        unseen.unheard.extend([source.clone()]);
                     }
                     (LossScope::Others, LossMarker::Unproven) => unseen.unheard_others = true,
                 }

@@ -388,7 +388,7 @@ impl Monitor {
 
         match LossCause::of(reason).filter(|_| is_read) {
             Some(loss @ (LossCause::Late | LossCause::Future)) => {
-                self.note_undated_loss(&key.source, loss, now, now)
+                self.note_undated_loss(&key.source, loss, now, now);
             }
             Some(loss) => self.note_loss(&key.source, loss, time, time),
             None => {}

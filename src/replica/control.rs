@@ -267,7 +267,7 @@ impl ControlTask {
             }
             ConsensusEvent::Evidence(evidence) => self.cycle.accuse(*evidence),
             ConsensusEvent::PeerConnected(peer) => {
-                self.endorsements.resend_endorsements(peer, &self.cycle).await
+                self.endorsements.resend_endorsements(peer, &self.cycle).await;
             }
             ConsensusEvent::Stable(stable) => {
                 self.events.checkpoint(stable.height(), stable.checkpoint().state.root());
@@ -317,7 +317,7 @@ impl ControlTask {
                 }
                 CycleOutput::HeadCertified(head) => heads.push(head),
                 CycleOutput::AdviceCertified { policy, advice: certified } => {
-                    advice.push((policy, certified))
+                    advice.push((policy, certified));
                 }
                 CycleOutput::Alarm(alarm) => self.alarm(&alarm),
             }

@@ -359,6 +359,15 @@ impl MetricSources {
             "Telemetry requests that were rejected because of overload",
             self.door.overloaded(),
         )?;
+        self.encode_rejections(encoder, &consensus)
+    }
+
+    /// Encodes the counters of refused documents, consensus messages and data points.
+    fn encode_rejections(
+        &self,
+        encoder: &mut DescriptorEncoder<'_>,
+        consensus: &ConsensusStatus,
+    ) -> Result<(), std::fmt::Error> {
         let help = "Refused receipts and operators' requests, by stage and reason";
         let mut refused = encoder.encode_descriptor("documents_refused", help, None, MetricType::Counter)?;
         for (kind, stage, reason, count) in self.refused.counts() {
@@ -501,12 +510,7 @@ impl MetricSources {
                 head.time_ms.as_millis(),
             )?;
         }
-        let help = "1 for the current state of the store";
-        let mut states = encoder.encode_descriptor("store_state", help, None, MetricType::Gauge)?;
-        for state in StoreState::all() {
-            let labels = [("state", state.as_str())];
-            ConstGauge::new(u64::from(status.store.state == state)).encode(states.encode_family(&labels)?)?;
-        }
+        encode_store_state(encoder, &status)?;
         encode_health(encoder, &status)?;
         encode_expiries(encoder, &status.expires)?;
         encode_disk(encoder, &self.journal)?;
@@ -515,6 +519,19 @@ impl MetricSources {
         conduct::encode(encoder, &status)?;
         encode_policies(encoder, &status)
     }
+}
+
+fn encode_store_state(
+    encoder: &mut DescriptorEncoder<'_>,
+    status: &StatusSnapshot,
+) -> Result<(), std::fmt::Error> {
+    let help = "1 for the current state of the store";
+    let mut states = encoder.encode_descriptor("store_state", help, None, MetricType::Gauge)?;
+    for state in StoreState::all() {
+        let labels = [("state", state.as_str())];
+        ConstGauge::new(u64::from(status.store.state == state)).encode(states.encode_family(&labels)?)?;
+    }
+    Ok(())
 }
 
 fn encode_peers(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> Result<(), std::fmt::Error> {

@@ -237,7 +237,7 @@ impl CircuitBreaker {
         asked: Option<Millis>,
         random: u64,
     ) {
-        self.record_failure(AttemptToken { is_probe }, now, asked, random)
+        self.record_failure(AttemptToken { is_probe }, now, asked, random);
     }
 
     #[must_use]

@@ -96,7 +96,7 @@ fn events_are_read_from_directories_and_json_documents_and_bad_lines_are_skipped
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().to_str().expect("it is UTF-8");
     let write = |name: &str, text: String| {
-        std::fs::write(directory.path().join(name), text).expect("the test has write access")
+        std::fs::write(directory.path().join(name), text).expect("the test has write access");
     };
     write("a", "DELETE FROM people".to_owned());
     let (code, _, stderr) = run(&["hazards", "--in", path]);

@@ -162,8 +162,8 @@ fn post_failed_runs(cluster: &ManualCluster, dags: &[&String]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() {
     let count: usize = std::env::var("QUORATE_FLEET").map_or(300, |count| count.parse().expect("a number"));
-    let (desk, half) = (temp_directory(), count / 2);
-    let home = desk.path();
+    let (directory, half) = (temp_directory(), count / 2);
+    let home = directory.path();
     fs::write(home.join("policy.toml"), EXAMPLE).expect("the test has write access");
     let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
     let arguments = format!("{} --agent {agent} --write", airflow(0..count).await);
@@ -183,10 +183,8 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
     // Replace half of the DAGs in one request, which exceeds the size limit for all other documents.
     let arguments = format!("{} --write", airflow(half..half + count).await);
     discover(home, &arguments, 0, &format!("{half} to add in shadow, {half} to remove"));
-    assert_contains(
-        &run("policy diff policy.toml --root root.json"),
-        &format!("in shadow: {half}; {half} new"),
-    );
+    let diff = run("policy diff policy.toml --root root.json");
+    assert_contains(&diff, &format!("in shadow: {half}; {half} new"));
     for (operator, words) in ["2 more owners", "1 more owner", "in force"].into_iter().enumerate() {
         let key = layout.operator_key(operator);
         assert_contains(

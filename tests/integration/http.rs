@@ -136,6 +136,7 @@ fn post_head(path: &str, more: &str) -> String {
 
 #[tokio::test]
 async fn oversized_and_malformed_requests_get_the_right_status() {
+    use TerminationReason::{BodyTooLarge, HeadTooLarge, Malformed, TargetTooLong};
     let running = HttpTestServer::start(ServerLimits::default(), None).await;
     let get = |target: &str, more: &str| format!("GET {target} HTTP/1.1\r\nhost: x\r\n{more}\r\n");
     let fields = |count: usize| (0..count).map(|n| format!("f{n}: x\r\n")).collect::<String>();
@@ -146,64 +147,29 @@ async fn oversized_and_malformed_requests_get_the_right_status() {
         ("no such route", get("/nowhere", close), 404, None),
         ("another method", post_head("/", close), 405, None),
         ("many fields", get("/", &(fields(62) + close)), 200, None),
-        ("too many fields", get("/", &(fields(64) + close)), 431, Some(TerminationReason::HeadTooLarge)),
-        (
-            "a long field",
-            get("/", &format!("f: {}\r\n", "x".repeat(40_000))),
-            431,
-            Some(TerminationReason::HeadTooLarge),
-        ),
-        (
-            "a long target",
-            get(&format!("/?{}", "x".repeat(9_000)), close),
-            414,
-            Some(TerminationReason::TargetTooLong),
-        ),
-        (
-            "a very long target",
-            get(&format!("/{}", "x".repeat(70_000)), ""),
-            431,
-            Some(TerminationReason::HeadTooLarge),
-        ),
-        ("no request", "HELLO\r\n\r\n".to_owned(), 400, Some(TerminationReason::Malformed)),
-        ("no version", "GET /\r\n\r\n".to_owned(), 400, Some(TerminationReason::Malformed)),
-        ("another version", "GET / HTTP/3.0\r\n\r\n".to_owned(), 400, Some(TerminationReason::Malformed)),
-        ("HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_owned(), 0, Some(TerminationReason::Malformed)),
-        (
-            "TLS",
-            "\u{16}\u{3}\u{1}\0\u{5}\u{1}\0\0\u{1}\u{3}".to_owned(),
-            400,
-            Some(TerminationReason::Malformed),
-        ),
-        ("a space in a field's name", get("/", "bad name: x\r\n"), 400, Some(TerminationReason::Malformed)),
-        ("a folded field", get("/", "a: b\r\n c\r\n"), 400, Some(TerminationReason::Malformed)),
-        ("a null", get("/", "a: b\0\r\n"), 400, Some(TerminationReason::Malformed)),
-        ("no length", post_head("/echo", "content-length: x\r\n"), 400, Some(TerminationReason::Malformed)),
-        (
-            "a signed length",
-            post_head("/echo", "content-length: +4\r\n"),
-            400,
-            Some(TerminationReason::Malformed),
-        ),
+        ("too many fields", get("/", &(fields(64) + close)), 431, Some(HeadTooLarge)),
+        ("a long field", get("/", &format!("f: {}\r\n", "x".repeat(40_000))), 431, Some(HeadTooLarge)),
+        ("a long target", get(&format!("/?{}", "x".repeat(9_000)), close), 414, Some(TargetTooLong)),
+        ("a very long target", get(&format!("/{}", "x".repeat(70_000)), ""), 431, Some(HeadTooLarge)),
+        ("no request", "HELLO\r\n\r\n".to_owned(), 400, Some(Malformed)),
+        ("no version", "GET /\r\n\r\n".to_owned(), 400, Some(Malformed)),
+        ("another version", "GET / HTTP/3.0\r\n\r\n".to_owned(), 400, Some(Malformed)),
+        ("HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_owned(), 0, Some(Malformed)),
+        ("TLS", "\u{16}\u{3}\u{1}\0\u{5}\u{1}\0\0\u{1}\u{3}".to_owned(), 400, Some(Malformed)),
+        ("a space in a field's name", get("/", "bad name: x\r\n"), 400, Some(Malformed)),
+        ("a folded field", get("/", "a: b\r\n c\r\n"), 400, Some(Malformed)),
+        ("a null", get("/", "a: b\0\r\n"), 400, Some(Malformed)),
+        ("no length", post_head("/echo", "content-length: x\r\n"), 400, Some(Malformed)),
+        ("a signed length", post_head("/echo", "content-length: +4\r\n"), 400, Some(Malformed)),
         (
             "two lengths",
             post_head("/echo", "content-length: 4\r\ncontent-length: 5\r\n"),
             400,
-            Some(TerminationReason::Malformed),
+            Some(Malformed),
         ),
-        (
-            "an unknown coding",
-            post_head("/echo", "transfer-encoding: gzip\r\n"),
-            400,
-            Some(TerminationReason::Malformed),
-        ),
+        ("an unknown coding", post_head("/echo", "transfer-encoding: gzip\r\n"), 400, Some(Malformed)),
         ("a chunk of no size", chunked("x\r\n"), 400, None),
-        (
-            "a large length",
-            post_head("/echo", "content-length: 6000000\r\n"),
-            413,
-            Some(TerminationReason::BodyTooLarge),
-        ),
+        ("a large length", post_head("/echo", "content-length: 6000000\r\n"), 413, Some(BodyTooLarge)),
         ("large chunks", chunked(&format!("{:x}\r\n{}", 6_000_000, "x".repeat(6_000_000))), 413, None),
     ];
     for (what, bytes, status, cut) in rows {
@@ -271,85 +237,51 @@ enum SlowClientBehaviour {
 
 #[tokio::test]
 async fn slow_clients_are_disconnected_by_the_timeout_that_they_exceed() {
+    use SlowClientBehaviour::{NeverReads, Rests, SipsTheAnswer, Trickles};
+    use TerminationReason::{
+        AnswerNotTaken, BodyStalled, BodyTimeout, HeaderTimeout, IdleTimeout, RequestTimeout,
+    };
     let usual = ServerLimits::default;
     let half_head = || "GET / HTTP/1.1\r\nhost:".to_owned();
     let body_head = || post_head("/echo", "content-length: 1000\r\n");
     let rows = [
+        (Rests(String::new()), ServerLimits { header: SHORT, ..usual() }, HeaderTimeout, ""),
+        (Rests(half_head()), ServerLimits { header: SHORT, ..usual() }, HeaderTimeout, ""),
+        (Trickles(half_head(), "x"), ServerLimits { header: SHORT, ..usual() }, HeaderTimeout, ""),
         (
-            SlowClientBehaviour::Rests(String::new()),
-            ServerLimits { header: SHORT, ..usual() },
-            TerminationReason::HeaderTimeout,
-            "",
-        ),
-        (
-            SlowClientBehaviour::Rests(half_head()),
-            ServerLimits { header: SHORT, ..usual() },
-            TerminationReason::HeaderTimeout,
-            "",
-        ),
-        (
-            SlowClientBehaviour::Trickles(half_head(), "x"),
-            ServerLimits { header: SHORT, ..usual() },
-            TerminationReason::HeaderTimeout,
-            "",
-        ),
-        (
-            SlowClientBehaviour::Rests("GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
+            Rests("GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
             ServerLimits { idle: SHORT, ..usual() },
-            TerminationReason::IdleTimeout,
+            IdleTimeout,
             "200",
         ),
         (
-            SlowClientBehaviour::Trickles(
-                "GET / HTTP/1.1\r\nhost: x\r\n\r\nGET / HTTP/1.1\r\na:".to_owned(),
-                "x",
-            ),
+            Trickles("GET / HTTP/1.1\r\nhost: x\r\n\r\nGET / HTTP/1.1\r\na:".to_owned(), "x"),
             ServerLimits { header: SHORT, ..usual() },
-            TerminationReason::HeaderTimeout,
+            HeaderTimeout,
             "200",
         ),
+        (Rests(body_head()), ServerLimits { body_stall: SHORT, ..usual() }, BodyStalled, "408"),
+        (Trickles(body_head(), "x"), ServerLimits { body: SHORT, ..usual() }, BodyTimeout, "408"),
         (
-            SlowClientBehaviour::Rests(body_head()),
-            ServerLimits { body_stall: SHORT, ..usual() },
-            TerminationReason::BodyStalled,
-            "408",
-        ),
-        (
-            SlowClientBehaviour::Trickles(body_head(), "x"),
+            Trickles(post_head("/echo", "transfer-encoding: chunked\r\n"), "1\r\nx\r\n"),
             ServerLimits { body: SHORT, ..usual() },
-            TerminationReason::BodyTimeout,
+            BodyTimeout,
             "408",
         ),
         (
-            SlowClientBehaviour::Trickles(post_head("/echo", "transfer-encoding: chunked\r\n"), "1\r\nx\r\n"),
-            ServerLimits { body: SHORT, ..usual() },
-            TerminationReason::BodyTimeout,
-            "408",
-        ),
-        (
-            SlowClientBehaviour::Rests("GET /never HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
+            Rests("GET /never HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
             ServerLimits { request: SHORT, idle: SHORT, ..usual() },
-            TerminationReason::RequestTimeout,
+            RequestTimeout,
             "503",
         ),
         (
-            SlowClientBehaviour::Rests("GET /never?after=1&wait=9 HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
+            Rests("GET /never?after=1&wait=9 HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
             ServerLimits { long_poll: SHORT, idle: SHORT, ..usual() },
-            TerminationReason::RequestTimeout,
+            RequestTimeout,
             "503",
         ),
-        (
-            SlowClientBehaviour::NeverReads,
-            ServerLimits { answer_stall: SHORT, ..usual() },
-            TerminationReason::AnswerNotTaken,
-            "",
-        ),
-        (
-            SlowClientBehaviour::SipsTheAnswer,
-            ServerLimits { answer: SHORT, ..usual() },
-            TerminationReason::AnswerNotTaken,
-            "200",
-        ),
+        (NeverReads, ServerLimits { answer_stall: SHORT, ..usual() }, AnswerNotTaken, ""),
+        (SipsTheAnswer, ServerLimits { answer: SHORT, ..usual() }, AnswerNotTaken, "200"),
     ];
     for (row, (slow, bounds, cut, status)) in rows.into_iter().enumerate() {
         let running = HttpTestServer::start(bounds, None).await;

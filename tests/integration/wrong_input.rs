@@ -106,7 +106,7 @@ fn flag_errors_show_the_closest_match_or_the_valid_range() {
 fn recording_errors_show_the_file_line_column_and_allowed_values() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let write = |name: &str, text: &str| {
-        fs::write(directory.path().join(name), text).expect("the test owns this file or process")
+        fs::write(directory.path().join(name), text).expect("the test owns this file or process");
     };
     write("right.csv", "timestamp,value\n2026-12-01 14:30:00,1\n");
     write("header.csv", "time;cpu;memory\n1;2;3\n");
@@ -150,7 +150,7 @@ fn recording_errors_show_the_file_line_column_and_allowed_values() {
 fn configuration_errors_show_the_file_line_and_column() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let write = |name: &str, text: &str| {
-        fs::write(directory.path().join(name), text).expect("the test owns this file or process")
+        fs::write(directory.path().join(name), text).expect("the test owns this file or process");
     };
     write("replica.toml", "data_dir = \"a\"\npeer = []\n");
     write("policy.toml", "[cycle]\nwindow = \"10\"\n");

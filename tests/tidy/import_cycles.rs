@@ -97,7 +97,7 @@ fn defining_module(named: &PathsByModule, place: &str, path: &[String]) -> Optio
         path.last() == name && inner.is_some_and(|inner| named.contains_key(&format!("{home}/{inner}")))
     };
     match named.get(&home).and_then(|paths| paths.iter().find(is_handed_on)) {
-        Some(path) => self::defining_module(named, &home, path),
+        Some(path) => defining_module(named, &home, path),
         None => Some(home),
     }
 }

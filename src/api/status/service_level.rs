@@ -171,7 +171,7 @@ impl NotReadyReason {
 #[doc(hidden)]
 impl StatusSnapshot {
     pub fn weigh(&mut self, parameters: &Parameters, is_settled: bool) {
-        self.update_service_level(parameters, is_settled)
+        self.update_service_level(parameters, is_settled);
     }
 }
 

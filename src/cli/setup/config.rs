@@ -70,10 +70,10 @@ pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failur
         }
         ConfigSubcommand::Example(ConfigExampleArgs { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
         ConfigSubcommand::Example(ConfigExampleArgs { replica: true, .. }) => {
-            output.document(REPLICA_EXAMPLE)?
+            output.document(REPLICA_EXAMPLE)?;
         }
         ConfigSubcommand::Example(ConfigExampleArgs { replica: false, .. }) => {
-            output.document(POLICY_EXAMPLE)?
+            output.document(POLICY_EXAMPLE)?;
         }
     }
     Ok(ExitCode::Done)

@@ -436,7 +436,7 @@ struct EndLine<'a> {
     account: Option<CostAndViolations>,
     desired: &'a [OrderedTargetState],
     last: Option<&'a PlantAnswer>,
-    #[serde(skip_serializing_if = "<[Idle]>::is_empty")]
+    #[serde(skip_serializing_if = "<[IdlePolicy]>::is_empty")]
     without_a_plan: &'a [IdlePolicy],
     digest: Digest,
 }

@@ -275,7 +275,7 @@ impl<D: Disk> ConsensusTask<D> {
                     self.input(Some(from), Input::Message { from, message });
                 }
                 BatchOutput::Ask(to, missing) => {
-                    self.queue_frame(Some(to), PeerPayload::Batch(missing), SendPriority::Urgent)
+                    self.queue_frame(Some(to), PeerPayload::Batch(missing), SendPriority::Urgent);
                 }
                 BatchOutput::Answer(to, whole) => {
                     self.queue_frame(Some(to), PeerPayload::Consensus(whole), SendPriority::Urgent);
@@ -394,7 +394,7 @@ impl<D: Disk> ConsensusTask<D> {
                 }
             }
             ConsensusRequest::Unsound(peer) => {
-                self.record_invalid_message(peer, ConductCounter::RefusedSignatures)
+                self.record_invalid_message(peer, ConductCounter::RefusedSignatures);
             }
             ConsensusRequest::Heed(caution) => self.input(None, Input::Caution(caution)),
             ConsensusRequest::Hinder(obstacle) => {
@@ -474,7 +474,7 @@ impl<D: Disk> ConsensusTask<D> {
                     self.install(checkpoint, snapshot, &restated)?;
                 }
                 Output::ServeFromJournal { to, request } => {
-                    self.send_journal_response(to, self.history.answer(&request))
+                    self.send_journal_response(to, self.history.answer(&request));
                 }
                 Output::ServeChunks { to, request } => {
                     let answer = self.history.chunks(&request);

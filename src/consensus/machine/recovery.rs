@@ -54,7 +54,7 @@ where
             | ConsensusRecord::Pbft(_) => self.recover(record)?,
             ConsensusRecord::CheckpointVote(vote) => self.recover_checkpoint(vote)?,
             ConsensusRecord::Forgotten(view) => {
-                self.lost_journal_view = self.lost_journal_view.max(Some(view))
+                self.lost_journal_view = self.lost_journal_view.max(Some(view));
             }
             ConsensusRecord::Committed { block, certificate, .. } => {
                 return self.replay_commit(block, certificate).map(Some);

@@ -573,7 +573,7 @@ pub struct HistoryStats {
 #[doc(hidden)]
 impl<D: Disk> ConsensusHistory<D> {
     pub fn name_state(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
-        self.stage_snapshot(height, snapshot, notes)
+        self.stage_snapshot(height, snapshot, notes);
     }
 
     pub fn base_for(&self, height: Height) -> Result<Option<CheckpointRecord>, ArchiveError> {

@@ -675,7 +675,7 @@ fn steps_within([from, to, back]: [u32; 3], [min, max, max_step]: [u32; 3]) -> b
 #[doc(hidden)]
 impl Freshness {
     pub fn notice(&mut self, head: &Certified<Head>, monotonic: Millis) {
-        self.record_head(head, monotonic)
+        self.record_head(head, monotonic);
     }
 }
 

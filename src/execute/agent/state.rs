@@ -541,7 +541,7 @@ pub struct ReceiptDetails {
 #[doc(hidden)]
 impl AgentState {
     pub fn begin(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal) {
-        self.start_applying(plan, before, aim)
+        self.start_applying(plan, before, aim);
     }
 }
 

@@ -398,45 +398,36 @@ impl ReplicatedState {
 
     fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let (cluster, epoch) = (self.committee.cluster(), self.committee.epoch());
-        let request = match VerifiedOperatorRequest::verify_under(
-            self.genesis.rules,
-            envelope,
-            &self.operators,
-            cluster,
-            epoch,
-        ) {
-            Ok(request) => request,
-            Err(error) => {
-                let why = OperatorRefusal::NotVerified(error.to_string());
-                changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
-                return;
-            }
-        };
+        let rules = self.genesis.rules;
+        let request =
+            match VerifiedOperatorRequest::verify_under(rules, envelope, &self.operators, cluster, epoch) {
+                Ok(request) => request,
+                Err(error) => {
+                    let why = OperatorRefusal::NotVerified(error.to_string());
+                    changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
+                    return;
+                }
+            };
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         let has_plan = |place| self.targets.newest_seq(place).is_some_and(|seq| seq > CycleNumber::ZERO);
-        if let Err(why) = check_supported_by_rules(&request, self.genesis.rules) {
+        if let Err(why) = check_supported_by_rules(&request, rules) {
             changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
             return;
         }
         let check = |motion: &Motion| self.conduct.check_motion(motion, request.operator(), parties);
-        match self.operations.apply_request(
-            &request,
-            parties,
-            check,
-            (self.agreed.now(), self.cycle),
-            has_plan,
-        ) {
+        let now = self.agreed.now();
+        match self.operations.apply_request(&request, parties, check, (now, self.cycle), has_plan) {
             Ok(RequestEffects { target_indexes, adopted }) => {
                 let mut facts = Vec::new();
                 match &request.request().request {
                     OperatorAction::Conduct { motion } => {
-                        facts = self.conduct.sign_motion(motion, &request, parties, self.agreed.now());
+                        facts = self.conduct.sign_motion(motion, &request, parties, now);
                     }
                     OperatorAction::Resume { .. } => self.resume(&target_indexes),
                     OperatorAction::Approve { .. } => {
-                        target_indexes.iter().for_each(|place| self.start_verification(*place))
-                    } // FOLD-G6
+                        target_indexes.iter().for_each(|index| self.start_verification(*index)); // FOLD-G6
+                    }
                     OperatorAction::Stop { .. }
                     | OperatorAction::BindAgent { .. }
                     | OperatorAction::UnbindAgent { .. }
@@ -445,19 +436,19 @@ impl ReplicatedState {
                     | OperatorAction::ChangePolicies { .. }
                     | OperatorAction::WithdrawPolicies {} => {}
                 }
+                // FOLD-H1
                 let shards: BTreeSet<usize> =
-                    target_indexes.iter().map(|place| place / SHARD_TARGETS).collect(); // FOLD-H1
+                    target_indexes.iter().map(|index| index / SHARD_TARGETS).collect();
                 let changes_keys = matches!(
                     request.request().request,
                     OperatorAction::BindAgent { .. }
                         | OperatorAction::UnbindAgent { .. }
                         | OperatorAction::ChangeAgents { .. }
                 );
-                let now = self.agreed.now();
                 let mut heads = Vec::new();
                 let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect(); // FOLD-O9
-                changes
-                    .push(FoldChange::OperatorRequestLogged { request: Box::new(request), heads: numbers });
+                let request = Box::new(request);
+                changes.push(FoldChange::OperatorRequestLogged { request, heads: numbers });
                 changes.extend(heads.into_iter().chain(facts.into_iter().map(FoldChange::from)));
                 let denied =
                     |place: &&usize| self.operations.target(**place).is_some_and(TargetControls::is_denied);

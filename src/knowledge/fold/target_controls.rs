@@ -352,7 +352,7 @@ impl AgentKey {
                 self.counter = counter;
             }
             ReceiptOrder::Late => {
-                self.replay_window |= replay_window_bit(self.counter - counter).unwrap_or(0)
+                self.replay_window |= replay_window_bit(self.counter - counter).unwrap_or(0);
             }
         }
         Some(turn)

@@ -456,7 +456,7 @@ impl TargetTable {
         let was_applied = pending.applied;
         match receipt.outcome {
             ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => {
-                (pending.applied, pending.answered) = (true, true)
+                (pending.applied, pending.answered) = (true, true);
             }
             ReceiptOutcome::Reverted {} => (pending.applied, pending.answered) = (false, true),
             // An applied plan stays in force, even if another agent or a later attempt refuses it.

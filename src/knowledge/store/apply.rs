@@ -249,7 +249,7 @@ async fn insert_changes(
                 }
             }
             FoldChange::OperatorRequestRefused { request: _, why } => {
-                refusals.push_operator_request(place, why)
+                refusals.push_operator_request(place, why);
             }
             FoldChange::EvidenceLogged(evidence) => {
                 decisions::insert_evidence(connection, place, evidence).await?;

@@ -261,10 +261,8 @@ impl StatementAnalyzer {
             Statement::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
                 let has_others = from.len() > 1 || delete.using.is_some();
-                self.write(
-                    Write::Delete,
-                    selected_rows(from.first()?, has_others, delete.selection.as_ref())?,
-                )?;
+                let rows = selected_rows(from.first()?, has_others, delete.selection.as_ref())?;
+                self.write(Write::Delete, rows)?;
             }
             Statement::Merge(merge) => {
                 let (name, rows) = matching_rows(&merge.table, true, Some(&merge.on))?;
@@ -277,10 +275,8 @@ impl StatementAnalyzer {
             Statement::Truncate(truncate) => {
                 for table in &truncate.table_names {
                     self.table(name_of(&table.name), true)?;
-                    self.write(
-                        Write::Delete,
-                        (name_of(&table.name), partition(truncate.partitions.as_ref())),
-                    )?;
+                    let rows = partition(truncate.partitions.as_ref());
+                    self.write(Write::Delete, (name_of(&table.name), rows))?;
                 }
             }
             Statement::Drop { names, .. } => {

@@ -439,6 +439,7 @@ type PlanCheckResult = Result<(), Vec<PlanViolation>>;
 /// the plan's desired slots (from 3), and the expected result.
 #[test]
 fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
+    use PlanViolation::{PolicyBudget, PolicySlots, Reversal};
     let acting = PolicyControls::ACTING;
     let per_hour = |slots| DirectionLimits { slots_per_hour: Some(slots), ..DirectionLimits::OPEN };
     let after = |secs| DirectionLimits { after_reversal: Millis::from_secs(secs), ..DirectionLimits::OPEN };
@@ -446,41 +447,13 @@ fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
     let (up, down, none): (EarlierSlotChanges, EarlierSlotChanges, EarlierSlotChanges) =
         (&[(900, 1, 3)], &[(900, 5, 3)], &[]);
     let rows: [(&str, PolicyControls, EarlierSlotChanges, u32, u32, PlanCheckResult); 14] = [
-        (
-            "in the band",
-            PolicyControls { up: band(4), ..acting },
-            none,
-            0,
-            6,
-            Err(vec![PlanViolation::PolicySlots]),
-        ),
+        ("in the band", PolicyControls { up: band(4), ..acting }, none, 0, 6, Err(vec![PolicySlots])),
         ("at the band", PolicyControls { up: band(3), down: band(4), ..acting }, none, 0, 6, Ok(())),
-        (
-            "too much up",
-            PolicyControls { up: per_hour(4), ..acting },
-            up,
-            0,
-            6,
-            Err(vec![PlanViolation::PolicySlots]),
-        ),
+        ("too much up", PolicyControls { up: per_hour(4), ..acting }, up, 0, 6, Err(vec![PolicySlots])),
         ("enough up", PolicyControls { up: per_hour(5), ..acting }, up, 0, 6, Ok(())),
         ("down does not matter", PolicyControls { down: per_hour(1), ..acting }, down, 0, 6, Ok(())),
-        (
-            "too much down",
-            PolicyControls { down: per_hour(2), ..acting },
-            down,
-            0,
-            2,
-            Err(vec![PlanViolation::PolicySlots]),
-        ),
-        (
-            "reverses too soon",
-            PolicyControls { up: after(901), ..acting },
-            down,
-            0,
-            6,
-            Err(vec![PlanViolation::Reversal]),
-        ),
+        ("too much down", PolicyControls { down: per_hour(2), ..acting }, down, 0, 2, Err(vec![PolicySlots])),
+        ("reverses too soon", PolicyControls { up: after(901), ..acting }, down, 0, 6, Err(vec![Reversal])),
         ("reverses after the delay", PolicyControls { up: after(900), ..acting }, down, 0, 6, Ok(())),
         (
             "reverses downwards too soon",
@@ -488,7 +461,7 @@ fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
             up,
             0,
             2,
-            Err(vec![PlanViolation::Reversal]),
+            Err(vec![Reversal]),
         ),
         (
             "a limit of one plan per hour",
@@ -496,7 +469,7 @@ fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
             up,
             0,
             6,
-            Err(vec![PlanViolation::PolicyBudget]),
+            Err(vec![PolicyBudget]),
         ),
         (
             "a limit of two plans per hour",
@@ -508,7 +481,7 @@ fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
         ),
         ("failed once", acting, up, 1, 6, Ok(())),
         ("failed twice", acting, up, 2, 6, Err(vec![PlanViolation::Policy])),
-        ("failed four times", acting, none, 4, 6, Err(vec![PlanViolation::PolicyBudget])),
+        ("failed four times", acting, none, 4, 6, Err(vec![PolicyBudget])),
     ];
     for (what, controls, moved, failures_in_a_row, to, expected) in rows {
         let mut genesis = backlog();

@@ -213,7 +213,7 @@ impl Contents {
                     segment.end = (SEGMENT_HEADER_BYTES + walk.at()) as u64;
                 }
                 Some(ScanItem::Damaged { bytes } | ScanItem::Tail { bytes }) => {
-                    open.push((offset, bytes as u64))
+                    open.push((offset, bytes as u64));
                 }
                 None => break,
             }

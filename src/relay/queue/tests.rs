@@ -563,7 +563,7 @@ fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashe
                     }
                 }
                 3..=5 => {
-                    held[sender].extend(queue.take(sender, take_limits(4, 300), NOW).unwrap_or_default())
+                    held[sender].extend(queue.take(sender, take_limits(4, 300), NOW).unwrap_or_default());
                 }
                 6..=8 if !held[sender].is_empty() => {
                     let chosen = dice.roll(held[sender].len());

@@ -128,12 +128,13 @@ impl ReplicaEventEmitter {
                     after: receipt.after,
                 }),
                 FoldChange::EffectSettled { target, seq, effect, .. } => {
+                    let (replica, effect) = (self.replica.clone(), effect.as_str().to_owned());
                     self.push(ReplicaEvent::EffectSettled {
-                        replica: self.replica.clone(),
+                        replica,
                         target: target.clone(),
                         seq: *seq,
-                        effect: effect.as_str().to_owned(),
-                    })
+                        effect,
+                    });
                 }
                 FoldChange::OperatorRequestLogged { request, .. } => {
                     self.push(ReplicaEvent::OperatorRequest {
@@ -141,7 +142,7 @@ impl ReplicaEventEmitter {
                         operator: request.operator().name.clone(),
                         digest: request.digest(),
                         request: request.request().request.to_string(),
-                    })
+                    });
                 }
                 FoldChange::OperatorRequestRefused { request, why } => {
                     self.request_refused(request.as_ref(), why);
@@ -155,10 +156,8 @@ impl ReplicaEventEmitter {
                 }),
                 FoldChange::EvidenceLogged(evidence) => self.evidence(evidence),
                 FoldChange::Conduct(fact) => {
-                    self.push(ReplicaEvent::Conduct {
-                        replica: self.replica.clone(),
-                        fact: (**fact).clone(),
-                    });
+                    let (replica, fact) = (self.replica.clone(), (**fact).clone());
+                    self.push(ReplicaEvent::Conduct { replica, fact });
                 }
                 FoldChange::ReportRefused { replica, why } => tracing::debug!(
                     target: LOG_TARGET, %replica, ?why, "a report was rejected"

@@ -127,7 +127,7 @@ impl Server {
                     serving.counters.record_termination(cut);
                     match Arc::clone(&turns).try_acquire_owned() {
                         Ok(turn) => {
-                            drop(connections.spawn(serving.clone().reject_over_capacity(stream, turn)))
+                            drop(connections.spawn(serving.clone().reject_over_capacity(stream, turn)));
                         }
                         // If the response cannot be written immediately, the client sees only a closed
                         // connection.

@@ -50,7 +50,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
                 }
                 CycleOutput::Submit(command) => submit.push(to_consensus_command(command)?),
                 CycleOutput::Decided(decided) => {
-                    then.extend(forged_endorsements(&member, &decided, me, &key))
+                    then.extend(forged_endorsements(&member, &decided, me, &key));
                 }
                 CycleOutput::Endorse(_)
                 | CycleOutput::Folded(_)

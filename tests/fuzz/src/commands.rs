@@ -193,7 +193,7 @@ pub(crate) fn drain_outputs(cycle: &mut Cycle, log: &mut LogGenerator) -> Decide
                     let bytes = plan.to_bytes();
                     assert_eq!(*digest, Digest::of(&bytes));
                     (decided.cycle.number(), (plan.target.as_str().to_owned(), bytes))
-                }))
+                }));
             }
             CycleOutput::Submit(command) => log.earlier_commands.push(command),
             CycleOutput::Seal(_)

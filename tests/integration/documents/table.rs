@@ -425,10 +425,7 @@ fn requests_with_a_wrong_signer_cluster_epoch_type_or_size_are_rejected() {
         ("a quorum's", seal(&body, &replica_keys())),
         ("the operator's and an owner's", seal(&body, &[key.clone(), owner_keys()[0].clone()])),
         ("nobody's", seal(&body, &[])),
-        (
-            "of another type",
-            crate::harness::fixture::sign_envelope(RECEIPT_TYPE, body.clone(), std::slice::from_ref(&key)),
-        ),
+        ("of another type", sign_envelope(RECEIPT_TYPE, body.clone(), std::slice::from_ref(&key))),
         ("for another cluster", of(OperatorRequest { cluster: Digest::of(b"other"), ..request() })),
         ("for another epoch", of(OperatorRequest { epoch: Epoch::new(2), ..request() })),
         ("of another version", of(OperatorRequest { v: 2, ..request() })),

@@ -237,6 +237,8 @@ impl ControlModel {
     }
 
     fn apply_change(&mut self, change: &FoldChange, logged: &mut Vec<NewlyLoggedPlan>) -> Result<(), String> {
+        use ConductFact::{ResponseBegan, ResponseEnded};
+        use ConductResponse::QuarantineProposed;
         self.note_setback(change);
         match change {
             FoldChange::TimeMoved(now) => {
@@ -286,18 +288,9 @@ impl ControlModel {
             }
             FoldChange::HeadDerived(head) => self.check_head(head),
             FoldChange::Conduct(fact) => {
-                if let ConductFact::ResponseBegan {
-                    replica,
-                    response: ConductResponse::QuarantineProposed,
-                    ..
-                } = **fact
-                {
+                if let ResponseBegan { replica, response: QuarantineProposed, .. } = **fact {
                     self.proposed.insert(replica);
-                } else if let ConductFact::ResponseEnded {
-                    replica,
-                    response: ConductResponse::QuarantineProposed,
-                } = **fact
-                {
+                } else if let ResponseEnded { replica, response: QuarantineProposed } = **fact {
                     self.proposed.remove(&replica);
                 }
                 Ok(())

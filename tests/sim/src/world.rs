@@ -296,7 +296,7 @@ impl<'a> ConsensusWorld<'a> {
             WorldEvent::Submit(index) => self.submit(index),
             WorldEvent::Errand(index) => self.submit_scheduled_request(index),
             WorldEvent::HandIn { command, at } => {
-                self.submit_to_replicas(CommandClass::Ordinary, &command, &at)
+                self.submit_to_replicas(CommandClass::Ordinary, &command, &at);
             }
             WorldEvent::Fault(index) => self.inject_fault(index),
             WorldEvent::Mend { from, to } => self.restore_link(from, to),
@@ -410,7 +410,7 @@ impl<'a> ConsensusWorld<'a> {
                 self.invariants.require(taken.is_ok(), || format!("{replica} refused its own timer"));
             }
             Some(Participant::Adversary(adversary)) if is_due(adversary.next_wake_ms()) => {
-                adversary.timer(now_ms)
+                adversary.timer(now_ms);
             }
             Some(Participant::Honest(_) | Participant::Adversary(_)) | None => {}
         }

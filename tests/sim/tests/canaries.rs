@@ -53,7 +53,7 @@ fn assign_adversaries(scenario: &mut Scenario, kinds: &[AdversaryKind]) {
 #[test]
 fn sending_before_syncing_is_detected() {
     assert_detected("left before it was durable", 4, |scenario| {
-        plant(scenario, InjectedBug::SendsBeforeSync)
+        plant(scenario, InjectedBug::SendsBeforeSync);
     });
 }
 
@@ -118,7 +118,7 @@ fn a_stall_caused_by_too_many_silent_adversaries_is_detected() {
     for (replicas, silent) in [(4, 2), (7, 3)] {
         let kinds = vec![AdversaryKind::Silent; silent];
         assert_detected("not committed everywhere", replicas, |scenario| {
-            assign_adversaries(scenario, &kinds)
+            assign_adversaries(scenario, &kinds);
         });
     }
 }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::{
     super::{
         Actuator as _, ActuatorError, SecretSource,
-        recorded::{EngineLimiter, PASSWORD, RecordedAirflow, USER},
+        recorded::{MockAirflowState, PASSWORD, RecordedAirflow, USER},
     },
     AirflowActuator, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget,
 };
@@ -100,7 +100,7 @@ async fn pool_slots_are_set_with_the_recorded_calls() {
         .expect("the change succeeds");
     assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(6));
     assert_eq!(
-        server.asked(),
+        server.take_requests(),
         [
             "GET /api/v2/pools/extract_pool",
             "GET /api/v2/pools/extract_pool",
@@ -124,7 +124,9 @@ async fn a_pool_keeps_its_own_include_deferred() {
         .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert!(server.asked().last().expect("a request was sent").contains(r#""include_deferred":true"#));
+    assert!(
+        server.take_requests().last().expect("a request was sent").contains(r#""include_deferred":true"#)
+    );
     assert!(server.engine().include_deferred);
 }
 
@@ -135,7 +137,7 @@ async fn the_default_pool_is_patched_with_slots_only() {
         .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert_eq!(server.asked(), [r#"PATCH /api/v2/pools/default_pool?update_mask=slots {"slots":6}"#]);
+    assert_eq!(server.take_requests(), [r#"PATCH /api/v2/pools/default_pool?update_mask=slots {"slots":6}"#]);
     assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(6));
 }
 
@@ -154,7 +156,7 @@ async fn a_dag_is_paused_and_unpaused() {
         .expect("the change succeeds");
     assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
     let patches: Vec<String> =
-        server.asked().into_iter().filter(|asked| asked.starts_with("PATCH")).collect();
+        server.take_requests().into_iter().filter(|asked| asked.starts_with("PATCH")).collect();
     assert_eq!(
         patches,
         [
@@ -188,7 +190,7 @@ async fn failed_tasks_are_cleared_per_run_after_a_dry_run_and_rollback_does_noth
         .await
         .expect("the change succeeds");
     assert_eq!(airflow.read(&plan).await.expect("the read succeeds"), plan.desired);
-    let asked = server.asked();
+    let asked = server.take_requests();
     assert_eq!(
         asked[0],
         "GET /api/v2/dags/flaky_ingest/dagRuns/~/taskInstances?end_date_gte=1970-01-01T00:00:00.001001Z\
@@ -212,7 +214,7 @@ async fn failed_tasks_are_cleared_per_run_after_a_dry_run_and_rollback_does_noth
         .set(&certified_plan(&plan), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("there is nothing to do");
-    assert!(server.asked().iter().all(|asked| asked.starts_with("GET")));
+    assert!(server.take_requests().iter().all(|asked| asked.starts_with("GET")));
 }
 
 #[tokio::test]
@@ -246,7 +248,7 @@ async fn failures_in_the_same_run_before_the_plan_period_are_not_cleared() {
     assert_eq!(server.engine().failed, Vec::<&str>::new());
     assert_eq!(server.engine().older, ["manual__one"]);
     let row = |is_dry, tasks: &str| (is_dry, "manual__one".to_owned(), tasks.to_owned());
-    assert_eq!(clear_requests(&server.asked()), [row(true, "[fetch]"), row(false, "[fetch,store]")]);
+    assert_eq!(clear_requests(&server.take_requests()), [row(true, "[fetch]"), row(false, "[fetch,store]")]);
 }
 
 #[tokio::test]
@@ -259,7 +261,7 @@ async fn only_mapped_indexes_that_failed_in_the_period_are_retried() {
         server.engine().clears_other_indexes = clears_other_indexes;
         let done =
             airflow.set(&certified_plan(&retry_plan(20)), ApplyGoal::Desired, PlanAttempt::FIRST).await;
-        let asked = clear_requests(&server.asked());
+        let asked = clear_requests(&server.take_requests());
         let named = r"[[fetch,3],store]".to_owned();
         assert_eq!(
             asked[1],
@@ -311,7 +313,7 @@ async fn nothing_is_cleared_above_the_task_limit_or_outside_the_period() {
         let error =
             airflow.set(&plan, ApplyGoal::Desired, PlanAttempt::FIRST).await.expect_err(reported).to_string();
         assert!(error.contains(&format!("{reported}; next:")), "{error}");
-        assert!(clear_requests(&server.asked()).iter().all(|(is_dry, ..)| *is_dry), "most {most}");
+        assert!(clear_requests(&server.take_requests()).iter().all(|(is_dry, ..)| *is_dry), "most {most}");
     }
     assert_eq!(server.engine().failed.len(), 2);
     let (after, until) = (UnixMillis::new(1), UnixMillis::new(1_000_000_000_000));
@@ -327,7 +329,7 @@ async fn nothing_is_cleared_above_the_task_limit_or_outside_the_period() {
 
 #[tokio::test]
 async fn a_partial_retry_reports_how_many_tasks_were_retried() {
-    let reported = async |change: &dyn Fn(&mut EngineLimiter)| {
+    let reported = async |change: &dyn Fn(&mut MockAirflowState)| {
         let (airflow, server, _directory) =
             start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
         change(&mut server.engine());

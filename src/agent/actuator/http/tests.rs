@@ -171,8 +171,11 @@ async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_
     );
     let keys = ["1-desired", "1-rollback", "2-desired"].map(|change| format!("{digest}-{change}"));
     assert_eq!(server.engine().runs, keys);
-    let last =
-        server.asked().into_iter().rfind(|asked| asked.starts_with("POST")).expect("a request was sent");
+    let last = server
+        .take_requests()
+        .into_iter()
+        .rfind(|asked| asked.starts_with("POST"))
+        .expect("a request was sent");
     assert!(last.contains(&format!("{} plan 37", plan().target)), "{last}");
 }
 
@@ -521,6 +524,11 @@ fn an_invalid_file_is_rejected_with_line_and_column() {
     ] {
         HttpFile::parse("engine.toml", &right, directory.path()).unwrap_or_else(|error| panic!("{error}"));
     }
+}
+
+#[test]
+fn a_missing_file_is_named_in_the_error() {
+    let directory = dir_with_token();
     let missing =
         HttpFile::read(&directory.path().join("missing.toml")).expect_err("there is none").to_string();
     assert!(missing.contains("missing.toml: cannot be read"), "{missing}");

@@ -166,7 +166,7 @@ impl ClusterWithLatency {
             let _ = cluster.handle_input(to.as_u16(), Input::Message { from, message });
         } else {
             (0..4).for_each(|place| {
-                cluster.handle_input(place, Input::Timer).expect("a timer input never fails")
+                cluster.handle_input(place, Input::Timer).expect("a timer input never fails");
             });
         }
     }

@@ -248,11 +248,11 @@ impl PeerInboxQueue {
 #[doc(hidden)]
 impl LinkInbox {
     pub fn let_pass(&mut self, passes: fn(&[u8]) -> bool) {
-        self.set_priority_filter(passes)
+        self.set_priority_filter(passes);
     }
 
     pub fn rest(&mut self, from: ReplicaIndex, span: Duration) {
-        self.pause_peer(from, span)
+        self.pause_peer(from, span);
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) fn open<D: Disk>(
 ) -> Result<(Journal<D>, JournalContents, JournalRecovery), JournalOpenError> {
     let mut entries = JournalContents::new();
     let (journal, recovery) = Journal::open(disk, config, |entry: JournalEntry<'_>| {
-        entries.push((entry.kind, entry.payload.to_vec()))
+        entries.push((entry.kind, entry.payload.to_vec()));
     })?;
     Ok((journal, entries, recovery))
 }

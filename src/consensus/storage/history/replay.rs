@@ -159,10 +159,10 @@ impl HistoryReplay {
             }
             CheckpointRecordPart::Note(_) => base.notes.push(location),
             CheckpointRecordPart::Block { block, certificate } => {
-                base.blocks.push((block, certificate, location))
+                base.blocks.push((block, certificate, location));
             }
             CheckpointRecordPart::HotStuff(safety) => {
-                base.safety = Some(ProtocolSafetyState::HotStuff(safety))
+                base.safety = Some(ProtocolSafetyState::HotStuff(safety));
             }
             CheckpointRecordPart::Pbft(safety) => base.safety = Some(ProtocolSafetyState::Pbft(safety)),
             CheckpointRecordPart::End => return self.finish_checkpoint_record(),

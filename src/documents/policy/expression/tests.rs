@@ -122,82 +122,32 @@ type InvalidExpressionCase =
 
 #[test]
 fn an_invalid_expression_is_rejected_at_the_invalid_step() {
-    let (x, zero, five) = (
-        || ExpressionStep::Input(0),
-        || ExpressionStep::Number(whole(0)),
-        || ExpressionStep::Number(whole(5)),
-    );
-    let more = || ExpressionStep::Compare(Comparison::More);
+    use ExpressionStep::{Absolute, Add, All, Any, Compare, Divide, Input, Negate, Number};
+    let (x, zero, five) = (|| Input(0), || Number(whole(0)), || Number(whole(5)));
+    let more = || Compare(Comparison::More);
     let rows: Vec<InvalidExpressionCase> = vec![
         ("a number", &["x"], vec![x()], 0, "a condition is needed"),
-        (
-            "a condition in a sum",
-            &["x"],
-            vec![x(), five(), more(), five(), ExpressionStep::Add],
-            2,
-            "a number is needed",
-        ),
-        (
-            "a number that is joined",
-            &["x"],
-            vec![x(), x(), five(), more(), ExpressionStep::All(2)],
-            0,
-            "a condition is",
-        ),
+        ("a condition in a sum", &["x"], vec![x(), five(), more(), five(), Add], 2, "a number is needed"),
+        ("a number that is joined", &["x"], vec![x(), x(), five(), more(), All(2)], 0, "a condition is"),
         ("too few operands", &["x"], vec![x(), more()], 1, "too few operands"),
         ("two of them", &["x"], vec![x(), five(), more(), x(), five(), more()], 5, "exactly one expression"),
         ("nothing", &[], vec![], 0, "exactly one expression"),
-        (
-            "always",
-            &["x"],
-            vec![x(), ExpressionStep::Absolute, ExpressionStep::Number(whole(-1)), more()],
-            3,
-            "always true",
-        ),
-        (
-            "never",
-            &["x"],
-            vec![five(), five(), more(), x(), five(), more(), ExpressionStep::Any(2)],
-            2,
-            "never true",
-        ),
-        ("by zero", &["x"], vec![x(), zero(), ExpressionStep::Divide, five(), more()], 2, "divides by zero"),
-        (
-            "an unknown series",
-            &["x"],
-            vec![ExpressionStep::Input(1), five(), more()],
-            0,
-            "unnamed or out of order",
-        ),
-        (
-            "not in order",
-            &["x", "y"],
-            vec![ExpressionStep::Input(1), x(), more()],
-            0,
-            "unnamed or out of order",
-        ),
+        ("always", &["x"], vec![x(), Absolute, Number(whole(-1)), more()], 3, "always true"),
+        ("never", &["x"], vec![five(), five(), more(), x(), five(), more(), Any(2)], 2, "never true"),
+        ("by zero", &["x"], vec![x(), zero(), Divide, five(), more()], 2, "divides by zero"),
+        ("an unknown series", &["x"], vec![Input(1), five(), more()], 0, "unnamed or out of order"),
+        ("not in order", &["x", "y"], vec![Input(1), x(), more()], 0, "unnamed or out of order"),
         ("an unread one", &["x", "y"], vec![x(), five(), more()], 2, "declared but not used"),
         ("a bad name", &["x y"], vec![x(), five(), more()], 2, "letters, digits"),
-        ("minus a number", &["x"], vec![x(), five(), ExpressionStep::Negate, more()], 2, "one step"),
+        ("minus a number", &["x"], vec![x(), five(), Negate, more()], 2, "one step"),
         (
             "joined twice",
             &["x"],
-            [x(), five(), more()]
-                .into_iter()
-                .cycle()
-                .take(9)
-                .chain([ExpressionStep::All(2), ExpressionStep::All(2)])
-                .collect(),
+            [x(), five(), more()].into_iter().cycle().take(9).chain([All(2), All(2)]).collect(),
             10,
             "a chain of",
         ),
-        (
-            "digits",
-            &["x"],
-            vec![x(), ExpressionStep::Number(Quantity::from_nanos(1 << 70)), more()],
-            1,
-            "18 digits",
-        ),
+        ("digits", &["x"], vec![x(), Number(Quantity::from_nanos(1 << 70)), more()], 1, "18 digits"),
         ("too long", &["x"], vec![x(); 129], 128, "at most 128 parts"),
     ];
     for (name, series, steps, at, why) in rows {

@@ -72,15 +72,7 @@ impl ReplicatedState {
     /// # Errors
     /// Returns a [`RestoreError`] if the bytes are malformed, inconsistent or from a different cluster.
     pub fn restored(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
-        let Self {
-            initial_genesis_digest,
-            genesis,
-            former_committees,
-            committee,
-            operators,
-            next_root: _,
-            ..
-        } = self;
+        let Self { initial_genesis_digest, genesis, former_committees, committee, operators, .. } = self;
         let written = *bytes;
         if read::<EncodedStateHeader>(bytes)?
             != EncodedStateHeader::of(*initial_genesis_digest, genesis.rules, committee)
@@ -99,12 +91,8 @@ impl ReplicatedState {
         if genesis.rules.reports_carry_a_selection() {
             selections.restore(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
         }
-        let (agreed, windows, histories, cycle): (
-            AgreedTime,
-            OpenWindows,
-            Vec<IndicatorHistory>,
-            CycleNumber,
-        ) = read(bytes)?;
+        let (agreed, windows): (AgreedTime, OpenWindows) = read(bytes)?;
+        let (histories, cycle): (Vec<IndicatorHistory>, CycleNumber) = read(bytes)?;
         let mut operations: OperatorState = read(bytes)?;
         let mut targets =
             TargetTable::restore(bytes, &genesis, || former_committees.iter().chain([committee]).rev())?;
@@ -119,15 +107,9 @@ impl ReplicatedState {
             (agreed.matches_size(size), "its replica times do not match the committee"),
             (windows.is_valid_for(size), "its open windows do not match the committee"),
             (histories.len() == genesis.indicators().count(), "it does not have one history per indicator"),
-            (
-                histories.iter().all(IndicatorHistory::is_within_limits),
-                "an indicator's history exceeds its size limit",
-            ),
+            (histories.iter().all(IndicatorHistory::is_within_limits), "an indicator's history is too long"),
             (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
-            (
-                operations.is_consistent_with(&genesis, operators),
-                "its operator state does not match the genesis or the root",
-            ),
+            (operations.is_consistent_with(&genesis, operators), "its operator state is inconsistent"),
             (conduct.matches_size(size), "its conduct state does not match the committee"),
             (evidence.is_valid(committee), "its evidence does not prove the recorded offences"),
         ];

@@ -27,8 +27,8 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
     let up = |slots| PolicyControls { up: per_hour(slots), ..acting };
     let down = |slots| PolicyControls { down: per_hour(slots), ..acting };
     let add = ActionKind::AddSlots;
-    const TWO_OWN_PLANS: EarlierPoolPlans = &[(3_000, "backlog", 1, 3), (600, "backlog", 4, 3)];
-    const OTHER_POLICYS_PLAN: EarlierPoolPlans = &[(3_000, "other", 1, 3)];
+    let own: EarlierPoolPlans = &[(3_000, "backlog", 1, 3), (600, "backlog", 4, 3)];
+    let others: EarlierPoolPlans = &[(3_000, "other", 1, 3)];
     // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, the
     // logged plans, and the expected decision.
     let rows: Vec<(&str, ActionKind, PolicyControls, EarlierPoolPlans, PolicyDecision)> = vec![
@@ -36,58 +36,58 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             "one slot left in the budget",
             add(3),
             up(3),
-            TWO_OWN_PLANS,
+            own,
             fired(slots(3), slots(4), Some(ChangeLimit::SlotsPerHour)),
         ),
         (
             "budget used up",
             add(3),
             up(2),
-            TWO_OWN_PLANS,
+            own,
             held(HoldReason::SlotsPerHour { until: Some(until(3_000, 3_600)) }),
         ),
-        ("down has a separate budget", add(-1), up(1), TWO_OWN_PLANS, fired(slots(3), slots(2), None)),
+        ("down has a separate budget", add(-1), up(1), own, fired(slots(3), slots(2), None)),
         (
             "down budget used up",
             add(-1),
             down(1),
-            TWO_OWN_PLANS,
+            own,
             held(HoldReason::SlotsPerHour { until: Some(until(600, 3_600)) }),
         ),
-        ("others do not count", add(3), up(3), OTHER_POLICYS_PLAN, fired(slots(3), slots(6), None)),
+        ("others do not count", add(3), up(3), others, fired(slots(3), slots(6), None)),
         (
             "after a move up",
             add(-1),
             PolicyControls { down: after(3_500), ..acting },
-            OTHER_POLICYS_PLAN,
+            others,
             held(HoldReason::Reversal { until: until(3_000, 3_500) }),
         ),
         (
             "long after",
             add(-1),
             PolicyControls { down: after(3_000), ..acting },
-            OTHER_POLICYS_PLAN,
+            others,
             fired(slots(3), slots(2), None),
         ),
         (
             "the same way",
             add(1),
             PolicyControls { up: after(3_500), ..acting },
-            OTHER_POLICYS_PLAN,
+            others,
             fired(slots(3), slots(4), None),
         ),
         (
             "hourly plan limit reached",
             add(1),
             PolicyControls { plans_per_hour: Some(2), ..acting },
-            TWO_OWN_PLANS,
+            own,
             held(HoldReason::PolicyPlansPerHour { until: Some(until(3_000, 3_600)) }),
         ),
         (
             "one plan left in the budget",
             add(1),
             PolicyControls { plans_per_hour: Some(3), ..acting },
-            TWO_OWN_PLANS,
+            own,
             fired(slots(3), slots(4), None),
         ),
     ];

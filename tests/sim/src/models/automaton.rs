@@ -441,8 +441,9 @@ impl Automaton {
 
 /// Removes the block size limit from a core's `Debug` output.
 fn without_block_limit(print: &str) -> String {
-    let (before, after) =
-        print.split_once(", room: ").expect("the core's Debug output includes its block size limit");
+    let (before, after) = print
+        .split_once(", block_size_limit: ")
+        .expect("the core's Debug output includes its block size limit");
     let after = after.trim_start_matches(|letter: char| letter.is_ascii_digit());
     format!("{before}{after}")
 }

@@ -185,97 +185,23 @@ fn a_series_that_only_one_replica_awaits_does_not_make_it_outlying() {
 
 #[test]
 fn awaited_series_contribute_to_a_value_but_do_not_count_as_samples() {
+    use IncreaseMode::{InWindow, Newest, Rate};
+    use PendingSeries::{Increase, Level, OverdueLevel, Unseen};
+    use SeriesAggregation::{Max, Min, Sum};
     let (five, gauge) = (number(5), level(&[3]));
     let counter = SeriesSummary::Increase { increase: number(3), samples: 1 };
     let rows = [
-        (
-            &gauge,
-            PendingSeries::Level(five),
-            Statistic::Last,
-            SeriesAggregation::Sum,
-            IncreaseMode::InWindow,
-            "8",
-        ),
-        (
-            &gauge,
-            PendingSeries::Level(five),
-            Statistic::Mean,
-            SeriesAggregation::Sum,
-            IncreaseMode::InWindow,
-            "4",
-        ),
-        (
-            &gauge,
-            PendingSeries::Level(five),
-            Statistic::Max,
-            SeriesAggregation::Max,
-            IncreaseMode::InWindow,
-            "5",
-        ),
-        (
-            &gauge,
-            PendingSeries::OverdueLevel(five),
-            Statistic::Last,
-            SeriesAggregation::Sum,
-            IncreaseMode::InWindow,
-            "3..8",
-        ),
-        (
-            &gauge,
-            PendingSeries::OverdueLevel(number(1)),
-            Statistic::Last,
-            SeriesAggregation::Min,
-            IncreaseMode::InWindow,
-            "1..3",
-        ),
-        (
-            &gauge,
-            PendingSeries::Unseen,
-            Statistic::Last,
-            SeriesAggregation::Sum,
-            IncreaseMode::InWindow,
-            "at least 3",
-        ),
-        (
-            &counter,
-            PendingSeries::Increase(five),
-            Statistic::Increase,
-            SeriesAggregation::Sum,
-            IncreaseMode::Newest,
-            "3..8",
-        ),
-        (
-            &counter,
-            PendingSeries::Increase(five),
-            Statistic::Increase,
-            SeriesAggregation::Sum,
-            IncreaseMode::InWindow,
-            "3",
-        ),
-        (
-            &counter,
-            PendingSeries::Unseen,
-            Statistic::Increase,
-            SeriesAggregation::Sum,
-            IncreaseMode::InWindow,
-            "3",
-        ),
-        (
-            &counter,
-            PendingSeries::Increase(five),
-            Statistic::Increase,
-            SeriesAggregation::Sum,
-            IncreaseMode::Rate,
-            "3",
-        ),
-        (
-            &counter,
-            PendingSeries::Unseen,
-            Statistic::Increase,
-            SeriesAggregation::Sum,
-            IncreaseMode::Rate,
-            "at least 3",
-        ),
+        (&gauge, Level(five), Statistic::Last, Sum, InWindow, "8"),
+        (&gauge, Level(five), Statistic::Mean, Sum, InWindow, "4"),
+        (&gauge, Level(five), Statistic::Max, Max, InWindow, "5"),
+        (&gauge, OverdueLevel(five), Statistic::Last, Sum, InWindow, "3..8"),
+        (&gauge, OverdueLevel(number(1)), Statistic::Last, Min, InWindow, "1..3"),
+        (&gauge, Unseen, Statistic::Last, Sum, InWindow, "at least 3"),
+        (&counter, Increase(five), Statistic::Increase, Sum, Newest, "3..8"),
+        (&counter, Increase(five), Statistic::Increase, Sum, InWindow, "3"),
+        (&counter, Unseen, Statistic::Increase, Sum, InWindow, "3"),
+        (&counter, Increase(five), Statistic::Increase, Sum, Rate, "3"),
+        (&counter, Unseen, Statistic::Increase, Sum, Rate, "at least 3"),
     ];
     for (sampled, awaited, statistic, combine, rises, expected) in rows {
         let mut summary = single_series(SeriesSummary::Awaited(awaited));
