@@ -152,7 +152,7 @@ fuzz seconds="60" *targets:
 # Kill replicas of a real cluster `kills` times under load, then during 100 epoch changes
 kill-loop kills="1000":
     QUORATE_KILLS={{kills}} cargo test --locked --test integration -- --nocapture kill_loop::replicas_killed_at_any_moment
-    QUORATE_SWITCHES=100 cargo test --locked --test integration -- --nocapture epochs::replicas_that_are_killed
+    QUORATE_SWITCHES=100 cargo test --locked --test integration -- --nocapture epochs::replicas_killed_during
 
 # Covers killed leaders, restarts, a first start and a Postgres outage.
 # Print a table of recovery times measured on real processes (takes a few minutes)
@@ -245,14 +245,14 @@ scaling-on-traces directory:
 
 # Regenerate docs/openapi.json, docs/metrics.md, the table in docs/conduct.md and the list of all messages
 references:
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_document_is_what_the_routes the_page_has_every_metric
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- every_message
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_committed_document_matches the_page_lists_every_metric
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- the_message_list
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --profile sim -p quorate-sim --test conduct
 
 # A test whose digest changed keeps failing until you pin the new digest in its source.
 # Regenerate tests/transcripts
 transcripts:
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --no-fail-fast --lib --test determinism -- has_its_own_version the_same_bytes_on_every_machine
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --no-fail-fast --lib --test determinism -- has_a_distinct_version the_same_bytes_on_every_machine
 
 # Run the demo on separate ports, then check its documents again with the Python verifier
 demo:

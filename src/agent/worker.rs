@@ -242,8 +242,7 @@ impl<A: Actuator> TargetWorker<A> {
                 // confirmed roster.
                 WorkerPermission::AwaitRoster if premises.1 => {}
                 WorkerPermission::AwaitRoster | WorkerPermission::Wait | WorkerPermission::Exit => {
-                    self.context.observations.forget(&self.trust.target);
-                    self.next_routine_read = None;
+                    self.stop_observing();
                     return Ok(());
                 }
             }
@@ -301,6 +300,12 @@ impl<A: Actuator> TargetWorker<A> {
             }
         }
         Ok(())
+    }
+
+    /// Drops the target's last observation, and cancels its next routine read.
+    fn stop_observing(&mut self) {
+        self.context.observations.forget(&self.trust.target);
+        self.next_routine_read = None;
     }
 
     async fn fetch_plan(&mut self, seq: CycleNumber, digest: Digest) -> Result<Option<Vec<u8>>, AgentError> {

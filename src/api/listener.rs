@@ -78,9 +78,9 @@ impl ListenerConfig {
         let missing = match (&self.tls, &self.tokens) {
             _ if address.ip().to_canonical().is_loopback() => return Ok(()),
             (Some(_), Some(_)) => return Ok(()),
-            (None, None) => "there is neither a certificate nor a file of tokens",
-            (None, Some(_)) => "there is no certificate",
-            (Some(_), None) => "there is no file of tokens",
+            (None, None) => "neither a TLS certificate nor a token file is configured",
+            (None, Some(_)) => "no TLS certificate is configured",
+            (Some(_), None) => "no token file is configured",
         };
         Err(UnprotectedAddress { address, missing })
     }

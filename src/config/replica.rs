@@ -402,7 +402,7 @@ fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<Data
         Ok(Some(DatabaseUrl(url)))
     } else {
         // The URL may contain a password, so the error does not include it.
-        Err(ConfigError::of_file("database_url", "must begin with postgres:// or postgresql://"))
+        Err(ConfigError::of_file("database_url", "must start with postgres:// or postgresql://"))
     }
 }
 

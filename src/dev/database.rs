@@ -34,7 +34,8 @@ impl fmt::Debug for DatabaseTemplate {
 pub enum DatabaseTemplateError {
     /// The URL does not have a Postgres scheme.
     #[error(
-        "must begin with postgres:// or postgresql://, such as postgres://me@localhost/quorate_{{replica}}"
+        "must start with postgres:// or postgresql://, such as \
+         postgres://me@localhost/quorate_{{replica}}"
     )]
     Scheme,
     /// The URL has no placeholder, so all replicas would share one database.

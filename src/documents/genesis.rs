@@ -197,7 +197,7 @@ pub enum GenesisError {
     #[error("parameters: {0}")]
     Parameters(&'static str),
     /// The number or size of the targets, sources or policies exceeds a limit.
-    #[error("{got} {what}; at most {most} are allowed")]
+    #[error("too many {what}: {got}, but at most {most} are allowed")]
     TooMany {
         /// The name of what was counted, such as `targets` or `policies`.
         what: &'static str,

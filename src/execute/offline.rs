@@ -46,7 +46,7 @@ pub enum DocumentsRefusal {
     #[error("head: it does not name target {0} exactly once")]
     NotNamed(TargetId),
     /// The head names another plan.
-    #[error("head: it names another plan for target {0}")]
+    #[error("head: it names a different plan for target {0}")]
     OtherPlan(TargetId),
 }
 

@@ -150,7 +150,7 @@ fn build_hazard(
     let name = nodes[first].pool.name.clone();
     let remedy = match nodes[first].sensor {
         None => format!("add a slot to pool {name}, and make its sensors deferrable or reschedule them"),
-        Some(_) => "fail one of the sensors: they wait for each other".to_owned(),
+        Some(_) => "deadlock: the sensors wait for each other; fail one of them".to_owned(),
     };
     let pool = Dataset { namespace: asked.run.namespace.clone(), name };
     let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);

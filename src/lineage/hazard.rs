@@ -126,7 +126,11 @@ fn letter(place: usize) -> String {
 
 impl fmt::Display for Hazard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (kind, confidence) = (<&str>::from(self.kind).replace('_', " "), <&str>::from(self.confidence));
+        let kind = match self.kind {
+            HazardKind::WaitingCircle => "deadlock".to_owned(),
+            kind => <&str>::from(kind).replace('_', " "),
+        };
+        let confidence = <&str>::from(self.confidence);
         writeln!(f, "{kind}, {confidence}: {}", self.dataset)?;
         for (place, HazardRun { job, run_id }) in self.runs.iter().enumerate() {
             match run_id {

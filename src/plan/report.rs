@@ -325,7 +325,7 @@ impl fmt::Display for PolicyDecision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Quiet { why } => write!(f, "quiet: {why}"),
-            Self::Found => f.write_str("found: the policy has no action"),
+            Self::Found => f.write_str("finding only: the policy has no action"),
             Self::Held { why } => write!(f, "held: {why}"),
             Self::Fired { target, from, to, limited_by } => {
                 write!(f, "fired: {target} from {from} to {to}{}", limit_suffix(*limited_by))

@@ -322,7 +322,7 @@ impl RelayStatusSource {
         let failure = if let Some(error) = &queue.broken {
             Some(error.to_string())
         } else if self.writer.is_stalled() {
-            Some("the disk does not answer".to_owned())
+            Some("the disk is not responding".to_owned())
         } else {
             None
         };

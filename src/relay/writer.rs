@@ -91,10 +91,10 @@ pub(crate) enum QueueWriterError {
     #[error("the relay cannot write to its queue: {0}")]
     Disk(#[from] DiskError),
     /// The disk did not respond within the commit timeout. The body may still become durable.
-    #[error("the relay's disk does not answer")]
+    #[error("the relay's disk is not responding")]
     Stalled,
     /// The writer's request channel is full.
-    #[error("too much telemetry is waiting already")]
+    #[error("the relay is overloaded: too much telemetry is waiting to be written")]
     Overloaded,
     /// The relay is shutting down.
     #[error("the relay is shutting down")]

@@ -259,10 +259,10 @@ pub(crate) fn describe(alarm: &CycleAlarm) -> String {
     };
     match alarm {
         CycleAlarm::Disagreement { subject, by, theirs, ours: Some(ours) } => {
-            format!("{by} endorses {theirs} as {}; this replica derived {ours}", name(subject))
+            format!("{by} signed the digest {theirs} for {}, but this replica derived {ours}", name(subject))
         }
         CycleAlarm::Disagreement { subject, by, theirs, ours: None } => {
-            format!("{by} endorses {theirs} as {}; this replica derived nothing", name(subject))
+            format!("{by} signed the digest {theirs} for {}, but this replica derived nothing", name(subject))
         }
         CycleAlarm::OwnContradiction { subject, endorsed, derived } => format!(
             "{} was previously endorsed as {endorsed} but is now derived as {derived}; refusing to \
@@ -333,8 +333,8 @@ impl fmt::Display for ReplicaEvent {
                 write!(f, "{replica} in force: {count} policies ({policies:?})")?;
                 match targets.as_slice() {
                     [] => {}
-                    [target] => write!(f, ", target {target} as changed")?,
-                    more => write!(f, ", targets {} as changed", some_names(more))?,
+                    [target] => write!(f, ", target {target} changed")?,
+                    more => write!(f, ", targets {} changed", some_names(more))?,
                 }
                 write!(f, ", signed by {signers}")
             }

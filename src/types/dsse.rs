@@ -75,7 +75,7 @@ pub enum EnvelopeError {
     #[error("the signature by key {0} does not verify")]
     BadSignature(KeyId),
     /// Fewer allowed keys signed than the threshold requires.
-    #[error("{got} of at least {needed} signatures")]
+    #[error("too few signatures: {got}, but at least {needed} are needed")]
     TooFewSignatures {
         /// The number of distinct allowed keys that signed.
         got: usize,

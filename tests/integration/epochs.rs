@@ -93,7 +93,7 @@ fn start_new(cluster: &mut ManualCluster, change: &EpochChangeFiles, place: usiz
     fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml"))
         .expect("the test has write access");
     let root = cluster.directory.path().join("root.json");
-    let join = change.substitute_paths(&guide_commands("8. Start it", &[])[0]);
+    let join = change.substitute_paths(&guide_commands("8. Start the new replica", &[])[0]);
     run_in(&home, &[&root, &change.next], &format!("{join} --http {http}"));
     cluster.start(place);
 }

@@ -154,7 +154,7 @@ impl fmt::Display for Explanation {
                 )
             }
             Anomaly::Shift { from, to } => {
-                write!(f, "the level moved from {} to {}", SixDigits(from), SixDigits(to))
+                write!(f, "the series' level shifted from {} to {}", SixDigits(from), SixDigits(to))
             }
             Anomaly::Burning { long, short, allowed, hours } => write!(
                 f,

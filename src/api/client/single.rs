@@ -136,7 +136,7 @@ impl ReplicaClient {
             is_complete &= expected.is_none_or(|expected| prev == expected);
             expected = Some(Digest::of(envelope.unverified_body()));
         }
-        let reason = || unavailable.unwrap_or_else(|| "the replica does not serve them".to_owned());
+        let reason = || unavailable.unwrap_or_else(|| "the replica does not serve this data".to_owned());
         Ok(PlanHistory { plans, unavailable: (!is_complete).then(reason) })
     }
 

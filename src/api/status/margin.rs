@@ -134,7 +134,7 @@ impl fmt::Display for Margin {
         }
         match liars {
             ..0 => f.write_str("; more replicas are suspected of lying than the cluster can tolerate")?,
-            0.. => write!(f, "; {liars} more may lie")?,
+            0.. => write!(f, "; {liars} more may be Byzantine")?,
         }
         if !missing.is_empty() {
             write!(f, "; no votes from {}", comma_separated(missing))?;

@@ -25,7 +25,7 @@ pub enum TokenFileError {
     #[error("there is no file of tokens {}; create it with `quorate token create`", .0.display())]
     Missing(PathBuf),
     /// The file cannot be read or written.
-    #[error("cannot use the file of tokens {}", path.display())]
+    #[error("cannot use the token file {}", path.display())]
     Io {
         /// The path of the token file.
         path: PathBuf,

@@ -81,9 +81,9 @@ pub enum JournalOpenError {
     },
     /// The directory has held records but now has none, so this replica's key must not sign again.
     #[error(
-        "the directory was used and holds no record any more. Votes may be missing, so this replica must not sign with \
-         its key again: restore the directory only from a copy made after this replica stopped. Without one it needs a new \
-         key (docs/recovery.md)"
+        "the directory was used before, but contains no records. Votes may be missing, so this replica \
+         must not sign with its key again: restore the directory only from a copy made after this \
+         replica stopped. Without one it needs a new key (docs/recovery.md)"
     )]
     Lost,
 }

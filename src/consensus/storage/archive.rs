@@ -47,10 +47,10 @@ pub enum ArchiveError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// The entry does not contain the block committed at this height.
-    #[error("the journal's entry for height {0} is not the block that was committed there")]
+    #[error("the journal's entry for height {0} does not match the committed block")]
     NotTheBlock(Height),
     /// The entries do not contain the certified snapshot for this height.
-    #[error("the journal's entries for the checkpoint at height {0} are not the snapshot that was certified")]
+    #[error("the journal's entries for the checkpoint at height {0} do not match the certified snapshot")]
     NotTheSnapshot(Height),
     /// The blocks have been pruned, so the requester must start from a checkpoint.
     #[error("the journal no longer holds blocks up to height {through}")]

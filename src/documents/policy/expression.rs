@@ -317,8 +317,8 @@ impl Expression {
     }
 }
 
-const NOT_A_NUMBER: &str = "a number is needed here, and this is a condition";
-const NOT_A_CONDITION: &str = "a condition is needed here, and this is a number";
+const NOT_A_NUMBER: &str = "expected a number, but found a condition";
+const NOT_A_CONDITION: &str = "expected a condition, but found a number";
 
 /// Returns whether `name` is a valid series name in an expression.
 #[must_use]

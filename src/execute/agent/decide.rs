@@ -368,7 +368,7 @@ impl fmt::Display for IdleReason {
             Self::StaleOnHold => "heads are stale and the newest one has the target on hold: leaving it unchanged",
             Self::RootExpired => "the root has expired: applying nothing new",
             Self::NoPlan => "the target has no plan",
-            Self::Removed => "the target was removed from the cluster: leaving it is",
+            Self::Removed => "the target was removed from the cluster: leaving it unchanged",
             Self::UpToDate => "up to date",
             Self::Unapproved => "the plan is not approved: applying nothing new",
             Self::Hold => "on hold: applying nothing new",

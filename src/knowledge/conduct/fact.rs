@@ -122,9 +122,11 @@ impl ConductFact {
 impl fmt::Display for ConductFact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::PatternBegan { replica, noted } => write!(f, "{replica} shows the pattern {noted}"),
+            Self::PatternBegan { replica, noted } => {
+                write!(f, "{replica} shows the misbehaviour pattern {noted}")
+            }
             Self::PatternEnded { replica, pattern } => {
-                write!(f, "{replica} no longer shows the pattern {pattern}")
+                write!(f, "{replica} no longer shows the misbehaviour pattern {pattern}")
             }
             Self::Standing { replica, standing } => write!(f, "{replica} has a standing of {standing}"),
             Self::ResponseBegan { replica, response, in_force, reasons } => {

@@ -44,10 +44,10 @@ impl fmt::Display for Motion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Settings { settings } => write!(f, "set {settings}"),
-            Self::Lift { replica } => write!(f, "lift all responses to {replica}"),
+            Self::Lift { replica } => write!(f, "lift all restrictions on {replica}"),
             Self::Quarantine { replica } => write!(f, "quarantine {replica}"),
             Self::Drill { drill } => write!(f, "drill: {drill}"),
-            Self::EndDrill {} => f.write_str("end the drill"),
+            Self::EndDrill {} => f.write_str("end the fault drill"),
         }
     }
 }

@@ -357,7 +357,7 @@ impl Analysis {
 
     fn log_changes(&mut self, flaws: Flaws, is_partial: bool) {
         for flawed in flaws.iter().filter(|flawed| self.flaws.count(flawed.flaw) == 0) {
-            tracing::warn!(target: LOG_TARGET, %flawed, "lineage events have a flaw");
+            tracing::warn!(target: LOG_TARGET, %flawed, "lineage events are incomplete or inconsistent");
         }
         match (self.was_partial, is_partial) {
             (false, true) => tracing::warn!(

@@ -137,12 +137,9 @@ impl ReplicaEventEmitter {
                     });
                 }
                 FoldChange::OperatorRequestLogged { request, .. } => {
-                    self.push(ReplicaEvent::OperatorRequest {
-                        replica: self.replica.clone(),
-                        operator: request.operator().name.clone(),
-                        digest: request.digest(),
-                        request: request.request().request.to_string(),
-                    });
+                    let (replica, operator) = (self.replica.clone(), request.operator().name.clone());
+                    let (digest, request) = (request.digest(), request.request().request.to_string());
+                    self.push(ReplicaEvent::OperatorRequest { replica, operator, digest, request });
                 }
                 FoldChange::OperatorRequestRefused { request, why } => {
                     self.request_refused(request.as_ref(), why);
@@ -168,11 +165,10 @@ impl ReplicaEventEmitter {
                 FoldChange::ReceiptRefused { target, why } => {
                     tracing::warn!(target: LOG_TARGET, ?target, ?why, "an ordered receipt was rejected and has no effect");
                 }
-                FoldChange::EpochEnded(next) => self.push(ReplicaEvent::EpochEnded {
-                    replica: self.replica.clone(),
-                    next: next.committee().epoch(),
-                    replicas: next.committee().size().replicas(),
-                }),
+                FoldChange::EpochEnded(next) => {
+                    let (replicas, next) = (next.committee().size().replicas(), next.committee().epoch());
+                    self.push(ReplicaEvent::EpochEnded { replica: self.replica.clone(), next, replicas });
+                }
                 FoldChange::Target { target, fact } => log_fact(target, fact),
                 FoldChange::RootRefused(why) => tracing::warn!(
                     target: LOG_TARGET, %why, "an ordered root was rejected and does not start an epoch"

@@ -105,9 +105,9 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductOverview)
     unlabelled_gauge(
         encoder,
         "threat_level",
-        "0 low, 1 medium, 2 high, 3 critical",
+        "The threat level: 0 low, 1 medium, 2 high, 3 critical",
         conduct.threat.level as i64,
     )?;
     let runs = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());
-    unlabelled_gauge(encoder, "drill", "1 while a drill runs", runs.into())
+    unlabelled_gauge(encoder, "drill", "1 while a fault drill runs", runs.into())
 }

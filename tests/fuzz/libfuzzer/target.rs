@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 
 use libfuzzer_sys::fuzz_target;
 use peak_alloc::PeakAlloc;
-use quorate_fuzz::{Target, run_within_its_bound};
+use quorate_fuzz::{Target, run_with_memory_limit};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
@@ -23,5 +23,5 @@ fn target() -> &'static Target {
 }
 
 fuzz_target!(init: { target().warm_up() }, |input: &[u8]| {
-    run_within_its_bound(target(), input, &ALLOCATOR);
+    run_with_memory_limit(target(), input, &ALLOCATOR);
 });

@@ -60,7 +60,8 @@ impl fmt::Display for OmittedInstances {
         let Self { policy, left_out, quiet } = self;
         write!(
             f,
-            "policy {policy}: {left_out} more instances, {quiet} of them quiet; --target PATTERN shows them"
+            "policy {policy}: {left_out} more instances, {quiet} of them without a symptom; --target \
+             PATTERN shows them"
         )
     }
 }

@@ -395,7 +395,7 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fm
             )?;
         } else if let Some(since) = target.agent_silent_since_ms {
             let problem =
-                target.agent_asked_ms.map_or("no agent has served it", |_| "its agent has been silent");
+                target.agent_asked_ms.map_or("no agent has connected", |_| "its agent has been silent");
             writeln!(f, "target {name}: {problem} since {}; its plans are not being applied", Utc(since))?;
         }
         if let Some(times) = target.contested {

@@ -60,7 +60,7 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
         let found = match kept.map(Equivocation::digest) {
             Some(kept) if kept == *contradiction => return Ok(()),
             Some(kept) => format!("it stopped because of {kept}"),
-            None => "it has not stopped".to_owned(),
+            None => "the agent is not halted, so there is nothing to clear".to_owned(),
         };
         Err(Failure::refused(anyhow::anyhow!(
             "the agent in {} has not stopped because of contradiction {contradiction}: {found}",
@@ -148,7 +148,11 @@ mod tests {
                 Err(failure) => failure.code(),
             }
         };
-        assert_eq!(code(proof.digest()), ExitCode::Refused, "it has not stopped");
+        assert_eq!(
+            code(proof.digest()),
+            ExitCode::Refused,
+            "the agent is not halted, so there is nothing to clear"
+        );
         {
             let (file, mut state) = open();
             state.raise_head(&certified_head(&head(7, Mode::Act)));

@@ -72,7 +72,7 @@ fn value_column(table: &CsvTable<'_>) -> Result<usize, TableError> {
         (Some(column), _) | (None, &[column]) => Ok(column),
         (None, _) => {
             let columns = table.names().join(", ");
-            let why = format!("the columns are {columns}; name the one to analyze `{VALUE_COLUMN}`");
+            let why = format!("the columns are {columns}; rename the column to analyze to `{VALUE_COLUMN}`");
             Err(TableError { line: table.header_line(), column: None, why })
         }
     }

@@ -59,7 +59,7 @@ pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode
             output.event(&suggestion(&wanted, &samples)?)?;
         }
     }
-    output.human_line("Choose the line that finds the incidents you know of and little else.")?;
+    output.human_line("Choose the setting that finds the incidents you know of, with few other alarms.")?;
     Ok(ExitCode::Done)
 }
 

@@ -32,7 +32,7 @@ pub enum HistoryOpenError {
     #[error("the journal contains an entry that this version does not recognize")]
     UnknownEntry,
     /// The first segments are missing, and no complete checkpoint record replaces them.
-    #[error("the journal lacks its first segments and holds no whole checkpoint to begin at")]
+    #[error("the first segments of the journal are missing, and it has no complete checkpoint to start from")]
     NoBeginning,
     /// A checkpoint record cannot be read back.
     #[error(transparent)]

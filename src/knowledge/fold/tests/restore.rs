@@ -214,7 +214,7 @@ fn a_fully_populated_state_round_trips() {
 /// replica with a different encoding must refuse the state instead of misreading it. The leading digests that
 /// identify the cluster's initial configuration are not part of the format and are skipped.
 #[test]
-fn the_form_of_a_state_has_its_own_version() {
+fn each_state_format_has_a_distinct_version() {
     let pinned = [
         (Rules::Two, 17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785"),
         (Rules::Three, 19, "1415ee14a3d13dad3ddce1b5b16deffd0958b43be2f858e6a63be2eae5a91e43"),

@@ -19,6 +19,7 @@ fn with_earlier_plans(plans: EarlierPoolPlans) -> SnapshotMutation {
 
 #[test]
 fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
+    use HoldReason::{PolicyPlansPerHour, Reversal, SlotsPerHour};
     let acting = PolicyControls::ACTING;
     let per_hour = |slots| DirectionLimits { slots_per_hour: Some(slots), ..DirectionLimits::OPEN };
     let after = |secs| DirectionLimits { after_reversal: Millis::from_secs(secs), ..DirectionLimits::OPEN };
@@ -39,28 +40,16 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             own,
             fired(slots(3), slots(4), Some(ChangeLimit::SlotsPerHour)),
         ),
-        (
-            "budget used up",
-            add(3),
-            up(2),
-            own,
-            held(HoldReason::SlotsPerHour { until: Some(until(3_000, 3_600)) }),
-        ),
+        ("up budget", add(3), up(2), own, held(SlotsPerHour { until: Some(until(3_000, 3_600)) })),
         ("down has a separate budget", add(-1), up(1), own, fired(slots(3), slots(2), None)),
-        (
-            "down budget used up",
-            add(-1),
-            down(1),
-            own,
-            held(HoldReason::SlotsPerHour { until: Some(until(600, 3_600)) }),
-        ),
+        ("down budget", add(-1), down(1), own, held(SlotsPerHour { until: Some(until(600, 3_600)) })),
         ("others do not count", add(3), up(3), others, fired(slots(3), slots(6), None)),
         (
             "after a move up",
             add(-1),
             PolicyControls { down: after(3_500), ..acting },
             others,
-            held(HoldReason::Reversal { until: until(3_000, 3_500) }),
+            held(Reversal { until: until(3_000, 3_500) }),
         ),
         (
             "long after",
@@ -81,7 +70,7 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             add(1),
             PolicyControls { plans_per_hour: Some(2), ..acting },
             own,
-            held(HoldReason::PolicyPlansPerHour { until: Some(until(3_000, 3_600)) }),
+            held(PolicyPlansPerHour { until: Some(until(3_000, 3_600)) }),
         ),
         (
             "one plan left in the budget",

@@ -1,4 +1,4 @@
-//! Checks the statements that replicas sign in PBFT. The formats are reimplemented from docs/formats.md.
+//! Checks the statements that replicas sign in PBFT. The formats are reimplemented from docs/statements.md.
 
 use std::collections::BTreeSet;
 

@@ -324,8 +324,8 @@ impl Automaton {
     /// its state after a restart.
     fn fingerprint(&self, local: &ModelReplica) -> Digest {
         let mut text = format!(
-            "{}{:?}{:?}{:?}",
-            without_block_limit(&format!("{:?}", local.core)),
+            "{:?}{:?}{:?}{:?}",
+            local.core,
             local.committed,
             local.asked,
             (local.client, local.restarts, local.commands)
@@ -437,13 +437,4 @@ impl Automaton {
     pub fn steps(&self) -> usize {
         self.steps.len()
     }
-}
-
-/// Removes the block size limit from a core's `Debug` output.
-fn without_block_limit(print: &str) -> String {
-    let (before, after) = print
-        .split_once(", block_size_limit: ")
-        .expect("the core's Debug output includes its block size limit");
-    let after = after.trim_start_matches(|letter: char| letter.is_ascii_digit());
-    format!("{before}{after}")
 }
