@@ -30,4 +30,5 @@ mod shipped_policies;
 mod store;
 mod stress;
 mod traffic;
+mod tutorial;
 mod wrong_input;
