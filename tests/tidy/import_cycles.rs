@@ -10,7 +10,8 @@ use super::{
     source::{paths, without_comments_and_strings, without_tests},
 };
 
-/// The crates that must have no import cycle. A nested crate comes before the crate whose directory contains it.
+/// The crates that must have no import cycle. A nested crate comes before the crate whose directory contains
+/// it.
 const ACYCLIC_CRATES: [&str; 8] = [
     "src/analyze/",
     "src/cli/",

@@ -1,8 +1,9 @@
 //! Checks project-specific rules on the text of the repository: import cycles, log targets, where I/O is
-//! allowed, where quorum arithmetic is allowed, citations of numbered rules, links, and forbidden phrases.
+//! allowed, where quorum arithmetic is allowed, citations of numbered rules, links, and wording.
 //!
 //! Style is left to the compiler, clippy and rustfmt. Invariant: every rule has a test that violates it.
 
+mod glossary;
 mod import_cycles;
 mod labels;
 mod links;
@@ -16,6 +17,7 @@ use std::{
     process::Command,
 };
 
+use glossary::check_glossary;
 use import_cycles::check_import_cycles;
 use labels::check_labels;
 use links::check_links;
@@ -30,9 +32,10 @@ fn the_repository_has_no_rule_violations() {
         .flat_map(|(path, text)| check(path, text))
         .chain(IO.iter().filter_map(|entry| check_io_entry(entry, &files)))
         .chain(check_labels(&files))
+        .chain(check_glossary(&files))
         .chain(check_import_cycles(&files))
         .chain(check_links(Path::new(env!("CARGO_MANIFEST_DIR")), &files))
-        .map(|breach| breach.to_string())
+        .map(|violation| violation.to_string())
         .collect();
     assert!(breaches.is_empty(), "{} violations:\n{}", breaches.len(), breaches.join("\n"));
 }
@@ -122,7 +125,8 @@ fn every_planted_bug_still_applies() {
 
 /// Returns the path, relative to the repository root, and the content of every text file in the project.
 fn project_files() -> Vec<(String, String)> {
-    const DIRECTORIES: &[&str] = &["src", "tests", "benches", "examples", "scripts", "docs", "migrations"];
+    const DIRECTORIES: &[&str] =
+        &["src", "tests", "benches", "examples", "scripts", "docs", "migrations", "dashboards"];
     const FILES: &[&str] =
         &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "justfile", "Cargo.toml"];
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -153,7 +157,9 @@ fn collect(root: &Path, directory: &Path, found: &mut Vec<(String, String)>) {
         let kind = path.extension().map_or("", |kind| kind.to_str().unwrap_or("not text"));
         let name = path.strip_prefix(root).expect("the path is under the repository root").to_string_lossy();
         match fs::read_to_string(&path) {
-            Ok(text) if EXTENSIONS.contains(&kind) => found.push((name.into_owned(), text)),
+            Ok(text) if EXTENSIONS.contains(&kind) || name.starts_with("dashboards/") => {
+                found.push((name.into_owned(), text))
+            }
             // These rules do not apply to binary files such as recordings and images.
             Ok(_) | Err(_) => {}
         }
