@@ -1,7 +1,8 @@
 //! Every path that was public in a release and is not documented in the crate root.
 //!
-//! Programs that use these paths must keep compiling, so nothing is removed here: when an item moves or is renamed, point its line at the
-//! new definition. Add nothing either. `tests/released_library.rs` checks the list.
+//! Programs that use these paths must keep compiling, so nothing is removed here: when an item moves or is
+//! renamed, point its line at the new definition. Add nothing either. `tests/released_library.rs` checks the
+//! list.
 
 #[cfg(feature = "service")]
 pub mod agent {

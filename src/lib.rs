@@ -1,7 +1,8 @@
 //! A MAPE-K control loop that no single machine, operator or bug can steer alone.
 //!
-//! Replicas owned by different parties agree on what was observed. Each derives the plan itself, and a plan takes effect only after a
-//! Byzantine quorum has signed the same bytes. This library offers the parts that are useful in other programs:
+//! Replicas owned by different parties agree on what was observed. Each derives the plan itself, and a plan
+//! takes effect only after a Byzantine quorum has signed the same bytes. This library offers the parts that
+//! are useful in other programs:
 //!
 //! | to | use |
 //! |---|---|
@@ -13,14 +14,14 @@
 //!
 //! # Features
 //!
-//! | feature | effect |
-//! |---|---|
-//! | `service` (default) | Everything that performs I/O or parses configuration: `recordings`, `consensus::tcp`, `control_loop::PolicyFile` and the `quorate` binary. |
-//! | `kafka` | The relay can read a Kafka topic. Builds librdkafka. |
-//! | `simulator` | Caches signature checks, for simulations in one process. It has no effect together with `service`. |
+//! - `service` (default): everything that performs I/O or parses configuration, which is `recordings`,
+//!   `consensus::tcp`, `control_loop::PolicyFile` and the `quorate` binary.
+//! - `kafka`: lets the relay read a Kafka topic. It builds librdkafka.
+//! - `simulator`: caches signature checks, for simulations in one process. It has no effect together with
+//!   `service`.
 //!
-//! Depend on this crate only. The `quorate-*` crates behind it are internal and change without notice. Paths from earlier releases keep
-//! working, but are hidden from this documentation.
+//! Depend on this crate only. The `quorate-*` crates behind it are internal and change without notice. Paths
+//! from earlier releases keep working, but are hidden from this documentation.
 
 #[doc(hidden)]
 mod compat;
@@ -69,8 +70,9 @@ pub mod documents {
 
 /// Byzantine consensus on commands, which are opaque bytes.
 ///
-/// [`LocalCommittee`](consensus::LocalCommittee) runs a whole committee in one process on virtual time. `tcp` runs one replica over real
-/// connections. To use your own transport, drive a [`Core`](consensus::Core): it takes inputs, returns outputs and performs no I/O.
+/// [`LocalCommittee`](consensus::LocalCommittee) runs a whole committee in one process on virtual time. `tcp`
+/// runs one replica over real connections. To use your own transport, drive a [`Core`](consensus::Core): it
+/// takes inputs, returns outputs and performs no I/O.
 ///
 #[doc = concat!("```\n", include_str!("../examples/hotstuff2.rs"), "```")]
 pub mod consensus {
@@ -99,23 +101,25 @@ pub mod consensus {
     }
 }
 
-/// Anomaly detectors. Each takes one sample at a time, uses bounded memory, and returns the same result on every machine.
+/// Anomaly detectors. Each takes one sample at a time, uses bounded memory, and returns the same result on
+/// every machine.
 ///
 /// ```
 /// use quorate::{
-///     detectors::{Detector, Novelty, Sample},
+///     detectors::{Novelty, SeriesDetector, SeriesSample},
 ///     types::{Quantity, UnixMillis},
 /// };
 ///
-/// let mut detector = Detector::Novelty(Box::new(Novelty::new()));
-/// let mut look = |minute: u64, value: u64| {
-///     detector.look(Sample { at: UnixMillis::new(minute * 60_000), value: Quantity::from_u64(value) })
+/// let mut detector = SeriesDetector::Novelty(Box::new(Novelty::new()));
+/// let mut observe = |minute: u64, value: u64| {
+///     let at = UnixMillis::new(minute * 60_000);
+///     detector.observe(SeriesSample { at, value: Quantity::from_u64(value) })
 /// };
 /// for minute in 0..2_000 {
-///     look(minute, minute % 7);
+///     observe(minute, minute % 7);
 /// }
-/// assert!(look(2_000, 2_000 % 7).finding.is_none());
-/// assert!((2_001..2_005).any(|minute| look(minute, 500).finding.is_some()));
+/// assert!(observe(2_000, 2_000 % 7).finding.is_none());
+/// assert!((2_001..2_005).any(|minute| observe(minute, 500).finding.is_some()));
 /// ```
 pub mod detectors {
     pub use quorate_analyze::series::{
@@ -129,11 +133,13 @@ pub mod detectors {
 /// ```
 /// use quorate::recordings;
 ///
-/// # let path = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/temporal-delta.otlp.gz"));
+/// # let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/temporal-delta.otlp.gz");
+/// # let path = std::path::Path::new(path);
 /// let requests = recordings::read(path)?;
 ///
 /// let request = requests.iter().find(|request| request.is_metrics()).ok_or("no metrics")?;
-/// let batch = recordings::decode(&request.body, request.content_type.as_deref(), request.content_encoding.as_deref())?;
+/// let (content_type, encoding) = (request.content_type.as_deref(), request.content_encoding.as_deref());
+/// let batch = recordings::decode(&request.body, content_type, encoding)?;
 /// assert!(!batch.is_empty());
 ///
 /// let totals = recordings::totals(&requests);
@@ -152,7 +158,8 @@ pub mod recordings {
     pub use quorate_monitor::{Batch, BatchPoint, MetricKind, MetricSample, SampleValue};
 }
 
-/// The production control loop on virtual time, against a [`BacktestPlant`](control_loop::BacktestPlant): your model of the controlled system.
+/// The production control loop on virtual time, against a [`BacktestPlant`](control_loop::BacktestPlant):
+/// your model of the controlled system.
 ///
 #[cfg_attr(feature = "service", doc = concat!("```\n", include_str!("../examples/control_loop.rs"), "```"))]
 pub mod control_loop {

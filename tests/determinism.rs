@@ -62,7 +62,8 @@ impl ReplayPlant {
     }
 }
 
-/// Generates 4,000 windows of a noisy latency near 45 ms, with two spikes, a dip, a level shift and an outage.
+/// Generates 4,000 windows of a noisy latency near 45 ms, with two spikes, a dip, a level shift and an
+/// outage.
 ///
 /// The arithmetic is in whole microseconds, so the input is the same on every machine.
 fn generated_latency() -> ReplayPlant {
@@ -259,7 +260,8 @@ impl BacktestLog {
     }
 }
 
-/// Runs a backtest and compares it with its transcript. Returns the totals of plans and findings, and the digest.
+/// Runs a backtest and compares it with its transcript. Returns the totals of plans and findings, and the
+/// digest.
 fn check(
     name: &str,
     rules: Rules,

@@ -1,4 +1,5 @@
-//! Programs written against the library of a release still compile, unchanged, and that release's tests of the library still pass.
+//! Programs written against the library of a release still compile, unchanged, and that release's tests of
+//! the library still pass.
 //!
 //! If one fails, restore the old path in `src/compat.rs`. Never edit the programs.
 #![cfg(feature = "service")]

@@ -152,7 +152,8 @@ impl CapacityDetector {
         arrivals: IndicatorReading,
         side: WorkloadReadings,
     ) -> Option<DetectedSymptom> {
-        // ANA-C10. A counter may be silent because nothing arrives. A gauge is silent only while its exporter is down.
+        // ANA-C10. A counter may be silent because nothing arrives. A gauge is silent only while its exporter
+        // is down.
         let is_down = matches!(
             (arrivals, side.backlog),
             (

@@ -1,4 +1,5 @@
-//! The HTTP API that replicas, relays and agents serve: its wire types, its access control ([`listener`], [`tokens`]) and its [`client`].
+//! The HTTP API that replicas, relays and agents serve: its wire types, its access control ([`listener`],
+//! [`tokens`]) and its [`client`].
 //!
 //! The names and doc comments of the wire types are the source of the schemas in `docs/openapi.json`.
 

@@ -36,7 +36,7 @@ pub struct ListenerFlags {
     /// The certificate's private key (PEM); only its owner may have read access
     #[arg(long, env = "QUORATE_TLS_KEY", value_name = "FILE", requires = "tls_certificate")]
     pub tls_key: Option<PathBuf>,
-    /// The file of tokens that clients authenticate with; manage it with `quorate token`
+    /// The token file that clients authenticate with; manage it with `quorate token`
     #[arg(long, env = "QUORATE_TOKENS", value_name = "FILE")]
     pub tokens: Option<PathBuf>,
 }
@@ -235,9 +235,9 @@ mod tests {
             let address = address.parse().expect("an address");
             assert_eq!(both.allows(address), Ok(()), "{address}");
             for (config, words) in [
-                (&bare, "and there is neither a certificate nor a file of tokens"),
-                (&encrypted, "and there is no file of tokens"),
-                (&guarded, "and there is no certificate"),
+                (&bare, "and neither a TLS certificate nor a token file is configured"),
+                (&encrypted, "and no token file is configured"),
+                (&guarded, "and no TLS certificate is configured"),
             ] {
                 let error = config.allows(address).expect_err("it is not protected").to_string();
                 assert!(error.contains(words) && error.contains("listen on 127.0.0.1"), "{error}");

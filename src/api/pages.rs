@@ -32,7 +32,8 @@ pub struct TargetPage {
 pub struct PoliciesPage {
     /// The policies in force, and the signatures for proposed changes.
     pub status: PoliciesStatus,
-    /// SHA-256 of the whole text. If the joined pages have another digest, the policies changed while they were read.
+    /// SHA-256 of the whole text. If the joined pages have another digest, the policies changed while they
+    /// were read.
     pub digest: Digest,
     /// At most 1 MiB of the text.
     pub text: String,
@@ -65,7 +66,8 @@ pub fn page_after<'a, T: Clone + 'a>(
     (page.into_iter().cloned().collect(), next)
 }
 
-/// Returns the page of `text` that starts at this byte, and the offset of the next page. Returns `None` if no character starts there.
+/// Returns the page of `text` that starts at this byte, and the offset of the next page. Returns `None` if no
+/// character starts there.
 #[must_use]
 pub fn text_page(text: &str, offset: usize) -> Option<(&str, Option<usize>)> {
     let rest = text.get(offset..)?;
@@ -74,7 +76,8 @@ pub fn text_page(text: &str, offset: usize) -> Option<(&str, Option<usize>)> {
 }
 
 impl StatusSnapshot {
-    /// Returns a copy in which the lists that grow with the fleet are empty: `targets`, `findings` and `hindered`.
+    /// Returns a copy in which the lists that grow with the fleet are empty: `targets`, `findings` and
+    /// `hindered`.
     #[must_use]
     pub fn summary(&self) -> Self {
         Self {

@@ -1,8 +1,8 @@
 //! The backtest loop. It advances virtual time in steps and alternates between the plant and the committee
 //! (rules BACKTEST-L1, BACKTEST-L5 and BACKTEST-L7).
 //!
-//! It does no I/O and starts no process; a [`BacktestPlant`] is a single function. Invariant: the committee never
-//! receives a sample before the end of the step in which it was measured.
+//! It does no I/O and starts no process; a [`BacktestPlant`] is a single function. Invariant: the committee
+//! never receives a sample before the end of the step in which it was measured.
 
 use std::collections::BTreeMap;
 

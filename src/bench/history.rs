@@ -1,8 +1,9 @@
 //! The memory of a replica after every target of a fleet has had many plans.
 //!
-//! A complete replica, the only member of its committee, runs in this process. The driver posts telemetry and receipts over HTTP, and
-//! skips the wall clock ahead by a quarter of an hour after each round, so a day passes in minutes. Invariant: a round ends only when
-//! every target's plan and receipt are logged and stored.
+//! A complete replica, the only member of its committee, runs in this process. The driver posts telemetry and
+//! receipts over HTTP, and skips the wall clock ahead by a quarter of an hour after each round, so a day
+//! passes in minutes. Invariant: a round ends only when every target's plan and receipt are logged and
+//! stored.
 
 use std::{fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -297,7 +298,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Posts every target's backlog at the start of a window, and tries again until the replica has accepted all of it.
+    /// Posts every target's backlog at the start of a window, and tries again until the replica has accepted
+    /// all of it.
     async fn post_backlogs(&self, bodies: &mut RequestBodies) {
         let url = format!("{}/v1/metrics", self.url);
         // The monitor rejects points until it has caught up with a skip. This point matches no target.
@@ -336,7 +338,8 @@ impl Driver {
         }
     }
 
-    /// Checks that the replica still serves all plans of one target, so that memory was not saved by losing them.
+    /// Checks that the replica still serves all plans of one target, so that memory was not saved by losing
+    /// them.
     async fn check_served(&self, plans: usize) -> Result<(), HistoryBenchError> {
         let Some((target, ..)) = self.round.borrow().logged.first().cloned() else { return Ok(()) };
         let history = ReplicaClient::new(self.client.clone(), &self.url).plans(&target, plans + 1).await?;

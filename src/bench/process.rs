@@ -55,7 +55,8 @@ impl ProcessUsage {
     }
 
     fn parse(stat: &str, status: &str) -> Result<Self, (bool, &'static str)> {
-        // The process name, in parentheses, may contain any character. The fields after it are numbered from 3.
+        // The process name, in parentheses, may contain any character. The fields after it are numbered
+        // from 3.
         let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
         let field = |number: usize| fields.split_whitespace().nth(number - 3)?.parse::<u32>().ok();
         let user = field(14).ok_or((true, "the user CPU time"))?;

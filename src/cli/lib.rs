@@ -41,7 +41,7 @@ Examples:
   quorate stop --all --operator-key operator.key
       emergency stop: no agent applies a new plan until `quorate resume`
 
-Run `quorate COMMAND --help` for details.
+Run `quorate COMMAND --help` for details. New users should start with docs/tutorial.md.
 
 Exit codes:
   0 done, 1 failed, 2 usage, 3 degraded, 4 refused (verification, permission), 78 configuration";

@@ -187,8 +187,9 @@ pub enum BootstrapError {
     Root(#[from] RootError),
 }
 
-/// Rejects parameters that replicas can run with but that are unsuitable for a new cluster. [`create_cluster`] does
-/// not call this function, because tests and experiments need checkpoints after a few blocks.
+/// Rejects parameters that replicas can run with but that are unsuitable for a new cluster.
+/// [`create_cluster`] does not call this function, because tests and experiments need checkpoints after a few
+/// blocks.
 ///
 /// # Errors
 /// Returns [`BootstrapError::Interval`] if the checkpoint interval is too small.
@@ -230,8 +231,8 @@ pub fn create_cluster_with_agent_keys(
     create_cluster_with_peers(bootstrap, agent_keys, &listening_addresses(&bootstrap.replicas))
 }
 
-/// Creates a cluster like [`create_cluster_with_agent_keys`]. The replicas connect to each other at `peers`, such as DNS names,
-/// instead of at their listen addresses.
+/// Creates a cluster like [`create_cluster_with_agent_keys`]. The replicas connect to each other at `peers`,
+/// such as DNS names, instead of at their listen addresses.
 ///
 /// # Errors
 /// Returns the same errors as [`create_cluster`].

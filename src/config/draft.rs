@@ -173,11 +173,11 @@ impl Draft {
         Self { parties, rules, protocol, owners_needed, ..Self::new(until) }
     }
 
-    /// Returns the rules that a next root gets unless others are requested: those in force, or newer ones that need no upgrade
-    /// of agents.
+    /// Returns the rules that a next root gets unless others are requested: those in force, or newer ones
+    /// that need no upgrade of agents.
     ///
-    /// A first root does not state its rules, so [`Self::of`] and [`Self::next`] assume the oldest. In the first epoch, pass the
-    /// rules of the genesis to this function and the result to [`Self::set_rules`].
+    /// A first root does not state its rules, so [`Self::of`] and [`Self::next`] assume the oldest. In the
+    /// first epoch, pass the rules of the genesis to this function and the result to [`Self::set_rules`].
     #[must_use]
     pub fn default_rules(in_force: Option<u32>) -> u32 {
         let known = (Rules::OLDEST.number()..=Rules::NEWEST.number()).filter_map(Rules::numbered);

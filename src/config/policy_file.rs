@@ -71,7 +71,8 @@ pub struct GenesisDefaults {
     pub agents: BTreeMap<TargetId, PublicKey>,
     /// The owner of the targets that specify none.
     pub owner: Option<String>,
-    /// The rules to use if the file specifies none. For the genesis of an existing cluster, these are rules 1.
+    /// The rules to use if the file specifies none. For the genesis of an existing cluster, these are
+    /// rules 1.
     pub rules: Rules,
 }
 

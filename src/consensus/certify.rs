@@ -187,7 +187,8 @@ struct OpenSubject {
     digest: Digest,
     signatures: BTreeMap<ReplicaIndex, Signature>,
     contradicted_by: BTreeMap<ReplicaIndex, Digest>,
-    /// The first endorsement of each peer, with its valid pledge. Boxed, because a map node reserves space for eleven values.
+    /// The first endorsement of each peer, with its valid pledge. Boxed, because a map node reserves space
+    /// for eleven values.
     first_endorsements: BTreeMap<ReplicaIndex, Box<Endorsement>>,
     certified: bool,
 }

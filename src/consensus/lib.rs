@@ -91,9 +91,9 @@
 //! - **CONS-K4** A request for blocks below the oldest checkpoint record gets a "gone" response, which holds
 //!   the request and the newest checkpoint. The response counts only for the request that is outstanding at
 //!   that peer, and remains in effect until the same peer delivers some of the blocks. If f + 1 of the peers
-//!   asked for one certificate's blocks respond this way, at least one honest peer no longer has them. The (f +
-//!   1)-th highest verified checkpoint is no higher than one that an honest peer sent. It becomes the target
-//!   of a *state transfer* if it is above the newest committed height. A diverged replica requests the
+//!   asked for one certificate's blocks respond this way, at least one honest peer no longer has them. The
+//!   (f + 1)-th highest verified checkpoint is no higher than one that an honest peer sent. It becomes the
+//!   target of a *state transfer* if it is above the newest committed height. A diverged replica requests the
 //!   certified state of the diverging height immediately. Chunks are requested from all peers round-robin,
 //!   and each is verified separately against the certified root. A peer that sends an invalid chunk or times
 //!   out is asked last. A checkpoint record that a peer is downloading is retained for a few more

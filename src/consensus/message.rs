@@ -75,7 +75,8 @@ impl Proposal {
     /// Verifies the proposer's signature, but not the certificates inside the proposal.
     ///
     /// # Errors
-    /// Returns [`ConsensusVerifyError`] if the proposer is not a committee member or the signature is invalid.
+    /// Returns [`ConsensusVerifyError`] if the proposer is not a committee member or the signature is
+    /// invalid.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let certificates = self.certificates_digest();
         let statement = proposal_statement(committee, self.block.view(), self.block.id(), certificates);
@@ -123,8 +124,8 @@ impl Timeout {
     /// Verifies the sender's signature, but not the certificates inside the timeout.
     ///
     /// # Errors
-    /// Returns [`ConsensusVerifyError`] if the sender is not a committee member, the signature is invalid, or the
-    /// QC is not from an earlier view.
+    /// Returns [`ConsensusVerifyError`] if the sender is not a committee member, the signature is invalid, or
+    /// the QC is not from an earlier view.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let statement = timeout_statement(committee, self.view, self.high_qc.view);
         check_signature(committee, self.sender, &statement, &self.signature)?;

@@ -1,8 +1,8 @@
 //! Computes the health level of the control loop for the status. The API renders the result as text, and the
 //! simulator compares it with the ground truth.
 //!
-//! The control loop does not depend on this module. Invariant: the level is [`HealthLevel::Full`] only if there is
-//! no [`HealthProblem`].
+//! The control loop does not depend on this module. Invariant: the level is [`HealthLevel::Full`] only if
+//! there is no [`HealthProblem`].
 
 use std::collections::BTreeMap;
 

@@ -129,8 +129,8 @@ impl Cycle {
     }
 }
 
-/// A writer that splits its input into chunks as [`StateSnapshot::of`] does, so that a large state is never in
-/// memory twice.
+/// A writer that splits its input into chunks as [`StateSnapshot::of`] does, so that a large state is never
+/// in memory twice.
 #[derive(Default)]
 struct ChunkWriter {
     chunks: Vec<Arc<[u8]>>,

@@ -587,8 +587,8 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     assert_eq!(certified.digest(), others[0].digest);
 }
 
-/// When the format of a snapshot changes, raise `Rules::state_version` and pin the new digest here. A replica must refuse another
-/// format, not misread it.
+/// When the format of a snapshot changes, raise `Rules::state_version` and pin the new digest here. A replica
+/// must refuse another format, not misread it.
 #[test]
 fn each_snapshot_format_has_a_distinct_version() {
     let pinned = [

@@ -93,7 +93,8 @@ mod tests {
         let mut command = Command::new("sleep");
         command.arg(seconds).env(DIRECTORY_VARIABLE, directory).stdin(Stdio::null());
         let child = command.spawn().expect("`sleep` is installed");
-        // `spawn` returns while the kernel is still replacing the program: its environment reads as empty until then.
+        // `spawn` returns while the kernel is still replacing the program: its environment reads as empty
+        // until then.
         while find_processes(directory).is_empty() {
             std::thread::sleep(POLL);
         }

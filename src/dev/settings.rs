@@ -179,7 +179,8 @@ impl DevSettings {
     /// none are saved.
     ///
     /// # Errors
-    /// Returns [`DevSettingsError`] if the cluster was created with different settings, or not by `quorate dev`.
+    /// Returns [`DevSettingsError`] if the cluster was created with different settings, or not by
+    /// `quorate dev`.
     pub(crate) fn resolve(
         directory: &Path,
         asked: &DevOptions,

@@ -1,4 +1,5 @@
-//! The checksummed header that starts each segment of the journal and of the relay's queue, and the salt it carries.
+//! The checksummed header that starts each segment of the journal and of the relay's queue, and the salt it
+//! carries.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;

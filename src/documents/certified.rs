@@ -176,10 +176,12 @@ impl<T: QuorumDocument> Certified<T> {
     }
 }
 
-/// Wraps this replica's own document without checking its signatures, which the collector has verified one by one (CERT-2, CERT-4).
+/// Wraps this replica's own document without checking its signatures, which the collector has verified one by
+/// one (CERT-2, CERT-4).
 ///
-/// Verifying them again would cost a quarter of an idle replica's CPU time. A plan is verified again when it is logged. This is a free
-/// function so that the public library, which exports [`Certified`], has no way around verification.
+/// Verifying them again would cost a quarter of an idle replica's CPU time. A plan is verified again when it
+/// is logged. This is a free function so that the public library, which exports [`Certified`], has no way
+/// around verification.
 pub fn assume_verified<T: QuorumDocument>(envelope: Envelope) -> Result<Certified<T>, serde_json::Error> {
     let body = envelope.unverified_body();
     let (document, digest) = (serde_json::from_slice(body)?, Digest::of(body));

@@ -30,7 +30,8 @@ impl Interval {
         Self { low: value, median: value, high: value }
     }
 
-    /// Returns the interval between two ends. Its median is the middle, or the closed end if the other is open.
+    /// Returns the interval between two ends. Its median is the middle, or the closed end if the other is
+    /// open.
     #[must_use]
     pub fn between(low: Quantity, high: Quantity) -> Self {
         let ends = Self { low, median: low, high };

@@ -280,7 +280,8 @@ impl SeriesSummary {
         matches!(self, Self::Awaited(_))
     }
 
-    /// Returns whether a data point only set a cumulative stream's baseline, so that part of the rise is unknown (rules 3).
+    /// Returns whether a data point only set a cumulative stream's baseline, so that part of the rise is
+    /// unknown (rules 3).
     #[must_use]
     pub const fn is_partial(&self) -> bool {
         matches!(self, Self::Increase { samples: 0, .. } | Self::Distribution { samples: 0, .. })

@@ -68,7 +68,8 @@ pub enum DesiredState {
 }
 
 impl DesiredState {
-    /// Returns whether a target stays in such a state, so that it can be read without a plan. A retry or a notice is an event.
+    /// Returns whether a target stays in such a state, so that it can be read without a plan. A retry or a
+    /// notice is an event.
     #[must_use]
     pub const fn is_lasting(self) -> bool {
         match self {

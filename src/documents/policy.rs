@@ -237,7 +237,8 @@ pub enum DetectorSpec {
     /// Detects that the errors counted by the indicator consume the error budget too fast.
     #[serde(skip)]
     BurnRate {
-        /// The service level objective, as the fraction of events that must succeed. It is above 0 and below 1.
+        /// The service level objective, as the fraction of events that must succeed. It is above 0 and
+        /// below 1.
         objective: Quantity,
         /// The indicator that counts all events, both errors and successes.
         of: Indicator,

@@ -42,7 +42,8 @@ impl Rules {
     /// The rules to assume when an encoding or a response has no number.
     pub const OLDEST: Self = Self::One;
 
-    /// The rules by which a selection matches series. They are fixed, so that an upgrade cannot change what a selection contains.
+    /// The rules by which a selection matches series. They are fixed, so that an upgrade cannot change what a
+    /// selection contains.
     pub const OLDEST_WITH_SELECTION: Self = Self::Two;
 
     /// Returns the version number.
@@ -125,7 +126,8 @@ macro_rules! capabilities {
 capabilities! {
     // Formats
 
-    /// The genesis and evidence bundles start with eight zero bytes and the rules' number, and policy files state it.
+    /// The genesis and evidence bundles start with eight zero bytes and the rules' number, and policy files
+    /// state it.
     is_numbered since 2;
     /// Consensus may send proposal outlines, which refer to batches by name, and write checksums to its
     /// journal. The oldest releases cannot read either.
@@ -141,7 +143,8 @@ capabilities! {
     accepts_lineage since 2;
     /// Remote write learns the types of metrics from Prometheus' metadata.
     reads_prometheus_metadata since 2;
-    /// Remote write drops the labels that distinguish a pair of Prometheus servers, so both feed one series (REMOTE-6).
+    /// Remote write drops the labels that distinguish a pair of Prometheus servers, so both feed one series
+    /// (REMOTE-6).
     drops_prometheus_replica_labels since 2;
     /// A small decrease of a counter is not treated as a counter reset. Under earlier rules, every decrease
     /// is.
@@ -151,7 +154,8 @@ capabilities! {
     has_fixed_default_grace since 2;
     /// The tolerated clock skew has an upper limit. Under earlier rules, it is the whole grace period.
     caps_clock_tolerance since 2;
-    /// The statistic that a policy reads decides the type of a remote-write metric that has no metadata (REMOTE-7).
+    /// The statistic that a policy reads decides the type of a remote-write metric that has no metadata
+    /// (REMOTE-7).
     policies_decide_metric_types since 3;
 
     // Reports
@@ -159,40 +163,48 @@ capabilities! {
     /// A report lists the sources whose samples it missed, and counts for all others. Under earlier rules,
     /// any missed sample voids the report.
     reports_name_missed_sources since 2;
-    /// A report names the sources that a relay has not confirmed, instead of treating them as silent (MERGE-11).
+    /// A report names the sources that a relay has not confirmed, instead of treating them as silent
+    /// (MERGE-11).
     reports_name_unconfirmed_sources since 2;
     /// A sample that is rejected by the limit on samples or sources counts as missed.
     counts_overflow_as_missed since 2;
-    /// A report carries only a selection of the series, and the state stores the recent selections (MERGE-12).
+    /// A report carries only a selection of the series, and the state stores the recent selections
+    /// (MERGE-12).
     reports_carry_a_selection since 2;
     /// Sources that policies name get space in a report first. Under earlier rules, all sources take turns.
     reports_put_named_sources_first since 2;
     /// When a report is full, each source's quota limits its number of series as well as its bytes.
     report_quotas_count_series since 2;
-    /// A selector matches attributes of different types that print alike, such as `429` and `"429"` (MERGE-10).
+    /// A selector matches attributes of different types that print alike, such as `429` and `"429"`
+    /// (MERGE-10).
     selectors_compare_as_text since 2;
     /// A value from a report that may lack samples is treated as a bound, and the report always counts for
     /// the samples that it has (MERGE-14).
     partial_values_are_bounds since 3;
-    /// Reports keep a histogram's explicit bounds, minimum and maximum, and a quantile is its bucket's range (MERGE-15).
+    /// Reports keep a histogram's explicit bounds, minimum and maximum, and a quantile is its bucket's range
+    /// (MERGE-15).
     quantiles_are_intervals since 3;
     /// A report lists a metric's series that export in other windows, so that sums include them (MERGE-17).
     reports_await_series since 3;
-    /// Lineage follows OpenLineage's naming conventions, accepts late events, and joins the runs of one statement.
+    /// Lineage follows OpenLineage's naming conventions, accepts late events, and joins the runs of one
+    /// statement.
     joins_lineage_names_and_runs since 3;
 
     // Analysis
 
     /// Policies may use `for_each` and `over`.
     policies_have_for_each_and_over since 2;
-    /// `outlier`, `frozen` and `sensitivity` exist, and the tunable detectors also serve `novelty`, `holt` and `range`.
+    /// `outlier`, `frozen` and `sensitivity` exist, and the tunable detectors also serve `novelty`, `holt`
+    /// and `range`.
     has_tunable_detectors since 2;
-    /// Each source and each detector instance has its own hourly budget for a kind of finding, instead of all sharing one.
+    /// Each source and each detector instance has its own hourly budget for a kind of finding, instead of all
+    /// sharing one.
     budgets_findings_per_source since 2;
     /// Hold times are measured up to the last sample, so a value that is carried forward does not extend them
     /// (ANA-T2).
     holds_by_measured_time since 2;
-    /// A capacity model learns no rate from its first samples, and drops the rate when arrivals stop (ANA-C2, ANA-C9).
+    /// A capacity model learns no rate from its first samples, and drops the rate when arrivals stop (ANA-C2,
+    /// ANA-C9).
     tracks_last_arrival since 2;
     /// A capacity model forecasts at most twice the current rate (ANA-C3).
     caps_forecast_rise since 2;
@@ -226,7 +238,8 @@ capabilities! {
 
     // The fold
 
-    /// Operators can change targets, sources and times (FOLD-O17), so the state stores them, followed by the `over` counts.
+    /// Operators can change targets, sources and times (FOLD-O17), so the state stores them, followed by the
+    /// `over` counts.
     reconfigures_within_an_epoch since 2;
     /// Targets may have labels and a `mode`.
     targets_have_labels_and_mode since 2;
@@ -242,15 +255,18 @@ capabilities! {
     derives_heads_per_block since 2;
     /// Evidence of a proposal with an invalid certificate identifies the invalid signature (FOLD-V5).
     evidence_names_the_false_signature since 2;
-    /// Replicas sign conduct statements, the state stores their conduct, and operators can send conduct requests.
+    /// Replicas sign conduct statements, the state stores their conduct, and operators can send conduct
+    /// requests.
     tracks_conduct since 2;
     /// A root that does not change the rules can be ordered without a quorum of replicas accepting it first.
     orders_roots_without_acceptance since 2;
     /// The next root may change the parameters.
     roots_change_parameters since 2;
-    /// A replica loses no standing because a source sends it more series than the others, or nothing at all (MERGE-16).
+    /// A replica loses no standing because a source sends it more series than the others, or nothing at all
+    /// (MERGE-16).
     excuses_uneven_telemetry since 3;
-    /// A new target takes the slot of a removed one, and every added target starts without a plan (FOLD-F8, FOLD-F9).
+    /// A new target takes the slot of a removed one, and every added target starts without a plan (FOLD-F8,
+    /// FOLD-F9).
     reuses_target_slots since 3;
     /// Agents of earlier releases cannot follow these rules, so a cluster moves to them only on request.
     requires_upgraded_agents since 3;

@@ -42,9 +42,9 @@ pub const HEADS_HEADER: &str = "quorate-heads-after";
 /// root that a running agent could not follow.
 pub const RULES_HEADER: &str = "quorate-rules";
 
-/// The memory budget for plans, evidence bundles, heads and advice, except for each target's newest plan. It holds the full history
-/// of about 80 targets. Older plans are evicted first, then older bundles. Heads, the plans that they name, advice and the newest
-/// bundle count towards the budget but are never evicted.
+/// The memory budget for plans, evidence bundles, heads and advice, except for each target's newest plan. It
+/// holds the full history of about 80 targets. Older plans are evicted first, then older bundles. Heads, the
+/// plans that they name, advice and the newest bundle count towards the budget but are never evicted.
 pub const FEED_BYTES: usize = 16 * 1024 * 1024;
 
 /// The number of cycles whose evidence bundles are kept in memory. Older bundles are in the database.
@@ -309,7 +309,8 @@ impl Feed {
 struct TargetPlans {
     /// The plans, oldest first.
     kept: VecDeque<Arc<Certified<Plan>>>,
-    /// The plan that the served head names. A head is certified after its plans are logged, so this may be a superseded plan.
+    /// The plan that the served head names. A head is certified after its plans are logged, so this may be a
+    /// superseded plan.
     named: CycleNumber,
 }
 

@@ -285,7 +285,8 @@ impl Decoder {
         } else {
             Write::Unknown
         };
-        // dbt names an audit table as the output of every test. Only the test's SQL can show that it is written.
+        // dbt names an audit table as the output of every test. Only the test's SQL can show that it is
+        // written.
         let is_test = version >= Version::Three && job_type.field("jobType").uppercase_text() == "TEST";
         let outputs = list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
         let all = outputs.chain(list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
@@ -434,7 +435,8 @@ fn mentions(
     if !is_partition {
         return Ok(vec![mention]);
     }
-    // The table may be the whole directory or only this part, so their names are not joined. The run accesses both.
+    // The table may be the whole directory or only this part, so their names are not joined. The run accesses
+    // both.
     let Some((table, others)) = mention.symlinks.split_first() else { return Ok(vec![mention]) };
     let table = Mention { dataset: table.clone(), symlinks: others.to_vec(), ..mention.clone() };
     let symlinks = mention.symlinks.iter().map(|link| Dataset::sql_name(&link.name)).collect();
@@ -444,7 +446,8 @@ fn mentions(
 fn symlink(json: Json<'_>, version: Version) -> Option<Vec<Dataset>> {
     let [namespace, name] = json.fields(["namespace", "name"]);
     let dataset = canonical([namespace, name], version).ok()?.0.linked();
-    // Without a metastore, Spark names a table within the directory of its warehouse, and SQL uses the bare name.
+    // Without a metastore, Spark names a table within the directory of its warehouse, and SQL uses the bare
+    // name.
     let has_bare_name = version >= Version::Three && names::is_path(&dataset);
     let bare = self::name(name, "").ok().filter(|name| has_bare_name && !name.contains('/'));
     Some([dataset].into_iter().chain(bare.as_deref().map(Dataset::sql_name)).collect())

@@ -127,7 +127,8 @@ impl EventInbox {
                 let age = now.since(event.at());
                 let is_unexplained = age > MAX_DELAY && !is_only_late(current, &event);
                 if is_unexplained {
-                    // dbt may send even its own START at its end, so the event that explains this one is still to come.
+                    // dbt may send even its own START at its end, so the event that explains this one is
+                    // still to come.
                     event.exclusion = event.exclusion.max(Exclusion::Late);
                 } else {
                     let start = current.entry(event.run.key).or_insert(earliest_start(&event));
@@ -189,7 +190,8 @@ impl EventInbox {
     }
 }
 
-/// Returns the parent of an event's run, unless that run is an Airflow task. Tasks report their events as they happen.
+/// Returns the parent of an event's run, unless that run is an Airflow task. Tasks report their events as
+/// they happen.
 fn parent_of_job(event: &LineageEvent) -> Option<NameHash> {
     let Content::Run(_, facts) = &event.content else { return None };
     facts.parent.filter(|_| facts.task.is_none())

@@ -13,9 +13,9 @@
 //! | `access`, `races` | find conflicting accesses by concurrent runs |
 //! | `deadlocks` | find deadlocks between tasks and pool slots |
 //! | `locks` | check happens-before over a program's own locks and accesses |
-//! | `lost`, `unknown` | create placeholders for rejected events; find data sets on which a race may have been missed |
+//! | `lost`, `unknown` | replace rejected events; find data sets on which a race may have been missed |
 //! | `hazard`, `flaws` | describe findings and data quality problems in the events |
-//! | `offline`; `inbox`, `live` | analyze a whole recording; analyze a stream window by window, in bounded memory |
+//! | `offline`; `inbox`, `live` | analyze a whole recording; analyze a stream by window, in bounded memory |
 
 mod access;
 mod deadlocks;

@@ -6,8 +6,8 @@
 //!   detected.
 //! - **LIVE-3** Runs are closed and evicted by event time alone, oldest first.
 //! - **LIVE-4** After events were missed, gauges are partial until the runs that were open at the time have
-//!   ended or reported again. A missed event may have been such an end, so after [`MAX_PARTIAL_DURATION`] these runs are
-//!   dropped, or under rules 3 excluded.
+//!   ended or reported again. A missed event may have been such an end, so after [`MAX_PARTIAL_DURATION`]
+//!   these runs are dropped, or under rules 3 excluded.
 //! - **LIVE-5** An event with a skewed clock is rejected and its run is excluded, because the rejected event
 //!   may have been the run's end.
 //! - **LIVE-6** Under rules 3, an old event is accepted as merely late if its run or that run's parent is
@@ -318,7 +318,8 @@ impl Tracker {
         }
     }
 
-    /// Returns whether missed events may have ended a run, or held the SQL of a dbt model (LIVE-4). Its races are then not certain.
+    /// Returns whether missed events may have ended a run, or held the SQL of a dbt model (LIVE-4). Its races
+    /// are then not certain.
     fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
         let (run, last_loss) = (side.access.run, self.runs.1.history.last_loss);
         let may_have_ended =

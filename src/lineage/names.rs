@@ -19,7 +19,8 @@ impl Name {
         !self.partition.is_empty()
     }
 
-    /// Returns the data set with its partition left in the path. A path that is given as a symlink is a whole table.
+    /// Returns the data set with its partition left in the path. A path that is given as a symlink is a whole
+    /// table.
     pub(crate) fn linked(self) -> Dataset {
         Dataset { name: self.dataset.name + &self.partition, ..self.dataset }
     }
@@ -207,7 +208,8 @@ fn normalize_name(namespace: String, name: &str) -> Name {
     Name { dataset: Dataset { namespace, name }, rows, partition }
 }
 
-/// Repeats each data set's gauges under the other spellings that policies use for it. A policy may name a namespace, a name, or both.
+/// Repeats each data set's gauges under the other spellings that policies use for it. A policy may name a
+/// namespace, a name, or both.
 pub fn respell(gauges: &mut Vec<Gauge>, wanted: &BTreeSet<(Option<&str>, Option<&str>)>) {
     fn named(gauge: &Gauge) -> Option<(&str, &str)> {
         let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };

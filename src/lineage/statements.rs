@@ -1,7 +1,7 @@
 //! Joins the runs that engines report for the parts of one job's work.
 //!
-//! dbt's structured logs put each SQL statement into a child run, and the data sets into its parent. Spark reports some statements as two
-//! sibling runs, one within the other.
+//! dbt's structured logs put each SQL statement into a child run, and the data sets into its parent. Spark
+//! reports some statements as two sibling runs, one within the other.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ pub(crate) fn scripts(runs: &Runs) -> BTreeMap<NameHash, SqlEffects> {
     children.into_iter().map(joined).collect()
 }
 
-/// Removes the accesses that lie within the write of a Spark command of the same application. They must be sorted by their start.
+/// Removes the accesses that lie within the write of a Spark command of the same application. They must be
+/// sorted by their start.
 pub(crate) fn remove_inner(accesses: &mut Vec<DatasetAccess<'_>>) {
     let is_outer = |run: &LineageRun| {
         run.facts.task.is_none() && OUTER_COMMANDS.iter().any(|it| run.name.job.contains(it))

@@ -209,7 +209,8 @@ impl ExportTracker {
         losses.fold(self.all, |newest, lost| newest.max(*lost))
     }
 
-    /// Returns the awaited series of the window that has just closed. `is_pooled` says whether a metric is summed over all sources.
+    /// Returns the awaited series of the window that has just closed. `is_pooled` says whether a metric is
+    /// summed over all sources.
     pub(crate) fn awaited<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a SeriesEntry>,

@@ -253,7 +253,8 @@ impl Monitor {
         }
     }
 
-    /// Lowers each source's series quota, so that a short simulation can exceed it. Call it before any source is named.
+    /// Lowers each source's series quota, so that a short simulation can exceed it. Call it before any source
+    /// is named.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_series_quota(mut self, series: usize) -> Self {
@@ -502,8 +503,8 @@ impl Monitor {
         self.selecting.for_window(window).map(|selection| &**selection)
     }
 
-    /// Records the sources whose relays have not confirmed a window, and keeps export intervals in `origins` across restarts. Call it
-    /// just before that window is closed.
+    /// Records the sources whose relays have not confirmed a window, and keeps export intervals in `origins`
+    /// across restarts. Call it just before that window is closed.
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
         self.rounds.sync_with_origins(origins);
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));

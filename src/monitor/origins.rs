@@ -291,7 +291,8 @@ impl Origins {
         carried.collect()
     }
 
-    /// Returns the period for which all relays of a source have confirmed delivery, or `None` if it has no relay.
+    /// Returns the period for which all relays of a source have confirmed delivery, or `None` if it has no
+    /// relay.
     #[must_use]
     pub fn delivered(&self, source: &SourceId) -> Option<(UnixMillis, UnixMillis)> {
         let relays = self.routes.get(source)?.iter().filter(|(name, _)| *name != DIRECT);
@@ -303,7 +304,8 @@ impl Origins {
         self.routes.get(source).and_then(|routes| routes.get(relay)).is_some_and(|route| route.seen >= since)
     }
 
-    /// Returns each source with a relay that has not confirmed the period from `start` to `close`, and that relay.
+    /// Returns each source with a relay that has not confirmed the period from `start` to `close`, and that
+    /// relay.
     pub fn unconfirmed(&mut self, start: UnixMillis, close: UnixMillis) -> BTreeMap<SourceId, String> {
         let mut unconfirmed = BTreeMap::new();
         for (source, routes) in &mut self.routes {

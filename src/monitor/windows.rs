@@ -81,7 +81,8 @@ pub(crate) struct PartitionSummary {
     pub(crate) newest: Vec<(SeriesId, UnixNanos)>,
     /// The time of each series' end marker.
     pub(crate) ended: BTreeMap<SeriesId, UnixNanos>,
-    /// The series that had samples but have no summary, because their increase is unknown. Empty under rules 3.
+    /// The series that had samples but have no summary, because their increase is unknown. Empty under
+    /// rules 3.
     pub(crate) without_baseline: Vec<SeriesId>,
 }
 

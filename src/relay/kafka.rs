@@ -242,7 +242,7 @@ impl TopicReader {
                 std::thread::sleep(POLL);
                 continue;
             }
-            let trouble = match self.topic.client.create::<BaseConsumer>() {
+            let failure = match self.topic.client.create::<BaseConsumer>() {
                 Ok(consumer) => match self.read(&consumer, &mut attempt) {
                     Ok(()) => return,
                     // An authentication failure only shows up in a poll. The request itself just times out.
@@ -257,12 +257,12 @@ impl TopicReader {
                 tracing::warn!(
                     target: LOG_TARGET,
                     topic = self.topic.settings.name,
-                    trouble,
+                    failure,
                     "cannot read the Kafka topic; trying again"
                 );
             }
             if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
-                attempt.failed(trouble, None);
+                attempt.failed(failure, None);
             }
         }
     }

@@ -23,7 +23,8 @@ pub(crate) struct LossNotices(Arc<Mutex<BTreeMap<QueueClient, Notice>>>);
 
 #[derive(Debug, Default)]
 struct Notice {
-    /// The newest requests that a replica rejected in part. The other replicas usually reject the same events.
+    /// The newest requests that a replica rejected in part. The other replicas usually reject the same
+    /// events.
     reported: BTreeSet<u64>,
     messages: Vec<String>,
     has_dropped: bool,

@@ -285,14 +285,14 @@ impl ReplicaSender {
 
     fn start_sends(&mut self) {
         while !self.held.is_empty()
-            && let Some(under_way) = self.parts.breaker.try_start()
+            && let Some(in_flight) = self.parts.breaker.try_start()
             && let Some(body) = self.held.pop_front()
         {
             let (client, address) = (self.parts.client.clone(), self.parts.replica.address.clone());
             let headers = headers(&body.kept, &self.parts.relay);
             self.sends.spawn(async move {
                 let attempt = attempt(&client, &address, headers, &body.kept).await;
-                (body, attempt, under_way)
+                (body, attempt, in_flight)
             });
         }
     }
@@ -303,14 +303,14 @@ impl ReplicaSender {
         done: Result<(QueueEntry, SendResult, InFlightAttempt), tokio::task::JoinError>,
     ) -> bool {
         // A send task neither panics nor is aborted while its sender runs.
-        let Ok((body, attempt, under_way)) = done else { return false };
+        let Ok((body, attempt, in_flight)) = done else { return false };
         let mut has_more = false;
         match attempt {
             SendResult::Settled(outcome, status, response) => {
                 if body.kept.protocol == IngestProtocol::Lineage {
                     self.parts.notices.note_response(&body.kept.speaker, body.sequence, &response);
                 }
-                under_way.succeeded();
+                in_flight.succeeded();
                 has_more = self.postponed.remove(&body.kept.speaker).is_some();
                 self.note_served(body.kept.speaker.clone());
                 if outcome == DeliveryOutcome::Refused {
@@ -319,7 +319,7 @@ impl ReplicaSender {
                 self.settle(&body, outcome).await;
             }
             SendResult::Throttled { why, asked } => {
-                under_way.succeeded();
+                in_flight.succeeded();
                 self.postpone(&body, asked);
                 self.record_failure(why);
                 let client = &body.kept.speaker;
@@ -331,7 +331,7 @@ impl ReplicaSender {
             }
             SendResult::Retry { why, asked } => {
                 self.served.clear();
-                under_way.failed(&why, asked);
+                in_flight.failed(&why, asked);
                 self.record_failure(why);
                 // Probe with a different body next, in case this body caused the failure.
                 self.held.push_back(body);
@@ -424,7 +424,8 @@ async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &
         Ok(HttpResponse { status, body, .. }) if status.is_success() => {
             SendResult::Settled(DeliveryOutcome::Sent, status, body.into())
         }
-        // The relay has decoded this body, so it is one invalid event. Counting it as lost would make all of lineage partial.
+        // The relay has decoded this body, so it is one invalid event. Counting it as lost would make all of
+        // lineage partial.
         Ok(HttpResponse { status: status @ StatusCode::BAD_REQUEST, .. })
             if kept.protocol == IngestProtocol::Lineage =>
         {
@@ -470,8 +471,8 @@ fn is_backpressure(status: StatusCode) -> bool {
     [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status)
 }
 
-/// Returns whether a status is retryable. This covers the statuses in the OTLP specification, 408, 401 and 403.
-/// The last two are caused by the token rather than the body, and a new token fixes them.
+/// Returns whether a status is retryable. This covers the statuses in the OTLP specification, 408, 401
+/// and 403. The last two are caused by the token rather than the body, and a new token fixes them.
 fn is_retryable(status: StatusCode) -> bool {
     [
         StatusCode::UNAUTHORIZED,

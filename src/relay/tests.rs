@@ -326,8 +326,8 @@ async fn the_relay_honors_retry_after() {
     assert_eq!(seen.lock().expect("the lock is not poisoned").len(), 2);
 }
 
-/// Starts a mock replica that throttles the source `loud` until `has_capacity` is set, and records the sources
-/// that it accepted.
+/// Starts a mock replica that throttles the source `loud` until `has_capacity` is set, and records the
+/// sources that it accepted.
 async fn throttling_replica(has_capacity: Arc<AtomicBool>) -> (String, ReceivedSources) {
     let taken = ReceivedSources::default();
     let take = async |State((has_capacity, taken)): State<(Arc<AtomicBool>, ReceivedSources)>,
@@ -535,11 +535,11 @@ async fn a_hung_disk_blocks_only_the_first_client_until_the_timeout() {
     fate.hangs.store(true, Relaxed);
     for _ in 0..5 {
         let reported = post_expecting_rejection(&endpoint).await;
-        assert!(reported.contains("the relay's disk does not answer"), "{reported}");
+        assert!(reported.contains("the relay's disk is not responding"), "{reported}");
     }
     let (code, reported) = get(&endpoint, "/readyz").await;
     assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(reported.contains("the disk does not answer"), "{reported}");
+    assert!(reported.contains("the disk is not responding"), "{reported}");
     fate.hangs.store(false, Relaxed);
     eventually("writable again", || relay.status().queue.writable).await;
     assert_eq!(post_json(&endpoint, "{ }").await, StatusCode::OK);
@@ -563,11 +563,11 @@ async fn a_body_waiting_for_the_disk_keeps_its_memory_permit_after_a_timeout() {
     fate.hangs.store(true, Relaxed);
     let (status, reported) = post().await;
     assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
-    assert!(reported.contains("the relay's disk does not answer"), "{reported}");
+    assert!(reported.contains("the relay's disk is not responding"), "{reported}");
     for _ in 0..3 {
         let (status, reported) = post().await;
         assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
-        assert!(reported.contains("too much telemetry is waiting already"), "{reported}");
+        assert!(reported.contains("too much telemetry is waiting"), "{reported}");
     }
     fate.hangs.store(false, Relaxed);
     eventually("durable", || writer.status().committed == 1).await;
@@ -670,7 +670,7 @@ async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
     monitor.close(WindowIndex::containing(began, WINDOW)).await.expect("it is open");
     let reported = warning(&replica, "etl").await;
     assert!(
-        reported.as_ref().is_some_and(|reported| reported.contains("2 series found no room in the report")),
+        reported.as_ref().is_some_and(|reported| reported.contains("2 series did not fit into the report")),
         "{reported:?}"
     );
     let endpoint = serve_relay(&relay).await;

@@ -6,8 +6,9 @@
 //!
 //! 1. [`windows`]: the monitor closes a window when it is due, and the cycle reports its contents.
 //! 2. Consensus orders the report, along with the other commands that [`endorsements`] submits.
-//! 3. A committed block is folded, analyzed and used for planning. The changes go to the API ([`StatePublisher`],
-//!    [`feed`]), the [`traces`](CycleTimes), the metrics, the [`ReplicaStatusBuilder`], the [`events`] and the [`store`].
+//! 3. A committed block is folded, analyzed and used for planning. The changes go to the API
+//!    ([`StatePublisher`], [`feed`]), the [`traces`](CycleTimes), the metrics, the [`ReplicaStatusBuilder`],
+//!    the [`events`] and the [`store`].
 //! 4. [`endorsements`] persists and then sends this replica's signatures. A plan's quorum certificate is
 //!    ordered like a report, and a head's is served by the [`feed`].
 //! 5. [`oversight`] applies the measures that conduct and drills require of this replica, and measures its

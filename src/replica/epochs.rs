@@ -204,13 +204,13 @@ impl EpochHistory {
 
     /// Removes the journal from two epochs ago. The previous epoch's journal is kept so that the current
     /// epoch can be initialized again.
-    fn remove_old(&self, begun: Epoch) {
-        let old = begun.previous().and_then(Epoch::previous).filter(|old| *old > Epoch::ZERO);
-        let Some(folder) = old.map(|old| self.journal(old)).filter(|folder| folder.exists()) else { return };
-        if let Err(error) = fs::remove_dir_all(&folder) {
+    fn remove_old(&self, started: Epoch) {
+        let old = started.previous().and_then(Epoch::previous).filter(|old| *old > Epoch::ZERO);
+        let Some(path) = old.map(|old| self.journal(old)).filter(|path| path.exists()) else { return };
+        if let Err(error) = fs::remove_dir_all(&path) {
             tracing::warn!(
                 target: LOG_TARGET,
-                %error, folder = %folder.display(), "cannot remove the journal of an earlier epoch; it is safe to remove it by hand"
+                %error, folder = %path.display(), "cannot remove the journal of an earlier epoch; it is safe to remove it by hand"
             );
         }
     }
@@ -255,8 +255,8 @@ fn core_config(seat: &CycleConfig) -> Config {
     }
 }
 
-/// Opens a journal and reads the application's notes in it. A replica that cannot read what it signed must not
-/// sign anything else.
+/// Opens a journal and reads the application's notes in it. A replica that cannot read what it signed must
+/// not sign anything else.
 fn open_journal(
     core: Config,
     directory: &Path,

@@ -224,9 +224,10 @@ pub enum ReplicaEvent {
 
 /// Formats a finding's numbers, starting with a colon. Returns an empty string if it has none.
 ///
-/// The wording is neutral because the meaning of `against` varies. For a threshold it is the bound that starts the symptom in the first
-/// window, and the bound that ends it afterwards. Without an observed value it is the longest allowed time without
-/// activity, in seconds: no samples for `absent`, and no increase for `inactive`.
+/// The wording is neutral because the meaning of `against` varies. For a threshold it is the bound that
+/// starts the symptom in the first window, and the bound that ends it afterwards. Without an observed value
+/// it is the longest allowed time without activity, in seconds: no samples for `absent`, and no increase for
+/// `inactive`.
 #[must_use]
 pub fn format_observation(observed: Option<&str>, against: Option<&str>) -> String {
     match (observed, against) {

@@ -1,7 +1,7 @@
 //! Distinguishes a replica's first start in an epoch from a start whose journal was lost.
 //!
-//! A new journal would let the key sign again what it has signed before. Invariant: none is created while the data directory or f + 1 peers
-//! show that this replica has run in the epoch.
+//! A new journal would let the key sign again what it has signed before. Invariant: none is created while the
+//! data directory or f + 1 peers show that this replica has run in the epoch.
 
 use std::{fs, io, path::Path};
 use tokio::task::JoinSet;

@@ -12,7 +12,8 @@ use quorate_types::{Height, Millis};
 pub(crate) struct Blockers {
     /// This clock's offset from the quorum's median, if it exceeds the tolerance.
     pub(crate) clock_off_ms: Option<i64>,
-    /// Whether signing could equivocate: the journal is lost or stale, the epoch is closed, or another process uses the key.
+    /// Whether signing could equivocate: the journal is lost or stale, the epoch is closed, or another
+    /// process uses the key.
     pub(crate) is_silent: bool,
     /// The height at which a quorum certified a state that differs from the local one.
     pub(crate) diverged: Option<Height>,
@@ -41,7 +42,8 @@ impl Gate {
         self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
     }
 
-    /// Samples the facts that change without an event. `stored` is the database's height, if there is a database.
+    /// Samples the facts that change without an event. `stored` is the database's height, if there is a
+    /// database.
     pub(crate) fn observe(
         &mut self,
         consensus: &ConsensusStatus,
@@ -78,7 +80,8 @@ impl Gate {
         !self.awaits_state
     }
 
-    /// Returns whether windows may be reported. Divergence does not prevent it: reports come from the monitor.
+    /// Returns whether windows may be reported. Divergence does not prevent it: reports come from the
+    /// monitor.
     pub(crate) const fn may_report(&self) -> bool {
         self.blockers.clock_off_ms.is_none() && !self.blockers.is_silent && !self.awaits_state
     }
@@ -100,8 +103,8 @@ impl Gate {
     }
 }
 
-/// Returns this clock's offset from the median of all known clocks, its own included, if that exceeds the tolerance.
-/// Returns `None` while fewer than a quorum of clocks are known.
+/// Returns this clock's offset from the median of all known clocks, its own included, if that exceeds the
+/// tolerance. Returns `None` while fewer than a quorum of clocks are known.
 fn clock_off(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i64> {
     let mut ahead: Vec<i64> = links.peers.iter().filter_map(|link| link.clock_ahead_ms).collect();
     ahead.push(0);

@@ -113,7 +113,8 @@ impl Replica {
                             error: error @ EndingError::WouldRollBack { .. },
                             ..
                         }) => {
-                            // The peer presents the root again at each handshake, so raise the alarm only once.
+                            // The peer presents the root again at each handshake, so raise the alarm only
+                            // once.
                             if running.recovery_alarm.set(error.to_string()).is_ok() {
                                 tracing::error!(target: LOG_TARGET, "{error}");
                                 let (replica, by) = (self.member.me.to_string(), "a peer".to_owned());

@@ -1,5 +1,6 @@
-//! `GET /v1/status` serves the newest [`StatusSnapshot`], which is defined in [`quorate_api::status`]. `/v1/status/summary` and
-//! `/v1/status/targets` serve parts of it whose size does not depend on the number of targets.
+//! `GET /v1/status` serves the newest [`StatusSnapshot`], which is defined in [`quorate_api::status`].
+//! `/v1/status/summary` and `/v1/status/targets` serve parts of it whose size does not depend on the number
+//! of targets.
 
 use std::collections::BTreeSet;
 

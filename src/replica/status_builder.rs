@@ -454,7 +454,7 @@ mod tests {
             state,
             lag_heights,
             holds_plans,
-            failure: Some("no room".to_owned()),
+            failure: Some("no space".to_owned()),
             ..StoreStatus::default()
         };
         let held = "; no plans are signed until it is caught up";
@@ -471,13 +471,13 @@ mod tests {
             ),
             (
                 at(failure, 7, false),
-                Some((NotReadyReason::StoreFailing, "disk_full: no room; behind by 7 blocks".to_owned())),
+                Some((NotReadyReason::StoreFailing, "disk_full: no space; behind by 7 blocks".to_owned())),
             ),
             (
                 at(failure, 70, true),
                 Some((
                     NotReadyReason::StoreFailing,
-                    format!("disk_full: no room; behind by 70 blocks{held}"),
+                    format!("disk_full: no space; behind by 70 blocks{held}"),
                 )),
             ),
         ];

@@ -18,7 +18,8 @@ pub fn wall_clock() -> UnixMillis {
         .plus(Millis::new(SKIPPED_MS.load(Ordering::Relaxed)))
 }
 
-/// Moves this process's wall clock forward, so that a benchmark can skip idle time. `clippy.toml` forbids other callers.
+/// Moves this process's wall clock forward, so that a benchmark can skip idle time. `clippy.toml` forbids
+/// other callers.
 pub fn skip_ahead(duration: Millis) {
     SKIPPED_MS.fetch_add(duration.as_millis(), Ordering::Relaxed);
 }

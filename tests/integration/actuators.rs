@@ -97,7 +97,7 @@ fn a_change_rejected_by_airflow_has_no_effect_and_the_next_plan_changes_the_pool
     });
     let failed = wait_for_agent_event(&cluster, "target_failed", |failed| failed["seq"] == refused["seq"]);
     let error = failed["error"].as_str().expect("the event has an error message");
-    assert!(error.contains("cannot set pool extract_pool of Airflow to 6 slots"), "{error}");
+    assert!(error.contains("cannot set Airflow pool extract_pool to 6 slots"), "{error}");
     assert!(error.contains("403 Forbidden") && error.contains("next:"), "{error}");
     assert_eq!(airflow.engine().slots["extract_pool"], 3);
 

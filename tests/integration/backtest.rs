@@ -102,7 +102,7 @@ fn a_service_scales_up_immediately_and_scales_down_after_a_quiet_period() {
 #[test]
 fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
     let rows = [
-        ("sys.exit(3)", "the plant ended before its line 4 (exit status: 3)"),
+        ("sys.exit(3)", "the plant exited before it wrote line 4 (exit status: 3)"),
         ("print(\"hello\", flush=True)", "the plant's line 4, column 1: expected value"),
         (
             "print(json.dumps({\"v\": 1, \"now_ms\": now_ms, \"samples\": [], \"level\": 3}), flush=True)",
@@ -137,14 +137,14 @@ fn a_silent_plant_fails_after_the_configured_timeout() {
     let output = backtest(DRAIN, "sleep 600", &["--time-out", "50ms"]);
     let complaint = stderr_text(&output);
     assert_eq!(output.status.code(), Some(1), "{complaint}");
-    assert!(complaint.contains("the plant gave no line 1 within 50 ms (--timeout)"), "{complaint}");
+    assert!(complaint.contains("the plant did not write line 1 within 50 ms (--timeout)"), "{complaint}");
 }
 
 #[test]
 fn invalid_settings_are_rejected_before_anything_runs() {
     let rows: [(&[&str], i32, &str); 4] = [
         (&["--step", "3s"], 78, "a step of 3000 ms does not divide the window of 10000 ms"),
-        (&["--step", "3"], 2, "a span has a number and a unit"),
+        (&["--step", "3"], 2, "expected a duration with a unit"),
         (&["--compare"], 2, "--plant queue"),
         (&["--arrivals", "x.csv"], 2, "--plant queue"),
     ];

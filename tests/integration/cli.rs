@@ -141,7 +141,8 @@ fn a_recorded_series_is_scored_row_by_row() {
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].starts_with("1700210000,0."), "{found:?}");
     assert!(
-        found[0].contains("value 500 with mean") && found[0].ends_with("since 2023-11-17 08:33:20.000 UTC")
+        found[0].contains("value 500 with recent mean")
+            && found[0].ends_with("since 2023-11-17 08:33:20.000 UTC")
     );
 }
 

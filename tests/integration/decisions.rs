@@ -428,11 +428,11 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         assert_eq!(replayed.status.code(), Some(0), "{replayed:?}");
         let output = String::from_utf8_lossy(&replayed.stdout).into_owned();
         assert!(output.contains(&Digest::of(&plan.to_bytes()).to_string()), "{output}");
-        assert!(output.contains("the plan has exactly these bytes"), "{output}");
+        assert!(output.contains("the certified plan has exactly these bytes"), "{output}");
         let explained = quorate_plan(&files, &["explain", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(explained.status.code(), Some(0), "{explained:?}");
         let output = String::from_utf8_lossy(&explained.stdout).into_owned();
-        assert!(output.contains(", the plan that is served") && !output.contains("NOT"), "{output}");
+        assert!(output.contains(", which matches the served plan") && !output.contains("NOT"), "{output}");
 
         let forged =
             self::envelope(&Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() });
@@ -454,7 +454,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         "policy extract-backlog: fired: airflow/extract_pool from 3 slots to 6 slots",
         "found      threshold 37 against 20, since ",
         "quiet: no symptom",
-        "limits     2 to 12 slots, at most 3 a plan",
+        "limits     2 to 12 slots, changing by at most 3 per plan",
         "checker    breaks no invariant",
     ] {
         assert!(output.contains(words), "{words:?} is not in\n{output}");
@@ -463,7 +463,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
     let refused = quorate_plan(&[("bundle", &damaged)], &["explain", "--bundle", "bundle"]);
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     assert!(
-        String::from_utf8_lossy(&refused.stderr).contains("bundle: not an evidence bundle"),
+        String::from_utf8_lossy(&refused.stderr).contains("bundle: not a valid evidence bundle"),
         "{refused:?}"
     );
 }

@@ -133,7 +133,7 @@ fn kill(directory: &Path, dev: &mut std::process::Child, victim: Victim) {
     if let Some(pid) = pid {
         processes::signal(pid, Signal::KILL);
         let reported =
-            || fs::read_to_string(directory.join("dev.out")).unwrap_or_default().contains(" ended (");
+            || fs::read_to_string(directory.join("dev.out")).unwrap_or_default().contains(" exited (");
         assert!(poll(|| reported().then_some(())).is_some(), "the exit of {victim:?} was not reported");
         assert!(
             dev.try_wait().expect("the child process can be awaited").is_none(),
@@ -244,7 +244,7 @@ fn leftover_files_do_not_block_a_later_start() {
     });
     processes::signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(1));
-    assert!(cluster.text("dev.err").contains("quorate: ended at once"), "{}", cluster.text("dev.err"));
+    assert!(cluster.text("dev.err").contains("quorate: forced shutdown"), "{}", cluster.text("dev.err"));
     cluster.eventually("all processes to end", || {
         all.iter().all(|pid| !processes::is_running(*pid)).then_some(())
     });
@@ -280,19 +280,23 @@ fn a_modified_data_directory_is_rejected_with_a_suggested_fix() {
     };
     let window = |text: &str| text.replace("longest_hold", "series_limit = 9\nlongest_hold");
     let rows: &[(&str, FileEdit<'_>, &str)] = &[
-        ("dev.json", &|text| Some(version(text)), "(folder version 1); this is quorate"),
-        ("dev.json", &|_| None, "that `quorate dev` did not found (no dev.json)"),
+        ("dev.json", &|text| Some(version(text)), "(directory format 1); this is quorate"),
+        ("dev.json", &|_| None, "that `quorate dev` did not create (no dev.json)"),
         ("dev.json", &|text| Some(text[..20].to_owned()), "dev.json: damaged: "),
-        ("dev.json", &|text| Some(larger(text)), "names 1 replicas, and dev.json 2"),
-        ("root.json", &|_| None, "root.json is gone; restore it from a copy"),
+        ("dev.json", &|text| Some(larger(text)), "lists 1 replicas, but dev.json specifies 2"),
+        ("root.json", &|_| None, "root.json is missing; restore it from a copy"),
         ("root.json", &|text| Some(text.replacen("payload", "payloads", 1)), "root.json: "),
         (
             "genesis.toml",
             &|text| Some(text.replace("max = 12", "max = 13")),
-            "not the genesis that root.json commits to",
+            "does not match the genesis digest in root.json",
         ),
         ("genesis.toml", &|text| Some(window(text)), "genesis.toml:"),
-        ("replicas/r0/replica.key", &|_| Some(other_key.clone()), "the key of no replica of root.json"),
+        (
+            "replicas/r0/replica.key",
+            &|_| Some(other_key.clone()),
+            "a key that belongs to no replica in root.json",
+        ),
         ("replicas/r0/replica.key", &|_| None, "replica.key: No such file"),
     ];
     for (name, change, words) in rows {
@@ -315,9 +319,9 @@ fn a_modified_data_directory_is_rejected_with_a_suggested_fix() {
         }
     }
     for (more, words) in [
-        (["--replicas", "4"], "founded with --replicas 1, not 4; leave the flag out"),
-        (["--speed", "3"], "founded with --speed 20, not 3; leave the flag out"),
-        (["--policy", "my.toml"], "founded with --policy the default policies, not "),
+        (["--replicas", "4"], "created with --replicas 1, not 4; omit the flag"),
+        (["--speed", "3"], "created with --speed 20, not 3; omit the flag"),
+        (["--policy", "my.toml"], "created with --policy the default policies, not "),
     ] {
         let (code, reported) = run_failing_dev(cluster.directory(), &flags(&more));
         assert_eq!((code, reported.contains(words)), (Some(2), true), "{reported}");
@@ -383,17 +387,17 @@ fn external_databases_are_created_reused_and_never_shared() {
         (
             &nobody,
             1,
-            "Postgres refuses the connection: role \"ghost\" does not exist; correct --database-url",
+            "Postgres refused the connection: role \"ghost\" does not exist; correct --database-url",
         ),
         (
             "postgres://me:sesame@127.0.0.1:1/q_{replica}",
             1,
-            "postgres://me@127.0.0.1:1/q_r0: Postgres does not answer: ",
+            "postgres://me@127.0.0.1:1/q_r0: cannot connect to Postgres: ",
         ),
         ("postgres://me:sesame@127.0.0.1/quorate", 2, "must contain {replica}"),
-        ("postgres://me:sesame@{replica}", 2, "names no database"),
+        ("postgres://me:sesame@{replica}", 2, "must include a database name"),
         ("postgres://me:sesame@host:port/{replica}", 2, "is malformed"),
-        ("mysql://me:sesame@host/{replica}", 2, "must begin with postgres://"),
+        ("mysql://me:sesame@host/{replica}", 2, "must start with postgres://"),
     ];
     let ports = port_flags(2);
     for (url, expected, words) in rows {

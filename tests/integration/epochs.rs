@@ -274,7 +274,7 @@ fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
         run_with_replicas(&cluster.http, cluster.directory.path(), &[], &again);
         (0..REPLICAS).for_each(|place| wait_for_epoch(&cluster, place, next));
         let shown = run_with_replicas(&cluster.http, cluster.directory.path(), &[], "cluster show");
-        assert!(shown.contains(&format!("agree by {protocol}")), "{shown}");
+        assert!(shown.contains(&format!("replicas run {protocol}")), "{shown}");
     }
     let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 2);
@@ -295,7 +295,7 @@ fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
         run_with_replicas(&cluster.http, cluster.directory.path(), &[], &change.substitute_paths(command))
     };
     let kept = run("cluster propose next.toml");
-    assert!(kept.contains("by rules 2") && kept.contains("--rules 3"), "{kept}");
+    assert!(kept.contains("with rules 2") && kept.contains("--rules 3"), "{kept}");
     let moved = run("cluster propose next.toml --rules 3");
     assert!(moved.contains("rules: 2, then 3"), "{moved}");
 
@@ -411,7 +411,8 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
 
 #[test]
 fn agents_databases_and_windows_continue_in_the_next_epoch() {
-    // Every window must be confirmed. At the usual speed its deadline is 1.5 s, which a busy machine can miss.
+    // Every window must be confirmed. At the usual speed its deadline is 1.5 s, which a busy machine can
+    // miss.
     let cluster = cluster::DevTestCluster::start(&Options { speed: Some("5"), ..Options::default() });
     let engine = cluster.engine();
     engine.set_backlog(BACKLOG);

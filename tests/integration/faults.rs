@@ -245,7 +245,7 @@ fn sigint_stops_the_whole_cluster_and_a_second_start_resumes_it() {
     let before = cluster.status(0).expect("the replica is running");
 
     let second = quorate().arg("dev").arg("--data-dir").arg(cluster.directory()).output().expect("it starts");
-    assert_failed_with(&second, 1, "another `quorate dev` runs there");
+    assert_failed_with(&second, 1, "another `quorate dev` is running in this directory");
 
     let all = cluster.processes();
     processes::signal(cluster.dev_pid(), Signal::INT);

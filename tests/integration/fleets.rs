@@ -124,7 +124,7 @@ async fn discovery_reads_all_pages_and_writes_nothing_after_a_suspicious_respons
         ("dagster --except */db --url URL/empty", 0, "needs no change"),
         ("dagster --write --url URL/empty", 4, "add --force"),
         ("dagster --write --force --url URL/empty", 0, "- dagster/pool/db"),
-        ("dagster --only db* --url URL", 2, "whole names"),
+        ("dagster --only db* --url URL", 2, "full target names"),
         ("airflow --write --url URL", 1, "the list changed while it was read"),
     ];
     for (arguments, code, words) in rows {
@@ -208,7 +208,7 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
     let checked = run(&format!("policy check policy.toml {replica}"));
     assert_contains(
         &checked,
-        &format!("{old} finds 1 series\n    airflow.dagrun.duration.failed{{dag_id=\"{old}\""),
+        &format!("{old} matches 1 series\n    airflow.dagrun.duration.failed{{dag_id=\"{old}\""),
     );
     assert_contains(&checked, &format!("each of {} of the {count} instances", count - 2));
     run(&format!("plan evidence {plan} {replica} --write bundle"));

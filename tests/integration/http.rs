@@ -535,10 +535,10 @@ async fn tokens_grant_access_by_scope_until_they_are_revoked() {
     };
     let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
-    let entrance = ApiListener::open(&config, address).expect("the files are right");
+    let api = ApiListener::open(&config, address).expect("the files are right");
     let routes = Router::new().route("/v1/status", get(async || "status")).route("/livez", get(async || ""));
     let (stop, stopping) = watch::channel(false);
-    let ended = tokio::spawn(entrance.serve(listener, routes, stopping));
+    let ended = tokio::spawn(api.serve(listener, routes, stopping));
     let status = async |path: &str, token_file: Option<&Path>| {
         let settings = ClientSettings {
             ca: Some(tls_file("ca.pem")),
@@ -608,7 +608,10 @@ fn a_token_is_shown_once_and_kept_as_a_hash() {
     assert!(!fs::read_to_string(&tokens).expect("it is there").contains(secret));
     let (code, list, _) = run(&["token", "list", "--tokens", &tokens]);
     assert_eq!(code, Some(0));
-    assert!(list.contains("airflow: ingest, made ") && list.contains("pool: agent,read, made "), "{list}");
+    assert!(
+        list.contains("airflow: ingest, created ") && list.contains("pool: agent,read, created "),
+        "{list}"
+    );
     assert!(list.contains("valid until ") && !list.contains("quorate_"), "{list}");
 
     // Invalid commands print an error and change nothing.
@@ -622,7 +625,7 @@ fn a_token_is_shown_once_and_kept_as_a_hash() {
     let (code, _, output) = run(&["token", "revoke", "--tokens", &tokens, "airflo"]);
     assert!(code == Some(1) && output.contains("no token called airflo"), "{output}");
     let (code, _, output) = run(&["token", "list", "--tokens", &path("nothing.json")]);
-    assert!(code == Some(78) && output.contains("`quorate token create` makes it"), "{output}");
+    assert!(code == Some(78) && output.contains("create it with `quorate token create`"), "{output}");
     assert_eq!(fs::read(&tokens).expect("it is there"), before);
 
     let (code, reported, _) = run(&["token", "revoke", "--tokens", &tokens, "airflow"]);
@@ -647,13 +650,13 @@ fn commands_refuse_insecure_listeners_and_connections() {
     let elsewhere = ["status", "--replica", "http://10.255.255.1:1", "--token-file", &token];
     let missing = path("nothing");
     let rows: [(&[&str], &[&str], i32, &str); 9] = [
-        (&replica, &[], 78, "there is neither a certificate nor a file of tokens"),
-        (&replica, &tls, 78, "there is no file of tokens"),
-        (&replica, &["--tokens", &missing], 78, "there is no certificate"),
+        (&replica, &[], 78, "neither a TLS certificate nor a token file is configured"),
+        (&replica, &tls, 78, "no token file is configured"),
+        (&replica, &["--tokens", &missing], 78, "no TLS certificate is configured"),
         (&replica, &["--tls-key", &key], 2, "--tls-certificate"),
-        (&relay, &[], 78, "there is neither a certificate nor a file of tokens"),
+        (&relay, &[], 78, "neither a TLS certificate nor a token file is configured"),
         (&relay, &tls, 78, "listen on 127.0.0.1"),
-        (&elsewhere, &[], 2, "a token is sent there only over https://"),
+        (&elsewhere, &[], 2, "refusing to send a token in clear text"),
         (&["status", "--token-file", &missing], &[], 78, "cannot read"),
         (&["status", "--ca", &token], &[], 78, "holds no certificate in PEM form"),
     ];

@@ -47,7 +47,7 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
             let reasons = status()?.not_ready;
             Some(reasons.into_iter().find(|why| why.reason == NotReadyReason::KeyInUse)?.detail)
         });
-        for part in [key.as_str(), "nothing is signed until a restart", "End the other process"] {
+        for part in [key.as_str(), "nothing is signed until a restart", "Stop the other process"] {
             assert!(detail.contains(part), "{part:?} in {detail}");
         }
         let tellers = ["r0", "r1", "r2"].iter().filter(|name| detail.contains(*name)).count();

@@ -226,7 +226,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         assert!(received.contains_key(kind), "the listener received no {kind}: {received:?}");
     }
     println!(
-        "{killed} kills in {rounds} rounds; {} statements of {REPLICAS} replicas, heard {received:?}; height {common}, {} seen \
+        "{killed} kills in {rounds} rounds; {} statements of {REPLICAS} replicas, received {received:?}; height {common}, {} seen \
          committed, {} rows equal; {} requests acknowledged, all there; slowest round {slowest}",
         statements.count(),
         statements.commits(),
@@ -255,14 +255,14 @@ const DISK_FAULTS: [DiskFault; 5] = [
         syscall: "fsync",
         error: "EIO",
         from: 1,
-        expected_output: &["the journal cannot be read", "next: make room"],
+        expected_output: &["the journal cannot be read", "next: free disk space"],
     },
 ];
 
 const STOPPED: [&str; 3] =
-    ["the journal failed, so this replica stops", "Input/output error", "next: make room"];
+    ["the journal failed, so this replica stops", "Input/output error", "next: free disk space"];
 const FULL: [&str; 3] =
-    ["the journal failed, so this replica stops", "no space is left on the disk", "next: make room"];
+    ["the journal failed, so this replica stops", "no space is left on the disk", "next: free disk space"];
 
 #[test]
 fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivocating() {

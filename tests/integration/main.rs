@@ -1,6 +1,8 @@
-//! Tests of the `quorate` binary and of several crates together, most of them against real processes and a real Postgres.
+//! Tests of the `quorate` binary and of several crates together, most of them against real processes and a
+//! real Postgres.
 //!
-//! They are one program so that the harness is compiled and linked once. To run one module: `cargo test --test integration epochs::`.
+//! They are one program so that the harness is compiled and linked once. To run one module:
+//! `cargo test --test integration epochs::`.
 #![cfg(feature = "service")]
 
 mod actuators;

@@ -200,7 +200,7 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
         idle["why"].as_str().is_some_and(|why| why.contains("not approved"))
     });
 
-    assert_refused(&operate(&cluster, 2, &["plan", "approve", "ffffffff"]), "no plan with a digest");
+    assert_refused(&operate(&cluster, 2, &["plan", "approve", "ffffffff"]), "no plan with the digest prefix");
     let name = &digest[..12];
     let first = operate(&cluster, 2, &["plan", "approve", name]);
     let shown: Value =
@@ -208,7 +208,10 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
             .expect("it shows the plan first");
     assert_eq!((&shown["event"], &shown["plan"]["target"]), (&"awaiting".into(), &TARGET.into()));
     assert_eq!(success_json(&first)["targets"][0]["mode"], "waiting", "the target's owner is missing");
-    assert_refused(&operate(&cluster, 2, &["plan", "approve", name]), "operators of other owners must");
+    assert_refused(
+        &operate(&cluster, 2, &["plan", "approve", name]),
+        "must come from operators of other owners",
+    );
     assert!(cluster.events(AGENT, "applied").is_empty(), "one owner's approval is not enough");
     assert_eq!(success_json(&operate(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"], "act");
     let applied = cluster.wait_for_event(AGENT, "applied", |_| true);
@@ -223,7 +226,7 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
         success_json(&operate(&cluster, 1, &["plan", "reject", name]))["targets"][0]["mode"],
         "waiting"
     );
-    assert_refused(&operate(&cluster, 0, &["plan", "approve", name]), "no plan with a digest");
+    assert_refused(&operate(&cluster, 0, &["plan", "approve", name]), "no plan with the digest prefix");
     assert_eq!(cluster.events(AGENT, "applied").len(), 1);
     assert_responses_match_openapi(&cluster);
 }
@@ -295,7 +298,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
     let late = http::post(cluster.http(0), "/v1/operator-requests", &withheld.sign(&key).to_json());
     let (status, answer) = late.expect("the request gets a response");
     assert_eq!(status, 409);
-    assert!(String::from_utf8_lossy(&answer).contains("after the stops that this resume names"));
+    assert!(String::from_utf8_lossy(&answer).contains("after the stops that this resume request lists"));
     let older = OperatorRequest { counter: counter - 1, ..resume };
     let replayed = http::post(cluster.http(1), "/v1/operator-requests", &older.sign(&key).to_json());
     let (status, answer) = replayed.expect("the request gets a response");
@@ -337,7 +340,7 @@ fn receipts_count_from_an_enrolled_key_and_from_no_other() {
     success_json(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key]));
     assert_refused(
         &operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]),
-        "only key",
+        "only agent key",
     );
     engine.set_backlog(BACKLOG);
     cluster.wait_for_event(AGENT, "applied", |_| true);
@@ -400,7 +403,7 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     let other = Digest::from_bytes(SecretKey::from_seed(&[9; 32]).public().to_bytes());
     fs::write(&moved, in_force.replace(agent, &format!("agent = \"{other}\"")))
         .expect("the test owns this file or process");
-    assert_refused(&ask(&["diff", &moved]), "but not another kind, unit, owner or first agent");
+    assert_refused(&ask(&["diff", &moved]), "not the kind, unit, owner or initial agent");
 
     success_json(&operate(&cluster, 1, &["policy", "apply", &file]));
     assert!(cluster.events("r0", "policies_changed").is_empty());

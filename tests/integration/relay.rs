@@ -186,17 +186,20 @@ fn a_relay_locks_its_queue_directory_and_reports_queued_bodies_on_shutdown() {
     let second = command(&queue, local(port + 1), &replicas).output().expect("the program starts");
     assert_eq!(second.status.code(), Some(1));
     let reported = String::from_utf8_lossy(&second.stderr);
-    assert!(reported.contains("is the queue of another relay that runs: stop that one"), "{reported}");
+    assert!(reported.contains("is in use by another running relay: stop that relay"), "{reported}");
 
     assert_eq!(relay.signal(Signal::INT).code(), Some(0));
     let reported = fs::read_to_string(queue.with_extension("out")).expect("it was written");
-    assert!(reported.contains("2 bodies wait for r0; they are sent at the next start"), "{reported}");
+    assert!(
+        reported.contains("2 requests are queued for r0 and will be sent at the next start"),
+        "{reported}"
+    );
 
     let endpoint = RecordingEndpoint::open(local(port + 2));
     let _relay = RelayUnderTest::start(&queue, local(port), &replicas);
     poll(|| (endpoint.seen().len() == 2).then_some(())).expect("both bodies arrive");
     let reported = fs::read_to_string(queue.with_extension("out")).expect("it was written");
-    assert!(reported.contains("2 bodies from before are sent now"), "{reported}");
+    assert!(reported.contains("sending 2 requests queued by the previous run"), "{reported}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Runs every policy in `examples/policies/` through an incident, on requests in the format of its engine.
 //!
-//! Each scenario has three phases: healthy, incident and recovery. It runs in this process on virtual time, and starts no engine.
-//! A file or a policy without a scenario fails the test.
+//! Each scenario has three phases: healthy, incident and recovery. It runs in this process on virtual time,
+//! and starts no engine. A file or a policy without a scenario fails the test.
 
 mod bodies;
 mod engines;

@@ -757,5 +757,5 @@ async fn the_error_names_a_corrupt_row() {
         .await
         .expect("the timestamp is valid");
     let refused = open(&url, identity()).await.expect_err("agreed time is after 1970").to_string();
-    assert_eq!(refused, "table applied_height, row the only one, column agreed_time: negative");
+    assert_eq!(refused, "table applied_height, row singleton, column agreed_time: the value is negative");
 }

@@ -393,14 +393,14 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
     assert_refused(
         &run_to_exit(&cluster, replica(&cluster, 2, &url)),
         4,
-        &["belongs to replica r3 of cluster", "give this replica a database of its own"],
+        &["belongs to replica r3 of cluster", "give this replica a separate database"],
     );
     let mut second = replica(&cluster, REPLICA_UNDER_TEST, &url);
     second.arg("--data-dir").arg(&elsewhere);
     assert_refused(
         &run_to_exit(&cluster, second),
         4,
-        &["is in use by quorate r3 (process ", "end that process"],
+        &["is in use by quorate r3 (process ", "stop that process"],
     );
     cluster.restart(2);
 
@@ -416,8 +416,8 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
     cluster.kill(&[REPLICA_UNDER_TEST]);
     fs::rename(&journal, &newest).expect("the test directory is writable");
     let lost =
-        ["was lost or is an older copy, so this replica does not vote", "next: put the newest journal"];
-    let missing = ["is missing, so this replica does not vote", "next: put the newest journal"];
+        ["was lost or is an older copy, so this replica does not vote", "next: restore the newest journal"];
+    let missing = ["is missing, so this replica does not vote", "next: restore the newest journal"];
     assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &missing);
     copy(&older, &journal);
     assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &lost);
@@ -439,7 +439,7 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
     let newer = "INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time)
         VALUES (9000, 'later', true, '\\x00', 0)";
     database.execute("r3", newer);
-    let words = ["are of version 9000", "run the newer program", "an empty database"];
+    let words = ["has schema version 9000", "run the newer program", "an empty database"];
     assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &words);
     let bad = "postgres://bob:hunter2@host:port/db";
     let output = run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, bad));

@@ -1,6 +1,7 @@
 //! Runs the commands of docs/tutorial.md, and checks that they print the output that the page shows.
 //!
-//! Only the installation step is skipped and the ports are replaced. Invariant: every other command block runs.
+//! Only the installation step is skipped and the ports are replaced. Invariant: every other command block
+//! runs.
 
 use std::{
     fs::{self, File},

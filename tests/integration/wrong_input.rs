@@ -50,11 +50,11 @@ fn flag_errors_show_the_closest_match_or_the_valid_range() {
             ("dev --replicas 0", 2, &["0 is not in 1..=13"]),
             ("dev --replica 3", 2, &["'--replica'", "a similar argument exists: '--replicas'"]),
             ("dev --base-port 0", 2, &["--base-port", "0 is not in 1..=65535"]),
-            ("dev --data-dir x --base-port 65535", 2, &["need the 8 ports", "choose at most 65528"]),
+            ("dev --data-dir x --base-port 65535", 2, &["need 8 consecutive ports", "choose at most 65528"]),
             (
                 "dev --data-dir x --base-port 7100 --otlp-port 7101",
                 2,
-                &["--otlp-port 7101", "take the ports 7100 to 7107; choose one outside"],
+                &["--otlp-port 7101", "use ports 7100 to 7107; choose a port outside"],
             ),
             ("init --dir i", 2, &["were not provided", "--policy <FILE>"]),
             ("init --dir i --policy p --replica 1=2 --replicas 4", 2, &["--replica"]),
@@ -80,7 +80,7 @@ fn flag_errors_show_the_closest_match_or_the_valid_range() {
             (
                 "token list --tokens t",
                 78,
-                &["there is no file of tokens t", "`quorate token create` makes it"],
+                &["there is no token file t", "create it with `quorate token create`"],
             ),
             ("stop --operator-key k", 2, &["were not provided", "<--target <NAME>|--all>"]),
             ("stop --all --target x --operator-key k --replica http://h:1", 2, &["cannot be used with"]),
@@ -126,7 +126,7 @@ fn recording_errors_show_the_file_line_column_and_allowed_values() {
             (
                 "analyze --in right.csv --out o --detector burn-rate --objective 1",
                 2,
-                &["--objective 1", "above 0 and below 1"],
+                &["--objective 1", "greater than 0 and less than 1"],
             ),
             ("analyze --in none.csv --out o", 1, &["cannot read none.csv", "No such file"]),
             (
@@ -160,12 +160,12 @@ fn configuration_errors_show_the_file_line_and_column() {
         &[
             ("config check replica.toml", 78, &["replica.toml:2:1: `peer` is not known", "mean `peers`?"]),
             ("run --config replica.toml", 78, &["replica.toml:2:1: `peer` is not known", "mean `peers`?"]),
-            ("config check policy.toml", 78, &["policy.toml:2:10: ", "a span of time with its unit"]),
+            ("config check policy.toml", 78, &["policy.toml:2:10: ", "a duration with a unit"]),
             ("config check twice.toml", 78, &["twice.toml:3:1: duplicate key"]),
             ("init --dir i --policy policy.toml", 78, &["policy.toml:2:10: "]),
             ("init --dir i --policy none.toml", 78, &["none.toml: cannot be read: No such file"]),
             ("config check .", 78, &[".: cannot be read: Is a directory"]),
-            ("run", 78, &["peers is not set: give --peers, QUORATE_PEERS, or peers in the replica file"]),
+            ("run", 78, &["peers is not set: set --peers, QUORATE_PEERS, or peers in the replica file"]),
         ],
     );
 }
@@ -180,8 +180,8 @@ fn broken_documents_and_recordings_are_refused_by_name() {
     fs::write(path("empty"), "").expect("the test owns this file or process");
     fs::write(path("object"), "{}").expect("the test owns this file or process");
     fs::write(path("zeros"), [0; 300_000]).expect("the test owns this file or process");
-    fs::create_dir(path("folder")).expect("the test owns this file or process");
-    fs::write(path("folder/index.jsonl"), "\n{\"n\":1,\n").expect("the test owns this file or process");
+    fs::create_dir(path("directory")).expect("the test owns this file or process");
+    fs::write(path("directory/index.jsonl"), "\n{\"n\":1,\n").expect("the test owns this file or process");
     assert_errors(
         directory.path(),
         &[
@@ -193,8 +193,8 @@ fn broken_documents_and_recordings_are_refused_by_name() {
             ("inspect-otlp none", 1, &["cannot read none: No such file"]),
             ("inspect-otlp empty", 1, &["empty: the file is empty"]),
             ("inspect-otlp cut.gz", 1, &["cut.gz: request 29: "]),
-            ("inspect-otlp folder", 1, &["index.jsonl: line 2: EOF"]),
-            ("inspect-otlp zeros", 1, &["zeros: it is neither a packed recording nor a folder"]),
+            ("inspect-otlp directory", 1, &["index.jsonl: line 2: EOF"]),
+            ("inspect-otlp zeros", 1, &["zeros: it is neither a packed recording nor a directory"]),
             ("replay-otlp cut.gz --to http://127.0.0.1:1", 1, &["cut.gz: request 29: "]),
         ],
     );
@@ -262,7 +262,7 @@ fn files_with_the_wrong_permissions_are_named() {
     }
     if let Some((code, message)) = run_unprivileged(directory.path(), &run) {
         assert_eq!(code, Some(4), "{message}");
-        assert!(message.contains("journal's folder cannot be created"), "{message}");
+        assert!(message.contains("journal's directory cannot be created"), "{message}");
     }
 }
 
@@ -321,7 +321,7 @@ fn a_replica_reports_a_full_disk_and_continues_once_there_is_free_space() {
     let Some(disk) = SmallDisk::mount(directory.path().join("disk"), "512k") else { return };
     let (file, _) = create_single_replica_cluster(&disk.0);
     let run = format!("run --config {}", file.display());
-    let full = ["no space is left on the disk", "make room on the disk, or repair it, and start again"];
+    let full = ["no space is left on the disk", "free disk space or repair the disk, then restart"];
 
     disk.fill(0);
     assert_errors(&disk.0, &[(&run, 1, &full)]);
@@ -335,7 +335,10 @@ fn a_replica_reports_a_full_disk_and_continues_once_there_is_free_space() {
     // With free space, it continues from its previous height.
     disk.clear();
     disk.fill(48 * 1024);
-    assert!(height_at_start(&disk, &run) >= before, "nothing that was committed is lost");
+    assert!(
+        height_at_start(&disk, &run) >= before,
+        "no message that this replica sent depends on the failed write"
+    );
 }
 
 /// Runs a replica until its disk is full, and returns the height at which it started.

@@ -213,7 +213,7 @@ mod tests {
     #[tokio::test]
     async fn a_command_that_hangs_is_killed_with_its_children() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let script = r#"FOLDER=$0 sleep 600 & wait"#;
+        let script = r#"DIRECTORY=$0 sleep 600 & wait"#;
         let hanging = shell(script, directory.path(), Duration::from_millis(500));
         let read = hanging.read(&plan()).await;
         assert!(matches!(read, Err(ActuatorError::Timeout { .. })), "{read:?}");

@@ -320,7 +320,8 @@ fn a_gap_is_one_finding_and_restarts_a_running_hold_time() {
 fn silence_is_absence_after_the_allowed_number_of_learned_intervals() {
     let condition = Condition::Absence { after_milli_intervals: 1500 };
     let since = |window| WindowIndex::new(window).close(WINDOW);
-    // Each row has the last window with samples, the learned interval, and the expected finding in window 100.
+    // Each row has the last window with samples, the learned interval, and the expected finding in
+    // window 100.
     let rows = [
         ("one empty window of 10 s is shorter than 1.5 intervals", silent(Some(99), 10_000), None),
         (

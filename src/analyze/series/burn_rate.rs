@@ -4,9 +4,9 @@
 //! rate, so it starts late and ends early.
 //!
 //! - **BURN-1** A window's burn rate is its error ratio divided by the budget, which is 1 - objective.
-//! - **BURN-2** [`WINDOW_PAIRS`] lists the window pairs, each with a factor, a long window and a short window. A
-//!   pair's strength is the smaller of its two rates divided by the factor. The strongest pair determines the
-//!   verdict.
+//! - **BURN-2** [`WINDOW_PAIRS`] lists the window pairs, each with a factor, a long window and a short
+//!   window. A pair's strength is the smaller of its two rates divided by the factor. The strongest pair
+//!   determines the verdict.
 //! - **BURN-3** A window is used only once samples cover all of it. Half an hour of samples cannot give a
 //!   three-day rate.
 //! - **BURN-4** Each window is divided into [`SLOTS`] time slots, plus the newest slot, which is still

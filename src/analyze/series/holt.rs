@@ -3,8 +3,8 @@
 //! increases the usual error. Invariant: one value changes the usual error by a bounded factor, however
 //! extreme it is.
 //!
-//! - **HOLT-1** The prediction is level + trend. The level is smoothed with the factor [`LEVEL_SMOOTHING`], and the
-//!   trend follows the change in level with the factor [`TREND_SMOOTHING`] (Holt 1957).
+//! - **HOLT-1** The prediction is level + trend. The level is smoothed with the factor [`LEVEL_SMOOTHING`],
+//!   and the trend follows the change in level with the factor [`TREND_SMOOTHING`] (Holt 1957).
 //! - **HOLT-2** The usual error is the mean absolute error, with each error capped at [`CLIP`] times the
 //!   usual error so far (a Huber mean). After [`WARM_UP`] samples it is 0 only if all errors were 0.
 //! - **HOLT-3** The strength is the error divided by the larger of [`THRESHOLD`] times the usual error and

@@ -2,14 +2,14 @@
 //! happened once. This detector reports a remembered outage every time it recurs. Invariant: it reports
 //! everything that novelty alone reports.
 //!
-//! - **INCIDENTS-1** A novelty finding that reaches [`INCIDENT_STRENGTH`] times its threshold is remembered as an
-//!   incident. The incident covers its value, plus or minus [`MATCH_TOLERANCE`] times the value's distance from the
-//!   recent mean.
-//! - **INCIDENTS-2** A value that matches an incident is reported again, with strength [`RECURRENCE_STRENGTH`], if the
-//!   series has not matched that incident for [`MIN_RECURRENCE_GAP`] samples.
+//! - **INCIDENTS-1** A novelty finding that reaches [`INCIDENT_STRENGTH`] times its threshold is remembered
+//!   as an incident. The incident covers its value, plus or minus [`MATCH_TOLERANCE`] times the value's
+//!   distance from the recent mean.
+//! - **INCIDENTS-2** A value that matches an incident is reported again, with strength
+//!   [`RECURRENCE_STRENGTH`], if the series has not matched that incident for [`MIN_RECURRENCE_GAP`] samples.
 //! - **INCIDENTS-3** A lasting or frequent value becomes normal. An incident is forgotten when the series
-//!   stays at its value for [`MAX_INCIDENT_SAMPLES`] samples, or has recently returned to it [`MAX_RECURRENCES`] times. Only the
-//!   newest [`MAX_INCIDENTS`] incidents are remembered.
+//!   stays at its value for [`MAX_INCIDENT_SAMPLES`] samples, or has recently returned to it
+//!   [`MAX_RECURRENCES`] times. Only the newest [`MAX_INCIDENTS`] incidents are remembered.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;

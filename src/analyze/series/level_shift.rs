@@ -3,15 +3,17 @@
 //! [`THRESHOLD`] / [`CLIP`] samples.
 //!
 //! - **SHIFT-1** The reference level and the usual deviation are plain means over the first [`WARM_UP`]
-//!   samples. After that they are moving averages over [`AVERAGING_SAMPLES`] samples, updated only with clipped
-//!   deviations. If the whole history fits a straight line, the reference level is that line's prediction, so
-//!   a trend is not a shift.
+//!   samples. After that they are moving averages over [`AVERAGING_SAMPLES`] samples, updated only with
+//!   clipped deviations. If the whole history fits a straight line, the reference level is that line's
+//!   prediction, so a trend is not a shift.
 //! - **SHIFT-2** The sums are S+ = max(0, S+ + z - [`SLACK`]), and likewise S- with -z (Page 1954), where z
-//!   is the deviation divided by the usual deviation. The strength is the larger sum divided by [`THRESHOLD`].
+//!   is the deviation divided by the usual deviation. The strength is the larger sum divided by
+//!   [`THRESHOLD`].
 //! - **SHIFT-3** A finding reports the previous level, the time at which its sum was last 0, and the mean
 //!   since then. The reference level then restarts at that mean, and the sums restart at 0.
-//! - **SHIFT-4** A shift to a level that the series has had [`MAX_VISITS`] times before is not reported, because
-//!   it is a daily cycle rather than an incident. The newest [`MAX_PAST_LEVELS`] levels are remembered.
+//! - **SHIFT-4** A shift to a level that the series has had [`MAX_VISITS`] times before is not reported,
+//!   because it is a daily cycle rather than an incident. The newest [`MAX_PAST_LEVELS`] levels are
+//!   remembered.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;

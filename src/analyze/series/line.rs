@@ -1,6 +1,7 @@
 //! Fits a least-squares line to the whole history of a series, using the means of equal-sized blocks, and
-//! decides whether the history is linear. It does not score values. Invariant: there are at most [`MAX_BLOCKS`]
-//! blocks. At that limit neighbouring blocks are merged, so the blocks always cover the whole history.
+//! decides whether the history is linear. It does not score values. Invariant: there are at most
+//! [`MAX_BLOCKS`] blocks. At that limit neighbouring blocks are merged, so the blocks always cover the whole
+//! history.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 

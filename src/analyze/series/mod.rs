@@ -10,8 +10,8 @@
 //!
 //! - **SERIES-1** A verdict depends only on the current and earlier samples. It does not depend on the number
 //!   or the range of later samples.
-//! - **SERIES-2** A score is a number from 0 to 1 and is comparable between series. A score of [`FINDING_THRESHOLD`] or
-//!   more is a finding.
+//! - **SERIES-2** A score is a number from 0 to 1 and is comparable between series. A score of
+//!   [`FINDING_THRESHOLD`] or more is a finding.
 //! - **SERIES-3** A finding states what was observed, what it was compared with, and when it started.
 //! - **SERIES-4** The canonical encoding of a detector's state is at most [`MAX_STATE_BYTES`] long,
 //!   regardless of the number of samples.

@@ -3,26 +3,27 @@
 //! model seasons or shapes; a season is simply a state that recurs. Invariant: every alarm is followed by a
 //! cooldown.
 //!
-//! - **NOVELTY-1** A pair consists of the value and half the mean of the last [`LONG_MEAN_SAMPLES`] values, both relative
-//!   to the first value of the series. Its distance is the distance to the nearest pair in the history.
+//! - **NOVELTY-1** A pair consists of the value and half the mean of the last [`LONG_MEAN_SAMPLES`] values,
+//!   both relative to the first value of the series. Its distance is the distance to the nearest pair in the
+//!   history.
 //! - **NOVELTY-2** A pair is added to the history after a delay of [`LAG`] samples, so that the start of an
 //!   anomaly does not make the rest of it look familiar. The history is quantised, initially to 1% of the
 //!   range so far and later more coarsely.
 //! - **NOVELTY-3** The first [`WARM_UP`] samples only train the detector.
 //! - **NOVELTY-4** The strength is (distance - usual distance) / (3 * usual distance + range / 100 + 0.3 *
 //!   usual step). After n samples it is multiplied by n / (n + 100), because a short history is unreliable.
-//!   The usual distance is a moving average over [`DISTANCE_AVERAGING_SAMPLES`] samples. The usual step is the mean absolute
-//!   difference between consecutive values.
-//! - **NOVELTY-5** An alarm is followed by a cooldown of [`COOLDOWN_SAMPLES`] samples plus 3% of the samples so far,
-//!   and at most [`MAX_COOLDOWN_SAMPLES`]. Only an alarm that is [`ESCALATION_FACTOR`] times as strong as the previous one
-//!   interrupts it. The previous alarm's strength decays by 0.5% per sample. Outside a cooldown, any positive
-//!   strength starts one.
+//!   The usual distance is a moving average over [`DISTANCE_AVERAGING_SAMPLES`] samples. The usual step is
+//!   the mean absolute difference between consecutive values.
+//! - **NOVELTY-5** An alarm is followed by a cooldown of [`COOLDOWN_SAMPLES`] samples plus 3% of the samples
+//!   so far, and at most [`MAX_COOLDOWN_SAMPLES`]. Only an alarm that is [`ESCALATION_FACTOR`] times as
+//!   strong as the previous one interrupts it. The previous alarm's strength decays by 0.5% per sample.
+//!   Outside a cooldown, any positive strength starts one.
 //! - **NOVELTY-6** A series with a linear history reaches new values all the time, so a value keeps its
 //!   strength only if it is also far from that line. It keeps none of it at up to 4 times the usual distance
 //!   from the line, and all of it at 6 times.
-//! - **NOVELTY-7** Frequent behaviour is not reported: a finding needs [`PEAK_FACTOR`] times the distance that ten
-//!   recent blocks of samples have reached. This stops alarms on autocorrelated noise, or on a rate that
-//!   switches between levels.
+//! - **NOVELTY-7** Frequent behaviour is not reported: a finding needs [`PEAK_FACTOR`] times the distance
+//!   that ten recent blocks of samples have reached. This stops alarms on autocorrelated noise, or on a rate
+//!   that switches between levels.
 //!
 //! Comparing recent values with all earlier ones at two scales is common in nearest-neighbour detectors such
 //! as KNN-CAD. The choice of pair, the quantisation and the calibration are specific to this implementation.

@@ -2,28 +2,30 @@
 //! unusual for its time of day. Invariant: the detector does not learn from outliers, so it also reports the
 //! next similar one.
 //!
-//! - **OUTLIER-1** The level is smoothed with the factor [`LEVEL_SMOOTHING`]. The first [`WARM_UP`] samples only train
-//!   the detector.
-//! - **OUTLIER-2** The usual distance is the one that only one in [`TAIL_DIVISOR`] of the last [`MAX_DISTANCES`] distances
-//!   from the level exceeds, on the wider side. It is at least [`MIN_FRACTION_OF_LARGEST`] times the largest distance, and
-//!   is recomputed every [`RECOMPUTE_EVERY`] samples. If all values were equal, it is a millionth of the level.
+//! - **OUTLIER-1** The level is smoothed with the factor [`LEVEL_SMOOTHING`]. The first [`WARM_UP`] samples
+//!   only train the detector.
+//! - **OUTLIER-2** The usual distance is the one that only one in [`TAIL_DIVISOR`] of the last
+//!   [`MAX_DISTANCES`] distances from the level exceeds, on the wider side. It is at least
+//!   [`MIN_FRACTION_OF_LARGEST`] times the largest distance, and is recomputed every [`RECOMPUTE_EVERY`]
+//!   samples. If all values were equal, it is a millionth of the level.
 //! - **OUTLIER-3** The strength is the distance divided by [`THRESHOLD`] times the usual distance. To ignore
-//!   daily patterns, it is capped by the distance, in usual distances, to the values of the last [`HISTORY_DAYS`]
-//!   days within an hour of the same time of day.
-//! - **OUTLIER-4** The detector does not learn from outliers. After [`NEW_NORMAL_AFTER`] consecutive outliers, it
-//!   accepts the value as the new normal and restarts from there.
-//! - **OUTLIER-5** Frequent outliers are not reported: a finding needs [`THRESHOLD`] times the distance of the
-//!   [`FREQUENT_FINDINGS`]th largest recent finding. These distances decay with a half-life of about 3,500 samples.
+//!   daily patterns, it is capped by the distance, in usual distances, to the values of the last
+//!   [`HISTORY_DAYS`] days within an hour of the same time of day.
+//! - **OUTLIER-4** The detector does not learn from outliers. After [`NEW_NORMAL_AFTER`] consecutive
+//!   outliers, it accepts the value as the new normal and restarts from there.
+//! - **OUTLIER-5** Frequent outliers are not reported: a finding needs [`THRESHOLD`] times the distance of
+//!   the [`FREQUENT_FINDINGS`]th largest recent finding. These distances decay with a half-life of about
+//!   3,500 samples.
 //! - **OUTLIER-6** A finding lasts until the value is back within half the distance that starts one.
 //!   Otherwise an incident near the threshold would produce many findings, and the detector would learn from
 //!   the values between them.
 //! - **OUTLIER-7** For a count of rare events, which is normally zero but has had nonzero integer values, the
 //!   usual distance is at least one event.
-//! - **OUTLIER-8** A value that arrives less than [`SLOW_SAMPLING_INTERVAL`] after the previous one starts a finding by itself
-//!   only at [`SINGLE_SPIKE_FACTOR`] times the threshold. A smaller outlier needs the next value to be an outlier too. The
-//!   more often a series is sampled, the more isolated spikes it has per day, and the less each one means.
-//!   For OUTLIER-4 to OUTLIER-6, such a pending value counts as an outlier, because it may be the start of an
-//!   incident.
+//! - **OUTLIER-8** A value that arrives less than [`SLOW_SAMPLING_INTERVAL`] after the previous one starts a
+//!   finding by itself only at [`SINGLE_SPIKE_FACTOR`] times the threshold. A smaller outlier needs the next
+//!   value to be an outlier too. The more often a series is sampled, the more isolated spikes it has per day,
+//!   and the less each one means. For OUTLIER-4 to OUTLIER-6, such a pending value counts as an outlier,
+//!   because it may be the start of an incident.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;

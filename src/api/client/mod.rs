@@ -138,7 +138,8 @@ pub enum OperatorClientError {
 }
 
 impl OperatorClientError {
-    /// Returns whether the request was refused because another request of the same key had a counter at least as high.
+    /// Returns whether the request was refused because another request of the same key had a counter at least
+    /// as high.
     #[must_use]
     pub fn is_old_counter(&self) -> bool {
         matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_old_counter(reason)))
@@ -153,7 +154,8 @@ impl SubmitResponse {
     }
 }
 
-/// Error responses have no code, so this matches the start of the message, which is the same in every release.
+/// Error responses have no code, so this matches the start of the message, which is the same in every
+/// release.
 fn is_old_counter(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
 }

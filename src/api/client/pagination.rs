@@ -24,7 +24,8 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, TargetId};
 
-/// The limits for a response that covers the whole fleet. 20,000 targets that all 64 operators have stopped take about 300 MB.
+/// The limits for a response that covers the whole fleet. 20,000 targets that all 64 operators have stopped
+/// take about 300 MB.
 pub(super) const WHOLE_FLEET: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
 

@@ -1,6 +1,7 @@
 //! Read requests to a single replica.
 //!
-//! Responses are not verified; the caller checks signatures. Invariant: every request has a timeout and a size limit.
+//! Responses are not verified; the caller checks signatures. Invariant: every request has a timeout and a
+//! size limit.
 
 use std::{collections::VecDeque, fmt, time::Duration};
 
@@ -33,7 +34,8 @@ const OFFENCES_BYTES: usize = 1024 * 1024;
 
 const UNEXPECTED: &str = "unexpected response: ";
 
-/// A client for one replica, without retries. Use [`OperatorClient`](super::OperatorClient) when replicas must agree.
+/// A client for one replica, without retries. Use [`OperatorClient`](super::OperatorClient) when replicas
+/// must agree.
 #[derive(Clone, Debug)]
 pub struct ReplicaClient {
     client: HttpClient,
@@ -90,8 +92,8 @@ impl ReplicaClient {
 
     /// Fetches the replica's status.
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
-        // The status of a large fleet takes seconds. A small request first detects a replica that is down within the usual timeout.
-        // Any response will do, because earlier releases lack this route.
+        // The status of a large fleet takes seconds. A small request first detects a replica that is down
+        // within the usual timeout. Any response will do, because earlier releases lack this route.
         let probe = ResponseLimits { timeout: TIMEOUT, body_bytes: super::MAX_RESPONSE_BYTES };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
         self.status_within(WHOLE_FLEET).await

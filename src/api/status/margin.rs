@@ -191,18 +191,22 @@ mod tests {
     #[test]
     fn the_margin_names_the_single_failures_that_would_stop_the_cluster() {
         let cases: [(&str, &[u16], &str); 5] = [
-            ("abcd", &[], "1 more may fail; 1 more may lie"),
-            ("aabc", &[], "1 more may fail; 1 more may lie; it stops if one of these owners fails: a"),
+            ("abcd", &[], "1 more may fail; 1 more may be Byzantine"),
+            (
+                "aabc",
+                &[],
+                "1 more may fail; 1 more may be Byzantine; it stops if one of these owners fails: a",
+            ),
             (
                 "abcd",
                 &[2],
-                "the failure of any one of r0, r1, r3 stops the cluster; 1 more may lie; no votes from r2",
+                "the failure of any one of r0, r1, r3 stops the cluster; 1 more may be Byzantine; no votes from r2",
             ),
-            ("abcd", &[1, 2], "the quorum is lost; 1 more may lie; no votes from r1, r2"),
+            ("abcd", &[1, 2], "the quorum is lost; 1 more may be Byzantine; no votes from r1, r2"),
             (
                 "aabcdef",
                 &[6],
-                "1 more may fail; 2 more may lie; no votes from r6; it stops if one of these owners fails: a",
+                "1 more may fail; 2 more may be Byzantine; no votes from r6; it stops if one of these owners fails: a",
             ),
         ];
         for (owners, missing, expected) in cases {

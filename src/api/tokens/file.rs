@@ -22,7 +22,7 @@ const VERSION: u32 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum TokenFileError {
     /// The file does not exist.
-    #[error("there is no file of tokens {}; create it with `quorate token create`", .0.display())]
+    #[error("there is no token file {}; create it with `quorate token create`", .0.display())]
     Missing(PathBuf),
     /// The file cannot be read or written.
     #[error("cannot use the token file {}", path.display())]
@@ -38,7 +38,7 @@ pub enum TokenFileError {
     Secret(SecretFileError),
     /// The file belongs to another user. Replacing it would change its owner, and the server could no longer
     /// read it.
-    #[error("the file of tokens {} belongs to another user: run this command as that user", .0.display())]
+    #[error("the token file {} belongs to another user: run this command as that user", .0.display())]
     OtherOwner(PathBuf),
     /// The file is not a valid token list.
     #[error("{}:{line}:{column}: not a list of tokens: {why}", path.display())]

@@ -152,7 +152,8 @@ pub(crate) enum MembershipCommand {
     Submit {
         /// The file with the signed next root
         file: PathBuf,
-        /// Move to newer rules even if active agents are too old for them; such agents may roll their plans back
+        /// Move to newer rules even if active agents are too old for them; such agents may roll their plans
+        /// back
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -131,7 +131,8 @@ impl ClusterConnection {
     /// replica's status.
     ///
     /// # Errors
-    /// Returns [`Failure`] with code 1 if the replicas do not agree in time, and 4 if the cluster runs rules 1.
+    /// Returns [`Failure`] with code 1 if the replicas do not agree in time, and 4 if the cluster runs
+    /// rules 1.
     pub(crate) async fn conduct(
         &self,
         is_awaited: impl Fn(&ConductOverview) -> bool,

@@ -11,7 +11,7 @@ use quorate_types::{Millis, Utc};
 /// Returns the display name of a mode.
 pub(crate) const fn mode_name(mode: Mode) -> &'static str {
     match mode {
-        Mode::Act => "act",
+        Mode::Act => "active",
         Mode::Waiting => "waiting",
         Mode::Hold => "hold",
         Mode::Revoked => "revoked",

@@ -276,7 +276,7 @@ mod tests {
             "r0's database does not hold heights 1 to 512",
             "policies: 0 (df3f6198..) from the genesis\n",
             "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: no activity for longer than 30 s\n",
-            "target pool: plan 4 (0000000000000000), act\n",
+            "target pool: plan 4 (0000000000000000), active\n",
             "target pool: its telemetry has contradicted its agent's reports since 1970-01-01 \
              00:00:01.000 UTC; planning is paused",
             "policy mistyped is idle: it has not read a value yet\n",

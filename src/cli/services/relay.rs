@@ -133,8 +133,8 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     let telemetry =
         TelemetryConfig { log_filter: arguments.log_filter.clone(), ..TelemetryConfig::default() };
     let telemetry = telemetry::init(&telemetry).map_err(Failure::configuration)?;
-    let entrance = ApiListener::open(&arguments.listener.config(), arguments.listen);
-    let entrance = entrance.map_err(Failure::configuration)?;
+    let api = ApiListener::open(&arguments.listener.config(), arguments.listen);
+    let api = api.map_err(Failure::configuration)?;
     let listener = server::listen(arguments.listen).await.map_err(Failure::failed)?;
     let address = listener.local_addr().map_err(Failure::failed)?;
     let config = RelayConfig {
@@ -147,8 +147,8 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     arguments.kafka.attach(&mut relay)?;
     log_recovery(relay.recovery());
     let (stop, stopped) = watch::channel(false);
-    let (scheme, routes) = (entrance.scheme(), relay.routes(entrance.metrics()));
-    let server = tokio::spawn(entrance.serve(listener, routes, stopped));
+    let (scheme, routes) = (api.scheme(), relay.routes(api.metrics()));
+    let server = tokio::spawn(api.serve(listener, routes, stopped));
     output.event(&RelayListeningEvent {
         address,
         scheme,

@@ -32,7 +32,8 @@ enum ConfigSubcommand {
     Check {
         /// The configuration file to check
         file: PathBuf,
-        /// Exit with 78 if there is a warning: the file is empty, or a service would refuse it on this machine
+        /// Exit with 78 if there is a warning: the file is empty, or a service would refuse it on this
+        /// machine
         #[arg(long)]
         strict: bool,
     },
@@ -106,7 +107,8 @@ fn check_agent(path: &Path) -> Result<ConfigCheckReport, Failure> {
     Ok(ConfigCheckReport::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
 }
 
-/// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a connection.
+/// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a
+/// connection.
 fn replica_warnings(path: &Path) -> Vec<String> {
     let flags = ReplicaFlags { config: Some(path.to_owned()), ..ReplicaFlags::default() };
     let refused = |error: &(dyn std::error::Error + 'static)| {

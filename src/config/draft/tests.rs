@@ -91,7 +91,7 @@ fn unsigned_entries_are_rejected_and_missing_parts_are_reported() {
     assert!(matches!(draft.add("acme", KeyRole::Replica, "here", &key(1)), Err(DraftError::Address(_))));
     draft.add("acme", KeyRole::Operator, "ada", &key(10)).expect("a name");
     let twice = draft.root().expect_err("a replica key is also used as an operator key").to_string();
-    assert!(twice.contains("a key stands twice"), "{twice}");
+    assert!(twice.contains("the same key appears twice"), "{twice}");
 }
 
 #[test]

@@ -114,8 +114,9 @@ pub(super) fn parse_formula(text: &str, input: &str) -> Option<Expression> {
         .filter(|rule| rule.referenced_policies().next().is_none())
 }
 
-/// Returns a placeholder indicator for an expression without inputs. Once all policies are parsed, [`resolve_policy_references`]
-/// replaces it with the indicator of the first policy that the expression refers to.
+/// Returns a placeholder indicator for an expression without inputs. Once all policies are parsed,
+/// [`resolve_policy_references`] replaces it with the indicator of the first policy that the expression
+/// refers to.
 fn placeholder_indicator() -> Indicator {
     let selector = Selector { source: None, name: String::new(), attributes: Default::default() };
     Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum }

@@ -18,7 +18,8 @@ use crate::policy_text::text as quoted;
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::{Digest, TargetId};
 
-/// Limits for a new table of pools, for operators to review: from half of a pool's size to four times that size.
+/// Limits for a new table of pools, for operators to review: from half of a pool's size to four times that
+/// size.
 const POOL: &str =
     r#"pool = { min = "(initial + 1) / 2", max = "max(1, 4 * initial)", max_step = "max(1, initial)" }"#;
 const SWITCH: &str = r#"switch = { initially = "running" }"#;
@@ -32,7 +33,8 @@ pub struct EngineListing {
     pub prefix: String,
     /// The labels that identify an item.
     pub labels: &'static [&'static str],
-    /// The label for a target's name in the engine's metrics, if that name can differ from the one in its API.
+    /// The label for a target's name in the engine's metrics, if that name can differ from the one in its
+    /// API.
     pub metric_label: Option<MetricLabel>,
     /// The state of each item, keyed by the values of `labels`.
     pub found: BTreeMap<Vec<String>, DiscoveredState>,

@@ -244,8 +244,8 @@ plans_per_hour = 6
 fn errors_are_reported_with_their_location() {
     let rows: &[(&str, &str, (usize, usize), &str)] = &[
         ("window = ", "windwo = ", (2, 1), "`windwo` is not known here; did you mean `window`?"),
-        ("\"10s\"", "\"10\"", (2, 10), "\"10\" is not a span of time with its unit, such as"),
-        ("\"10s\"", "10", (2, 10), "expected a span of time with its unit"),
+        ("\"10s\"", "\"10\"", (2, 10), "\"10\" is not a duration with a unit, such as"),
+        ("\"10s\"", "10", (2, 10), "expected a duration with a unit"),
         ("\"10s\"", "\"0s\"", (1, 1), "window must not be zero"),
         ("\"10s\"", "\"10s\"\nhead_slot = \"9s\"", (1, 1), "head_slot must be at least one window"),
         (
@@ -341,7 +341,7 @@ fn retry_is_the_only_action_for_tasks() {
     assert_eq!(action.change, ActionKind::Retry);
     let rows = [
         ("most = 20", "most = 101", "most must be from 1 to 100"),
-        ("\"10m\"", "\"0s\"", "within more than 0"),
+        ("\"10m\"", "\"0s\"", "`within` must be more than 0"),
         ("\"tasks\", retry", "\"pool\", retry", "pool is a pool: use"),
         ("retry = true", "add_slots = 3", "tasks is a set of tasks: use `retry`"),
         ("retry = true", "pause = true", "tasks is a set of tasks: use `retry`"),
@@ -390,10 +390,10 @@ fn detectors_are_parsed_and_incompatible_keys_are_rejected() {
         ),
         ("unusual = \"holt\", above = 5", "last", "it can only be combined with `for`"),
         ("unusual = \"holt\", reaches = { limit = 1, within = \"4h\" }", "last", "one detector"),
-        ("unusual = \"frozen\"", "increase", "is a level"),
+        ("unusual = \"frozen\"", "increase", "applies to gauges"),
         ("burns = { objective = 1, of = { name = \"jobs\" } }", "increase", "above 0 and below 1"),
-        (burns, "last", "errors are counted"),
-        (stalls, "last", "completions are counted"),
+        (burns, "last", "counts errors"),
+        (stalls, "last", "counts completions"),
         ("reaches = { limit = 100, within = \"0s\" }", "last", "at most 30 days"),
         ("reaches = { limit = 100 }", "last", "missing field `within`"),
     ];
@@ -419,7 +419,7 @@ fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
         ("choose = \"secondary\"", "choose = \"two words\"", "1 to 64 characters"),
         ("choose = \"secondary\"", "pause = true", "payments/route is a choice: use `choose`"),
         ("initial = \"primary\"", "initial = \"other\"", "initial must be one of the values"),
-        ("[\"primary\", \"secondary\"]", "[\"primary\", \"primary\"]", "a name stands twice"),
+        ("[\"primary\", \"secondary\"]", "[\"primary\", \"primary\"]", "contains a duplicate name"),
         ("[\"primary\", \"secondary\"]", "[\"primary\"]", "values must be 2 to 32 names"),
         ("add = -2", "add_slots = -2", "reports/runs-at-once is a number: use `add` or `set`"),
         ("add_slots = 2", "add = 2", "queue/workers is a pool: use `add_slots` or `set_slots`"),
@@ -455,8 +455,8 @@ fn scale_and_a_capacity_model_require_each_other() {
         ("keep = \"30s\"", "keep = \"61m\"", "at most 1h"),
         ("keep = \"30s\"", "", "missing field `keep`"),
         ("lead = ", "led = ", "`led` is not known here; did you mean `lead`?"),
-        ("statistic = \"increase\"", "statistic = \"last\"", "the statistic must be increase"),
-        ("scale = true", "add_slots = 3", "only scale can follow from a capacity model"),
+        ("statistic = \"increase\"", "statistic = \"last\"", "the statistic must be `increase`"),
+        ("scale = true", "add_slots = 3", "the only action allowed with a capacity model is `scale`"),
         ("scale = true", "scale = false", "omit it"),
         (
             "[policy.when.capacity]",

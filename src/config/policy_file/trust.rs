@@ -138,8 +138,8 @@ when = { above = 1, until = 0 }
             (", witness = \"complaints\"", "", "it names no `witness`"),
             ("source = \"desk\", ", "", "a series of policy complaints names no `source`"),
             ("source = \"airflow\", ", "", "a series of policy failing names no `source`"),
-            ("name = \"desk\"", "name = \"other\"", "source desk of policy complaints belongs to nobody"),
-            ("\"owner-1\"", "\"owner-0\"", "sources of one owner, owner-0"),
+            ("name = \"desk\"", "name = \"other\"", "source desk of policy complaints has no owner"),
+            ("\"owner-1\"", "\"owner-0\"", "sources owned by owner-0"),
         ];
         for (part, instead, words) in rows {
             let notes = notes_for_failing_policy(&GOOD.replacen(part, instead, 1));

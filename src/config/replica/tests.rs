@@ -114,7 +114,7 @@ fn errors_are_reported_with_their_location() {
 fn a_non_postgres_url_is_rejected_without_being_printed() {
     let (_, config) = resolve(REPLICA_EXAMPLE, &["--database-url", "mysql://user:secret@host"]);
     let error = config.expect_err("it is not Postgres").to_string();
-    assert_eq!(error, "database_url: must begin with postgres:// or postgresql://");
+    assert_eq!(error, "database_url: must start with postgres:// or postgresql://");
 }
 
 /// Each row has the listener's keys, the flags, and a substring of the expected error message, if any.
@@ -124,14 +124,14 @@ fn a_non_loopback_address_needs_a_certificate_and_tokens() {
     let tokens = "tokens = \"tokens.json\"\n";
     let both = format!("{tls}{tokens}");
     let rows: [(&str, &[&str], Option<&str>); 8] = [
-        ("", &[], Some("there is neither a certificate nor a file of tokens")),
-        (tls, &[], Some("there is no file of tokens")),
-        (tokens, &[], Some("there is no certificate")),
+        ("", &[], Some("neither a TLS certificate nor a token file is configured")),
+        (tls, &[], Some("no token file is configured")),
+        (tokens, &[], Some("no TLS certificate is configured")),
         (&both, &[], None),
         (tls, &["--tokens", "t.json"], None),
         (tokens, &["--tls-certificate", "c.pem", "--tls-key", "c.key"], None),
         ("", &["--http", "127.0.0.1:1"], None),
-        (tls, &["--http", "[::]:1"], Some("there is no file of tokens")),
+        (tls, &["--http", "[::]:1"], Some("no token file is configured")),
     ];
     for (keys, line, words) in rows {
         let text = format!(

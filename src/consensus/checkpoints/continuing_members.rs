@@ -1,7 +1,7 @@
 //! The replicas that carry an epoch's final state into the next epoch (rule CONS-E2).
 //!
-//! Invariant: if enough [`ContinuingMembers`] have signed, an honest member of the next committee has the state, provided
-//! that at most f of its members are faulty.
+//! Invariant: if enough [`ContinuingMembers`] have signed, an honest member of the next committee has the
+//! state, provided that at most f of its members are faulty.
 
 use std::collections::BTreeSet;
 

@@ -72,7 +72,8 @@ impl Core {
         })
     }
 
-    /// Makes PBFT send suspicions before view changes (rule PBFT-V7). Call it after each start, at all replicas of an epoch or at none.
+    /// Makes PBFT send suspicions before view changes (rule PBFT-V7). Call it after each start, at all
+    /// replicas of an epoch or at none.
     pub fn enable_suspicions(&mut self) {
         if let ProtocolMachine::Pbft(machine) = &mut self.0 {
             machine.enable_suspicions();
@@ -82,9 +83,9 @@ impl Core {
     /// Processes one input. `now` is the time on the driver's monotonic clock.
     ///
     /// # Errors
-    /// Returns [`InputRejection`] if the input is an invalid peer message, or a command that does not fit in the
-    /// pending queue. The state is then unchanged, except that valid certificates in the message are still
-    /// applied.
+    /// Returns [`InputRejection`] if the input is an invalid peer message, or a command that does not fit in
+    /// the pending queue. The state is then unchanged, except that valid certificates in the message are
+    /// still applied.
     pub fn handle(&mut self, now: Millis, input: Input) -> Result<(), InputRejection> {
         with!(&mut self.0, machine => machine.handle(now, input))
     }
@@ -209,7 +210,8 @@ impl Core {
         self.signed_slot().view
     }
 
-    /// Returns the newest slot in which this replica signed anything. A PBFT view can last for any number of heights.
+    /// Returns the newest slot in which this replica signed anything. A PBFT view can last for any number of
+    /// heights.
     #[must_use]
     pub fn signed_slot(&self) -> Slot {
         with!(&self.0, machine => machine.signed_slot())

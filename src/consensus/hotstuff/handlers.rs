@@ -49,7 +49,8 @@ impl Machine<HotStuff> {
             return Ok(());
         }
         if view > self.view() {
-            self.report_invalid_proposal(&proposal); // Valid certificates would have advanced this replica to that view.
+            // Valid certificates would have advanced this replica to that view.
+            self.report_invalid_proposal(&proposal);
             return Err(InputRejection::ViewAhead);
         }
         check_proposal(self.committee.protocol(), &block, leader, &justify, entry.as_ref())
@@ -58,7 +59,8 @@ impl Machine<HotStuff> {
             Some(known) if known.block.id() == block.id() => Ok(()),
             Some(_) => Err(InputRejection::SecondProposal),
             None => {
-                self.protocol.pacemaker.mark_responsive(leader); // HS-P5: a new proposal for the current view.
+                // HS-P5: a new proposal for the current view.
+                self.protocol.pacemaker.mark_responsive(leader);
                 self.observer.record_proposal((now, self.usual_timer()), view, leader);
                 self.add_pending_commands_of(&block);
                 self.protocol.candidate = Some(CandidateProposal { block, justify, entry });

@@ -699,8 +699,8 @@ impl<D: Disk> ConsensusTask<D> {
         }
     }
 
-    /// Handles reports from `tellers` that another process is using this replica's key. Stops signing once f +
-    /// 1 peers report it (rule CONS-R3).
+    /// Handles reports from `tellers` that another process is using this replica's key. Stops signing once
+    /// f + 1 peers report it (rule CONS-R3).
     fn handle_key_in_use_reports(&mut self, tellers: Vec<ReplicaIndex>) {
         if tellers.len() < self.one_honest || tellers.len() <= self.status.key_in_use.len() {
             return;

@@ -39,9 +39,10 @@
 //!   must check that nothing it needs is missing. The last segment that contains records is never removed. A
 //!   failed removal loses nothing: it is reported, the next call retries it, and no newer segment is removed
 //!   until the removal is durable.
-//! - **JOURNAL-10** *Marker file.* The file [`JOURNAL_MARKER_FILE`] is made durable after the first sync of records,
-//!   before that sync returns. So a directory without records is a new journal only if it has neither this
-//!   file nor a segment after the first. Otherwise all records have been lost, and opening fails.
+//! - **JOURNAL-10** *Marker file.* The file [`JOURNAL_MARKER_FILE`] is made durable after the first sync of
+//!   records, before that sync returns. So a directory without records is a new journal only if it has
+//!   neither this file nor a segment after the first. Otherwise all records have been lost, and opening
+//!   fails.
 //!
 //! JOURNAL-6 has a limitation: corruption of the very last batch of records is indistinguishable from a torn
 //! write, and so is a last segment that was truncated at any point. A replica detects these cases when its

@@ -114,7 +114,8 @@ where
             TallyOutcome::Contradiction => {
                 let first = self.checkpoints.vote_of(vote.get().voter, vote.get().checkpoint.height);
                 let evidence =
-                    first.and_then(|first| self.evidence_collector.second_checkpoint(first, vote.get())); // CONS-Y1
+                    // CONS-Y1
+                    first.and_then(|first| self.evidence_collector.second_checkpoint(first, vote.get()));
                 self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
                 return Err(InputRejection::SecondCheckpoint);
             }

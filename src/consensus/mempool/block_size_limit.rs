@@ -1,7 +1,7 @@
 //! The adaptive limit on the bytes of commands that a leader puts into a block (rule CONS-D3).
 //!
-//! Invariant: below [`NO_COOLDOWN_BYTES`] the limit grows with every commit, and it returns to the maximum soon
-//! after any outage.
+//! Invariant: below [`NO_COOLDOWN_BYTES`] the limit grows with every commit, and it returns to the maximum
+//! soon after any outage.
 
 use crate::limits::{MAX_BLOCK_BYTES, MIN_BLOCK_SIZE_LIMIT};
 

@@ -102,13 +102,15 @@ impl FairnessMonitor {
         due.map(|(submitter, _)| *submitter).min_by_key(|submitter| self.turns.get(submitter))
     }
 
-    /// Returns whether a submitter's forwarded commands still wait behind this replica's own, as they do at an honest primary.
+    /// Returns whether a submitter's forwarded commands still wait behind this replica's own, as they do at
+    /// an honest primary.
     pub(super) fn is_queued(&self, submitter: ReplicaIndex) -> bool {
         let forwarded = self.watches.get(&submitter).and_then(|watch| watch.forwarded);
         forwarded.is_some_and(|forwarded| forwarded.behind.is_some() && forwarded.due_since.is_none())
     }
 
-    /// Records that the primary was sent a submitter's commands up to `through`, after this replica's own up to `behind`.
+    /// Records that the primary was sent a submitter's commands up to `through`, after this replica's own up
+    /// to `behind`.
     pub(super) fn note_forwarded(
         &mut self,
         submitter: ReplicaIndex,

@@ -133,7 +133,8 @@ impl Machine<Pbft> {
         let output = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
         check_signature(&self.committee, vote.voter, &output, &vote.signature)?;
         if vote.voter == self.me {
-            self.mark_journal_lost(vote.view); // CONS-R2: every journaled vote of this view is already counted.
+            // CONS-R2: every journaled vote of this view is already counted.
+            self.mark_journal_lost(vote.view);
             return Ok(());
         }
         self.record_statements([SlotStatement::vote(kind, &vote)], SignatureVerified::Yes);

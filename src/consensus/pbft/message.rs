@@ -128,8 +128,8 @@ impl ViewChange {
     /// Verifies the sender's signature and all certificates.
     ///
     /// # Errors
-    /// Returns [`ConsensusVerifyError`] if a signature or certificate is invalid, or if the certificates do not
-    /// fit the view or each other.
+    /// Returns [`ConsensusVerifyError`] if a signature or certificate is invalid, or if the certificates do
+    /// not fit the view or each other.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let Self { view, decided, prepared, sender, signature } = &self;
         let body = view_change_body(*view, decided, prepared.as_ref());

@@ -83,7 +83,8 @@ impl Machine<Pbft> {
             return None;
         }
         let payload = self.payload_after(&in_flight);
-        // CONS-D3: blocks grow only with commits, so an empty one is proposed while every waiting command is too large.
+        // CONS-D3: blocks grow only with commits, so an empty one is proposed while every waiting command is
+        // too large.
         if payload.is_empty() && !in_flight.is_empty() {
             return None;
         }

@@ -1,4 +1,5 @@
-//! The suspicions that a replica has sent and received (rule PBFT-V7). Invariant: it holds at most one for each replica.
+//! The suspicions that a replica has sent and received (rule PBFT-V7). Invariant: it holds at most one for
+//! each replica.
 
 use std::collections::BTreeMap;
 

@@ -128,7 +128,8 @@ impl<D: Disk> ConsensusHistory<D> {
     /// Opens the journal and recovers the replica's state from it.
     ///
     /// # Errors
-    /// Returns [`HistoryOpenError`] if recovery fails. The replica must not take part in consensus in that case.
+    /// Returns [`HistoryOpenError`] if recovery fails. The replica must not take part in consensus in that
+    /// case.
     pub fn open(
         disk: D,
         journal: JournalConfig,

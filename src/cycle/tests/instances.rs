@@ -197,11 +197,7 @@ fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_
         fleet.run_idle_windows(5);
     }
     assert_eq!(fleet.fail(&[("often", 1)]), ["airflow/dag/often paused"]);
-    assert_eq!(
-        fleet.fail(&[("tasks that were already running still fail", 5)]),
-        NONE,
-        "tasks that were running still fail"
-    );
+    assert_eq!(fleet.fail(&[("often", 5)]), NONE, "tasks that were already running still fail");
     fleet.run_idle_windows(1);
     assert_eq!(fleet.fail(&[("rarely", 1)]), NONE, "its first failure is 30 minutes old");
     fleet.run_idle_windows(20);
@@ -238,8 +234,8 @@ fn counts_survive_target_changes_and_a_restart_and_a_shadow_target_gets_advice()
     fleet.sign(&[1], &acting);
     assert_eq!(
         fleet.fail(&[]),
-        ["another instance's cooldown does not apply to it"],
-        "another instance's cooldown is not its own"
+        ["airflow/dag/added paused"],
+        "another instance's cooldown does not apply to it"
     );
 }
 

@@ -30,7 +30,8 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between connection attempts while the server starts.
 pub(super) const START_POLL: Duration = Duration::from_millis(20);
 
-/// How long a start waits for the processes of an earlier run to exit. It is longer than [`SHUTDOWN_SCRIPT`] takes.
+/// How long a start waits for the processes of an earlier run to exit. It is longer than [`SHUTDOWN_SCRIPT`]
+/// takes.
 pub(super) const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The message that Postgres logs if processes of a killed server are still using the same data directory.

@@ -138,7 +138,8 @@ impl Buckets {
         Ok(Self { ranges, ..Self::default() })
     }
 
-    /// Adds the minimum and maximum of a data point with `count` values. They locate the values even if there are no buckets.
+    /// Adds the minimum and maximum of a data point with `count` values. They locate the values even if there
+    /// are no buckets.
     #[must_use]
     pub fn with_extremes(mut self, count: u64, min: Option<f64>, max: Option<f64>) -> Self {
         let is_valid =
@@ -235,7 +236,8 @@ impl Buckets {
         }
     }
 
-    /// Widens exponential buckets until at most `most` hold values. Explicit ones are joined only beyond [`MAX_BUCKETS`].
+    /// Widens exponential buckets until at most `most` hold values. Explicit ones are joined only beyond
+    /// [`MAX_BUCKETS`].
     #[must_use]
     pub fn at_most(mut self, most: usize) -> Self {
         while self.exponential_count() > most && self.scale > *SCALES.start() {
@@ -255,7 +257,8 @@ impl Buckets {
         (downscale(&self.negative, shift), downscale(&self.positive, shift))
     }
 
-    /// Returns the lowest and highest value that a quantile of `count` values can have, or `None` if no value is in a bucket.
+    /// Returns the lowest and highest value that a quantile of `count` values can have, or `None` if no value
+    /// is in a bucket.
     ///
     /// Values that no bucket accounts for can lie anywhere. An open end is [`UNBOUNDED`].
     #[must_use]
@@ -289,7 +292,8 @@ impl Buckets {
         let positive = self.positive.iter().map(|(at, n)| (edge(*at, 0).plus(step), edge(*at, 1), *n));
         let explicit = self.ranges.0.iter().map(|((lower, upper), count)| {
             let high = upper.to_quantity();
-            // OTLP allows a sum only for values that are not negative, and a histogram without a sum is refused.
+            // OTLP allows a sum only for values that are not negative, and a histogram without a sum is
+            // refused.
             let starts_at_zero =
                 *lower == BucketBound::LOWEST && high >= Quantity::ZERO && self.extremes.is_none();
             (if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) }, high, *count)
@@ -305,7 +309,8 @@ impl Buckets {
         negative.chain([zero]).chain(positive).chain(explicit).map(narrow).collect()
     }
 
-    /// Returns a quantile as rules 1 and 2 read it: its bucket's upper bound. `None` when there are no values.
+    /// Returns a quantile as rules 1 and 2 read it: its bucket's upper bound. `None` when there are no
+    /// values.
     #[must_use]
     pub fn quantile(&self, thousandths: u64) -> Option<Quantity> {
         if self.is_exact() {

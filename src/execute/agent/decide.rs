@@ -1,8 +1,8 @@
 //! Decides an agent's next step from its state, the documents that it received, its clocks and the target's
 //! observed state. The parent module lists the rules.
 //!
-//! These functions have no side effects and keep no state. Invariant: [`AgentStep::Apply`] is returned only after
-//! every rule has passed.
+//! These functions have no side effects and keep no state. Invariant: [`AgentStep::Apply`] is returned only
+//! after every rule has passed.
 
 use std::fmt;
 

@@ -234,7 +234,8 @@ impl OperatorState {
         let taken = self.apply_action(request, parties, check, (now, cycle), has_plan);
         let (counter, digest, took_effect) = (signed.counter, request.digest(), taken.is_ok());
         self.newest
-            .insert(request.operator().key.id(), NewestOperatorRequest { counter, digest, took_effect }); // FOLD-O2
+            // FOLD-O2
+            .insert(request.operator().key.id(), NewestOperatorRequest { counter, digest, took_effect });
         taken
     }
 

@@ -51,7 +51,8 @@ impl SlidingCounts {
     ) -> MergeOutcome {
         let Some((over, side)) = genesis.policies.get(place).and_then(period_and_side) else { return merged };
         let events = match (finality, merged) {
-            (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown, // FOLD-R7
+            // FOLD-R7
+            (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown,
             (_, MergeOutcome::NoSamples) if !self.0.contains_key(&place) => return merged, // FOLD-R6
             (_, MergeOutcome::NoSamples) => NO_EVENTS,
             (_, MergeOutcome::Value(events)) => events,

@@ -1,4 +1,5 @@
-//! The replicated state, and [`ReplicatedState::apply`], the function that changes it (rules FOLD-C1 to FOLD-C4).
+//! The replicated state, and [`ReplicatedState::apply`], the function that changes it (rules FOLD-C1 to
+//! FOLD-C4).
 //!
 //! It dispatches each command to the component that implements its rules, and collects the resulting changes
 //! in order. Invariant: a refused command changes only what the rules specify, and no input causes a panic.
@@ -224,7 +225,8 @@ impl ReplicatedState {
             {
                 changes.push(FoldChange::Malformed); // FOLD-C1
             }
-            Ok(ControlCommand::Conduct(_)) if !self.has_conduct() => changes.push(FoldChange::Malformed), // FOLD-C1
+            // FOLD-C1
+            Ok(ControlCommand::Conduct(_)) if !self.has_conduct() => changes.push(FoldChange::Malformed),
             Ok(ControlCommand::Evidence(evidence)) => self.apply_evidence(evidence, 0, &mut changes),
             Ok(ControlCommand::EvidenceAt { evidence, place }) => {
                 self.apply_evidence(evidence, place, &mut changes);
@@ -446,7 +448,8 @@ impl ReplicatedState {
                         | OperatorAction::ChangeAgents { .. }
                 );
                 let mut heads = Vec::new();
-                let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect(); // FOLD-O9
+                // FOLD-O9
+                let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
                 let request = Box::new(request);
                 changes.push(FoldChange::OperatorRequestLogged { request, heads: numbers });
                 changes.extend(heads.into_iter().chain(facts.into_iter().map(FoldChange::from)));

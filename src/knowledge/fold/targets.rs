@@ -316,9 +316,9 @@ impl TargetTable {
 
     /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
     ///
-    /// `place` and `policy` are the genesis indexes of the plan's target and policy. `baseline` holds the newest
-    /// values of the policy's indicator. Returns the effect of the superseded plan, if that plan had not been
-    /// evaluated yet (FOLD-E1).
+    /// `place` and `policy` are the genesis indexes of the plan's target and policy. `baseline` holds the
+    /// newest values of the policy's indicator. Returns the effect of the superseded plan, if that plan had
+    /// not been evaluated yet (FOLD-E1).
     pub(super) fn log_plan(
         &mut self,
         place: usize,
@@ -539,7 +539,8 @@ impl TargetTable {
             if let Some(pending) = record.pending.take() {
                 match place_now(pending.policy) {
                     Some(policy) => record.pending = Some(UnjudgedPlan { policy, ..pending }),
-                    None => changes.push(effect_settled(&target.id, &pending, PlanEffect::Inconclusive)), // FOLD-F3
+                    // FOLD-F3
+                    None => changes.push(effect_settled(&target.id, &pending, PlanEffect::Inconclusive)),
                 }
             }
             record.state.records.retain(|name, _| stays(name)); // FOLD-F4

@@ -134,7 +134,8 @@ impl OpenWindows {
     ) -> Vec<ClosingWindow> {
         let is_final = |window: WindowIndex, reports: &Reports| {
             reports.len() == size.replicas() // FOLD-W6a
-                || (reports.len() >= size.quorum() && agreed.has_passed(settle_time(window, parameters))) // FOLD-W6b
+                // FOLD-W6b
+                || (reports.len() >= size.quorum() && agreed.has_passed(settle_time(window, parameters)))
                 || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
         };
         let newest_final = self.reported.iter().rev().find(|(window, reports)| is_final(**window, reports));
@@ -156,8 +157,8 @@ impl OpenWindows {
     }
 
     /// Returns whether `replica` should submit a tick, because a window with a quorum of reports is only
-    /// waiting for agreed time to advance (FOLD-W10). `reported` is the newest time that the replica has already
-    /// submitted.
+    /// waiting for agreed time to advance (FOLD-W10). `reported` is the newest time that the replica has
+    /// already submitted.
     pub(super) fn wants_tick(
         &self,
         replica: ReplicaIndex,

@@ -102,7 +102,8 @@ impl TargetList {
         Ok(wanted)
     }
 
-    /// Returns the wanted targets like [`Self::targets`], but new ones take vacant slots first if the rules allow it (FOLD-F8).
+    /// Returns the wanted targets like [`Self::targets`], but new ones take vacant slots first if the rules
+    /// allow it (FOLD-F8).
     ///
     /// # Errors
     /// Those of [`Self::targets`].
@@ -110,7 +111,8 @@ impl TargetList {
         let mut wanted = self.targets(in_force)?;
         if rules.reuses_target_slots() {
             let mut new = wanted.split_off(in_force.len()).into_iter();
-            // A slot that this change vacates is not reused yet: the fold still has to settle its target's plan.
+            // A slot that this change vacates is not reused yet: the fold still has to settle its target's
+            // plan.
             let vacant = wanted.iter_mut().zip(in_force).filter(|(slot, before)| {
                 slot.kind == TargetKind::Removed && before.kind == TargetKind::Removed
             });

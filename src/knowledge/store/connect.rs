@@ -232,7 +232,8 @@ impl StoreWriter {
         self.applied
     }
 
-    /// Records the newest view and height that the replica has signed durably. The next transaction stores them.
+    /// Records the newest view and height that the replica has signed durably. The next transaction stores
+    /// them.
     pub fn note_signed(&mut self, view: View, height: Height) {
         self.signed = self.signed.max((view, height));
     }

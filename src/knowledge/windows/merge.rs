@@ -16,9 +16,9 @@
 //! - **MERGE-4** Otherwise the k values are sorted, and f are trimmed from each end. If none remains, or if
 //!   exactly half of the reports have no samples, the result is unknown.
 //! - **MERGE-5** The median is the middle of the values that MERGE-4 leaves. Of two middle values it is the
-//!   lower one, because a replica signed that value, whereas no replica may have observed their mean. With k >
-//!   2f values of which at most f are wrong, there is an honest value at or below the median and another at
-//!   or above it.
+//!   lower one, because a replica signed that value, whereas no replica may have observed their mean. With
+//!   k > 2f values of which at most f are wrong, there is an honest value at or below the median and another
+//!   at or above it.
 //! - **MERGE-6** The interval trims only `max(0, f - (n - m))` values from each end of the k values, because
 //!   each missing report uses up one tolerated fault. The interval contains the median. If at most f reports
 //!   are wrong or missing in total, it lies inside the honest range. If an honest report is missing, it may
@@ -35,9 +35,9 @@
 //! - **MERGE-10** A selector matches attributes by their text form (rules 2), because some clients send a
 //!   status as a number and others as a string, and both look the same. Under rules 1 the types must match
 //!   too.
-//! - **MERGE-11** A report that marks a source as possibly incomplete (`UnconfirmedSources`, rules 2) is counted for the
-//!   series of that source for which it has samples. It is not counted for the others, because the source may
-//!   have sent samples that did not arrive.
+//! - **MERGE-11** A report that marks a source as possibly incomplete (`UnconfirmedSources`, rules 2) is
+//!   counted for the series of that source for which it has samples. It is not counted for the others,
+//!   because the source may have sent samples that did not arrive.
 //! - **MERGE-12** A report that names a selection (rules 2) contains only the series of that selection. It is
 //!   counted for an indicator whose selector has been in every selection since that one. If it lacks a
 //!   series, it is counted for that series only if such a selector matches it. Otherwise a new policy would

@@ -15,8 +15,8 @@ use quorate_types::{SourceId, UnixMillis};
 pub(crate) enum AffectedSources {
     /// Any source, because the body was not read and its token lists no sources.
     AnySource,
-    /// The sources without a reserved quota. This sorts before `Source`, so that a source that is about to get a
-    /// reserved quota inherits the loss.
+    /// The sources without a reserved quota. This sorts before `Source`, so that a source that is about to
+    /// get a reserved quota inherits the loss.
     UnreservedSources,
     /// One source that has a reserved quota.
     Source(SourceId),

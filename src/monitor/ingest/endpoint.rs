@@ -117,7 +117,8 @@ pub fn routes(monitor: MonitorHandle) -> (Router, Arc<EndpointCounters>) {
     routes_with_timeout(monitor, INGEST_RESULT_TIMEOUT)
 }
 
-/// Returns the router and counters like [`routes`], with a custom timeout instead of [`INGEST_RESULT_TIMEOUT`].
+/// Returns the router and counters like [`routes`], with a custom timeout instead of
+/// [`INGEST_RESULT_TIMEOUT`].
 pub fn routes_with_timeout(monitor: MonitorHandle, patience: Duration) -> (Router, Arc<EndpointCounters>) {
     let endpoint = IngestEndpoint::new(monitor, patience);
     let counters = Arc::clone(&endpoint.counters);
@@ -429,7 +430,8 @@ impl IngestEndpoint {
         }
     }
 
-    /// Returns whether refusing a request makes lineage partial. A relay reports its own losses in its heartbeats.
+    /// Returns whether refusing a request makes lineage partial. A relay reports its own losses in its
+    /// heartbeats.
     fn loses_events(
         &self,
         protocol: IngestProtocol,

@@ -1,7 +1,8 @@
 //! Telemetry ingest: the HTTP endpoint, a decoder for each format, and the task that owns the monitor.
 //!
-//! [`endpoint`] receives a request, [`form`] selects its decoder, and [`task`] passes the decoded batch to the
-//! monitor. [`recording`] reads requests that were saved earlier. This crate does not analyze the telemetry.
+//! [`endpoint`] receives a request, [`form`] selects its decoder, and [`task`] passes the decoded batch to
+//! the monitor. [`recording`] reads requests that were saved earlier. This crate does not analyze the
+//! telemetry.
 
 pub mod body;
 mod dropped;

@@ -1,4 +1,5 @@
-//! Shares [`Origins`] between tasks, keeps it in a file across restarts, and identifies the client of a request.
+//! Shares [`Origins`] between tasks, keeps it in a file across restarts, and identifies the client of a
+//! request.
 
 use axum::http::{Extensions, HeaderMap};
 use std::{

@@ -3,7 +3,8 @@
 //!
 //! ```json
 //! {"source": "nightly-etl", "samples": [
-//!   {"name": "queue_depth", "at_ms": 1764590000000, "value": 12.5, "kind": "gauge", "attributes": {"queue": "a"}}
+//!   {"name": "queue_depth", "at_ms": 1764590000000, "value": 12.5, "kind": "gauge",
+//!    "attributes": {"queue": "a"}}
 //! ]}
 //! ```
 //!

@@ -9,16 +9,16 @@
 //! - **REMOTE-2** As in Prometheus' own receiver, a label with an empty value is ignored, and labels may be
 //!   in any order. A label that is duplicated, unnamed or not UTF-8 rejects only its series. A body is
 //!   rejected entirely if it is not snappy, not protobuf, or a different message.
-//! - **REMOTE-3** Samples carry no type. A series whose name ends with a suffix in [`COUNTER_SUFFIXES`] is a cumulative
-//!   counter with an unknown start time. Any other series is a gauge. A classic histogram therefore becomes
-//!   one counter per bucket bound.
+//! - **REMOTE-3** Samples carry no type. A series whose name ends with a suffix in [`COUNTER_SUFFIXES`] is a
+//!   cumulative counter with an unknown start time. Any other series is a gauge. A classic histogram
+//!   therefore becomes one counter per bucket bound.
 //! - **REMOTE-4** A sample with the staleness marker, a specific NaN, ends its series. Any other non-finite
 //!   value rejects only that sample.
 //! - **REMOTE-5** Metadata that declares a counter or a gauge overrides the name (rules version 2).
 //!   Prometheus sends metadata once a minute. Vector sends it in every body, after the samples that it
 //!   describes. Exemplars are skipped. Native histograms are not part of 1.0 and are rejected individually.
-//! - **REMOTE-6** The labels in [`labels::REPLICA_LABELS`] identify which server of a high-availability pair did the
-//!   scrape. They are dropped, so that both servers write to the same series (rules version 2).
+//! - **REMOTE-6** The labels in [`labels::REPLICA_LABELS`] identify which server of a high-availability pair
+//!   did the scrape. They are dropped, so that both servers write to the same series (rules version 2).
 //! - **REMOTE-7** A series' type comes from the first of these that gives one: its `__type__` label,
 //!   metadata, the active policies, its name (rules version 3). A metric that policies and targets read only
 //!   as a level is a gauge, and one that they read only as an increase is a counter. If they read it both
@@ -49,7 +49,8 @@ use quorate_monitor::{Batch, MetricKind, RefusalReason, Temporality};
 /// The metric name suffixes that indicate a counter.
 const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
 
-/// The label in which Prometheus 3 can send a series' type. It remains an attribute, so that a series has one identity under all rules.
+/// The label in which Prometheus 3 can send a series' type. It remains an attribute, so that a series has one
+/// identity under all rules.
 const TYPE_LABEL: &str = "__type__";
 
 /// The bits of Prometheus' staleness marker, a NaN that marks the end of a series.

@@ -144,7 +144,7 @@ fn a_relay_cannot_claim_the_sources_of_others_or_fill_the_memory() {
     assert_eq!(unconfirmed(&mut origins, 20).len(), MAX_RELAYED_SOURCES);
     origins.record_heartbeat(&beat, None, |named| named.as_str() == "airflow", at(21));
     assert!(
-        unconfirmed(&mut origins, 20).contains(&"a source that a policy names is always tracked".to_owned()),
-        "policies name it"
+        unconfirmed(&mut origins, 20).contains(&"airflow".to_owned()),
+        "a source that a policy names is always tracked"
     );
 }

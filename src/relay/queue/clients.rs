@@ -1,7 +1,7 @@
 //! Tracks the client names under which bodies are queued (RELAY-11).
 //!
-//! The caller chooses the names. Invariant: no matter how many names are used, about [`MAX_QUEUE_CLIENTS`] are
-//! tracked.
+//! The caller chooses the names. Invariant: no matter how many names are used, about [`MAX_QUEUE_CLIENTS`]
+//! are tracked.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -2,8 +2,8 @@
 //!
 //! The queue has no HTTP code and reads no clock. All I/O goes through the [`Disk`] trait. Senders, one per
 //! replica, take bodies and then *settle* them by reporting a final outcome. Invariant: once
-//! [`RelayQueue::commit`] returns `Ok`, each body is, for each replica, settled, dropped and counted, or handed
-//! out again after a crash.
+//! [`RelayQueue::commit`] returns `Ok`, each body is, for each replica, settled, dropped and counted, or
+//! handed out again after a crash.
 //!
 //! The code refers to these rules:
 //!
@@ -47,8 +47,8 @@
 //!   once those cursors are durable. While the queue is unwritable, it is deleted without waiting, to free
 //!   space.
 //! - **RELAY-11** *Clients.* Each body belongs to a client, which the ingest endpoint names. The first
-//!   [`MAX_QUEUE_CLIENTS`] names each get a slot for as long as they stay active, and all other names share one
-//!   slot. Made-up names therefore use no extra memory and cannot displace other clients.
+//!   [`MAX_QUEUE_CLIENTS`] names each get a slot for as long as they stay active, and all other names share
+//!   one slot. Made-up names therefore use no extra memory and cannot displace other clients.
 //! - **RELAY-12** *Round-robin.* A sender gets one body from each client in turn, oldest first within a
 //!   client. It may skip clients and requeue their bodies. Requeued bodies stay on disk and are handed out
 //!   first on the client's next turn.

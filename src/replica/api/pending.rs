@@ -1,8 +1,8 @@
 //! Tracks, per signer, the documents submitted through this replica's API that are waiting to be ordered. It
 //! does not validate them.
 //!
-//! Invariant: at most [`MAX_PENDING_PER_TARGET`] documents are pending per signer, kind and target, and at most
-//! [`MAX_PENDING_PER_SIGNER`] per signer and kind.
+//! Invariant: at most [`MAX_PENDING_PER_TARGET`] documents are pending per signer, kind and target, and at
+//! most [`MAX_PENDING_PER_SIGNER`] per signer and kind.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -105,7 +105,8 @@ async fn plans(
     Ok((header, Json(PlanPage { plans, unavailable: reason.filter(|_| after.is_none()) })).into_response())
 }
 
-/// Adds the stored plans of `range` to `known`. Rows are verified, because anyone with access to the database can change them.
+/// Adds the stored plans of `range` to `known`. Rows are verified, because anyone with access to the database
+/// can change them.
 async fn read_older(
     api: &AgentApi,
     archive: &ArchiveReader,

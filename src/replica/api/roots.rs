@@ -377,8 +377,7 @@ mod tests {
         let signed =
             |root: &Root, owners: usize| signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..owners]);
         let soon = Root { not_after: UnixMillis::new(1), ..next_root() };
-        let short =
-            "it is trusted until 1970-01-01 00:00:00.001 UTC only: it must last for at least 24 more hours";
+        let short = "the root expires at 1970-01-01 00:00:00.001 UTC: it must remain valid for at least 24 more hours";
         for (envelope, status, reason, why) in [
             (b"{".to_vec(), StatusCode::FORBIDDEN, "not_verified", None),
             (signed(&next_root(), 2), StatusCode::FORBIDDEN, "not_verified", None),

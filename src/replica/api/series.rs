@@ -135,8 +135,8 @@ async fn get_series(State(api): State<AgentApi>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], Body::new(pieces))
 }
 
-/// A [`SeriesList`](quorate_api::SeriesList) that is serialized while it is sent. A fleet's complete list would take more memory
-/// than the rest of the replica.
+/// A [`SeriesList`](quorate_api::SeriesList) that is serialized while it is sent. A fleet's complete list
+/// would take more memory than the rest of the replica.
 struct SeriesListBody {
     known: Arc<KnownSeries>,
     rules: u32,

@@ -104,13 +104,13 @@ impl Oversight {
             (links, state.now(), state.genesis().parameters.window),
             &self.pace,
         );
-        let trouble = drill.active_fault();
-        if self.injected_fault.borrow().as_ref() != trouble {
+        let fault = drill.active_fault();
+        if self.injected_fault.borrow().as_ref() != fault {
             tracing::warn!(
                 target: LOG_TARGET,
-                ?trouble, ended_for = ?drill.report().ended_for, "a drill's fault injection starts or stops on this replica"
+                trouble = ?fault, ended_for = ?drill.report().ended_for, "a drill's fault injection starts or stops on this replica"
             );
-            self.injected_fault.send_replace(trouble.cloned());
+            self.injected_fault.send_replace(fault.cloned());
             consensus
                 .request(ConsensusRequest::Hinder(drill.consensus_faults(state.committee().size())))
                 .await;

@@ -118,7 +118,8 @@ impl JournalReplayer {
         Ok((Self { cycle, journal: journal.clone(), read, height, folded }, missing))
     }
 
-    /// Folds blocks up to the height `through`, and returns the next batch like [`BlockSequence::batch_after`].
+    /// Folds blocks up to the height `through`, and returns the next batch like
+    /// [`BlockSequence::batch_after`].
     pub(super) async fn batch_after(
         &mut self,
         stored: Height,

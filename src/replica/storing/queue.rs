@@ -1,7 +1,7 @@
 //! The queue of folded blocks between the control loop and the store task.
 //!
-//! This module does not fold or store, and neither side blocks the other. Invariants: a [`BlockSequence`] has no gaps
-//! in its heights, and the queue's last block is the newest that the loop has folded.
+//! This module does not fold or store, and neither side blocks the other. Invariants: a [`BlockSequence`] has
+//! no gaps in its heights, and the queue's last block is the newest that the loop has folded.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -147,7 +147,8 @@ impl Server {
     }
 }
 
-/// A request's extension that identifies its client: its IP address, or its token's name once it is authenticated.
+/// A request's extension that identifies its client: its IP address, or its token's name once it is
+/// authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientName(pub Arc<str>);
 

@@ -32,8 +32,8 @@ const COLLECTOR_BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
     longest_asked: Millis::from_secs(15),
 };
 
-/// The capacity of the span queue. A process produces about 20 spans per cycle, so this covers about 100
-/// cycles, or 15 minutes without a collector.
+/// The capacity of the span queue. Spans are dropped when it is full, so a slow collector cannot
+/// exhaust memory.
 const MAX_QUEUED_SPANS: usize = 2048;
 
 /// The maximum batch size: a quarter of the queue, so that a slow collector receives a few large requests.

@@ -68,7 +68,7 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
         (enroll, 0, "nothing to do"),
         ("config check second.toml", 0, "valid agent file"),
         ("agent run --config second.toml --slots 3", 2, "cannot be used with"),
-        ("agent run --config second.toml --state-dir agent/state", 1, "another agent uses"),
+        ("agent run --config second.toml --state-dir agent/state", 1, "another agent is using"),
     ] {
         let ended = command(line).output().expect("the binary starts");
         let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();

@@ -335,7 +335,10 @@ fn malformed_bodies_and_roots_are_rejected_even_if_signed() {
             ("an operator with an owner's key", with_root(|root| add_operator(root, "bea", 11))),
             ("an operator without a name", with_root(|root| add_operator(root, "", 81))),
             ("an operator with a name of two lines", with_root(|root| add_operator(root, "b\n", 81))),
-            ("an operator of nobody", with_root(|root| root.operators[0].owner = "owner-9".to_owned())),
+            (
+                "an operator without an owner",
+                with_root(|root| root.operators[0].owner = "owner-9".to_owned()),
+            ),
             ("an operator's key of small order", with_root(|root| root.operators[0].ed25519 = Digest::ZERO)),
             (
                 "65 operators",

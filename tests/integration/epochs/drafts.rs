@@ -55,7 +55,7 @@ fn a_root_that_cannot_work_is_not_signed() {
     assert!(fails(home, 2, &twice.replace("A:1", "10.0.0.256:1")).contains("is not HOST:PORT"));
 
     fs::copy(home.join("c/root.json"), home.join("alone.json")).expect("the directory is writable");
-    assert!(fails(home, 78, "cluster propose other.toml --after alone.json").contains("write HOST:PORT"));
+    assert!(fails(home, 78, "cluster propose other.toml --after alone.json").contains("to its HOST:PORT"));
 
     run_in(home, &[], propose);
     let (file, sound) =
@@ -91,7 +91,7 @@ fn the_threshold_follows_the_number_of_owners_unless_the_draft_fixes_it() {
     run_in(home, &[], propose);
     run_in(home, &[], "key new fifth.key");
     run_in(home, &[], "cluster draft next.toml --party fifth --owner fifth.key");
-    assert!(run_in(home, &[], propose).contains("owners who must sign: 3, then 4"));
+    assert!(run_in(home, &[], propose).contains("owner signatures required: 3 -> 4"));
     edit(&home.join("next.toml"), |draft| format!("owners_needed = 3\n{draft}"));
-    assert!(run_in(home, &[], propose).contains("warning: 3 of 5 owners would sign roots"));
+    assert!(run_in(home, &[], propose).contains("warning: 3 of 5 owners would have to sign roots"));
 }

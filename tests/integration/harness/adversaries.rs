@@ -14,7 +14,8 @@ pub(crate) fn program() -> PathBuf {
     let target = profile.parent().expect("the profile directory is inside the target directory");
     let mut cargo = Command::new(env!("CARGO"));
     cargo
-        // Selecting the root package too gives the dependencies the features of a plain `cargo build`, so both share their artifacts.
+        // Selecting the root package too gives the dependencies the features of a plain `cargo build`, so
+        // both share their artifacts.
         .args(["build", "--quiet", "--locked", "-p", "quorate", "-p", "quorate-byzantine"])
         .args(["--bin", "quorate-byzantine", "--target-dir"])
         .arg(target)

@@ -1,8 +1,8 @@
 //! A cluster whose replicas are set up and started one by one, either by one party or by several parties that
 //! follow docs/deploy.md.
 //!
-//! Invariants: tests wait for conditions, never for a fixed time. After a [`ManualCluster`] is dropped, all its
-//! processes have exited.
+//! Invariants: tests wait for conditions, never for a fixed time. After a [`ManualCluster`] is dropped, all
+//! its processes have exited.
 
 use std::{
     fs::{self, File, Permissions},

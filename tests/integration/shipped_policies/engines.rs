@@ -1,7 +1,7 @@
 //! The requests that each engine sends in one window. The engines follow a script and do not react to plans.
 //!
-//! Airflow, Temporal and OpenLineage follow recordings of the real programs. Prefect and Dagster follow `examples/engines/poll.py`.
-//! Argo follows its documentation and source code.
+//! Airflow, Temporal and OpenLineage follow recordings of the real programs. Prefect and Dagster follow
+//! `examples/engines/poll.py`. Argo follows its documentation and source code.
 
 use jiff::Timestamp;
 use opentelemetry_proto::tonic::metrics::v1::Metric;
@@ -30,7 +30,8 @@ pub(super) enum AirflowFault {
     Backlog(&'static str),
     /// The scheduler's loop is blocked, while its exporter thread keeps running.
     Hang,
-    /// The task of `nightly_load` is killed every 30 s. Its process sends nothing, so there is no `ti.finish`.
+    /// The task of `nightly_load` is killed every 30 s. Its process sends nothing, so there is no
+    /// `ti.finish`.
     KilledTask,
 }
 
@@ -70,7 +71,8 @@ pub(super) enum ArgoFault {
     NoLeader,
 }
 
-/// Returns the exports of a leader and a standby controller. They have the same resource, and the standby exports last.
+/// Returns the exports of a leader and a standby controller. They have the same resource, and the standby
+/// exports last.
 pub(super) fn argo(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineRequest> {
     let body = |metrics| {
         EngineRequest::otlp(&[("service.name", "workflows-controller")], "workflows-controller", metrics)
@@ -212,7 +214,8 @@ fn event_time(at: ScenarioWindow) -> String {
     Timestamp::from_millisecond(millis).expect("the time is valid").to_string()
 }
 
-/// Returns the events of a task that reads a table and then updates it. One run is alone, and two overlap in the incident.
+/// Returns the events of a task that reads a table and then updates it. One run is alone, and two overlap in
+/// the incident.
 pub(super) fn race(at: ScenarioWindow, table: &str, pool: &str) -> Vec<EngineRequest> {
     let task = json!({"task_id": "recount", "pool": pool, "upstream_task_ids": "[]"});
     let dataset = json!([{"namespace": "postgres://db:5432", "name": format!("warehouse.public.{table}")}]);
@@ -236,7 +239,8 @@ pub(super) fn race(at: ScenarioWindow, table: &str, pool: &str) -> Vec<EngineReq
     bodies
 }
 
-/// Returns the events of a sensor that fills its pool while it waits for a task in the same pool, and those of `airflow_pools.py`.
+/// Returns the events of a sensor that fills its pool while it waits for a task in the same pool, and those
+/// of `airflow_pools.py`.
 pub(super) fn pool_deadlock(at: ScenarioWindow) -> Vec<EngineRequest> {
     let sensor = json!([{"job": "needs_prices.wait", "slots": 2, "downstream": []}]);
     let awaited = json!([{"job": "prices.fetch", "slots": 1, "downstream": ["prices.publish"]}]);
@@ -258,7 +262,8 @@ pub(super) fn pool_deadlock(at: ScenarioWindow) -> Vec<EngineRequest> {
     events.iter().map(|event| EngineRequest::json(IngestProtocol::Lineage, event)).collect()
 }
 
-/// Builds the export of an application with an OpenTelemetry SDK, for the files whose series belong to no particular engine.
+/// Builds the export of an application with an OpenTelemetry SDK, for the files whose series belong to no
+/// particular engine.
 fn application(metrics: Vec<Metric>) -> Vec<EngineRequest> {
     vec![EngineRequest::otlp(
         &[("service.name", "app"), ("telemetry.sdk.name", "opentelemetry")],

@@ -35,7 +35,8 @@ pub(super) enum ExpectedReaction {
     Finding,
     /// Like `Finding`, and the policy also makes a plan in the incident.
     Plan(Goal),
-    /// No plan until the incident is over, and then one that undoes the response. Its condition also holds when healthy.
+    /// No plan until the incident is over, and then one that undoes the response. Its condition also holds
+    /// when healthy.
     Restore(Goal),
     /// A capacity model, which has a finding in every window, adds slots in the incident.
     ScaleUp,

@@ -1,4 +1,5 @@
-//! One replica on virtual time: the production decoders, monitor, fold, analyzer and planner, with an agent that applies every plan.
+//! One replica on virtual time: the production decoders, monitor, fold, analyzer and planner, with an agent
+//! that applies every plan.
 
 use std::sync::Arc;
 
@@ -120,7 +121,8 @@ impl ScenarioReplica {
         assert!(ingested.rejected.is_empty(), "points were rejected: {:?}", ingested.examples);
     }
 
-    /// Passes a window's lineage gauges to the monitor. The ingest task does the same, but needs a runtime and a clock.
+    /// Passes a window's lineage gauges to the monitor. The ingest task does the same, but needs a runtime
+    /// and a clock.
     fn measure_lineage(&mut self, window: WindowIndex) {
         let until = window.close(WINDOW).minus(LAG);
         let mut batch = Batch::default();

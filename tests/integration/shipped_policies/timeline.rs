@@ -7,7 +7,8 @@ pub(super) const START: UnixMillis = UnixMillis::new(1_800_000_000_000);
 /// The default window length, and the export interval that docs/engines.md recommends.
 pub(super) const WINDOW: Millis = Millis::from_secs(10);
 const WINDOWS_PER_MINUTE: u32 = 6;
-/// When in a window the engines export. It is after the grace of the previous window, so the monitor's clock never goes back.
+/// When in a window the engines export. It is after the grace of the previous window, so the monitor's clock
+/// never goes back.
 const EXPORT_OFFSET: Millis = Millis::from_secs(8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +60,8 @@ impl ScenarioWindow {
         if self.phase() == ScenarioPhase::Incident { incident } else { normal }
     }
 
-    /// Returns a running total, including this window, given the increase per window outside the incident and during it.
+    /// Returns a running total, including this window, given the increase per window outside the incident and
+    /// during it.
     pub(super) fn total(self, normal: u32, incident: u32) -> u32 {
         let elapsed = self.window + 1;
         let in_incident = elapsed.clamp(self.incident_start, self.incident_end) - self.incident_start;

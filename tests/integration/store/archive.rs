@@ -83,8 +83,10 @@ async fn evicted_plans_are_served_from_the_database_to_new_and_released_clients(
 async fn plans_that_the_database_lacks_or_cannot_serve_are_reported_as_unavailable() {
     let plans = chain(4);
     let (_writer, url) = store(&[plans[0].clone(), plans[2].clone()]).await;
-    let cases =
-        [(url.clone(), 3, "does not have them"), (url.replace("test_", "missing_"), 1, "cannot read")];
+    let cases = [
+        (url.clone(), 3, "does not have the requested plans"),
+        (url.replace("test_", "missing_"), 1, "cannot read"),
+    ];
     for (url, served, reason) in cases {
         let replica = serve(&plans[3..], &url).await;
         let history = replica.plans(&target(), 20).await.expect("the request gets a response");
@@ -121,5 +123,5 @@ async fn a_restart_loads_bundles_within_a_byte_limit_and_the_rest_is_served_from
     let replica = serve(&[], &url).await;
     assert_eq!(replica.bundle(Digest::of(&bundles[0])).await.expect("it is stored"), bundles[0]);
     let missing = replica.bundle(Digest::ZERO).await.expect_err("it was never stored").to_string();
-    assert!(missing.contains("404") && missing.contains("does not have it"), "{missing}");
+    assert!(missing.contains("404") && missing.contains("is not in its database"), "{missing}");
 }

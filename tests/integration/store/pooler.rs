@@ -120,7 +120,7 @@ async fn a_refused_connection_is_attributed_to_the_pooler() {
     let refused = open(&pooler.url(&url), identity()).await.expect_err("the pooler allows only one client");
     let reported = with_causes(&refused);
     assert!(
-        reported.starts_with("a connection pooler before the database refuses the connection: "),
+        reported.starts_with("a connection pooler in front of the database refused the connection: "),
         "{reported}"
     );
     drop(writer);

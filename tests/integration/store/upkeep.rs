@@ -150,7 +150,7 @@ async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
     let newer = "INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time)
                  VALUES (9000, 'later', true, '\\x00', 0)";
     let other = "UPDATE _sqlx_migrations SET checksum = '\\x00' WHERE version = 7";
-    let rows = [(newer, "are of version 9000"), (other, "its migration 7 is not this program's")];
+    let rows = [(newer, "has schema version 9000"), (other, "its migration 7 does not match this program's")];
     for (change, reported) in rows {
         let (writer, _, url) = fresh_store().await;
         writer.close().await;

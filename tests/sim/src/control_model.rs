@@ -88,7 +88,8 @@ struct TargetModel {
     stopped_by: BTreeMap<KeyId, u64>,
     /// The newest control cycle at the time when the last stop was lifted.
     resumed_cycle: u64,
-    /// Whether a plan has failed, or was withdrawn or undone, so that the owner may have to resume it without a stop.
+    /// Whether a plan has failed, or was withdrawn or undone, so that the owner may have to resume it without
+    /// a stop.
     had_setback: bool,
     /// The newest logged plan's sequence number.
     newest: u64,

@@ -155,7 +155,8 @@ impl FleetTestCluster {
         });
     }
 
-    /// Publishes a head with a plan for each of these targets, given by number, owner and whether the agent's key is bound.
+    /// Publishes a head with a plan for each of these targets, given by number, owner and whether the agent's
+    /// key is bound.
     fn publish_roster(&self, number: u64, targets: &[(u16, &str, bool)], has_digest: bool) {
         let entry = |(target, owner, is_bound): &(u16, &str, bool)| {
             let agents = Vec::from_iter(is_bound.then(|| agent_key().public().id()));
@@ -281,7 +282,7 @@ async fn after_a_restart_without_heads_plans_are_rolled_back_unless_stopped_or_d
     let mut agent = site.agent("state", Millis::from_secs(1));
     agent.wait_for_events(1, "not served").await;
     agent.wait_for_events(1, "rolled back plan 37").await;
-    agent.wait_for_events(2, "heads are stale and the newest one holds").await;
+    agent.wait_for_events(2, "heads are stale and the newest one has the target on hold").await;
     agent.stop().await.expect("the agent exits cleanly");
     assert!(site.pools.0.borrow().states.values().eq(&[3, 6, 6, 6].map(slots)));
 }

@@ -10,7 +10,8 @@ use std::{env, fs, path::Path};
 use super::{CleanSamples, CleanSeries, Quantity, SeriesDetector, SeriesSample, detector, number};
 use quorate_tables::CsvTable;
 
-/// The series of Microsoft's Cloud Monitoring Dataset that are scored. Twelve others were used to choose constants.
+/// The series of Microsoft's Cloud Monitoring Dataset that are scored. Twelve others were used to choose
+/// constants.
 const HELD_OUT: [&str; 11] = [
     "application-crash-rate-1/app1-02.csv",
     "application-crash-rate-1/app1-04.csv",

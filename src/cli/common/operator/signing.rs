@@ -36,7 +36,8 @@ impl OperatorSession {
     /// Signs the request, sends it to all replicas and waits until it is committed.
     ///
     /// # Errors
-    /// [`Failure`] with code 4 when it is refused, and 1 when no replica accepted it or it was not committed in time.
+    /// [`Failure`] with code 4 when it is refused, and 1 when no replica accepted it or it was not committed
+    /// in time.
     pub(crate) async fn commit(
         &self,
         request: OperatorAction,
@@ -67,7 +68,8 @@ impl OperatorSession {
         }
     }
 
-    /// Signs the request. Unless `--counter` was given, its counter is above the key's newest one and above `refused_counter`.
+    /// Signs the request. Unless `--counter` was given, its counter is above the key's newest one and above
+    /// `refused_counter`.
     async fn sign(
         &self,
         request: OperatorAction,
@@ -170,7 +172,8 @@ mod tests {
     const STOP: OperatorAction =
         OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold };
 
-    /// Commits a stop at a replica that refuses it twice: on receipt, and then in the fold. Returns the counters that were sent.
+    /// Commits a stop at a replica that refuses it twice: on receipt, and then in the fold. Returns the
+    /// counters that were sent.
     async fn commit_stop_with_refusals(
         why: &OperatorRefusal,
         counter: Option<u64>,

@@ -27,7 +27,8 @@ const MAX_PAGES: usize = 1000;
 const LIST_CHANGED_MESSAGE: &str = "the list changed while it was read; run the command again";
 const DAGSTER_POOLS: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
-/// Without this label, `{target.pool_name}` is the part of a target's name after `pool`, so most pools need none.
+/// Without this label, `{target.pool_name}` is the part of a target's name after `pool`, so most pools need
+/// none.
 const AIRFLOW_POOL_NAME: MetricLabel = MetricLabel { key: "pool_name", value: airflow_metric_name };
 
 type DiscoveredItems = BTreeMap<Vec<String>, DiscoveredState>;
@@ -219,7 +220,8 @@ fn dag_state(dag: &Value) -> Option<DiscoveredState> {
     })
 }
 
-/// Returns a name as Airflow reports it in metrics, where each character other than `a-z A-Z 0-9 _ . -` becomes `_`.
+/// Returns a name as Airflow reports it in metrics, where each character other than `a-z A-Z 0-9 _ . -`
+/// becomes `_`.
 fn airflow_metric_name(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"_.-".contains(letter), "_")
 }

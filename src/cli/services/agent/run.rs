@@ -257,9 +257,9 @@ async fn serve(
     showing: impl Future<Output = Result<(), Failure>>,
 ) -> Result<ExitCode, Failure> {
     let (stop, stopped) = watch::channel(false);
-    let server = served.map(|(entrance, listener)| {
-        let routes = insight.routes(entrance.metrics());
-        tokio::spawn(entrance.serve(listener, routes, stopped))
+    let server = served.map(|(api, listener)| {
+        let routes = insight.routes(api.metrics());
+        tokio::spawn(api.serve(listener, routes, stopped))
     });
     notify_ready();
     // The event stream closes when the agent stops. If events can no longer be written, the agent detects the

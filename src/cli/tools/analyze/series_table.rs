@@ -115,7 +115,10 @@ mod tests {
         assert_eq!(values("Date,Time,load\n2024-04-13,08:00,5\n"), Ok(vec!["5".to_owned()]));
         let refused =
             values("time,cpu,memory\n1,2,3\n").expect_err("the value column is ambiguous").to_string();
-        assert!(refused.contains("line 1: the columns are time, cpu, memory; name the one"), "{refused}");
+        assert!(
+            refused.contains("line 1: the columns are time, cpu, memory; rename the column"),
+            "{refused}"
+        );
     }
 
     #[test]

@@ -61,10 +61,10 @@ fn an_expression_uses_its_named_inputs_or_the_indicator_of_the_first_referenced_
 fn expression_errors_are_reported_at_their_location_in_the_file() {
     let rows: &[(&str, &str, (usize, usize), &str)] = &[
         ("backlog > 20", "backlgo > 20", (18, 18), "did you mean backlog?"),
-        ("backlog > 20", "backlog > 20 > 1", (18, 26), "a number is needed here"),
-        ("backlog > 20", "\\u0062acklog + 2", (18, 31), "a condition is needed here"),
+        ("backlog > 20", "backlog > 20 > 1", (18, 26), "expected a number"),
+        ("backlog > 20", "\\u0062acklog + 2", (18, 31), "expected a condition"),
         ("!found('silent')", "!found('silnt')", (18, 35), "there is no policy silnt; did you mean silent?"),
-        ("!found('silent')", "!found('both')", (18, 35), "and for expressions that stand before it"),
+        ("!found('silent')", "!found('both')", (18, 35), "that is declared after it"),
         ("  && found('starved')", "  && fuond('starved')", (28, 6), "did you mean found?"),
         ("  && found('starved')", "  && found('starved') &&", (28, 25), "Syntax error"),
         (

@@ -110,18 +110,22 @@ fn errors_include_target_names_and_counts() {
             "add_slots = 6",
             "f:16:8: policy \"grow\" does not fit 2 of its 3 targets (pool/a, pool/b): its step",
         ),
-        ("add_slots = 2", "set_slots = 7", "1 of its 3 targets (pool/b): what the policy sets lies outside"),
+        (
+            "add_slots = 2",
+            "set_slots = 7",
+            "1 of its 3 targets (pool/b): the value that the policy sets is outside",
+        ),
         ("pause = true", "retry = true", "7 of its 7 targets (airflow/dag/d0, "),
         ("target.dag_id", "target.dagid", "d4 and 2 more): the target has no label `dagid`"),
-        ("{target.dag_id}", "{target.dag_id", "lacks its `}`"),
-        ("pool/*", "pool/[ab]", "where `*` stands for any text"),
+        ("{target.dag_id}", "{target.dag_id", "missing its closing `}`"),
+        ("pool/*", "pool/[ab]", "where `*` matches any text"),
         (
             "add_slots = 2",
             "add_slots = 2, witness = 'keeps-failing'",
-            "keeps-failing, which does not cover them",
+            "keeps-failing, which does not cover these targets",
         ),
-        ("until = 1 ", "until = 1, over = '1h' ", "`over` adds events up"),
-        ("\"30m\"", "'0s'", "`over` is more than 0"),
+        ("until = 1 ", "until = 1, over = '1h' ", "`over` sums events"),
+        ("\"30m\"", "'0s'", "`over` must be more than 0"),
         ("pause = true", "pause = true\nverify_within = '10m'", "must be at least `over`"),
         ("for_each = { target = \"pool", "# ", "missing field `target`"),
     ];
@@ -137,7 +141,7 @@ fn instances_are_bounded() {
     let templates: String =
         (0..=MAX_INSTANCES / 500).map(|n| EXAMPLE.replace("keeps", &format!("p{n}"))).collect();
     let error = PolicyFile::parse("f", &(dags(500) + &templates)).expect_err("too many");
-    assert_eq!(error.message(), "20500 instances of policies; at most 20000 are allowed");
+    assert_eq!(error.message(), "too many instances of policies: 20500, but at most 20000 are allowed");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The events that the application has not received yet. They stay in order, except that peers' endorsements
 //! may overtake the other events.
 //!
-//! Invariant: the number of queued endorsements per peer is bounded, and [`QueuedBlockTotals`] equals the totals of the
-//! queued committed blocks.
+//! Invariant: the number of queued endorsements per peer is bounded, and [`QueuedBlockTotals`] equals the
+//! totals of the queued committed blocks.
 
 use std::collections::VecDeque;
 

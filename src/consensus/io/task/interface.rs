@@ -66,9 +66,9 @@ pub enum ConsensusRequest {
         snapshot: StateSnapshot,
         /// The notes that the application still needs after this checkpoint.
         notes: Vec<Vec<u8>>,
-        /// The height of the latest [`ConsensusEvent::Installed`] that the application had processed when it took the
-        /// snapshot, or zero if there was none. The request is dropped as stale if a newer checkpoint has
-        /// been installed since.
+        /// The height of the latest [`ConsensusEvent::Installed`] that the application had processed when it
+        /// took the snapshot, or zero if there was none. The request is dropped as stale if a newer
+        /// checkpoint has been installed since.
         installed: Height,
         /// Set if this block ends the epoch, in which case any height is allowed (rule CONS-E2).
         ends: Option<EpochEnd>,

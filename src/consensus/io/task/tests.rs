@@ -110,7 +110,8 @@ impl<D: Disk> ConsensusTask<D> {
     }
 }
 
-/// Returns an empty `SavedConsensusState`. Its contents do not matter, because the checkpoint record is already written.
+/// Returns an empty `SavedConsensusState`. Its contents do not matter, because the checkpoint record is
+/// already written.
 fn empty_restated<D>(task: &ConsensusTask<D>) -> SavedConsensusState {
     let safety = quorate_consensus::testing::empty_safety(task.core.high_qc().get().clone());
     SavedConsensusState { safety: ProtocolSafetyState::HotStuff(Box::new(safety)), uncommitted: Vec::new() }

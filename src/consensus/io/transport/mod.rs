@@ -21,14 +21,15 @@
 //! - **TRANSPORT-4** *Frames* have a length and a kind; see `frame`. The declared length is checked against a
 //!   limit, and memory is allocated only as bytes arrive. A malformed frame closes the connection and is
 //!   counted.
-//! - **TRANSPORT-5** *Outgoing queues.* Each peer has one queue per [`SendPriority`], bounded in frames and bytes.
-//!   When a queue is full, its oldest frame is dropped and counted, because the newest consensus messages
-//!   matter most. Class priorities are applied again for each batch, and a batch ends after its first large
-//!   frame. A small, high-priority frame therefore waits for at most one block: the one being written.
+//! - **TRANSPORT-5** *Outgoing queues.* Each peer has one queue per [`SendPriority`], bounded in frames and
+//!   bytes. When a queue is full, its oldest frame is dropped and counted, because the newest consensus
+//!   messages matter most. Class priorities are applied again for each batch, and a batch ends after its
+//!   first large frame. A small, high-priority frame therefore waits for at most one block: the one being
+//!   written.
 //! - **TRANSPORT-6** *Incoming queues.* Each peer has one queue, bounded in frames and bytes. While it is
-//!   full, that peer's connection is not read. [`LinkInbox::recv`] serves peers round-robin, so a flooding peer
-//!   delays only itself. The consumer chooses which frames may overtake others from the same peer, and which
-//!   frames are batches. Batches are decoded by the task that receives them.
+//!   full, that peer's connection is not read. [`LinkInbox::recv`] serves peers round-robin, so a flooding
+//!   peer delays only itself. The consumer chooses which frames may overtake others from the same peer, and
+//!   which frames are batches. Batches are decoded by the task that receives them.
 //! - **TRANSPORT-7** *Liveness.* The dialler sends pings, and the pongs give the round-trip time and the
 //!   clock offset. If a peer does not respond, or does not accept written data, for [`SILENCE`], the dialler
 //!   reconnects with jittered exponential backoff.

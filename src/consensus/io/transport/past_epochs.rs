@@ -68,8 +68,8 @@ async fn send_ending<S: AsyncRead + AsyncWrite + Unpin>(
 /// Fetches the ending of an epoch from a peer. Returns `None` if the peer has not seen the epoch end.
 ///
 /// # Errors
-/// Returns [`ProbeError`] if the peer does not respond or rejects this key, which may not belong to the peer's
-/// own epoch.
+/// Returns [`ProbeError`] if the peer does not respond or rejects this key, which may not belong to the
+/// peer's own epoch.
 pub async fn ask_how_it_ended(
     cluster: Digest,
     epoch: Epoch,

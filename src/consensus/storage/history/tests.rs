@@ -246,7 +246,7 @@ fn a_reference_to_a_removed_block_is_rejected_unless_a_checkpoint_record_follows
         disk.crash(UnsyncedDataLoss::Prefix(0));
         match SoloReplica::open(&disk, &mut seen) {
             Ok(again) => assert!(opens && again.height == height),
-            Err(error) => assert!(!opens && error.to_string().contains("does not hold it"), "{error}"),
+            Err(error) => assert!(!opens && error.to_string().contains("does not contain it"), "{error}"),
         }
     }
 }

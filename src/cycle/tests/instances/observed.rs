@@ -139,11 +139,7 @@ fn reaching_the_desired_state_of_an_unanswered_plan_is_not_a_manual_change() {
 fn a_dag_that_a_person_has_resumed_is_paused_again_only_for_new_failures() {
     let mut fleet = DagFleetFixture::of(&genesis(&short_cooldown_policy(""), "a"));
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
-    assert_eq!(
-        fleet.fail(&[("tasks that were already running still fail", 4)]),
-        NONE,
-        "tasks that were running still fail"
-    );
+    assert_eq!(fleet.fail(&[("a", 4)]), NONE, "tasks that were already running still fail");
     fleet.observe("a", RUNNING);
     fleet.run_idle_windows(9);
     assert_eq!(fleet.fail(&[("a", 2)]), NONE);

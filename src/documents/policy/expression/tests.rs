@@ -126,9 +126,15 @@ fn an_invalid_expression_is_rejected_at_the_invalid_step() {
     let (x, zero, five) = (|| Input(0), || Number(whole(0)), || Number(whole(5)));
     let more = || Compare(Comparison::More);
     let rows: Vec<InvalidExpressionCase> = vec![
-        ("a number", &["x"], vec![x()], 0, "a condition is needed"),
-        ("a condition in a sum", &["x"], vec![x(), five(), more(), five(), Add], 2, "a number is needed"),
-        ("a number that is joined", &["x"], vec![x(), x(), five(), more(), All(2)], 0, "a condition is"),
+        ("a number", &["x"], vec![x()], 0, "expected a condition"),
+        ("a condition in a sum", &["x"], vec![x(), five(), more(), five(), Add], 2, "expected a number"),
+        (
+            "a number that is joined",
+            &["x"],
+            vec![x(), x(), five(), more(), All(2)],
+            0,
+            "expected a condition",
+        ),
         ("too few operands", &["x"], vec![x(), more()], 1, "too few operands"),
         ("two of them", &["x"], vec![x(), five(), more(), x(), five(), more()], 5, "exactly one expression"),
         ("nothing", &[], vec![], 0, "exactly one expression"),

@@ -319,7 +319,8 @@ impl ConductState {
         self.records[offender.as_usize()].record_offence(evidence, now, &self.settings);
         self.motions.discard_signatures(&Motion::Lift { replica: offender }); // COND-M2
         self.update_responses(&mut facts);
-        facts.extend(self.threat.raise_immediately(self.indicated_threat_level(), now, self.reasons())); // COND-T2
+        // COND-T2
+        facts.extend(self.threat.raise_immediately(self.indicated_threat_level(), now, self.reasons()));
         facts
     }
 
@@ -331,7 +332,8 @@ impl ConductState {
         let jury = FreshObservers::new(&self.observers, self.size, &self.settings);
         for (replica, record) in self.size.indices().zip(&mut self.records) {
             record.advance_time(elapsed, now, &self.settings);
-            let Some(jury) = jury.as_ref().filter(|_| !excused.contains(&replica)) else { continue }; // COND-P5, COND-D3
+            // COND-P5, COND-D3
+            let Some(jury) = jury.as_ref().filter(|_| !excused.contains(&replica)) else { continue };
             record.record_participation(
                 attendance.reported.contains(&replica),
                 attendance.outlying.contains(&replica),
@@ -474,7 +476,8 @@ impl ConductState {
                         .for_each(|record| record.responses.retain(|it| !it.needs_consent()));
                 }
             }
-            Motion::Lift { replica } => facts.extend(self.records[replica.as_usize()].lift(*replica)), // COND-M2
+            // COND-M2
+            Motion::Lift { replica } => facts.extend(self.records[replica.as_usize()].lift(*replica)),
             Motion::Quarantine { replica } => {
                 self.records[replica.as_usize()].quarantine(now, &self.settings);
             }

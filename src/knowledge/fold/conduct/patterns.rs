@@ -19,8 +19,8 @@ const FLOOD_MESSAGES_PER_INCIDENT: u64 = 16;
 /// A replica's active patterns, by kind.
 pub(super) type Patterns = BTreeMap<ConductPattern, ActivePattern>;
 
-/// Decaying counts of the incidents that the log shows for one replica, in fixed point with unit [`ONE_INCIDENT`]
-/// (rule COND-P4).
+/// Decaying counts of the incidents that the log shows for one replica, in fixed point with unit
+/// [`ONE_INCIDENT`] (rule COND-P4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct LoggedIncidents {
     pub(super) windows: u64,
@@ -130,7 +130,8 @@ impl<'a> FreshObservers<'a> {
             Some(noted(pattern, percent, output.into_iter().map(|(_, observer)| observer).collect()))
         });
         let shown = logged_incidents(logged).into_iter().filter_map(|(pattern, showing)| {
-            Some(noted(pattern, showing.percent(sensitivity, before.contains_key(&pattern))?, [].into())) // COND-P4
+            // COND-P4
+            Some(noted(pattern, showing.percent(sensitivity, before.contains_key(&pattern))?, [].into()))
         });
         let mut found: Patterns = witnessed.chain(shown).collect();
         if found.contains_key(&ConductPattern::Absent) {

@@ -66,7 +66,8 @@ impl ReplicatedState {
         if !is_known {
             return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
         }
-        let verified = VerifiedEvidence::verify_at(evidence, place, &self.committee).map_err(not_verified)?; // FOLD-V5
+        // FOLD-V5
+        let verified = VerifiedEvidence::verify_at(evidence, place, &self.committee).map_err(not_verified)?;
         let (evidence, committee) = (verified.evidence(), &self.committee);
         if !self.has_conduct()
             && !is_entitled(evidence, committee)

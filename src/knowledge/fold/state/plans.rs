@@ -21,7 +21,8 @@ impl ReplicatedState {
     pub(super) fn apply_certified_plan(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let envelope = Envelope::from_json(envelope).map_err(CertificateError::from);
         if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.copy_of_newest(envelope)) {
-            changes.push(FoldChange::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate }); // FOLD-P2
+            // FOLD-P2
+            changes.push(FoldChange::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate });
             return;
         }
         let certified = match envelope
@@ -82,7 +83,8 @@ impl ReplicatedState {
         let (genesis, operations) = (&self.genesis, &self.operations);
         let superseded = self.targets.log_plan(place, (policy, seen), certified, genesis, operations, now)?;
         let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        self.operations.plan_logged(place, PlanApprovals::for_plan(plan, certified.digest(), policy)); // FOLD-O6, FOLD-G1
+        // FOLD-O6, FOLD-G1
+        self.operations.plan_logged(place, PlanApprovals::for_plan(plan, certified.digest(), policy));
         self.update_resumable(place);
         Ok((place, now, superseded))
     }
@@ -138,7 +140,8 @@ impl ReplicatedState {
         let is_applied = self.targets.log_receipt(place, receipt, digest, turn); // FOLD-A4
         if let Some(now) = self.agreed.now() {
             if is_applied {
-                self.targets.postpone_evaluation(place, now, &self.genesis, newest_values(&self.histories)); // FOLD-E10
+                // FOLD-E10
+                self.targets.postpone_evaluation(place, now, &self.genesis, newest_values(&self.histories));
             }
             self.targets.update_changing(place, &self.genesis, &self.operations, now);
         }

@@ -117,7 +117,8 @@ impl ReplicatedState {
                 }
             }
             let effects = self.targets.settle_effects(&closed, &self.genesis, &self.operations); // FOLD-E1
-            let contradicted = self.targets.compare_claims(&closed, &self.genesis, size, is_partial); // FOLD-D1
+            // FOLD-D1
+            let contradicted = self.targets.compare_claims(&closed, &self.genesis, size, is_partial);
             let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
             changes.push(FoldChange::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));

@@ -57,8 +57,8 @@ impl ReplicatedState {
         Self { next_root: Some(Box::new(next)), ..self }
     }
 
-    /// Returns this state with the cluster's history set: `initial_genesis_digest` is the digest of the original genesis,
-    /// and `former_committees` lists the committees of earlier epochs, oldest first.
+    /// Returns this state with the cluster's history set: `initial_genesis_digest` is the digest of the
+    /// original genesis, and `former_committees` lists the committees of earlier epochs, oldest first.
     #[must_use]
     pub fn after(self, initial_genesis_digest: Digest, former_committees: Vec<Committee>) -> Self {
         Self { initial_genesis_digest, former_committees, ..self }
@@ -107,7 +107,8 @@ impl ReplicatedState {
         let ended =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         self.conduct
-            .start_next_epoch(ended, EpochContext { operators: &operators, committee: &committee, ..ended }); // COND-G5
+            // COND-G5
+            .start_next_epoch(ended, EpochContext { operators: &operators, committee: &committee, ..ended });
         let owner = |operators: &Operators, key| Some(operators.by_key(key)?.owner.clone());
         let before = std::mem::replace(&mut self.operators, operators);
         let stays = |key| owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now));

@@ -143,7 +143,7 @@ fn a_change_must_be_based_on_the_current_policies_and_produce_a_valid_genesis() 
         (
             "with one name twice",
             change(&replicas.state, &twice),
-            |why| matches!(why, OperatorRefusal::BadPolicies(why) if why.contains("stands only once")),
+            |why| matches!(why, OperatorRefusal::BadPolicies(why) if why.contains("must be unique")),
         ),
         (
             "with an unknown target",

@@ -211,8 +211,8 @@ fn timings_can_change_except_the_window_and_checkpoint_interval() {
         request
     };
     let refusals: [(Edit, &str); 3] = [
-        (|times| times.window = Millis::from_secs(20), "stay as they are"),
-        (|times| times.checkpoint_interval += 1, "stay as they are"),
+        (|times| times.window = Millis::from_secs(20), "can be changed only by a new root"),
+        (|times| times.checkpoint_interval += 1, "can be changed only by a new root"),
         (|times| times.settle = Millis::from_secs(99), "deadline must be at least"),
     ];
     for ((edit, expected), counter) in refusals.into_iter().zip(1..) {
@@ -286,12 +286,12 @@ fn invalid_targets_are_refused_with_a_reason() {
         targets[2].agent = SecretKey::from_seed(&[1; 32]).public();
     };
     let rows = [
-        (outdated, "check again"),
+        (outdated, "sign it again"),
         (change_targets(&state, with_max_slots(2)), "min <= initial <= max"),
         (change_targets(&state, with_small_steps), "one plan may move pool by at most 2"),
         (change_targets(&state, add("another", "nobody")), "no operator acts for its owner"),
-        (change_targets(&state, taken), "the key of a replica"),
-        (change_targets(&state, |targets| targets[0].owner = "owner-0".to_owned()), "not another kind"),
+        (change_targets(&state, taken), "uses a replica, owner or operator key"),
+        (change_targets(&state, |targets| targets[0].owner = "owner-0".to_owned()), "not the kind"),
     ];
     for ((request, expected), counter) in rows.into_iter().zip(1..) {
         let why = refused(&replicas.submit_request(ANA, counter, request)).expect(expected).to_string();

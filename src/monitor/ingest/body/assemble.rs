@@ -138,8 +138,8 @@ impl<'a> Assembler<'a> {
         }
     }
 
-    /// Creates an assembler for a text body. `had_invalid_utf8` means that invalid UTF-8 was replaced. A point is
-    /// then rejected if its name or attributes contain the replacement character.
+    /// Creates an assembler for a text body. `had_invalid_utf8` means that invalid UTF-8 was replaced. A
+    /// point is then rejected if its name or attributes contain the replacement character.
     pub(crate) fn for_text(bytes: usize, had_invalid_utf8: bool) -> Self {
         Self { had_invalid_utf8, ..Self::for_body(bytes) }
     }

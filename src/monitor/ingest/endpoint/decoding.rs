@@ -129,7 +129,8 @@ impl DecoderPool {
         self.decode_with(encoded, by, Arc::default()).await
     }
 
-    /// Decodes a body like [`Self::decode`], with hints for remote-write metrics that have no declared type (REMOTE-7).
+    /// Decodes a body like [`Self::decode`], with hints for remote-write metrics that have no declared type
+    /// (REMOTE-7).
     pub async fn decode_with(
         &self,
         encoded: EncodedBody,

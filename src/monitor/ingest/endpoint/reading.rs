@@ -41,8 +41,8 @@ pub enum BodyReadError {
     TooSlow,
 }
 
-/// Reads a body and charges its memory to the budget `capacity`. Without a budget, the only memory limit is the
-/// maximum body size.
+/// Reads a body and charges its memory to the budget `capacity`. Without a budget, the only memory limit is
+/// the maximum body size.
 pub async fn read(
     body: Body,
     capacity: Option<&TenantQuota>,

@@ -121,7 +121,7 @@ async fn rejected_points_are_reported_in_the_request_format() {
     let (router, _) = routes(monitor.clone());
     let response = post(&router, "/v1/metrics", &[JSON], gauge(&[1, 60_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
-    let reported = r#"{"partialSuccess":{"errorMessage":"not counted: 1 future (open_slots of \"unknown_service\": its time lies "#;
+    let reported = r#"{"partialSuccess":{"errorMessage":"not counted: 1 future (open_slots of \"unknown_service\": the timestamp is "#;
     let answer = text(response).await;
     assert!(answer.starts_with(reported) && answer.ends_with(r#""rejectedDataPoints":"1"}}"#), "{answer}");
 
@@ -365,7 +365,7 @@ async fn rejected_points_are_counted_per_source() {
     let airflow = tally.by_source.iter().map(|(source, counts)| (source.as_str(), counts.clone()));
     let one_late = std::collections::BTreeMap::from([(RefusalReason::Future, 1)]);
     let example = RefusalReason::Future.example("open_slots", "airflow")
-        + "; by this replica's clock it comes from 60 s ahead";
+        + "; by this replica's clock it is 60 s in the future";
     let examples = std::collections::BTreeMap::from([(RefusalReason::Future, example)]);
     let since = WindowIndex::containing(NOW, WINDOW).start(WINDOW);
     let incomplete = Some(quorate_monitor::IncompleteData {

@@ -1,7 +1,8 @@
 //! The search for an unknown JSON key or protobuf field in a request that has no data points.
 //!
-//! OTLP requires receivers to ignore unknown fields, so one misspelt key can hide every point of a body. This second pass
-//! runs only when decoding found no point. It streams over the body, so its memory does not grow with the body's size.
+//! OTLP requires receivers to ignore unknown fields, so one misspelt key can hide every point of a body. This
+//! second pass runs only when decoding found no point. It streams over the body, so its memory does not grow
+//! with the body's size.
 
 use serde::{
     Deserializer,
@@ -12,7 +13,8 @@ use std::fmt;
 use crate::body::wire::FieldReader;
 use quorate_runtime::config_file::nearest;
 
-/// The maximum length of a searched path. Attribute values can nest without limit, and the search is recursive.
+/// The maximum length of a searched path. Attribute values can nest without limit, and the search is
+/// recursive.
 const MAX_STEPS: usize = 32;
 
 /// The maximum number of characters of a client's key that an error repeats.
@@ -137,7 +139,8 @@ impl OtlpMessage {
         }
     }
 
-    /// Returns whether data points are nested in this message. An unknown field there is the likelier cause of their loss.
+    /// Returns whether data points are nested in this message. An unknown field there is the likelier cause
+    /// of their loss.
     const fn contains_points(self) -> bool {
         matches!(
             self,
@@ -174,7 +177,8 @@ struct UnknownFieldSearch {
 }
 
 impl UnknownFieldSearch {
-    /// Records an unknown field of the current message, unless an earlier one is at least as likely to hide points.
+    /// Records an unknown field of the current message, unless an earlier one is at least as likely to hide
+    /// points.
     fn record(&mut self, message: OtlpMessage, describe: impl FnOnce(&str) -> String) {
         if self
             .found
@@ -201,7 +205,8 @@ impl UnknownFieldSearch {
     }
 
     fn walk_protobuf(&mut self, mut fields: FieldReader<'_>, message: OtlpMessage) {
-        // The decoder has accepted the body. An error in a message that the decoder skips only ends that message.
+        // The decoder has accepted the body. An error in a message that the decoder skips only ends that
+        // message.
         while let Ok(Some(field)) = fields.next() {
             match message.fields().iter().find(|(_, number, _)| *number == field.number).copied() {
                 Some((_, _, Some(OtlpMessage::Point))) => {}

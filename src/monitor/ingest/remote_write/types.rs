@@ -1,7 +1,7 @@
 //! The metric types that metadata declared in earlier bodies (REMOTE-5).
 //!
-//! Metadata names no job, so it applies to everything that its client posts. Invariant: one client's metadata never changes how
-//! another client's samples are read.
+//! Metadata names no job, so it applies to everything that its client posts. Invariant: one client's metadata
+//! never changes how another client's samples are read.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,10 +11,12 @@ use std::{
 use super::has_counter_suffix;
 use crate::permits::AllowedSources;
 
-/// The maximum number of names in each set of [`DeclaredTypes`]. A large server has a few thousand metric names.
+/// The maximum number of names in each set of [`DeclaredTypes`]. A large server has a few thousand metric
+/// names.
 const MAX_NAMES: usize = 10_000;
 
-/// One client's metadata. The sets have separate limits, so that the many ordinary metrics cannot displace the few exceptions.
+/// One client's metadata. The sets have separate limits, so that the many ordinary metrics cannot displace
+/// the few exceptions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeclaredTypes {
     /// The metrics whose declared type differs from the one that their name suggests.

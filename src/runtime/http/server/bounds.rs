@@ -15,9 +15,9 @@ pub const MAX_CONNECTIONS: usize = 768;
 /// because a single host can own the whole prefix.
 pub const MAX_CONNECTIONS_PER_ADDRESS: usize = 256;
 
-/// The maximum number of rejected connections for which the server waits for a request before responding with 503.
-/// Beyond this, plain HTTP clients get the response before they send a request, and TLS connections are just
-/// closed.
+/// The maximum number of rejected connections for which the server waits for a request before responding
+/// with 503. Beyond this, plain HTTP clients get the response before they send a request, and TLS connections
+/// are just closed.
 pub const MAX_PENDING_REJECTIONS: usize = 64;
 
 /// The timeout for a TLS handshake: enough for two round trips and a signature over a poor network.

@@ -136,7 +136,8 @@ async fn a_failing_collector_is_marked_down_and_does_not_block_recording() {
     let exporter = export::start(&format!("{address}/missing"), "r0").expect("the address is valid");
     let tracer = CycleTracer::new(Some(exporter.clone()));
     assert!(!exporter.circuit_breaker().is_down());
-    // More spans than the queue holds. The export task shares this thread, so a `record` that waited would deadlock.
+    // More spans than the queue holds. The export task shares this thread, so a `record` that waited would
+    // deadlock.
     for cycle in 0..5_000 {
         tracer.record(Digest::ZERO, CycleNumber::new(cycle), stage("cycle", 1, 2));
     }

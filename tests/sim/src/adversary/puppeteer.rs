@@ -1,5 +1,5 @@
-//! An adversary made of an honest core and one [`ByzantineBehaviour`]. The behaviour filters incoming messages, and
-//! replaces, adds or delays outgoing ones.
+//! An adversary made of an honest core and one [`ByzantineBehaviour`]. The behaviour filters incoming
+//! messages, and replaces, adds or delays outgoing ones.
 //!
 //! This module contains no attack logic. Invariant: with the default behaviour it is an honest replica
 //! without a journal.

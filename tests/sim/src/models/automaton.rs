@@ -95,9 +95,8 @@ impl ModelReplica {
     /// output.
     pub(super) fn lock(&self) -> View {
         let print = format!("{:?}", self.core);
-        let (_, after) = print
-            .split_once("the Debug output of a HotStuff core has a `lock` field ")
-            .expect("a core of HotStuff has a lock");
+        let (_, after) =
+            print.split_once(", lock: ").expect("the Debug output of a HotStuff core has a `lock` field");
         let number =
             after.split(|letter: char| !letter.is_ascii_digit()).find_map(|digits| digits.parse().ok());
         View::new(number.expect("a view is a number"))

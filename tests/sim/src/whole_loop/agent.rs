@@ -1,4 +1,5 @@
-//! One fleet agent. Its loop is a model of `quorate-agent`, and every decision is made by the production rules of `quorate-execute`.
+//! One fleet agent. Its loop is a model of `quorate-agent`, and every decision is made by the production
+//! rules of `quorate-execute`.
 //!
 //! Reads and changes take no time here, so the agent never crashes in the middle of one.
 

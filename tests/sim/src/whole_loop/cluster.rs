@@ -1,4 +1,5 @@
-//! The replicas and an ideal ordered log between them. The log loses nothing, and commits only while a quorum is up.
+//! The replicas and an ideal ordered log between them. The log loses nothing, and commits only while a quorum
+//! is up.
 
 use std::{
     collections::{BTreeSet, VecDeque},

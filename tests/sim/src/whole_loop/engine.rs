@@ -8,7 +8,8 @@ use crate::rng::{Cause, Stream};
 
 pub(super) const WORKERS: usize = 2;
 pub(super) const DAGS: usize = 3;
-/// The slots of all workers at the start. A job takes one slot for one second, and four jobs arrive per second.
+/// The slots of all workers at the start. A job takes one slot for one second, and four jobs arrive per
+/// second.
 pub(super) const SLOTS: u32 = 8;
 pub(super) const MIN_SLOTS: u32 = 2;
 /// The maximum queue length of one worker. Further jobs are rejected, so a backlog drains within a run.

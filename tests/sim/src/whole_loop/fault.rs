@@ -89,7 +89,8 @@ pub(super) enum LoopFaultKind {
     NotEntitled,
     /// An operator removes a target, and adds it again.
     Removal,
-    /// An operator raises `head_slot` and `stale_after` above the agent's own value, while plans have `on_stale = "rollback"`.
+    /// An operator raises `head_slot` and `stale_after` above the agent's own value, while plans have
+    /// `on_stale = "rollback"`.
     NewTimes,
     /// The agent is down while all DAGs of a template with `changing_at_once` fail.
     LimitedOutage,

@@ -123,7 +123,8 @@ impl LoopFault {
     }
 }
 
-/// Returns whether neither a fault nor the replicas' start has disturbed the window that ends at `end`, or the round of exports before it.
+/// Returns whether neither a fault nor the replicas' start has disturbed the window that ends at `end`, or
+/// the round of exports before it.
 pub(super) fn is_undisturbed(scenario: &LoopScenario, ledger: &Ledger, engine: usize, end: Seconds) -> bool {
     // A loss is recorded in the window in which it is detected, and a report is sent after its window ends.
     let Some(start) = end.checked_sub(scenario.engines[engine].longest_gap() + 2 * WINDOW) else {

@@ -91,7 +91,8 @@ impl SimulatedOperator {
             &genesis.parameters,
             &wanted_parameters(scenario, &genesis.parameters, now),
         );
-        // A target gets another owner or key only after its removal, and only its owner's operator can add it.
+        // A target gets another owner or key only after its removal, and only its owner's operator can add
+        // it.
         let is_own_step =
             |target: &&Target| match genesis.target_index(&target.id).map(|place| &genesis.targets[place]) {
                 Some(known) => (&known.owner, known.agent) == (&target.owner, target.agent),

@@ -24,7 +24,8 @@ use super::{
 use quorate_documents::{plan::DesiredState, policy::ActionKind};
 use quorate_monitor::Temporality;
 
-/// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering and signing.
+/// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering
+/// and signing.
 const PIPELINE: Seconds = 3 * WINDOW;
 
 /// The number of windows with completions and waiting jobs that the stall detector needs to warm up.

@@ -13,7 +13,8 @@ use quorate_types::{Digest, Envelope, Epoch, Protocol, SecretKey, UnixMillis, pa
 pub(super) const OWNER: &str = "owner";
 pub(super) const OTHER_OWNER: &str = "other";
 
-/// The keys of the owner, the operator, the agent, the replicas, and the other owner, operator and agent. Deriving them in each run would be slow.
+/// The keys of the owner, the operator, the agent, the replicas, and the other owner, operator and agent.
+/// Deriving them in each run would be slow.
 static KEYS: LazyLock<Vec<SecretKey>> =
     LazyLock::new(|| (1..=13).map(|seed| SecretKey::from_seed(&[seed; 32])).collect());
 

@@ -45,7 +45,8 @@ impl ExportSettings {
         }
     }
 
-    /// Returns the longest time in which no worker exports, rounded down to whole windows. A shorter silence is normal.
+    /// Returns the longest time in which no worker exports, rounded down to whole windows. A shorter silence
+    /// is normal.
     pub(super) fn usual_silence(&self) -> Seconds {
         let apart = self.phases[0].abs_diff(self.phases[1]);
         (apart.max(self.interval - apart) / WINDOW).max(1) * WINDOW
@@ -229,7 +230,8 @@ impl LoopScenario {
         match self.faults.iter().find(|fault| fault.kind == LoopFaultKind::NewTimes) {
             Some(fault) if now < fault.during.start => WINDOW,
             Some(_) => 4 * WINDOW,
-            // Signing heads would otherwise take much of a run's CPU time. A new plan gets its head at once anyway.
+            // Signing heads would otherwise take much of a run's CPU time. A new plan gets its head at once
+            // anyway.
             None => 3 * WINDOW,
         }
     }

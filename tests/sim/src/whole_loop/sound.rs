@@ -175,8 +175,8 @@ impl<'a> ClaimSamples<'a> {
         (0..WORKERS).filter_map(highest).sum()
     }
 
-    /// Returns the lowest sum over the workers at the end of a window, or `None` if one has not exported in this run yet.
-    /// `value` gets one worker's measurements in one window.
+    /// Returns the lowest sum over the workers at the end of a window, or `None` if one has not exported in
+    /// this run yet. `value` gets one worker's measurements in one window.
     fn min_sum(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
         // Without any request in the window there is no sum, rather than a sum of zero.
         let has_sum = self.before(end, WINDOW).iter().any(|sample| !sample.is_optional);
@@ -193,7 +193,8 @@ impl<'a> ClaimSamples<'a> {
         (0..WORKERS).map(lowest).sum()
     }
 
-    /// Returns the undelivered measurements just before `time`, which a cumulative stream adds to its next sample.
+    /// Returns the undelivered measurements just before `time`, which a cumulative stream adds to its next
+    /// sample.
     fn carried_over(&self, time: Seconds) -> impl Iterator<Item = &Measurement> {
         let applies = self.exception == Some(Exception::PartialData)
             && self.settings.temporality == Temporality::Cumulative;
@@ -260,7 +261,8 @@ impl<'a> ClaimSamples<'a> {
         has_lasted && shown.is_some_and(|shown| self.claim.end - shown <= current_for)
     }
 
-    /// Returns whether the loop had every worker's newest export when this window closed, and no reason to suspect a loss.
+    /// Returns whether the loop had every worker's newest export when this window closed, and no reason to
+    /// suspect a loss.
     fn has_complete_data(&self, end: Seconds) -> bool {
         let PlanClaim { scenario, ledger, watch, .. } = self.claim;
         let has_newest = |worker| {

@@ -49,7 +49,8 @@ pub(super) enum Obstacle {
     UnevenTelemetry,
     /// A policy has no usable reading.
     Undecided(String),
-    /// A policy has not learned enough yet, or its threshold lies inside a bucket. The status can still be `full`.
+    /// A policy has not learned enough yet, or its threshold lies inside a bucket. The status can still be
+    /// `full`.
     Unprepared {
         policy: String,
         /// The reason's label in the status.

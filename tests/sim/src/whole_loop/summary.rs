@@ -1,4 +1,5 @@
-//! The result of a run, and the totals over many. The counts show that the runs exercised every policy and fault.
+//! The result of a run, and the totals over many. The counts show that the runs exercised every policy and
+//! fault.
 
 use std::{collections::BTreeMap, fmt};
 use strum::VariantArray as _;

@@ -1,7 +1,7 @@
 //! Submits and resubmits the commands of clients, operators and agents.
 //!
-//! This module signs nothing. `CommandSigner` does the signing. Invariant: a command is registered with the invariant
-//! checks before any replica receives it.
+//! This module signs nothing. `CommandSigner` does the signing. Invariant: a command is registered with the
+//! invariant checks before any replica receives it.
 
 use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, number};
 use crate::{

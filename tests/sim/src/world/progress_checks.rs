@@ -55,7 +55,8 @@ impl ConsensusWorld<'_> {
         self.invariants.require(lacking.is_none(), || format!("a command of {at} has missed its deadline"));
     }
 
-    /// Tops up the backlogs. Only the last command of each batch gets a deadline, because the others are ahead of it.
+    /// Tops up the backlogs. Only the last command of each batch gets a deadline, because the others are
+    /// ahead of it.
     pub(super) fn overload(&mut self) {
         for at in self.all_replicas.clone().into_iter().take(LOADED_REPLICAS) {
             let waiting = self.core(at).map_or(usize::MAX, Core::pending_commands);

@@ -56,16 +56,19 @@ fn a_motion_out_of_bounds_is_refused_with_its_reason() {
     let usual = ConductSettings::default();
     let set = |settings| Motion::Settings { settings };
     for (motion, why) in [
-        (set(usual), "these settings are in force already"),
-        (set(ConductSettings { witnesses: 1, ..usual }), "a pattern needs 2 to 3 witnesses"),
-        (set(ConductSettings { quarantine_ms: Millis::ZERO, ..usual }), "a quarantine lasts 1m to 30d"),
+        (set(usual), "these settings are already in effect"),
+        (set(ConductSettings { witnesses: 1, ..usual }), "witnesses must be between 2 and 3"),
+        (
+            set(ConductSettings { quarantine_ms: Millis::ZERO, ..usual }),
+            "the quarantine duration must be between 1m and 30d",
+        ),
         (Motion::Lift { replica: replica_index(4) }, "there is no replica r4"),
-        (Motion::Lift { replica: replica_index(1) }, "r1 has its whole standing"),
+        (Motion::Lift { replica: replica_index(1) }, "r1 has full standing"),
         (drill(&[0, 1], 60), "it names 2 replicas"),
         (drill(&[], 60), "it names 0 replicas"),
-        (drill(&[0], 601), "a drill lasts 1s to 10m"),
+        (drill(&[0], 601), "the drill duration must be between 1s and 10m"),
         (drill(&[1], 60), "ana acts for owner-0, who runs none of the drill's replicas"),
-        (Motion::EndDrill {}, "no drill runs"),
+        (Motion::EndDrill {}, "no drill is running"),
     ] {
         let refusal = healthy_committee(4).sign(0, &motion).unwrap_or_default();
         assert!(refusal.starts_with(why), "{motion}: {refusal}");
@@ -78,7 +81,7 @@ fn a_drill_needs_the_owners_of_all_its_replicas_and_a_committee_without_faults()
     let mut watched = healthy_committee(7);
     assert_eq!((watched.sign(0, &drill(&[0, 1], 60)), watched.overview().drill), (None, None));
     assert_eq!((watched.sign(2, &drill(&[0, 1], 60)), drill_end(&watched)), (None, None));
-    assert!(watched.sign(0, &drill(&[0], 60)).is_some_and(|why| why.starts_with("another drill runs")));
+    assert!(watched.sign(0, &drill(&[0], 60)).is_some_and(|why| why.starts_with("another drill is running")));
     let mut watched = healthy_committee(4);
     watched.values[3] = None;
     watched.run_healthy_windows(1);

@@ -116,7 +116,8 @@ pub(super) struct HistogramExtreme(pub(super) Option<f64>);
 
 impl<'de> Deserialize<'de> for HistogramExtreme {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // The raw text is parsed here because `serde_json` would refuse the whole body for a number such as 1e999.
+        // The raw text is parsed here because `serde_json` would refuse the whole body for a number such as
+        // 1e999.
         let raw = <&RawValue>::deserialize(deserializer)?;
         Ok(Self(raw.get().trim_matches('"').parse::<f64>().ok().filter(|number| number.is_finite())))
     }
