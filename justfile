@@ -223,7 +223,7 @@ bench-history *flags:
 
 # Score the detectors on Microsoft's Cloud Monitoring Dataset (to get it, see docs/detectors.md)
 detectors-on-services directory:
-    QUORATE_SERVICES={{quote(join(invocation_directory(), directory))}} cargo test --locked -p quorate-analyze --lib -- --ignored --nocapture later_incidents_of_real_services
+    QUORATE_SERVICES={{quote(join(invocation_directory(), directory))}} cargo test --locked -p quorate-analyze --lib -- --ignored --nocapture accuracy_on_real_services_matches_the_docs
 
 # Score the detectors on the Numenta Anomaly Benchmark (to get it, see docs/detectors.md)
 detectors-on-nab directory scorer *flags:

@@ -64,7 +64,7 @@ fn measure_agreement(
     let others = if behaviour == LocalReplicaBehaviour::Honest { 0 } else { size.faults() };
     let faulty: Vec<_> = committee.committee().replicas().skip(1).step_by(2).take(others).collect();
     faulty.iter().for_each(|replica| committee.behave(*replica, behaviour));
-    committee.set_caution(&TimerAdjustment {
+    committee.set_timer_adjustment(&TimerAdjustment {
         halves_timer: response != FaultResponse::None,
         distrusted: faulty.iter().copied().filter(|_| response == FaultResponse::LessInfluence).collect(),
     });

@@ -300,7 +300,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, source: airflow}
             exp_annotations:
-              summary: "Samples from source airflow keep getting lost at 1 of the replicas, so its silence is unknown"
+              summary: "Samples from source airflow keep getting lost at 1 of the replicas, so they cannot determine whether the source has gone silent"
               runbook_url: docs/runbooks.md#quoratesourceunknown
 
   - name: Three of four replicas report a missing receipt, approval and agent for `pool`; one replica falsely reports the same for `dag`

@@ -137,7 +137,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Samples from source {{ $labels.source }} keep getting lost at {{ $value }} of the replicas, so its silence is unknown"
+          summary: "Samples from source {{ $labels.source }} keep getting lost at {{ $value }} of the replicas, so they cannot determine whether the source has gone silent"
           runbook_url: docs/runbooks.md#quoratesourceunknown
 
       # The metric becomes 1 one minute after the plan is issued. A plan expires after 15 minutes unless its policy overrides that.

@@ -742,12 +742,12 @@ pub mod process {
     }
     pub mod edge {
         pub use quorate_runtime::circuit_breaker::{
-            AttemptToken as Attempt, CircuitBreaker as Edge, CircuitBreakerLimits as EdgeLimits, EdgeState,
+            AttemptToken as Attempt, CircuitBreaker as Edge, CircuitBreakerLimits as EdgeLimits, DependencyState as EdgeState,
         };
     }
     pub mod edges {
         pub use quorate_runtime::dependencies::{
-            EdgeStatus, InFlightAttempt as UnderWay, SharedCircuitBreaker as SharedEdge,
+            DependencyStatus as EdgeStatus, InFlightAttempt as UnderWay, SharedCircuitBreaker as SharedEdge,
             encode_dependency_metrics as encode_edges,
         };
     }

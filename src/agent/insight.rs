@@ -30,8 +30,8 @@ use quorate_api::{
     routes,
 };
 use quorate_runtime::{
-    circuit_breaker::EdgeState,
-    dependencies::{EdgeStatus, SharedCircuitBreaker, encode_dependency_metrics},
+    circuit_breaker::DependencyState,
+    dependencies::{DependencyStatus, SharedCircuitBreaker, encode_dependency_metrics},
 };
 use quorate_types::{CycleNumber, TargetId};
 
@@ -77,7 +77,7 @@ pub struct AgentStatus {
     /// The reason why the agent is idle, or `None` if that is not known yet.
     pub idle: Option<String>,
     /// The status of the agent's dependencies: the replicas and the engines.
-    pub edges: Vec<EdgeStatus>,
+    pub edges: Vec<DependencyStatus>,
     /// The status of each of the agent's targets.
     pub targets: BTreeMap<TargetId, AgentTargetStatus>,
 }
@@ -114,7 +114,7 @@ impl AgentStatusHandle {
     #[must_use]
     pub fn status(&self) -> AgentStatus {
         let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;
-        let (mut targets, mut engines) = (BTreeMap::new(), BTreeMap::<String, EdgeStatus>::new());
+        let (mut targets, mut engines) = (BTreeMap::new(), BTreeMap::<String, DependencyStatus>::new());
         let known = self.targets().clone();
         for (name, (mut line, edge)) in known {
             if let Some(edge) = edge.as_ref().map(SharedCircuitBreaker::status) {
@@ -176,16 +176,16 @@ impl AgentStatusHandle {
     }
 }
 
-fn error_if_down(edge: &EdgeStatus) -> Option<String> {
-    matches!(edge.state, EdgeState::Away | EdgeState::Probing)
+fn error_if_down(edge: &DependencyStatus) -> Option<String> {
+    matches!(edge.state, DependencyState::Away | DependencyState::Probing)
         .then(|| edge.trouble.clone().unwrap_or_default())
 }
 
 /// Merges a target's circuit breaker status into its engine's. The engine gets the best state of any target
 /// that was tried.
-fn merge_into_engine(engine: &mut EdgeStatus, target: &EdgeStatus) {
+fn merge_into_engine(engine: &mut DependencyStatus, target: &DependencyStatus) {
     let (attempts, failures) = (engine.attempts + target.attempts, engine.failures + target.failures);
-    if engine.state != EdgeState::Up && target.state != EdgeState::Untried {
+    if engine.state != DependencyState::Up && target.state != DependencyState::Untried {
         *engine = target.clone();
     }
     (engine.attempts, engine.failures) = (attempts, failures);

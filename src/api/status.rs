@@ -32,7 +32,7 @@ use quorate_documents::{finding::Finding, genesis::Genesis};
 use quorate_knowledge::{
     StoreFailureKind, conduct::ConductOverview, evidence::EvidenceKind, fold::ProvenOffence,
 };
-use quorate_runtime::dependencies::EdgeStatus;
+use quorate_runtime::dependencies::DependencyStatus;
 use quorate_types::{
     Committee, CycleNumber, Digest, Epoch, HeadNumber, Height, KeyId, Millis, ReplicaIndex, UnixMillis, View,
     WindowIndex,
@@ -112,7 +112,7 @@ pub struct StatusSnapshot {
     pub without: Vec<String>,
     /// The replica's dependencies other than its peers, and whether each one responds.
     #[serde(default)]
-    pub edges: Vec<EdgeStatus>,
+    pub edges: Vec<DependencyStatus>,
     /// The expiry times of the certificate, the tokens and the root.
     #[serde(default)]
     pub expires: Vec<Expiry>,

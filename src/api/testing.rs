@@ -10,16 +10,16 @@ use crate::{
     },
 };
 use quorate_documents::head::Mode;
-use quorate_runtime::{circuit_breaker::EdgeState, dependencies::EdgeStatus};
+use quorate_runtime::{circuit_breaker::DependencyState, dependencies::DependencyStatus};
 use quorate_types::{
     CycleNumber, Digest, Epoch, HeadNumber, Height, Millis, ReplicaIndex, TargetId, UnixMillis, View,
     WindowIndex,
 };
 
-fn database() -> EdgeStatus {
-    EdgeStatus {
+fn database() -> DependencyStatus {
+    DependencyStatus {
         name: "database".to_owned(),
-        state: EdgeState::Up,
+        state: DependencyState::Up,
         since_ms: Some(UnixMillis::new(900_000)),
         trouble: None,
         next_try_ms: None,

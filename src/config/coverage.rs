@@ -54,7 +54,7 @@ impl CoverageReport {
             if !was.is_empty() && gained.len() >= GROWTH_WARNING_MIN_TARGETS.max(was.len()) {
                 let (now, was, new) = (now.len(), was.len(), some_names(&gained));
                 coverage.warnings.push(format!(
-                    "policy {name} would cover {now} targets, up from {was}; new targets: {new}"
+                    "policy {name} would cover {now} targets instead of {was}; new targets: {new}"
                 ));
             }
             coverage.warnings.extend(template_warnings(template, genesis));

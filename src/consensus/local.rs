@@ -151,7 +151,7 @@ impl LocalCommittee {
     }
 
     /// Makes all replicas apply `caution`, which shortens how long they wait for certain leaders.
-    pub fn set_caution(&mut self, caution: &TimerAdjustment) {
+    pub fn set_timer_adjustment(&mut self, caution: &TimerAdjustment) {
         for core in &mut self.cores {
             // Only messages and commands can be rejected.
             let _ = core.handle(self.now, Input::Caution(caution.clone()));
@@ -298,7 +298,7 @@ impl LocalCommittee {
 #[doc(hidden)]
 impl LocalCommittee {
     pub fn heed(&mut self, caution: &TimerAdjustment) {
-        self.set_caution(caution);
+        self.set_timer_adjustment(caution);
     }
 }
 

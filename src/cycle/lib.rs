@@ -7,7 +7,7 @@
 //! Like consensus, it is sans-IO: methods take inputs and the current time, and [`Cycle::poll_output`]
 //! returns the resulting actions in order. It implements no protocol itself and reads no clock.
 //!
-//! Invariants: an [`CycleOutput::Seal`] is durable before any later output leaves the replica, and no output
+//! Invariants: a [`CycleOutput::Seal`] is durable before any later output leaves the replica, and no output
 //! carries a plan's bytes to a peer before a quorum has endorsed them.
 
 pub mod blocked_policies;

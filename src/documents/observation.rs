@@ -397,22 +397,22 @@ impl UnconfirmedSources {
 }
 
 impl MissedSources {
-    /// Returns a human-readable description of each thing that the report does not count for.
+    /// Returns a human-readable description of each thing that the report does not count for. Keep the wording: it is stored in `merged_windows.missed_sources` and printed as `missed` by `quorate plan explain -o jsonl`.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let unnamed = self.unnamed.map(|_| "sources that no policy names".to_owned());
         let unheard = match &self.unheard {
             UnconfirmedSources::Nobody => Vec::new(),
             UnconfirmedSources::Of(sources) if sources.is_empty() => {
-                vec!["silence checks on sources that no policy names".to_owned()]
+                vec!["whether sources are silent that no policy names".to_owned()]
             }
             UnconfirmedSources::Of(sources) => {
-                sources.iter().map(|source| format!("silence checks on {source}")).collect()
+                sources.iter().map(|source| format!("whether {source} is silent")).collect()
             }
-            UnconfirmedSources::Anybody => vec!["silence checks on any source".to_owned()],
+            UnconfirmedSources::Anybody => vec!["whether any source is silent".to_owned()],
             UnconfirmedSources::Marked { bits, .. } => {
                 let sources: u32 = bits.iter().map(|byte| byte.count_ones()).sum();
-                vec![format!("silence checks on {sources} sources")]
+                vec![format!("whether {sources} sources are silent")]
             }
         };
         self.named.iter().map(ToString::to_string).chain(unnamed).chain(unheard).collect()

@@ -1,6 +1,6 @@
 //! Placeholders for rejected events, and the data sets that they leave unknown (rule LIVE-7).
 //!
-//! A placeholder is an [`LineageEvent`], so it waits in the inbox and survives a restart like any other
+//! A placeholder is a [`LineageEvent`], so it waits in the inbox and survives a restart like any other
 //! event.
 
 use std::{collections::BTreeSet, fmt};

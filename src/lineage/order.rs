@@ -16,7 +16,7 @@ use crate::{
 /// The maximum number of ancestors followed: twice the usual depth of workflow, task, application and job.
 pub(crate) const MAX_ANCESTORS: usize = 8;
 
-/// The base budget of graph edges that all searches together may follow. The next constant is added for each
+/// The base budget of graph edges that all searches together may follow. [`EDGES_PER_RUN`] is added for each
 /// run.
 const EDGES: usize = 1_000_000;
 const EDGES_PER_RUN: usize = 64;

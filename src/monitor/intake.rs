@@ -50,9 +50,9 @@ pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 /// heartbeat timeout and bodies in flight.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 
-/// The lower limit on the process stall that counts as not listening, which is otherwise half a window.
+/// The minimum stall threshold. A process that stalls for longer than the threshold, normally half a window, counts as not listening.
 /// Requests survive a shorter stall.
-const SHORTEST_STALL: Millis = Millis::from_secs(2);
+const MIN_STALL_THRESHOLD: Millis = Millis::from_secs(2);
 
 /// How long OpenTelemetry exporters wait for a response by default.
 pub(crate) const EXPORT_TIMEOUT: Millis = Millis::from_secs(10);
@@ -490,7 +490,7 @@ impl Monitor {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let before = self.running_at.replace(now).unwrap_or(now);
         let is_stall =
-            now.since(before) > Millis::new(window.as_millis() / 2).clamp(SHORTEST_STALL, EXPORT_TIMEOUT);
+            now.since(before) > Millis::new(window.as_millis() / 2).clamp(MIN_STALL_THRESHOLD, EXPORT_TIMEOUT);
         // Under rules 1, recording this loss would invalidate whole reports.
         if is_stall && rules.reports_name_missed_sources() {
             self.coverage.record(LossScope::All, LossCause::NotListening, before.minus(window), now);

@@ -408,10 +408,10 @@ impl fmt::Display for HoldReason {
                 write!(f, "it would set {wanted}, but policy {by} takes precedence: {because}")
             }
             Self::Stopped { by } => write!(f, "the target is stopped by {}", by.join(", ")),
-            Self::Contradicted { said: output, seen, since } => {
+            Self::Contradicted { said: reported, seen, since } => {
                 write!(
                     f,
-                    "the target's agent reports {output}, but its metrics have shown {seen} since {since}"
+                    "the target's agent reports {reported}, but its metrics have shown {seen} since {since}"
                 )
             }
             Self::WrongKind => f.write_str("the action does not apply to this kind of target"),

@@ -257,7 +257,7 @@ impl TopicReader {
                 tracing::warn!(
                     target: LOG_TARGET,
                     topic = self.topic.settings.name,
-                    failure,
+                    trouble = failure,
                     "cannot read the Kafka topic; trying again"
                 );
             }

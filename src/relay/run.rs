@@ -27,7 +27,7 @@ use quorate_disk::{Disk, FileDisk, FileDiskError, SALT_BYTES, Salt};
 use quorate_ingest::{origins::SharedOrigins, relays::HEARTBEATS_PATH};
 use quorate_runtime::{
     clock::wall_clock,
-    dependencies::{EdgeStatus, SharedCircuitBreaker},
+    dependencies::{DependencyStatus, SharedCircuitBreaker},
     http::client::HttpClient,
 };
 use quorate_types::Millis;
@@ -286,7 +286,7 @@ pub(crate) struct RelayStatusSource {
 }
 
 impl RelayStatusSource {
-    pub(crate) fn dependencies(&self) -> Vec<EdgeStatus> {
+    pub(crate) fn dependencies(&self) -> Vec<DependencyStatus> {
         self.senders
             .iter()
             .map(|(_, edge)| edge)

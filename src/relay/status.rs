@@ -5,7 +5,7 @@
 use serde::Serialize;
 
 use crate::queue::{DroppedBodies, Lag};
-use quorate_runtime::dependencies::EdgeStatus;
+use quorate_runtime::dependencies::DependencyStatus;
 use quorate_types::UnixMillis;
 
 /// The reachability of a replica, as seen by the relay.
@@ -98,5 +98,5 @@ pub struct RelayStatus {
     /// The status of each replica, in configuration order.
     pub replicas: Vec<ReplicaStatus>,
     /// The circuit breaker state of each replica and, if a topic is read, of Kafka.
-    pub edges: Vec<EdgeStatus>,
+    pub edges: Vec<DependencyStatus>,
 }

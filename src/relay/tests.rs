@@ -192,7 +192,7 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
     let away = unreachable_url().await;
     let relay = start(config(directory.path(), [away.clone()])).expect("it starts");
     let endpoint = serve_relay(&relay).await;
-    // A Snappy-compressed `PrompbWriteRequest` with one sample of the series `m`.
+    // A Snappy-compressed `prometheus.WriteRequest` with one sample of the series `m`.
     let plain =
         b"\x0a\x20\x0a\x0d\x0a\x08__name__\x12\x01m\x12\x0f\x09\0\0\0\0\0\0\xf0\x3f\x10\x80\xa0\xe9\xb8\x05";
     let written = snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written");

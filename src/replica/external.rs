@@ -9,7 +9,7 @@ use quorate_api::listener::{ApiListener, Expiry, ListenerMetrics};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{
     clock::wall_clock,
-    dependencies::{EdgeStatus, SharedCircuitBreaker},
+    dependencies::{DependencyStatus, SharedCircuitBreaker},
 };
 use quorate_types::UnixMillis;
 
@@ -47,7 +47,7 @@ impl ExternalState {
         }
     }
 
-    pub(crate) fn dependency_statuses(&self) -> Vec<EdgeStatus> {
+    pub(crate) fn dependency_statuses(&self) -> Vec<DependencyStatus> {
         self.dependencies.iter().map(SharedCircuitBreaker::status).collect()
     }
 

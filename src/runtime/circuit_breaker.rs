@@ -48,10 +48,10 @@ impl CircuitBreakerLimits {
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, strum::IntoStaticStr,
 )]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "EdgeState"))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
-pub enum EdgeState {
+pub enum DependencyState {
     /// No attempt has completed yet.
     #[default]
     Untried,
@@ -184,12 +184,12 @@ impl CircuitBreaker {
 
     /// Returns the dependency's current state.
     #[must_use]
-    pub const fn state(&self) -> EdgeState {
+    pub const fn state(&self) -> DependencyState {
         match (self.since, self.failures, self.probe_in_flight) {
-            (None, ..) => EdgeState::Untried,
-            (Some(_), 0, _) => EdgeState::Up,
-            (Some(_), _, false) => EdgeState::Away,
-            (Some(_), _, true) => EdgeState::Probing,
+            (None, ..) => DependencyState::Untried,
+            (Some(_), 0, _) => DependencyState::Up,
+            (Some(_), _, false) => DependencyState::Away,
+            (Some(_), _, true) => DependencyState::Probing,
         }
     }
 
@@ -248,7 +248,7 @@ impl CircuitBreaker {
 
 #[cfg(test)]
 mod tests {
-    use super::{CircuitBreaker, CircuitBreakerLimits, EdgeState};
+    use super::{CircuitBreaker, CircuitBreakerLimits, DependencyState};
     use quorate_types::Millis;
 
     const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
@@ -279,15 +279,15 @@ mod tests {
     #[test]
     fn attempts_in_flight_are_limited_and_concurrent_failures_count_once() {
         let mut edge = CircuitBreaker::new(LIMITS);
-        assert_eq!((edge.state(), edge.since()), (EdgeState::Untried, None));
+        assert_eq!((edge.state(), edge.since()), (DependencyState::Untried, None));
         let mut attempts: Vec<_> = std::iter::from_fn(|| edge.try_start(|| at(0))).collect();
         assert_eq!(attempts.len(), 3);
         assert!(!edge.record_success(attempts.pop().expect("there are three"), || at(10)));
-        assert_eq!((edge.state(), edge.since()), (EdgeState::Up, Some(at(10))));
+        assert_eq!((edge.state(), edge.since()), (DependencyState::Up, Some(at(10))));
         for attempt in attempts {
             edge.record_failure(attempt, at(20), None, 0);
         }
-        assert_eq!((edge.state(), edge.since(), edge.counts()), (EdgeState::Away, Some(at(20)), (3, 2)));
+        assert_eq!((edge.state(), edge.since(), edge.counts()), (DependencyState::Away, Some(at(20)), (3, 2)));
         assert_eq!(edge.remaining_backoff(at(20)), at(80), "two concurrent failures count as one");
     }
 
@@ -298,7 +298,7 @@ mod tests {
         edge.record_failure(first, at(0), None, 0);
         assert!(edge.try_start(|| at(79)).is_none());
         let probe = edge.try_start(|| at(80)).expect("the backoff has expired");
-        assert_eq!(edge.state(), EdgeState::Probing);
+        assert_eq!(edge.state(), DependencyState::Probing);
         assert!(edge.try_start(|| at(9_000)).is_none());
         edge.cancelled(&probe);
         let probe = edge.try_start(|| at(9_000)).expect("the previous probe was cancelled");
@@ -307,7 +307,7 @@ mod tests {
         edge.wake(at(9_001));
         let probe = edge.try_start(|| at(9_001)).expect("the backoff was ended early");
         assert!(edge.record_success(probe, || at(9_002)), "the dependency was down");
-        assert_eq!((edge.state(), edge.since()), (EdgeState::Up, Some(at(9_002))));
+        assert_eq!((edge.state(), edge.since()), (DependencyState::Up, Some(at(9_002))));
         assert!(edge.try_start(|| at(9_002)).is_some() && edge.try_start(|| at(9_002)).is_some());
     }
 

@@ -17,7 +17,7 @@ use prometheus_client::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    circuit_breaker::{AttemptToken, CircuitBreaker, CircuitBreakerLimits, EdgeState},
+    circuit_breaker::{AttemptToken, CircuitBreaker, CircuitBreakerLimits, DependencyState},
     clock::{Stopwatch, wall_clock},
 };
 use quorate_types::{Millis, UnixMillis};
@@ -48,12 +48,12 @@ struct SharedBreakerState {
 
 /// The current status of one dependency of the process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct EdgeStatus {
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "EdgeStatus"))]
+pub struct DependencyStatus {
     /// The name of the dependency.
     pub name: String,
     /// Whether the dependency is up or down.
-    pub state: EdgeState,
+    pub state: DependencyState,
     /// When the dependency last came up or went down, by this process's clock. Absent until the first attempt
     /// completes.
     pub since_ms: Option<UnixMillis>,
@@ -111,15 +111,15 @@ impl SharedCircuitBreaker {
     /// Returns whether the dependency is down.
     #[must_use]
     pub fn is_down(&self) -> bool {
-        matches!(self.lock().breaker.state(), EdgeState::Away | EdgeState::Probing)
+        matches!(self.lock().breaker.state(), DependencyState::Away | DependencyState::Probing)
     }
 
     /// Returns the dependency's current status.
     #[must_use]
-    pub fn status(&self) -> EdgeStatus {
+    pub fn status(&self) -> DependencyStatus {
         let known = self.lock();
         let (attempts, failures) = known.breaker.counts();
-        EdgeStatus {
+        DependencyStatus {
             name: self.0.name.clone(),
             state: known.breaker.state(),
             since_ms: known.since,
@@ -142,15 +142,15 @@ impl SharedCircuitBreaker {
 /// Returns an error if the encoder cannot write.
 pub fn encode_dependency_metrics(
     encoder: &mut DescriptorEncoder<'_>,
-    edges: &[EdgeStatus],
+    edges: &[DependencyStatus],
 ) -> Result<(), std::fmt::Error> {
     let help = "1 while the dependency is up, otherwise 0";
     let mut up = encoder.encode_descriptor("edge_up", help, None, MetricType::Gauge)?;
     for edge in edges {
         let labels = [("edge", edge.name.as_str())];
-        ConstGauge::new(u64::from(edge.state == EdgeState::Up)).encode(up.encode_family(&labels)?)?;
+        ConstGauge::new(u64::from(edge.state == DependencyState::Up)).encode(up.encode_family(&labels)?)?;
     }
-    type Count = fn(&EdgeStatus) -> u64;
+    type Count = fn(&DependencyStatus) -> u64;
     let counts: [(&str, &str, Count); 2] = [
         ("edge_attempts", "Completed attempts to reach the dependency", |edge| edge.attempts),
         ("edge_failures", "Failed attempts to reach the dependency", |edge| edge.failures),
@@ -193,7 +193,7 @@ impl InFlightAttempt {
         let (now, random) = (self.breaker.0.clock.elapsed(), getrandom::u64().unwrap_or_default());
         if let Some(attempt) = self.attempt.take() {
             let (mut known, wall) = (self.breaker.lock(), wall_clock());
-            if !matches!(known.breaker.state(), EdgeState::Away | EdgeState::Probing) {
+            if !matches!(known.breaker.state(), DependencyState::Away | DependencyState::Probing) {
                 known.since = Some(wall);
             }
             known.breaker.record_failure(attempt, now, asked, random);
@@ -240,7 +240,7 @@ impl InFlightAttempt {
 
 #[cfg(test)]
 mod tests {
-    use super::{CircuitBreakerLimits, EdgeState, SharedCircuitBreaker};
+    use super::{CircuitBreakerLimits, DependencyState, SharedCircuitBreaker};
     use quorate_types::Millis;
 
     #[tokio::test]
@@ -255,11 +255,11 @@ mod tests {
         drop(edge.try_start().expect("no attempt is in flight"));
         edge.try_start().expect("the other one was dropped").failed("it is away", None);
         let status = edge.status();
-        assert_eq!((status.name.as_str(), status.state), ("database", EdgeState::Away));
+        assert_eq!((status.name.as_str(), status.state), ("database", DependencyState::Away));
         assert_eq!((status.trouble.as_deref(), status.attempts, status.failures), (Some("it is away"), 1, 1));
         assert!(status.since_ms.is_some() && status.next_try_ms.is_some() && edge.is_down());
         assert!(edge.ready().await.succeeded(), "the dependency was down");
         let status = edge.status();
-        assert_eq!((status.state, status.next_try_ms, status.failures), (EdgeState::Up, None, 1));
+        assert_eq!((status.state, status.next_try_ms, status.failures), (DependencyState::Up, None, 1));
     }
 }

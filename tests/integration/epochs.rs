@@ -297,7 +297,7 @@ fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
     let kept = run("cluster propose next.toml");
     assert!(kept.contains("with rules 2") && kept.contains("--rules 3"), "{kept}");
     let moved = run("cluster propose next.toml --rules 3");
-    assert!(moved.contains("rules: 2, then 3"), "{moved}");
+    assert!(moved.contains("rules: 2 -> 3"), "{moved}");
 
     // An agent of the first release polls f + 1 replicas.
     for address in &cluster.http[..2] {

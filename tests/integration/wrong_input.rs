@@ -337,7 +337,7 @@ fn a_replica_reports_a_full_disk_and_continues_once_there_is_free_space() {
     disk.fill(48 * 1024);
     assert!(
         height_at_start(&disk, &run) >= before,
-        "no message that this replica sent depends on the failed write"
+        "no committed block is lost"
     );
 }
 

@@ -38,7 +38,6 @@ const RELEASED_NAMES: &[&str] = &[
     "ForeignFolder",
     "Founding",
     "HinderedPolicyStatus",
-    "Hindrance",
     "NotAsFounded",
     "Speaker",
     "Trouble",

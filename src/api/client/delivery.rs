@@ -52,8 +52,8 @@ impl OperatorClient {
                 DeliveryUpdate::Outcome(outcome) => drop(outcomes.insert(place, outcome)),
             }
             let reported: Vec<RequestOutcome> = outcomes.values().cloned().collect();
-            if let Some((outcome, output_by)) = find_agreed(&reported, enough) {
-                return outcome_to_result(outcome, output_by);
+            if let Some((outcome, confirmed_by)) = find_agreed(&reported, enough) {
+                return outcome_to_result(outcome, confirmed_by);
             }
             if reported.len() == self.replica_count()
                 && let Some(known) = agree_on_effect(&reported, enough)
@@ -126,14 +126,14 @@ impl RequestDelivery {
 
 fn outcome_to_result(
     outcome: &RequestOutcome,
-    output_by: usize,
+    confirmed_by: usize,
 ) -> Result<CommittedRequest, OperatorClientError> {
     match &outcome.outcome {
         RequestEffect::Committed { heads, .. } => {
-            Ok(CommittedRequest { marks: heads.clone(), outcome: outcome.clone(), said_by: output_by })
+            Ok(CommittedRequest { marks: heads.clone(), outcome: outcome.clone(), said_by: confirmed_by })
         }
         RequestEffect::OrderedBefore { took_effect: true } => {
-            Ok(CommittedRequest { marks: Vec::new(), outcome: outcome.clone(), said_by: output_by })
+            Ok(CommittedRequest { marks: Vec::new(), outcome: outcome.clone(), said_by: confirmed_by })
         }
         RequestEffect::Refused { why, .. } => Err(OperatorClientError::Refused(vec![why.clone()])),
         RequestEffect::OrderedBefore { took_effect: false } => {
@@ -150,8 +150,8 @@ fn agree_on_effect(
     enough: usize,
 ) -> Option<Result<CommittedRequest, OperatorClientError>> {
     let effects: Vec<bool> = reported.iter().map(|reported| reported.outcome.took_effect()).collect();
-    let (took_effect, output_by) = find_agreed(&effects, enough)?;
+    let (took_effect, confirmed_by) = find_agreed(&effects, enough)?;
     let one = reported.iter().find(|reported| reported.outcome.took_effect() == *took_effect)?;
     let outcome = RequestEffect::OrderedBefore { took_effect: *took_effect };
-    Some(outcome_to_result(&RequestOutcome { height: None, outcome, ..one.clone() }, output_by))
+    Some(outcome_to_result(&RequestOutcome { height: None, outcome, ..one.clone() }, confirmed_by))
 }

@@ -290,13 +290,13 @@ impl OperatorClient {
             TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
         };
         let stops = |status: &StatusSnapshot| stops_in(status, targets);
-        let (stops, output_by) = self.await_agreement(self.poll_status(part), root, progress, stops).await?;
+        let (stops, confirmed_by) = self.await_agreement(self.poll_status(part), root, progress, stops).await?;
         if let TargetSelection::These(names) = targets
             && let Some(unknown) = names.iter().find(|name| !stops.contains_key(*name))
         {
             return Err(OperatorClientError::UnknownTarget(unknown.clone()));
         }
-        Ok(ActiveStops { stops, said_by: output_by })
+        Ok(ActiveStops { stops, said_by: confirmed_by })
     }
 
     /// Fetches the agent keys that are bound to each target.
@@ -411,8 +411,8 @@ impl OperatorClient {
         let needed = self.agreement_threshold(root);
         while answers.next(&mut progress).await {
             let output = answers.read(|answer| Some(part(answer)));
-            if let Some((part, output_by)) = find_agreed(&output, needed) {
-                return Ok((part.clone(), output_by));
+            if let Some((part, confirmed_by)) = find_agreed(&output, needed) {
+                return Ok((part.clone(), confirmed_by));
             }
             if output.len() + answers.pending_count(output.len()) < needed {
                 break;

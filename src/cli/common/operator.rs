@@ -210,9 +210,9 @@ impl OperatorSession {
     pub(crate) async fn show_active_stops(&self, targets: &TargetSelection) -> Result<ActiveStops, Failure> {
         let ClusterConnection { client, root, .. } = &self.replicas;
         let in_force = client.active_stops(targets, root, progress(self.output)).await.map_err(failure)?;
-        let (asked, output_by) = (client.replica_count(), in_force.said_by);
+        let (asked, confirmed_by) = (client.replica_count(), in_force.said_by);
         if !in_force.stops.values().all(Vec::is_empty) {
-            self.output.event(&ActiveStopsEvent { asked, said_by: output_by, stops: &in_force.stops })?;
+            self.output.event(&ActiveStopsEvent { asked, said_by: confirmed_by, stops: &in_force.stops })?;
         }
         Ok(in_force)
     }
@@ -364,8 +364,8 @@ struct ActiveStopsEvent<'a> {
 
 impl fmt::Display for ActiveStopsEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { asked, said_by: output_by, stops } = self;
-        write!(f, "active stops, confirmed by {output_by} of {asked} replicas:")?;
+        let Self { asked, said_by: confirmed_by, stops } = self;
+        write!(f, "active stops, confirmed by {confirmed_by} of {asked} replicas:")?;
         for (target, stops) in *stops {
             if stops.is_empty() {
                 write!(f, "\n  {target}: not stopped")?;
@@ -407,12 +407,12 @@ struct TargetModeLine {
 
 impl fmt::Display for RequestCommittedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { request, operator, height, said_by: output_by, asked, root_served_by, targets, .. } = self;
+        let Self { request, operator, height, said_by: confirmed_by, asked, root_served_by, targets, .. } = self;
         let when = match height {
             Some(height) => format!("committed at height {height}"),
             None => "already in effect (`quorate status` shows the current state)".to_owned(),
         };
-        write!(f, "operator {operator}: {request}: {when}, confirmed by {output_by} of {asked} replicas")?;
+        write!(f, "operator {operator}: {request}: {when}, confirmed by {confirmed_by} of {asked} replicas")?;
         for TargetModeLine { target, mode, head, time_ms, signers, .. } in targets {
             let mode = match (mode, request) {
                 (Mode::Act, _) => mode_name(*mode),

@@ -36,7 +36,7 @@ Examples:
   quorate plan list -o jsonl | jq 'select(.event == \"target\") | {target, mode}'
   quorate plan list -o jsonl | jq 'select(.event == \"plan\") | .desired'
 
-For each target, the output shows its mode from the newest head, then its plans, oldest first. The mode is act (agents may apply the \
+For each target, the output shows its mode from the newest head, then its plans, oldest first. The mode is active (`act` in JSON; agents may apply the \
 newest plan), hold (agents apply nothing new) or revoked (the newest plan is withdrawn). The operators who stopped a target are \
 reported by this replica alone; `quorate status` queries all replicas.
 
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn a_target_line_shows_the_mode_from_the_newest_head_and_who_stopped_it() {
         let mut status = pool();
-        for (mode, word) in [(Mode::Act, "act"), (Mode::Hold, "hold"), (Mode::Revoked, "revoked")] {
+        for (mode, word) in [(Mode::Act, "active"), (Mode::Hold, "hold"), (Mode::Revoked, "revoked")] {
             let line = TargetSummaryLine::of(&status, &[head(7, mode)], true).to_string();
             assert_eq!(
                 line,

@@ -165,7 +165,7 @@ mod tests {
     };
     use quorate_documents::plan::DesiredState;
     use quorate_plan::{PlanningReport, PolicyDecision, PolicyReport, QuietReason};
-    use quorate_runtime::{circuit_breaker::EdgeState, dependencies::EdgeStatus};
+    use quorate_runtime::{circuit_breaker::DependencyState, dependencies::DependencyStatus};
     use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
     fn line(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
@@ -326,9 +326,9 @@ mod tests {
 
     #[test]
     fn dependencies_are_listed_with_their_last_error_and_next_retry() {
-        let edge = EdgeStatus {
+        let edge = DependencyStatus {
             name: "database".to_owned(),
-            state: EdgeState::Away,
+            state: DependencyState::Away,
             since_ms: Some(UnixMillis::new(1_000)),
             trouble: Some("the database does not answer".to_owned()),
             next_try_ms: Some(UnixMillis::new(6_000)),

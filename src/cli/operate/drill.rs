@@ -46,7 +46,7 @@ enum DrillCommand {
     StopLeader(DrillScopeArgs),
     /// Delay every message that the replica sends
     DelayLinks(DrillDelayArgs),
-    /// Drop the replica's messages to peers, and from them as long as another peer stays connected
+    /// Drop messages to and from peers; a replica cut off from all peers still receives, to see the drill end
     CutLinks {
         /// A peer to disconnect, such as r0; repeat for each peer [default: all]
         #[arg(long, value_name = "REPLICA")]

@@ -61,7 +61,7 @@ enum PolicyCommand {
     Show(ReplicaQueryArgs),
     /// Show the changes that a policy file would make, and who has signed them
     Diff(DiffArguments),
-    /// Sign a change to the policies in a file
+    /// Vote to replace the active policies with those in a file
     Apply(ApplyArguments),
     /// Withdraw this operator's signature from a pending policy change
     Withdraw(OperatorArguments),

@@ -24,7 +24,7 @@ const POOL: &str =
     r#"pool = { min = "(initial + 1) / 2", max = "max(1, 4 * initial)", max_step = "max(1, initial)" }"#;
 const SWITCH: &str = r#"switch = { initially = "running" }"#;
 /// The maximum length of a generated target ID. A head can hold 256 IDs of this length.
-const LONGEST_ID: usize = 112;
+const MAX_ID_LENGTH: usize = 112;
 
 /// All items of one kind that an engine lists, such as its DAGs or its pools.
 #[derive(Debug)]
@@ -92,10 +92,10 @@ impl EngineListing {
     /// gets a digest suffix to keep it unique.
     fn id(&self, values: &[String]) -> TargetId {
         let name = self.name(values);
-        TargetId::new(&name).ok().filter(|_| name.len() <= LONGEST_ID).unwrap_or_else(|| {
+        TargetId::new(&name).ok().filter(|_| name.len() <= MAX_ID_LENGTH).unwrap_or_else(|| {
             let valid = name.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
             let (start, digest) =
-                (valid.take(LONGEST_ID - 9).collect::<String>(), Digest::of(name.as_bytes()).to_string());
+                (valid.take(MAX_ID_LENGTH - 9).collect::<String>(), Digest::of(name.as_bytes()).to_string());
             TargetId::new(format!("{start}-{}", &digest[..8])).expect("its length and characters are allowed")
         })
     }

@@ -340,7 +340,7 @@ fn retry_is_the_only_action_for_tasks() {
     let action = file.policies()[0].action.as_ref().expect("the policy has an action");
     assert_eq!(action.change, ActionKind::Retry);
     let rows = [
-        ("most = 20", "most = 101", "most must be from 1 to 100"),
+        ("most = 20", "most = 101", "`most` must be from 1 to 100"),
         ("\"10m\"", "\"0s\"", "`within` must be more than 0"),
         ("\"tasks\", retry", "\"pool\", retry", "pool is a pool: use"),
         ("retry = true", "add_slots = 3", "tasks is a set of tasks: use `retry`"),
@@ -420,7 +420,7 @@ fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
         ("choose = \"secondary\"", "pause = true", "payments/route is a choice: use `choose`"),
         ("initial = \"primary\"", "initial = \"other\"", "initial must be one of the values"),
         ("[\"primary\", \"secondary\"]", "[\"primary\", \"primary\"]", "contains a duplicate name"),
-        ("[\"primary\", \"secondary\"]", "[\"primary\"]", "values must be 2 to 32 names"),
+        ("[\"primary\", \"secondary\"]", "[\"primary\"]", "`values` must list 2 to 32 names"),
         ("add = -2", "add_slots = -2", "reports/runs-at-once is a number: use `add` or `set`"),
         ("add_slots = 2", "add = 2", "queue/workers is a pool: use `add_slots` or `set_slots`"),
         ("add = -2", "add = -5", "by at most 4"),

@@ -138,7 +138,7 @@ impl Agreement for Machine<HotStuff> {
         self.protocol.pacemaker.base_timeout()
     }
 
-    fn heed(&mut self, caution: TimerAdjustment) {
+    fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
         self.protocol.pacemaker.set_timer_adjustment(caution);
     }
 

@@ -71,7 +71,7 @@ impl Machine<HotStuff> {
 
     /// Emits evidence against the signer of an invalid proposal (rule CONS-Y2).
     fn report_invalid_proposal(&mut self, proposal: &Verified<Proposal>) {
-        let evidence = self.evidence_collector.invalid_certificate(proposal.get());
+        let evidence = self.equivocation_detector.invalid_certificate(proposal.get());
         self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
     }
 

@@ -181,7 +181,7 @@ impl Machine<HotStuff> {
         if rises {
             let view = self.view();
             self.protocol.votes.prune_before(Slot::view(view));
-            self.evidence_collector.enter(Slot::view(view));
+            self.equivocation_detector.enter(Slot::view(view));
             self.protocol.candidate = None;
             self.protocol.own_proposal = None;
         }

@@ -96,7 +96,7 @@ impl<D: Disk> Journal<D> {
     /// every entry in append order. The visited entries are only valid and durable if the result is `Ok`.
     ///
     /// # Errors
-    /// Returns an [`JournalOpenError`] that describes the problem, its location and the fix. The replica must
+    /// Returns a [`JournalOpenError`] that describes the problem, its location and the fix. The replica must
     /// not sign anything in that case.
     pub fn open(
         disk: D,

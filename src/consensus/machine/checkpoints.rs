@@ -115,7 +115,7 @@ where
                 let first = self.checkpoints.vote_of(vote.get().voter, vote.get().checkpoint.height);
                 let evidence =
                     // CONS-Y1
-                    first.and_then(|first| self.evidence_collector.second_checkpoint(first, vote.get()));
+                    first.and_then(|first| self.equivocation_detector.second_checkpoint(first, vote.get()));
                 self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
                 return Err(InputRejection::SecondCheckpoint);
             }

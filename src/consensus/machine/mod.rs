@@ -89,7 +89,7 @@ pub(crate) trait Agreement {
     /// Returns the view timeout that applies right after a commit.
     fn usual_timer(&self) -> Millis;
     /// Applies the shorter leader timeouts that the application requests (rule CONS-O4).
-    fn heed(&mut self, caution: TimerAdjustment);
+    fn set_timer_adjustment(&mut self, caution: TimerAdjustment);
     /// Returns this replica's signed messages for the current view and the proof of entering it, for a peer
     /// that may have missed them.
     fn own_statements(&self) -> Vec<Message>;
@@ -150,7 +150,7 @@ pub(crate) struct Machine<P> {
     /// During replay, the blocks that are stored only in segments before the newest checkpoint record. Those
     /// segments will be deleted, so the blocks are persisted again.
     blocks_to_rewrite: BTreeSet<BlockId>,
-    pub(crate) evidence_collector: EquivocationDetector,
+    pub(crate) equivocation_detector: EquivocationDetector,
     pub(crate) observer: Observer,
     pub(crate) pending: Mempool,
     /// The bytes that still fit in the most recently queued batch.
@@ -183,7 +183,7 @@ impl<P> Machine<P> {
             signer: ConsensusSigner::new(Arc::clone(&committee), me, key),
             tree: BlockTree::new(&committee),
             blocks_to_rewrite: BTreeSet::new(),
-            evidence_collector: EquivocationDetector::new(Arc::clone(&committee)),
+            equivocation_detector: EquivocationDetector::new(Arc::clone(&committee)),
             observer: Observer::new(me, size, times.base),
             block_size_limit: BlockSizeLimit::at_maximum(),
             fetch: BlockFetcher::default(),
@@ -271,7 +271,7 @@ impl<P> Machine<P> {
         checked: SignatureVerified,
     ) {
         for spoken in spoken {
-            let evidence = self.evidence_collector.record_statement(current, spoken, checked);
+            let evidence = self.equivocation_detector.record_statement(current, spoken, checked);
             self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
         }
     }
@@ -294,7 +294,7 @@ where
     Self: Agreement,
 {
     pub(crate) fn handle(&mut self, now: Millis, input: Input) -> Result<(), InputRejection> {
-        self.evidence_collector.reset_report_limit_if_due(now);
+        self.equivocation_detector.reset_report_limit_if_due(now);
         let voted = VOTE_KINDS.map(|kind| self.signer.last_signed_slot(kind));
         let result = match input {
             Input::Message { from, message } => {
@@ -334,7 +334,7 @@ where
                 Ok(())
             }
             Input::Caution(caution) => {
-                self.heed(caution);
+                self.set_timer_adjustment(caution);
                 Ok(())
             }
             Input::Timer => {
@@ -413,7 +413,7 @@ where
             committed_blocks: self.tree.recent_above(Height::ZERO).count(),
             commands_of_one: self.pending.longest_queue_len(),
             answers_noted: self.rate_limiter.peers(),
-            statements: self.evidence_collector.len(),
+            statements: self.equivocation_detector.len(),
         }
     }
 

@@ -192,7 +192,7 @@ impl Agreement for Machine<Pbft> {
         self.protocol.timers.base_timeout()
     }
 
-    fn heed(&mut self, caution: TimerAdjustment) {
+    fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
         self.protocol.timers.set_timer_adjustment(caution);
     }
 
@@ -275,7 +275,7 @@ impl Agreement for Machine<Pbft> {
         let next = Slot { view: pbft.view, height: committed.next() };
         pbft.prepares.prune_before(next);
         pbft.commits.prune_before(next);
-        self.evidence_collector.enter(next);
+        self.equivocation_detector.enter(next);
     }
 
     fn go_on(&mut self) {

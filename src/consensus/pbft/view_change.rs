@@ -270,7 +270,7 @@ impl Machine<Pbft> {
         let next = self.slot(self.tree.committed_height().next());
         self.protocol.prepares.prune_before(next);
         self.protocol.commits.prune_before(next);
-        self.evidence_collector.enter(next);
+        self.equivocation_detector.enter(next);
         Some(Verified::new_unchecked(decided))
     }
 }

@@ -336,5 +336,5 @@ fn the_error_names_the_document_and_what_is_wrong_with_it() {
         verify_in_rust(&few).map_err(|error| error.to_string()),
         Err("plan: too few signatures: 2, but at least 3 are needed".to_owned())
     );
-    assert_eq!(verify_in_python(&few).1, "refused: plan: too few signatures: 2, but at least 3 are needed\n");
+    assert_eq!(verify_in_python(&few).1, "refused: plan: 2 of at least 3 signatures\n");
 }

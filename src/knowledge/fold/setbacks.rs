@@ -19,7 +19,7 @@ const MIN_SETBACKS_TO_HALT: usize = 3;
 const HALT_RATIO_DENOMINATOR: usize = 5;
 
 /// The maximum number of targets that a halt lists.
-const MAX_TARGETS_PER_HALT: usize = 16;
+const MAX_LISTED_TARGETS: usize = 16;
 
 /// The targets on which each template's plans recently failed or were undone, and the templates that are
 /// halted as a result.
@@ -54,7 +54,7 @@ impl Setbacks {
             let halts = targets.len() >= MIN_SETBACKS_TO_HALT
                 && template.is_some_and(|it| targets.len() * HALT_RATIO_DENOMINATOR >= changed(it));
             if halts && !self.halts.contains_key(name) {
-                let targets: Vec<TargetId> = targets.keys().take(MAX_TARGETS_PER_HALT).cloned().collect();
+                let targets: Vec<TargetId> = targets.keys().take(MAX_LISTED_TARGETS).cloned().collect();
                 halted.push((name.clone(), targets[0].clone()));
                 self.halts.insert(name.clone(), TemplateHalt { since: now, targets });
             }

@@ -35,7 +35,7 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::monitor::task";
 
-/// The maximum number of batches that one tenant may have queued for the monitor. At about 100 microseconds
+/// The maximum number of batches that one tenant (the clients whose tokens permit the same sources) may have queued for the monitor. At about 100 microseconds
 /// each, this is about 100 ms of work.
 pub const MAX_QUEUED_BATCHES: usize = 1_024;
 

@@ -1,7 +1,7 @@
 //! Recovers a queue from disk: its bodies, each replica's progress, torn writes and damage (RELAY-7 and
 //! RELAY-9).
 //!
-//! This module does not write to disk. [`super::Queue::open`] applies the repairs. Invariant: no file content
+//! This module does not write to disk. [`super::RelayQueue::open`] applies the repairs. Invariant: no file content
 //! causes a panic, and only an unknown version or a failing disk causes an error.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use super::{
     },
     pieces::read_pieces,
     segment::{BodyLocation, Segment},
-    store::LONGEST_SEGMENT_BYTES,
+    store::MAX_SEGMENT_BYTES,
 };
 use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 
@@ -165,7 +165,7 @@ impl Contents {
             return Ok(());
         }
         // Limit memory use by reading no more than the largest segment that the queue can write.
-        let longest = LONGEST_SEGMENT_BYTES + MAX_RECORD_BYTES as u64;
+        let longest = MAX_SEGMENT_BYTES + MAX_RECORD_BYTES as u64;
         let whole = usize::try_from(length.min(longest)).expect("a segment fits into memory");
         let pieces = read_pieces(disk, &file, 0, whole);
         let is_damaged = pieces.error.is_some();

@@ -24,7 +24,7 @@ pub const LEAST_QUEUE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The maximum segment size, which bounds memory use during recovery. Below this cap, a segment is 1/16 of
 /// the queue's size limit, so that dropping one loses little.
-pub(super) const LONGEST_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
+pub(super) const MAX_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The free disk space required at startup and before writes resume after a failure. It fits about ten bodies
 /// of a busy engine. With less, the next write would fail immediately.
@@ -33,7 +33,7 @@ const MIN_FREE_BYTES: usize = 256 * 1024;
 /// The settings for opening a queue.
 #[derive(Clone, Debug)]
 pub struct QueueConfig {
-    /// The unique names of the replicas. A `lane` argument is an index into this list.
+    /// The unique names of the replicas. A `sender` argument is an index into this list.
     pub replicas: Vec<String>,
     /// The maximum total size of the queue's files in bytes.
     pub bytes: u64,
@@ -252,7 +252,7 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     pub(super) fn segment_bytes(&self) -> u64 {
-        (self.config.bytes / 16).min(LONGEST_SEGMENT_BYTES)
+        (self.config.bytes / 16).min(MAX_SEGMENT_BYTES)
     }
 
     fn write(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {

@@ -9,16 +9,16 @@ use std::sync::OnceLock;
 
 use libfuzzer_sys::fuzz_target;
 use peak_alloc::PeakAlloc;
-use quorate_fuzz::{Target, run_with_memory_limit};
+use quorate_fuzz::{FuzzTarget, run_with_memory_limit};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
-fn target() -> &'static Target {
-    static TARGET: OnceLock<&'static Target> = OnceLock::new();
+fn target() -> &'static FuzzTarget {
+    static TARGET: OnceLock<&'static FuzzTarget> = OnceLock::new();
     TARGET.get_or_init(|| {
         let name = std::env::var("QUORATE_FUZZ_TARGET").expect("QUORATE_FUZZ_TARGET must be set to the name of a fuzz target");
-        Target::named(&name).expect("QUORATE_FUZZ_TARGET is not the name of a fuzz target")
+        FuzzTarget::named(&name).expect("QUORATE_FUZZ_TARGET is not the name of a fuzz target")
     })
 }
 

@@ -371,7 +371,7 @@ fn telemetry() -> Vec<Seed> {
     seeds
 }
 
-/// Returns a `PrompbWriteRequest` for one counter, with a sample at the current time and a staleness marker.
+/// Returns a remote write `WriteRequest` for one counter, with a sample at the current time and a staleness marker.
 fn remote_write_request() -> Vec<u8> {
     let field = |tag: u8, bytes: &[u8]| {
         let length = u8::try_from(bytes.len()).expect("a seed is small");

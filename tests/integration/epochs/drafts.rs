@@ -71,7 +71,7 @@ fn a_root_that_cannot_work_is_not_signed() {
     edit(&file, |_| sound.replace("r3.example", "r9.example"));
     assert!(
         run_in(home, &[], propose)
-            .contains("address of r3: r3.example.invalid:7100, then r9.example.invalid:7100")
+            .contains("address of r3: r3.example.invalid:7100 -> r9.example.invalid:7100")
     );
 
     edit(&file, |_| sound.replace("expires = ", "expires = \"2020-12-31\" # "));

@@ -1,5 +1,7 @@
 //! Builds `quorate-byzantine`, the binary for Byzantine replicas. It is built on demand with the same cargo
 //! that built the test, so `cargo test` works on a clean clone.
+//!
+//! Invariant: it is built from the same sources as the replicas.
 
 use std::{
     env,

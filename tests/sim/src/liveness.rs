@@ -294,7 +294,7 @@ fn impatient(replicas: usize) -> LivenessCase {
     LivenessCase { name: "f replicas time out every view immediately", replicas, scenarios }
 }
 
-/// Builds the case of a burst of more commands than fit in a block, split between two replicas.
+/// Builds the case of a burst of more commands than fit in a block, split between two replicas so that neither has a full block of its own.
 fn bursts() -> LivenessCase {
     let scenario = |first: usize| {
         let mut scenario = baseline_scenario(4, 1_000);

@@ -1,7 +1,7 @@
 //! An honest simulated replica: the production core and journal, with a driver that enforces *durable before
 //! visible*. The driver executes one output at a time, so a crash can occur between any two.
 //!
-//! It has no access to the network or other replicas. A [`InjectedBug`] makes the driver break one rule on
+//! It has no access to the network or other replicas. An [`InjectedBug`] makes the driver break one rule on
 //! purpose, to prove that the invariants detect it. Invariant: without such a bug, no message is sent while a
 //! journal entry that it depends on is unsynced.
 

@@ -372,7 +372,7 @@ impl CommandSigner {
         if self.stream.chance(200) {
             return None;
         }
-        // Usually use the genesis key, and sometimes a key that may not be bound.
+        // Usually use the genesis key, and sometimes a random agent key, which may or may not be bound.
         let number = if self.stream.chance(700) { 0 } else { self.stream.below(AGENT_KEYS.into()) };
         let key = agent_key(place, u8::try_from(number).expect("the index fits in a u8"));
         let (outcome, after) = match self.stream.below(6) {

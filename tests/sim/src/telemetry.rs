@@ -107,8 +107,7 @@ impl SimulatedTelemetry {
         match stream.below(20) {
             0 => (WindowSummary::default(), UnseenSources::of_any()),
             1 => (WindowSummary::default(), UnseenSources::default()),
-            // The replica missed data from its engine, which no policy names. After a policy change, it
-            // matters which policies that refers to.
+            // The replica missed data from its engine, which no policy names. Which sources count as unnamed depends on the policies in force, so this case exercises policy changes.
             2 => (summary(SHORT_QUEUE), UnseenSources { others: true, ..UnseenSources::default() }),
             3 => (summary(value + 1), UnseenSources::default()),
             _ => (summary(value), UnseenSources::default()),

@@ -52,7 +52,7 @@ fn assign_adversaries(scenario: &mut Scenario, kinds: &[AdversaryKind]) {
 
 #[test]
 fn sending_before_syncing_is_detected() {
-    assert_detected("left before it was durable", 4, |scenario| {
+    assert_detected("was sent before it was durable", 4, |scenario| {
         plant(scenario, InjectedBug::SendsBeforeSync);
     });
 }

@@ -78,5 +78,5 @@ fn quarantining_an_honest_replica_takes_more_than_f_false_accusers() {
         outcome.chronicle
     );
     let violation = run(accused_by(3)).violation.expect("f + 1 accusers cause a violation").to_string();
-    assert!(violation.contains("a sound replica pays: response to r0: quarantine"), "{violation}");
+    assert!(violation.contains("a correct replica was penalized: response to r0 started: quarantine"), "{violation}");
 }

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::responses::{ReplicaStatusResult, ServiceDependencies};
-use quorate_runtime::dependencies::EdgeStatus;
+use quorate_runtime::dependencies::DependencyStatus;
 use quorate_types::Utc;
 
 /// Displays the dependencies of each queried replica, relay and agent.
@@ -55,11 +55,11 @@ impl fmt::Display for DependencyList<'_> {
     }
 }
 
-struct DependencyLine<'a>(&'a EdgeStatus);
+struct DependencyLine<'a>(&'a DependencyStatus);
 
 impl fmt::Display for DependencyLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let EdgeStatus { name, state, since_ms, trouble: failure, next_try_ms, attempts, failures } = self.0;
+        let DependencyStatus { name, state, since_ms, trouble: failure, next_try_ms, attempts, failures } = self.0;
         write!(f, "{name}: {}", <&str>::from(*state))?;
         if let Some(since) = since_ms {
             write!(f, " since {}", Utc(*since))?;

@@ -17,7 +17,7 @@ use quorate_api::{
     client::ReplicaClient,
     status::{ServiceLevel, StatusSnapshot},
 };
-use quorate_runtime::{causes::with_causes, dependencies::EdgeStatus, http::client::HttpClient};
+use quorate_runtime::{causes::with_causes, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
 /// The minimum time to wait for the remaining replicas after a majority has responded. A stalled replica must
@@ -66,7 +66,7 @@ pub(super) struct ServiceDependencies {
     /// The agent's target. `None` for a relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<TargetId>,
-    pub(super) edges: Vec<EdgeStatus>,
+    pub(super) edges: Vec<DependencyStatus>,
 }
 
 /// Fetches the dependency status of a relay or an agent.

@@ -211,7 +211,7 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// Writes the fault tolerance margin, the threat level, the measures taken against replicas, and any running
 /// drill.
 fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let mut output_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut reported_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
         let mut facts = Vec::from_iter(output.margin.as_ref().map(|margin| format!("margin: {margin}")));
         if let Some(conduct) = &output.conduct {
@@ -228,9 +228,9 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
             facts.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
         }
-        facts.into_iter().for_each(|fact| output_by.entry(fact).or_default().push(&output.replica));
+        facts.into_iter().for_each(|fact| reported_by.entry(fact).or_default().push(&output.replica));
     }
-    output_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only_suffix(replicas, lines)))
+    reported_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only_suffix(replicas, lines)))
 }
 
 /// The maximum number of lines in a section. With more targets than this, only those that need attention are
@@ -252,7 +252,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         targets.retain(|(.., mode), (_, replicas)| {
             *mode != Mode::Act || !only_suffix(replicas, lines).is_empty()
         });
-        writeln!(f, "targets: {} in mode act at all replicas; `-o jsonl` lists them", all - targets.len())?;
+        writeln!(f, "targets: {} active at all replicas; `-o jsonl` lists them", all - targets.len())?;
     }
     let mut targets = Vec::from_iter(targets);
     let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();

@@ -150,7 +150,7 @@ fn warnings_include_target_names_and_counts() {
     let with = |right, wrong| dags(10) + &EXAMPLE.replace(right, wrong);
     let rows = [
         (dags(19) + EXAMPLE, ""),
-        (dags(20) + EXAMPLE, "would cover 20 targets, up from 10; new targets: airflow/dag/d10, "),
+        (dags(20) + EXAMPLE, "would cover 20 targets instead of 10; new targets: airflow/dag/d10, "),
         (EXAMPLE.to_owned(), "no instances and does nothing: the file has no targets"),
         (with("dag/*", "dags/*"), "airflow/dags/* matches none of the 10 targets (airflow/dag/d0, "),
         (with("*\" }", "*\", except = ['*'] }"), "`except` excludes all 10 targets that it matches"),

@@ -390,7 +390,7 @@ async fn rejected_points_are_counted_per_source() {
     );
     let example = &tally.others.examples[&RefusalReason::BadSource];
     assert!(
-        example.starts_with("open_slots of \"no source!\": its source must have a name of 1 to 128"),
+        example.starts_with("open_slots of \"no source!\": the source must have a name of 1 to 128"),
         "{example}"
     );
 }

@@ -33,7 +33,7 @@ pub(super) enum Exception {
     /// The reason is true for the data that arrived. A cumulative counter does not show when it increased
     /// between two delivered samples, and the quantile of a lost request's values is unknown.
     PartialData,
-    /// The reason is true if one worker is ignored that was down when its last export was due and has not
+    /// The reason is true after ignoring a worker that was down when its last export was due and has not
     /// exported since it restarted.
     NewWorker,
     /// The reason is true if the samples' timestamps are trusted. The exporter's clock was ahead and the
