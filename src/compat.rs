@@ -742,7 +742,8 @@ pub mod process {
     }
     pub mod edge {
         pub use quorate_runtime::circuit_breaker::{
-            AttemptToken as Attempt, CircuitBreaker as Edge, CircuitBreakerLimits as EdgeLimits, DependencyState as EdgeState,
+            AttemptToken as Attempt, CircuitBreaker as Edge, CircuitBreakerLimits as EdgeLimits,
+            DependencyState as EdgeState,
         };
     }
     pub mod edges {

@@ -111,10 +111,10 @@ impl BacktestPlant for ReplayPlant {
         let (time, row) = (self.next / self.rows.len(), self.next % self.rows.len());
         self.next += 1;
         let before = f64::from(u32::try_from(time).expect("the repetition count fits in u32"));
-        let sample = |(place, value): (usize, &Option<f64>)| {
-            let column = &self.columns[place];
+        let sample = |(index, value): (usize, &Option<f64>)| {
+            let column = &self.columns[index];
             let rise = if column.kind == PlantSampleKind::Counter {
-                before * self.increase_per_repetition(place)
+                before * self.increase_per_repetition(index)
             } else {
                 0.0
             };

@@ -88,8 +88,8 @@ impl AgentStatusHandle {
     }
 
     /// Adds a target with its circuit breaker, which is named after the target's engine.
-    pub(crate) fn add(&self, target: TargetId, edge: SharedCircuitBreaker) {
-        self.targets().insert(target, (AgentTargetStatus::default(), Some(edge)));
+    pub(crate) fn add(&self, target: TargetId, dependency: SharedCircuitBreaker) {
+        self.targets().insert(target, (AgentTargetStatus::default(), Some(dependency)));
     }
 
     /// Removes a target that is no longer served.
@@ -116,13 +116,13 @@ impl AgentStatusHandle {
         let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;
         let (mut targets, mut engines) = (BTreeMap::new(), BTreeMap::<String, DependencyStatus>::new());
         let known = self.targets().clone();
-        for (name, (mut line, edge)) in known {
-            if let Some(edge) = edge.as_ref().map(SharedCircuitBreaker::status) {
-                line.trouble = line.trouble.or_else(|| error_if_down(&edge));
+        for (name, (mut line, dependency)) in known {
+            if let Some(dependency) = dependency.as_ref().map(SharedCircuitBreaker::status) {
+                line.trouble = line.trouble.or_else(|| error_if_down(&dependency));
                 engines
-                    .entry(edge.name.clone())
-                    .and_modify(|engine| merge_into_engine(engine, &edge))
-                    .or_insert(edge);
+                    .entry(dependency.name.clone())
+                    .and_modify(|engine| merge_into_engine(engine, &dependency))
+                    .or_insert(dependency);
             }
             targets.insert(name, line);
         }
@@ -176,9 +176,9 @@ impl AgentStatusHandle {
     }
 }
 
-fn error_if_down(edge: &DependencyStatus) -> Option<String> {
-    matches!(edge.state, DependencyState::Away | DependencyState::Probing)
-        .then(|| edge.trouble.clone().unwrap_or_default())
+fn error_if_down(dependency: &DependencyStatus) -> Option<String> {
+    matches!(dependency.state, DependencyState::Away | DependencyState::Probing)
+        .then(|| dependency.trouble.clone().unwrap_or_default())
 }
 
 /// Merges a target's circuit breaker status into its engine's. The engine gets the best state of any target
@@ -259,8 +259,8 @@ mod tests {
         let state = DesiredState::Slots { slots: 3 };
         insight.record_event(&target(), &AgentEvent::AlreadyThere { seq: CycleNumber::new(7), state });
         insight.record_event(&target(), &AgentEvent::Idle { why: "up to date".to_owned() });
-        let fails = |edge: &SharedCircuitBreaker| {
-            edge.try_start().expect("the circuit breaker allows an attempt").failed("it is down", None);
+        let fails = |dependency: &SharedCircuitBreaker| {
+            dependency.try_start().expect("the circuit breaker allows an attempt").failed("it is down", None);
         };
         fails(&insight.0.replicas[0]);
         assert_eq!(ask(&insight, "/readyz").await, (200, r#"{"ready":true,"reasons":[]}"#.to_owned()));

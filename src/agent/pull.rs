@@ -2,7 +2,7 @@
 //! all replicas concurrently, and at most one response per replica counts in a round.
 //!
 //! A circuit breaker backs off from a replica that is down or overloaded; see
-//! [`edge`](quorate_runtime::edge).
+//! [circuit breaker](quorate_runtime::circuit_breaker).
 //!
 //! Invariant: no result is returned until f + 1 distinct replicas have sent valid responses, so at least one
 //! of them is honest. A replica that lies, stalls or is down has no other effect.

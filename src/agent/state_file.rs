@@ -449,11 +449,11 @@ mod tests {
         drop(file);
         let path = directory.path().join("state");
         let whole = fs::read(&path).expect("it was saved");
-        for place in 0..whole.len() {
+        for index in 0..whole.len() {
             let mut damaged = whole.clone();
-            damaged[place] ^= 1;
+            damaged[index] ^= 1;
             fs::write(&path, &damaged).expect("the directory is writable");
-            assert!(matches!(open(directory.path()), Err(StateFileError::Damaged(_))), "byte {place}");
+            assert!(matches!(open(directory.path()), Err(StateFileError::Damaged(_))), "byte {index}");
         }
         for length in 0..whole.len() {
             fs::write(&path, &whole[..length]).expect("the directory is writable");

@@ -145,15 +145,15 @@ impl Analyzer {
             (&old.indicator, old.over) == (&new.indicator, new.over)
                 && can_keep_state(genesis.rules, &old.condition, &new.condition)
         };
-        let places: BTreeMap<&String, usize> = before.iter().map(|old| &old.name).zip(0..).collect();
+        let indices: BTreeMap<&String, usize> = before.iter().map(|old| &old.name).zip(0..).collect();
         let watch = |policy: &Policy| {
             let new = PolicyAnalyzer::new(genesis.rules, policy);
-            let place =
-                places.get(&policy.name).copied().filter(|place| looks_alike(&before[*place], policy));
-            let Some((old, place)) = place.and_then(|place| Some((self.policies.get(place)?, place))) else {
+            let index =
+                indices.get(&policy.name).copied().filter(|index| looks_alike(&before[*index], policy));
+            let Some((old, index)) = index.and_then(|index| Some((self.policies.get(index)?, index))) else {
                 return new;
             };
-            let same_fallback = fallback(&before[place]) == fallback(policy);
+            let same_fallback = fallback(&before[index]) == fallback(policy);
             let blindness = if same_fallback { old.blindness.clone() } else { new.blindness };
             PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
         };
@@ -200,20 +200,20 @@ impl Analyzer {
     pub fn advance(&mut self, closed: &MergedWindow, now: UnixMillis) -> Vec<Finding> {
         let moment = WindowContext { rules: self.rules, window: closed.window, length: self.window, now };
         let (mut found, mut undecided) = (BTreeMap::new(), BTreeSet::new());
-        for (place, further) in self.evaluation_order() {
+        for (index, further) in self.evaluation_order() {
             let sight = DetectorInput {
-                own: closed.readings.get(place).copied().unwrap_or(IndicatorReading::Unknown), // ANA-W4
+                own: closed.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown), // ANA-W4
                 extra: closed.readings.get(further).unwrap_or_default(),
                 merged: &closed.series,
-                by_report: closed.by_report.get(&place),
+                by_report: closed.by_report.get(&index),
                 findings: &found,
                 undecided: &undecided,
             };
-            let watch = &mut self.policies[place];
+            let watch = &mut self.policies[index];
             let finding = match closed.finality {
-                Finality::Confirmed => watch.observe(moment, sight, self.budgets.for_policy(place)),
+                Finality::Confirmed => watch.observe(moment, sight, self.budgets.for_policy(index)),
                 Finality::Unconfirmed => {
-                    watch.observe_unconfirmed(moment, sight, self.budgets.for_policy(place).clone())
+                    watch.observe_unconfirmed(moment, sight, self.budgets.for_policy(index).clone())
                 } // ANA-W3
             };
             if finding.is_none() && !watch.detector.is_decided(moment, sight) {
@@ -237,12 +237,12 @@ impl Analyzer {
     fn evaluation_order(&self) -> Vec<(usize, Range<usize>)> {
         let mut end = self.policies.len();
         let mut turns: Vec<(usize, Range<usize>)> = Vec::with_capacity(end);
-        for (place, watch) in self.policies.iter().enumerate() {
+        for (index, watch) in self.policies.iter().enumerate() {
             let begin = end;
             end += usize::from(watch.extra_readings);
-            turns.push((place, begin..end));
+            turns.push((index, begin..end));
         }
-        turns.sort_by_key(|(place, _)| self.policies[*place].detector.reads_other_findings());
+        turns.sort_by_key(|(index, _)| self.policies[*index].detector.reads_other_findings());
         turns
     }
 
@@ -473,7 +473,7 @@ impl ConditionDetector {
             Self::Absence(absence) => absence.observe(moment, sight.own),
             Self::Conservation(conservation) => conservation.observe(moment, sight.merged),
             Self::Capacity(capacity) => {
-                let [work, completions, backlog] = [1, 2, 3].map(|place| sight.reading(place));
+                let [work, completions, backlog] = [1, 2, 3].map(|index| sight.reading(index));
                 capacity.observe(moment, sight.own, CapacitySide { work, completions, backlog })
             }
             Self::Detection(detection) => detection.observe(moment, sight.own, sight.reading(1), budget),
@@ -485,7 +485,7 @@ impl ConditionDetector {
     /// `further` is the number of extra readings.
     fn lacks_samples(&self, sight: DetectorInput<'_>, further: usize) -> bool {
         let is_missing =
-            |place: usize| matches!(sight.reading(place), IndicatorReading::NoSamples { since: Some(_), .. });
+            |index: usize| matches!(sight.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
             Self::Threshold(_) | Self::Capacity(_) => (0..=further).any(is_missing),
             // Having no samples is normal for the event count, so check only the other series.

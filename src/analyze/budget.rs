@@ -127,9 +127,9 @@ mod tests {
             ..finding_policy(name)
         });
         let mut budgets = FindingBudgets::new(Rules::Two, &policies);
-        let granted = [0, 1, 2, 3].map(|place| {
+        let granted = [0, 1, 2, 3].map(|index| {
             (0..20)
-                .filter(|_| budgets.for_policy(place).try_spend(Symptom::Outlier, UnixMillis::ZERO))
+                .filter(|_| budgets.for_policy(index).try_spend(Symptom::Outlier, UnixMillis::ZERO))
                 .count()
         });
         assert_eq!(granted, [MAX_FINDINGS_PER_PERIOD, MAX_FINDINGS_PER_PERIOD, MAX_FINDINGS_PER_PERIOD, 0]);

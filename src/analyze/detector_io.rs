@@ -40,26 +40,26 @@ pub(crate) struct DetectorInput<'a> {
 
 impl DetectorInput<'_> {
     /// Returns the policy's own reading for index 0, and one of the extra readings for a higher index.
-    pub(crate) fn reading(&self, place: usize) -> IndicatorReading {
-        let further = |place: usize| self.extra.get(place).copied();
+    pub(crate) fn reading(&self, index: usize) -> IndicatorReading {
+        let further = |index: usize| self.extra.get(index).copied();
         // ANA-W4: a missing reading is unknown.
-        place.checked_sub(1).map_or(Some(self.own), further).unwrap_or(IndicatorReading::Unknown)
+        index.checked_sub(1).map_or(Some(self.own), further).unwrap_or(IndicatorReading::Unknown)
     }
 
     /// Returns whether a condition holds in enough reports to include an honest one (ANA-X6). Each report is
     /// evaluated with its own values where those are new.
     pub(crate) fn holds_in_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
-        let own = |(place, output): (usize, &Option<Quantity>)| match self.reading(place) {
-            IndicatorReading::Fresh(_) => output.map(Values::exactly),
+        let own = |(index, values): (usize, &Option<Quantity>)| match self.reading(index) {
+            IndicatorReading::Fresh(_) => values.map(Values::exactly),
             held @ (IndicatorReading::Held { .. }
             | IndicatorReading::NoSamples { .. }
             | IndicatorReading::Unknown) => held.value().map(Values::from),
         };
         let holds =
-            |output: &[Option<Quantity>]| holds(&output.iter().enumerate().map(own).collect::<Vec<_>>());
+            |values: &[Option<Quantity>]| holds(&values.iter().enumerate().map(own).collect::<Vec<_>>());
         let seen: usize =
-            reports.iter().filter(|(output, _)| holds(output)).map(|(_, reports)| reports).sum();
+            reports.iter().filter(|(values, _)| holds(values)).map(|(_, reports)| reports).sum();
         seen >= *one_honest
     }
 

@@ -237,8 +237,8 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    fn unknown(place: ReplicaIndex) -> Self {
-        Self { replica: place.to_string(), address: String::new(), connected: false, not_voting: false }
+    fn unknown(index: ReplicaIndex) -> Self {
+        Self { replica: index.to_string(), address: String::new(), connected: false, not_voting: false }
     }
 }
 
@@ -506,7 +506,7 @@ impl StatusSnapshot {
         genesis: &Genesis,
         lag_max_heights: u64,
     ) -> Self {
-        let others = committee.replicas().filter(|place| *place != me);
+        let others = committee.replicas().filter(|index| *index != me);
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             replica: me.to_string(),

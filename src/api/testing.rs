@@ -31,8 +31,8 @@ fn database() -> DependencyStatus {
 /// Returns the status of a ready replica r0 with one target and no link to r3.
 #[expect(clippy::too_many_lines, reason = "a value for each field")]
 pub fn snapshot() -> StatusSnapshot {
-    let peer = |place, connected| PeerStatus {
-        replica: ReplicaIndex::new(place).to_string(),
+    let peer = |index, connected| PeerStatus {
+        replica: ReplicaIndex::new(index).to_string(),
         address: String::new(),
         connected,
         not_voting: false,

@@ -45,8 +45,8 @@ pub(crate) struct BacktestAgent {
 impl BacktestAgent {
     /// Creates an agent for each target, in the initial state that the genesis declares.
     pub(crate) fn for_all_targets(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
-        let of_target = |(place, target): (usize, &Target)| {
-            let shard = u16::try_from(place / SHARD_TARGETS).expect("a genesis has at most 2^16 shards");
+        let of_target = |(index, target): (usize, &Target)| {
+            let shard = u16::try_from(index / SHARD_TARGETS).expect("a genesis has at most 2^16 shards");
             Self {
                 trust: TrustConfig {
                     roots: Roots::new(root.clone()),

@@ -132,8 +132,8 @@ fn expand_rows(rows: &[ArrivalRow]) -> Option<Vec<WorkloadJob>> {
     let begin = rows.first()?.at_ms;
     let last = rows.len() - 1;
     let mut jobs = Vec::new();
-    for (place, row) in rows.iter().enumerate() {
-        let gap = match rows.get(place + 1) {
+    for (index, row) in rows.iter().enumerate() {
+        let gap = match rows.get(index + 1) {
             Some(next) => next.at_ms - row.at_ms,
             None if last > 0 => row.at_ms - rows[last - 1].at_ms,
             None => 0,

@@ -325,7 +325,7 @@ fn best_worker_index(
     rank: impl Fn(&WorkerLifetime) -> u64,
 ) -> Option<usize> {
     let chosen = stays.iter().enumerate().filter(|(_, stay)| among(stay)).rev();
-    chosen.max_by_key(|(_, stay)| rank(stay)).map(|(place, _)| place)
+    chosen.max_by_key(|(_, stay)| rank(stay)).map(|(index, _)| index)
 }
 
 impl Schedule {
@@ -359,8 +359,8 @@ impl Schedule {
                 WorkerPreference::Busy => busy.or(idle),
                 WorkerPreference::Idle => idle.or(busy),
             };
-            if let Some(place) = taken {
-                stays[place].free_at = stays[place].free_at.max(job.at_ms) + job.work_ms;
+            if let Some(index) = taken {
+                stays[index].free_at = stays[index].free_at.max(job.at_ms) + job.work_ms;
                 continue;
             }
             // Start the new worker as late as the job can wait, so that later jobs can use the same worker.
@@ -374,10 +374,10 @@ impl Schedule {
         let step_ms = step.as_millis().max(1);
         let steps = gone.iter().map(|stay| stay.free_at / step_ms + 2).max().unwrap_or(1);
         let mut changes = vec![0_i64; usize::try_from(steps + 1).unwrap_or(usize::MAX)];
-        let place = |ms: u64| usize::try_from(ms / step_ms).unwrap_or(usize::MAX);
+        let index = |ms: u64| usize::try_from(ms / step_ms).unwrap_or(usize::MAX);
         for stay in &gone {
-            changes[place(stay.requested_at)] += 1;
-            changes[place(stay.free_at) + 1] -= 1;
+            changes[index(stay.requested_at)] += 1;
+            changes[index(stay.free_at) + 1] -= 1;
         }
         let mut there = 0;
         let count = |change: i64| {
@@ -388,9 +388,9 @@ impl Schedule {
     }
 
     fn workers_at(&self, now_ms: u64) -> u32 {
-        let place = usize::try_from(now_ms / self.step_ms).unwrap_or(usize::MAX);
+        let index = usize::try_from(now_ms / self.step_ms).unwrap_or(usize::MAX);
         // After the end of the schedule, one worker finishes the remaining jobs.
-        self.workers.get(place).copied().unwrap_or(1)
+        self.workers.get(index).copied().unwrap_or(1)
     }
 }
 

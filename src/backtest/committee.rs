@@ -150,13 +150,13 @@ impl BacktestCommittee {
         let Some(((now, _), event)) = self.events.pop_first() else { return Vec::new() };
         match event {
             BacktestCommitteeEvent::Tick => {
-                for place in 0..self.replicas.len() {
-                    self.tick(place, now);
+                for index in 0..self.replicas.len() {
+                    self.tick(index, now);
                 }
                 self.schedule(now.plus(self.tick_interval), BacktestCommitteeEvent::Tick);
             }
             BacktestCommitteeEvent::Endorsed(from, endorsement) => {
-                for (_, replica) in (0..).zip(&mut self.replicas).filter(|(place, _)| *place != from.as_u16())
+                for (_, replica) in (0..).zip(&mut self.replicas).filter(|(index, _)| *index != from.as_u16())
                 {
                     // All replicas are honest here, and a rejected endorsement would only be missing from the
                     // quorum.
@@ -185,8 +185,8 @@ impl BacktestCommittee {
     }
 
     /// Reports the windows whose grace period is over, then runs the control cycle's timers (BACKTEST-L2).
-    fn tick(&mut self, place: usize, now: UnixMillis) {
-        let replica = &mut self.replicas[place];
+    fn tick(&mut self, index: usize, now: UnixMillis) {
+        let replica = &mut self.replicas[index];
         while let Some(window) = replica.reporting.due(now) {
             let closed = replica.monitor.close(window).expect("windows are closed once, in order");
             replica.cycle.report(window, closed.summary, &closed.unseen, now);
@@ -213,9 +213,9 @@ impl BacktestCommittee {
     }
 
     fn drain_outputs(&mut self, now: UnixMillis) {
-        for place in 0..self.replicas.len() {
-            let me = ReplicaIndex::new(u16::try_from(place).expect("a committee has at most 100 replicas"));
-            while let Some(output) = self.replicas[place].cycle.poll_output() {
+        for index in 0..self.replicas.len() {
+            let me = ReplicaIndex::new(u16::try_from(index).expect("a committee has at most 100 replicas"));
+            while let Some(output) = self.replicas[index].cycle.poll_output() {
                 self.handle_output(me, output, now);
             }
         }

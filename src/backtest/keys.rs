@@ -26,7 +26,7 @@ impl BacktestKeys {
     /// Derives the keys for the given number of replicas.
     pub(crate) fn new(replicas: usize) -> Result<Self, CommitteeSizeError> {
         let size = CommitteeSize::new(replicas)?;
-        let replicas = (0..size.replicas()).map(|place| derive_key(&format!("replica {place}"))).collect();
+        let replicas = (0..size.replicas()).map(|index| derive_key(&format!("replica {index}"))).collect();
         Ok(Self { replicas, owner: derive_key("owner") })
     }
 

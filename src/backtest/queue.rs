@@ -140,9 +140,9 @@ impl QueuePlant {
         let mut surplus = staying(&self.workers).saturating_sub(wanted);
         // Remove the newest first. The most recently requested workers are at the end of the list.
         for leaving in [PoolWorker::is_starting as fn(&PoolWorker) -> bool, PoolWorker::is_idle] {
-            for place in (0..self.workers.len()).rev() {
-                if surplus > 0 && leaving(&self.workers[place]) {
-                    self.workers.remove(place);
+            for index in (0..self.workers.len()).rev() {
+                if surplus > 0 && leaving(&self.workers[index]) {
+                    self.workers.remove(index);
                     surplus -= 1;
                 }
             }

@@ -34,10 +34,10 @@ impl fmt::Display for BreakerBenchResults {
 pub fn measure() -> BreakerBenchResults {
     let second = Millis::from_secs(1);
     let limits = CircuitBreakerLimits { at_once: 8, first: second, longest: second, longest_asked: second };
-    let edge = SharedCircuitBreaker::new("measured", limits);
+    let breaker = SharedCircuitBreaker::new("measured", limits);
     let clock = Stopwatch::start();
     for _ in 0..ATTEMPTS {
-        if let Some(attempt) = edge.try_start() {
+        if let Some(attempt) = breaker.try_start() {
             attempt.succeeded();
         }
     }

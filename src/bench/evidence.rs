@@ -93,10 +93,10 @@ impl BenchCommittee {
         }
     }
 
-    fn time_verification(&self, evidence: &Evidence, place: Option<u16>) -> u64 {
+    fn time_verification(&self, evidence: &Evidence, index: Option<u16>) -> u64 {
         let clock = Stopwatch::start();
         for _ in 0..REPEATS {
-            VerifiedEvidence::verify_at(evidence.clone(), place, &self.committee)
+            VerifiedEvidence::verify_at(evidence.clone(), index, &self.committee)
                 .expect("it proves an offence");
         }
         clock.elapsed().as_millis() * 1_000 / REPEATS

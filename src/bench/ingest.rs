@@ -169,8 +169,9 @@ impl RequestBodies {
         let body = |request: ExportMetricsServiceRequest| {
             let bytes = request.encode_to_vec();
             let mark = TIME_PLACEHOLDER.to_le_bytes();
-            let places = (0..bytes.len() - mark.len()).filter(|at| bytes[*at..].starts_with(&mark)).collect();
-            (bytes, places)
+            let indices =
+                (0..bytes.len() - mark.len()).filter(|at| bytes[*at..].starts_with(&mark)).collect();
+            (bytes, indices)
         };
         Self(requests.map(body).collect())
     }
@@ -187,16 +188,16 @@ impl RequestBodies {
 
     /// Returns the number of points in each request.
     pub(crate) fn points_per_request(&self) -> usize {
-        self.0.first().map_or(0, |(_, places)| places.len())
+        self.0.first().map_or(0, |(_, indices)| indices.len())
     }
 
     /// Returns the body of a request, with all timestamps set to `time`.
     pub(crate) fn body_at(&mut self, request: usize, time: UnixMillis) -> &[u8] {
         let request = request % self.requests();
-        let (bytes, places) = &mut self.0[request];
+        let (bytes, indices) = &mut self.0[request];
         let nanos = (time.as_millis() * 1_000_000).to_le_bytes();
-        for place in places {
-            bytes[*place..*place + nanos.len()].copy_from_slice(&nanos);
+        for index in indices {
+            bytes[*index..*index + nanos.len()].copy_from_slice(&nanos);
         }
         bytes
     }

@@ -138,9 +138,9 @@ pub(crate) fn time_of_day() -> String {
 /// to. Two handles would overwrite each other there, so the caller must write its result with
 /// [`CliOutput::document`] and print nothing after it.
 pub(crate) fn is_stdout(path: &Path) -> bool {
-    let place = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
-    let stdout = || rustix::fs::fstat(io::stdout()).map(place);
-    path == Path::new(STDIO_PATH) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(place(found)))
+    let index = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
+    let stdout = || rustix::fs::fstat(io::stdout()).map(index);
+    path == Path::new(STDIO_PATH) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(index(found)))
 }
 
 /// Returns the terminal's width in columns, or `None` if standard output is not a terminal with a known

@@ -95,14 +95,14 @@ impl Layout {
 
     /// Returns the directory of the replica with this index.
     #[must_use]
-    pub fn replica(&self, place: usize) -> PathBuf {
-        self.directory.join("replicas").join(format!("r{place}"))
+    pub fn replica(&self, index: usize) -> PathBuf {
+        self.directory.join("replicas").join(format!("r{index}"))
     }
 
     /// Returns the path of a replica's configuration file.
     #[must_use]
-    pub fn replica_config(&self, place: usize) -> PathBuf {
-        self.replica(place).join("replica.toml")
+    pub fn replica_config(&self, index: usize) -> PathBuf {
+        self.replica(index).join("replica.toml")
     }
 
     /// Returns the directory of a target's agent.
@@ -131,14 +131,14 @@ impl Layout {
 
     /// Returns the path of the key of the operator who acts for the owner with this index.
     #[must_use]
-    pub fn operator_key(&self, place: usize) -> PathBuf {
-        self.directory.join("operators").join(format!("operator-{place}.key"))
+    pub fn operator_key(&self, index: usize) -> PathBuf {
+        self.directory.join("operators").join(format!("operator-{index}.key"))
     }
 
     /// Returns the path of an owner's key. The key should be moved to offline storage.
     #[must_use]
-    pub fn owner_key(&self, place: usize) -> PathBuf {
-        self.directory.join("owners").join(format!("owner-{place}.key"))
+    pub fn owner_key(&self, index: usize) -> PathBuf {
+        self.directory.join("owners").join(format!("owner-{index}.key"))
     }
 }
 
@@ -246,17 +246,17 @@ pub fn create_cluster_with_peers(
         return Err(BootstrapError::Exists { path: layout.root() });
     }
     let size = CommitteeSize::new(bootstrap.replicas.len())?;
-    let places = 0..bootstrap.replicas.len();
-    let replicas: Vec<SecretKey> = places
+    let indices = 0..bootstrap.replicas.len();
+    let replicas: Vec<SecretKey> = indices
         .clone()
-        .map(|place| load_or_generate_key(&layout.replica(place).join("replica.key")))
+        .map(|index| load_or_generate_key(&layout.replica(index).join("replica.key")))
         .collect::<Result<_, _>>()?;
-    let owners: Vec<SecretKey> = places
+    let owners: Vec<SecretKey> = indices
         .clone()
-        .map(|place| load_or_generate_key(&layout.owner_key(place)))
+        .map(|index| load_or_generate_key(&layout.owner_key(index)))
         .collect::<Result<_, _>>()?;
     let operators: Vec<SecretKey> =
-        places.map(|place| load_or_generate_key(&layout.operator_key(place))).collect::<Result<_, _>>()?;
+        indices.map(|index| load_or_generate_key(&layout.operator_key(index))).collect::<Result<_, _>>()?;
     let shared = (agent_keys == AgentKeys::Shared)
         .then(|| load_or_generate_key(&layout.shared_agent_key()))
         .transpose()?;
@@ -308,8 +308,8 @@ fn write_directories(
     root: &str,
 ) -> Result<(), BootstrapError> {
     let genesis = read(layout.genesis())?;
-    for (place, replica) in replicas.iter().enumerate() {
-        let own = Layout::of(layout.replica(place));
+    for (index, replica) in replicas.iter().enumerate() {
+        let own = Layout::of(layout.replica(index));
         write(&own.root(), root)?;
         write(&own.genesis(), &genesis)?;
         let file = ReplicaFile {
@@ -320,7 +320,7 @@ fn write_directories(
             http: replica.http,
             database_url_file: replica.database_url_file.as_deref(),
         };
-        file.write(&layout.replica(place))?;
+        file.write(&layout.replica(index))?;
     }
     Ok(())
 }
@@ -332,8 +332,8 @@ struct BootstrapKeys<'a> {
     operators: &'a [SecretKey],
 }
 
-fn owner_name(place: usize) -> String {
-    format!("owner-{place}")
+fn owner_name(index: usize) -> String {
+    format!("owner-{index}")
 }
 
 fn first_root(keys: BootstrapKeys<'_>, genesis: &Genesis, size: CommitteeSize, now: UnixMillis) -> Root {
@@ -346,25 +346,25 @@ fn first_root(keys: BootstrapKeys<'_>, genesis: &Genesis, size: CommitteeSize, n
         replicas: replicas
             .iter()
             .enumerate()
-            .map(|(place, key)| RootReplica {
+            .map(|(index, key)| RootReplica {
                 keyid: key.public().id(),
                 ed25519: raw(key),
-                owner: owner_name(place),
+                owner: owner_name(index),
                 address: None,
             })
             .collect(),
         owners: owners
             .iter()
             .enumerate()
-            .map(|(place, key)| RootOwner { name: owner_name(place), ed25519: raw(key) })
+            .map(|(index, key)| RootOwner { name: owner_name(index), ed25519: raw(key) })
             .collect(),
         operators: operators
             .iter()
             .enumerate()
-            .map(|(place, key)| RootOperator {
-                name: format!("operator-{place}"),
+            .map(|(index, key)| RootOperator {
+                name: format!("operator-{index}"),
                 ed25519: raw(key),
-                owner: owner_name(place),
+                owner: owner_name(index),
             })
             .collect(),
         owner_threshold: u32::try_from(size.quorum()).unwrap_or(u32::MAX),

@@ -93,7 +93,7 @@ impl CoverageReport {
 /// Returns the targets of the declared policy with this name.
 fn covered_targets<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetId> {
     match genesis.templates().iter().find(|template| template.policy.name == name) {
-        Some(template) => template.targets.iter().map(|place| &genesis.targets[*place].id).collect(),
+        Some(template) => template.targets.iter().map(|index| &genesis.targets[*index].id).collect(),
         None => {
             genesis.policy(name).iter().filter_map(|policy| Some(&policy.action.as_ref()?.target)).collect()
         }
@@ -146,20 +146,20 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
 fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
     let declared: Vec<_> = genesis.declarations().collect();
     let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
-    for (place, (_, instances)) in declared.iter().enumerate() {
+    for (index, (_, instances)) in declared.iter().enumerate() {
         let actions = genesis.policies[instances.clone()].iter().filter_map(|policy| policy.action.as_ref());
         for action in actions.filter(|action| action.change != ActionKind::Notify) {
-            by_target.entry(&action.target).or_default().insert(place);
+            by_target.entry(&action.target).or_default().insert(index);
         }
     }
     let mut shared: BTreeMap<BTreeSet<usize>, Vec<&TargetId>> = BTreeMap::new();
     for (target, policies) in by_target {
-        if policies.len() > 1 && policies.iter().any(|place| declared[*place].0.for_each.is_some()) {
+        if policies.len() > 1 && policies.iter().any(|index| declared[*index].0.for_each.is_some()) {
             shared.entry(policies).or_default().push(target);
         }
     }
     let reported = |(policies, targets): (BTreeSet<usize>, Vec<&TargetId>)| {
-        let policies = some_names(policies.iter().map(|place| &declared[*place].0.name));
+        let policies = some_names(policies.iter().map(|index| &declared[*index].0.name));
         format!(
             "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and \
              the policies are tried in this order",

@@ -262,12 +262,12 @@ impl Draft {
         let proof =
             base16ct::lower::encode_string(key.sign(&proof_payload(party, role, name, raw)).as_bytes());
         let entry = DraftKey { name: name.to_owned(), key: raw, proof };
-        let place = self.parties.iter().position(|known| known.name == party).unwrap_or_else(|| {
+        let index = self.parties.iter().position(|known| known.name == party).unwrap_or_else(|| {
             let (owner, replicas, operators) = (None, Vec::new(), Vec::new());
             self.parties.push(DraftParty { name: party.to_owned(), owner, replicas, operators });
             self.parties.len() - 1
         });
-        let party = &mut self.parties[place];
+        let party = &mut self.parties[index];
         let list = match role {
             KeyRole::Owner => {
                 party.owner = Some(entry);

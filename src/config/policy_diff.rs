@@ -199,11 +199,11 @@ impl fmt::Display for PolicyDiffEntry {
 
 impl fmt::Display for PolicyDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut groups, mut places) = (Vec::<(PolicyDiffEntry, Vec<String>)>::new(), BTreeMap::new());
+        let (mut groups, mut indices) = (Vec::<(PolicyDiffEntry, Vec<String>)>::new(), BTreeMap::new());
         for one in self.fixed.iter().chain(&self.beside).chain(&self.policies) {
             let (common, line) = one.split();
-            let place = *places.entry(common.to_string()).or_insert(groups.len());
-            match groups.get_mut(place) {
+            let index = *indices.entry(common.to_string()).or_insert(groups.len());
+            match groups.get_mut(index) {
                 Some((shown, lines)) => {
                     lines.push(line);
                     *shown = PolicyDiffEntry { table: format!("{} targets", lines.len()), ..common };

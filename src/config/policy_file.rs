@@ -153,10 +153,10 @@ impl PolicyFile {
     /// mode and why.
     pub fn policy_notes(&self) -> impl Iterator<Item = String> {
         let declared = self.outline.declared();
-        self.outline.declarations().filter_map(move |(policy, places)| match &policy.action {
+        self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
             None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
-            Some(action) => match self.check_required_witnesses(places) {
+            Some(action) => match self.check_required_witnesses(indices) {
                 Ok(()) => advice::note_for(policy, action, &declared),
                 Err(why) => {
                     Some(format!("policy {} is above low risk and stays in shadow: {why}", policy.name))
@@ -167,8 +167,8 @@ impl PolicyFile {
 
     /// Checks that the policies at these indexes have the witnesses that their risk level requires. All
     /// instances of a template have the same result, so only the first is checked.
-    fn check_required_witnesses(&self, places: Range<usize>) -> Result<(), WitnessError> {
-        let Some(policy @ Policy { action: Some(action), .. }) = self.policies()[places].first() else {
+    fn check_required_witnesses(&self, indices: Range<usize>) -> Result<(), WitnessError> {
+        let Some(policy @ Policy { action: Some(action), .. }) = self.policies()[indices].first() else {
             return Ok(());
         };
         witnessed(policy, action, &self.outline)
@@ -238,7 +238,7 @@ impl PolicyFileText {
         let sources = trust::check_sources(self.source, source)?;
         let mut names = BTreeMap::new();
         let mut witnesses = Vec::new();
-        let (mut policies, mut places) = (Vec::new(), Vec::new());
+        let (mut policies, mut indices) = (Vec::new(), Vec::new());
         for policy in self.policy {
             let whole = policy.span();
             let policy = policy.into_inner();
@@ -251,7 +251,7 @@ impl PolicyFileText {
             witnesses.extend(witness.map(|witness| (policies.len(), witness.span())));
             let (policy, steps) = policy.check(whole, &targets, &parameters, source)?;
             policies.push(policy);
-            places.push(steps);
+            indices.push(steps);
         }
         for conservation in self.conservation {
             let conservation = conservation.into_inner();
@@ -262,7 +262,7 @@ impl PolicyFileText {
             }
             policies.push(conservation.check(&parameters, source)?);
         }
-        expression::resolve_policy_references(&mut policies, &places, source)?;
+        expression::resolve_policy_references(&mut policies, &indices, source)?;
         for (policy, written) in witnesses {
             trust::check_witnesses(&policies[policy], &written, &policies, source)?;
         }

@@ -19,12 +19,12 @@ use quorate_types::{Digest, Millis, Quantity, format_duration};
 /// Returns the text of a policy file that produces this genesis.
 #[must_use]
 pub fn policy_text(genesis: &Genesis) -> String {
-    let (mut tables, mut places) = (Vec::<Vec<&Target>>::new(), BTreeMap::new());
+    let (mut tables, mut indices) = (Vec::<Vec<&Target>>::new(), BTreeMap::new());
     for (_, target) in genesis.present_targets() {
         let mut common = PolicyTextWriter::default();
         put_common(&mut common, target);
-        let place = *places.entry((row(target).0, common.0)).or_insert(tables.len());
-        match tables.get_mut(place) {
+        let index = *indices.entry((row(target).0, common.0)).or_insert(tables.len());
+        match tables.get_mut(index) {
             Some(table) => table.push(target),
             None => tables.push(vec![target]),
         }
@@ -62,8 +62,8 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
         lines.key("name", id);
         lines.key("owner", owner);
     }
-    for (policy, places) in genesis.declarations() {
-        let action = genesis.policies[places].first().unwrap_or(policy).action.as_ref();
+    for (policy, indices) in genesis.declarations() {
+        let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));
         put_policy(&mut lines, policy, target.map(|target| &target.kind));
     }

@@ -659,10 +659,10 @@ mod tests {
         EndorsementSubject { number: 7, kind: SubjectKind::Plan, of: "pool".to_owned() }
     }
 
-    fn endorsement_of(place: u16, body: &[u8]) -> Endorsement {
-        let me = ReplicaIndex::new(place);
+    fn endorsement_of(index: u16, body: &[u8]) -> Endorsement {
+        let me = ReplicaIndex::new(index);
         let mut collector = EndorsementCollector::new(committee(), me);
-        let key = &keys()[usize::from(place)];
+        let key = &keys()[usize::from(index)];
         collector
             .endorse(&subject(), TYPE, body.to_vec(), key)
             .expect("the subject has not been endorsed before")

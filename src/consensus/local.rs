@@ -107,7 +107,7 @@ impl LocalCommittee {
         seed: u64,
     ) -> Result<Self, CommitteeError> {
         let keys: Vec<_> = (0..replicas)
-            .map(|place| SecretKey::from_seed(Digest::of_value(&(seed, place)).as_bytes()))
+            .map(|index| SecretKey::from_seed(Digest::of_value(&(seed, index)).as_bytes()))
             .collect();
         let members = keys.iter().map(SecretKey::public).collect();
         let committee = Committee::new(Digest::of_value(&seed), Epoch::new(1), members)?;
@@ -116,9 +116,9 @@ impl LocalCommittee {
             let (committee, times) = (Arc::clone(&committee), ViewTimes::default());
             CoreRecovery::new(Config { committee, me, key, times, checkpoint_interval: 0 }).finish()
         };
-        let places = committee.replicas();
+        let indices = committee.replicas();
         Ok(Self {
-            cores: places.zip(keys).map(core).collect(),
+            cores: indices.zip(keys).map(core).collect(),
             queues: vec![BTreeMap::new(); usize::from(replicas)],
             committed: vec![(Vec::new(), 0); usize::from(replicas)],
             behaviours: vec![LocalReplicaBehaviour::Honest; usize::from(replicas)],
@@ -275,8 +275,8 @@ impl LocalCommittee {
             return;
         }
         if self.random_below("garbling", 1_000) < garbled {
-            let (place, bit) = (self.random_below("place", bytes.len() as u64), self.random_below("bit", 8));
-            bytes[usize::try_from(place).unwrap_or(0)] ^= 1 << bit;
+            let (index, bit) = (self.random_below("place", bytes.len() as u64), self.random_below("bit", 8));
+            bytes[usize::try_from(index).unwrap_or(0)] ^= 1 << bit;
         }
         let takes = Millis::new(1 + self.random_below("delay", delay.as_millis().max(1)));
         let queue = &mut self.queues[to.as_usize()];
@@ -325,9 +325,9 @@ mod tests {
                 assert_eq!(committed.certificate.block, committed.block.id());
             }
             committee.agree(ReplicaIndex::new(0), &command(0)).expect("it is committed already");
-            let [one, other] = [0, 1].map(|place| {
+            let [one, other] = [0, 1].map(|index| {
                 committee
-                    .take_committed(ReplicaIndex::new(place))
+                    .take_committed(ReplicaIndex::new(index))
                     .map(|block| block.block.id())
                     .collect::<Vec<_>>()
             });

@@ -88,7 +88,7 @@ pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = BlockedPoli
 
 /// Lists the policies that are suspended because too many of their plans in a row made things worse.
 pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = BlockedPolicy> {
-    let targets = (0..state.genesis().targets.len()).filter_map(|place| state.target(place));
+    let targets = (0..state.genesis().targets.len()).filter_map(|index| state.target(index));
     let records = targets.flat_map(|target| &target.records);
     records.filter(|(_, record)| record.failures_in_a_row >= MAX_CONSECUTIVE_FAILURES).map(
         |(policy, record)| BlockedPolicy {
@@ -110,13 +110,13 @@ fn explain_unseen(
     let declaration = genesis
         .declarations()
         .find(|(declared, _)| status.by == NEVER_SEEN && declared.name == status.policy);
-    let Some((place, policy)) =
-        declaration.and_then(|(_, places)| Some((places.start, genesis.policies[places].first()?)))
+    let Some((index, policy)) =
+        declaration.and_then(|(_, indices)| Some((indices.start, genesis.policies[indices].first()?)))
     else {
         return status;
     };
     let indicators = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
-    let mut unseen = indicators.zip(genesis.readings_of(place, readings));
+    let mut unseen = indicators.zip(genesis.readings_of(index, readings));
     let Some((indicator, _)) =
         unseen.find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))
     else {
@@ -154,8 +154,8 @@ fn undecided(
         };
         status(policy, UNDECIDED, detail)
     });
-    let always = genesis.declarations().filter_map(|(declared, places)| {
-        let detail = catalog.undecidable(genesis.policies[places].first()?, genesis.rules)?;
+    let always = genesis.declarations().filter_map(|(declared, indices)| {
+        let detail = catalog.undecidable(genesis.policies[indices].first()?, genesis.rules)?;
         Some(status(&declared.name, INSIDE_BUCKET, detail))
     });
     now.chain(always).collect()

@@ -96,7 +96,7 @@ impl EpochChain {
     pub fn role(&self, key: &PublicKey) -> EpochRole {
         let was_member = || self.roots.former().iter().any(|root| root.committee().index_of(key).is_some());
         match self.roots.newest().committee().index_of(key) {
-            Some(place) => EpochRole::Member(place),
+            Some(index) => EpochRole::Member(index),
             None if was_member() => EpochRole::Former,
             None => EpochRole::Outsider,
         }

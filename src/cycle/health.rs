@@ -105,12 +105,12 @@ impl TargetFault {
     }
 }
 
-/// Returns whether the target at index `place` needs an agent, so that never having had one is a problem. A
+/// Returns whether the target at index `index` needs an agent, so that never having had one is a problem. A
 /// target that is stopped or in shadow mode needs none.
 #[must_use]
-pub fn needs_agent(state: &ReplicatedState, place: usize) -> bool {
-    state.operations().target(place).is_some_and(|permit| !permit.is_stopped())
-        && state.genesis().targets.get(place).is_some_and(|target| target.mode == PolicyMode::Act)
+pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
+    state.operations().target(index).is_some_and(|permit| !permit.is_stopped())
+        && state.genesis().targets.get(index).is_some_and(|target| target.mode == PolicyMode::Act)
 }
 
 /// A reason why the level is not [`HealthLevel::Full`].

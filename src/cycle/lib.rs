@@ -419,9 +419,9 @@ impl Cycle {
     /// Builds the command that submits evidence to consensus (rule FOLD-V5).
     fn evidence_command(&self, verified: &VerifiedEvidence) -> EncodedCommand {
         let evidence = verified.evidence().clone();
-        let place = false_signature(&evidence, &self.committee);
-        match place.filter(|_| self.state.genesis().rules.evidence_names_the_false_signature()) {
-            Some(place) => ControlCommand::EvidenceAt { evidence, place }.encode(),
+        let index = false_signature(&evidence, &self.committee);
+        match index.filter(|_| self.state.genesis().rules.evidence_names_the_false_signature()) {
+            Some(index) => ControlCommand::EvidenceAt { evidence, place: index }.encode(),
             None => ControlCommand::Evidence(evidence).encode(),
         }
     }

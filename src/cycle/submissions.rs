@@ -57,8 +57,8 @@ impl Cycle {
         certified: &Certified<Plan>,
     ) {
         let replicas = self.committee.size().replicas() as u64;
-        let place = u64::from(self.me.as_u16());
-        let turn = (place + replicas - subject.number % replicas) % replicas;
+        let index = u64::from(self.me.as_u16());
+        let turn = (index + replicas - subject.number % replicas) % replicas;
         // Regardless of the number of plans, the extra delay for the last turn is at most half of the time
         // allowed for logging them.
         let longest =

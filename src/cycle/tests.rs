@@ -152,7 +152,7 @@ impl CycleTestCluster {
     fn in_epoch(genesis: &Genesis, committee: Committee) -> Self {
         let committee = Arc::new(committee);
         let tip = QuorumCertificate::genesis(&committee);
-        let cycles = (0..4).map(|place| cycle_of(genesis, &committee, place)).collect();
+        let cycles = (0..4).map(|index| cycle_of(genesis, &committee, index)).collect();
         Self {
             committee,
             cycles,
@@ -162,9 +162,9 @@ impl CycleTestCluster {
         }
     }
 
-    fn collect(&mut self, place: usize) {
-        let text = &mut self.outputs[place];
-        while let Some(output) = self.cycles[place].poll_output() {
+    fn collect(&mut self, index: usize) {
+        let text = &mut self.outputs[index];
+        while let Some(output) = self.cycles[index].poll_output() {
             match output {
                 CycleOutput::Seal(seal) => text.signing_records.push(seal),
                 CycleOutput::Endorse(endorsement) => text.endorsements.push(endorsement),
@@ -192,9 +192,9 @@ impl CycleTestCluster {
     fn report(&mut self, window: u64, of: impl Fn(usize) -> WindowSummary) {
         let window = WindowIndex::new(window);
         let now = window.close(WINDOW).plus(Millis::from_secs(2));
-        for place in 0..4 {
-            self.cycles[place].report(window, of(place), &UnseenSources::default(), now);
-            self.collect(place);
+        for index in 0..4 {
+            self.cycles[index].report(window, of(index), &UnseenSources::default(), now);
+            self.collect(index);
         }
         self.order();
     }
@@ -216,9 +216,9 @@ impl CycleTestCluster {
             Arc::new(Block::new(view, ReplicaIndex::new(0), self.tip.clone(), Payload::new(commands)));
         self.tip =
             QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
-        for place in 0..4 {
-            self.cycles[place].commit(&block);
-            self.collect(place);
+        for index in 0..4 {
+            self.cycles[index].commit(&block);
+            self.collect(index);
         }
         self.newest = Some(block);
     }
@@ -248,9 +248,9 @@ impl CycleTestCluster {
         self.report(index, |_| summary.clone());
         self.endorse(&[0, 1, 2, 3]);
         let late = UnixMillis::new((index + 1) * WINDOW.as_millis() + 4_000);
-        for place in 0..4 {
-            self.cycles[place].tick(late);
-            self.collect(place);
+        for position in 0..4 {
+            self.cycles[position].tick(late);
+            self.collect(position);
         }
         self.order();
         let plans = self.outputs[0].plans.clone();
@@ -283,18 +283,18 @@ impl CycleTestCluster {
     }
 }
 
-fn cycle(committee: &Arc<Committee>, place: u16) -> Cycle {
-    cycle_of(&genesis(), committee, place)
+fn cycle(committee: &Arc<Committee>, index: u16) -> Cycle {
+    cycle_of(&genesis(), committee, index)
 }
 
-fn cycle_of(genesis: &Genesis, committee: &Arc<Committee>, place: u16) -> Cycle {
+fn cycle_of(genesis: &Genesis, committee: &Arc<Committee>, index: u16) -> Cycle {
     Cycle::new(CycleConfig {
         former: Vec::new(),
         genesis: genesis.clone(),
         committee: Arc::clone(committee),
         operators: operators(),
-        me: ReplicaIndex::new(place),
-        key: replica_keys()[usize::from(place)].clone(),
+        me: ReplicaIndex::new(index),
+        key: replica_keys()[usize::from(index)].clone(),
     })
     .expect("the genesis is valid")
 }
@@ -314,9 +314,9 @@ fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently()
     cluster.endorse(&[0, 1, 2, 3]);
     assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
     let late = UnixMillis::new((FIRST_WINDOW + 2) * WINDOW.as_millis() + 4_000);
-    for place in 0..4 {
-        cluster.cycles[place].tick(late);
-        cluster.collect(place);
+    for index in 0..4 {
+        cluster.cycles[index].tick(late);
+        cluster.collect(index);
     }
     cluster.order();
     for output in &cluster.outputs {
@@ -335,14 +335,14 @@ fn a_tick_that_is_not_committed_yet_is_not_followed_by_another_for_the_same_wind
     for window in [FIRST_WINDOW + 1, FIRST_WINDOW + 2] {
         let window = WindowIndex::new(window);
         let close = window.close(WINDOW);
-        for place in 0..3 {
-            cluster.cycles[place].report(
+        for index in 0..3 {
+            cluster.cycles[index].report(
                 window,
                 backlog(2),
                 &UnseenSources::default(),
                 close.plus(Millis::from_secs(2)),
             );
-            cluster.collect(place);
+            cluster.collect(index);
         }
         cluster.order();
         // Nothing is committed for a minute, while the replica keeps ticking.
@@ -384,14 +384,14 @@ fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
     cluster.report(FIRST_WINDOW, |_| backlog(2));
     let window = WindowIndex::new(FIRST_WINDOW + 1);
     let after = |secs| window.close(WINDOW).plus(Millis::from_secs(secs));
-    for (place, length) in [2, 37, 37].into_iter().enumerate() {
-        cluster.cycles[place].report(window, backlog(length), &UnseenSources::default(), after(2));
-        cluster.collect(place);
+    for (index, length) in [2, 37, 37].into_iter().enumerate() {
+        cluster.cycles[index].report(window, backlog(length), &UnseenSources::default(), after(2));
+        cluster.collect(index);
     }
     cluster.order();
-    for place in 0..3 {
-        cluster.cycles[place].tick(after(9));
-        cluster.collect(place);
+    for index in 0..3 {
+        cluster.cycles[index].tick(after(9));
+        cluster.collect(index);
     }
     cluster.order();
     for output in &cluster.outputs {
@@ -408,12 +408,12 @@ fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
 fn a_lying_replica_changes_no_plan_and_raises_an_alarm_when_it_endorses_another() {
     let mut cluster = CycleTestCluster::new();
     cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |place| backlog(if place == 3 { 1_000_000 } else { 2 }));
+    cluster.report(FIRST_WINDOW + 1, |index| backlog(if index == 3 { 1_000_000 } else { 2 }));
     assert!(
         cluster.outputs.iter().all(|output| output.plans.is_empty()),
         "one lying replica cannot trigger a plan"
     );
-    cluster.report(FIRST_WINDOW + 2, |place| backlog(if place == 3 { 0 } else { 40 }));
+    cluster.report(FIRST_WINDOW + 2, |index| backlog(if index == 3 { 0 } else { 40 }));
     assert!(
         cluster.outputs.iter().all(|output| output.plans.len() == 1),
         "one lying replica cannot suppress a plan"
@@ -485,8 +485,8 @@ fn a_replica_that_withholds_endorsements_raises_no_alarm_and_still_gets_the_cert
 }
 
 /// Creates a fresh replica and installs another replica's snapshot in it.
-fn restored_from_snapshot(cluster: &CycleTestCluster, place: u16, snapshot: &[u8]) -> Cycle {
-    let mut joined = cycle(&cluster.committee, place);
+fn restored_from_snapshot(cluster: &CycleTestCluster, index: u16, snapshot: &[u8]) -> Cycle {
+    let mut joined = cycle(&cluster.committee, index);
     joined.install(snapshot).expect("the snapshot is this cluster's");
     joined
 }
@@ -503,9 +503,9 @@ fn a_replica_restored_from_a_snapshot_behaves_like_its_peers() {
     assert_eq!(cluster.outputs[0].plans, cluster.outputs[1].plans, "it derives the same plan");
     cluster.endorse(&[0, 1, 2, 3]);
     let late = UnixMillis::new((FIRST_WINDOW + 3) * WINDOW.as_millis() + 4_000);
-    for place in 0..4 {
-        cluster.cycles[place].tick(late);
-        cluster.collect(place);
+    for index in 0..4 {
+        cluster.cycles[index].tick(late);
+        cluster.collect(index);
     }
     cluster.order();
     assert!(cluster.outputs.iter().all(|output| output.alarms.is_empty()));
@@ -542,8 +542,8 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     // never signed.
     let mut wrong = CycleTestCluster::new();
     std::mem::swap(&mut wrong.cycles[0], &mut cluster.cycles[0]);
-    for place in 1..4 {
-        wrong.cycles[place].install(&certified).expect("the snapshot is this cluster's");
+    for index in 1..4 {
+        wrong.cycles[index].install(&certified).expect("the snapshot is this cluster's");
     }
     wrong.report(FIRST_WINDOW + 1, |_| backlog(60));
     let plan_of = |output: &CollectedOutputs| {
@@ -557,7 +557,7 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     let mut absent = cycle(&cluster.committee, 0);
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
     cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
-    let others: Vec<_> = (1..4).filter_map(|place| plan_of(&cluster.outputs[place])).collect();
+    let others: Vec<_> = (1..4).filter_map(|index| plan_of(&cluster.outputs[index])).collect();
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
     assert!(others.iter().all(|other| other.subject == own.subject && other.digest != own.digest));
     cluster.outputs[0] = CollectedOutputs::default();
@@ -659,10 +659,10 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
         cluster.report(FIRST_WINDOW + window, |_| backlog(if window % 12 < 6 { 40 } else { 2 }));
         cluster.endorse(&[0, 1, 2]);
         let now = UnixMillis::new((FIRST_WINDOW + window + 1) * WINDOW.as_millis() + 4_000);
-        for place in 0..4 {
-            cluster.cycles[place].tick(now);
-            cluster.collect(place);
-            cluster.outputs[place].signing_records.clear();
+        for index in 0..4 {
+            cluster.cycles[index].tick(now);
+            cluster.collect(index);
+            cluster.outputs[index].signing_records.clear();
         }
         cluster.order();
         if window == 47 || window == 95 {

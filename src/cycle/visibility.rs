@@ -65,16 +65,16 @@ impl TelemetryProblemTracker {
                 (*windows, *last) = (windows.saturating_add(1), closed.closed_at);
             }
         }
-        let undecided = genesis.declarations().filter_map(|(declared, mut places)| {
+        let undecided = genesis.declarations().filter_map(|(declared, mut indices)| {
             // A conservation check gets no new data between exports, so such a window neither ends nor
             // prolongs its problem.
             if let (Condition::Conservation { .. }, Some(IndicatorReading::Held { .. })) =
-                (&declared.condition, closed.readings.get(places.start))
+                (&declared.condition, closed.readings.get(indices.start))
             {
                 return self.undecided.get(&declared.name).map(|before| (declared.name.clone(), *before));
             }
-            let why = places
-                .find_map(|place| undecided_reason(&genesis.policies[place], *closed.readings.get(place)?))?;
+            let why = indices
+                .find_map(|index| undecided_reason(&genesis.policies[index], *closed.readings.get(index)?))?;
             let before = self.undecided.get(&declared.name).map_or(0, |(windows, _)| *windows);
             Some((declared.name.clone(), (before.saturating_add(1), why)))
         });

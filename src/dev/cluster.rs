@@ -198,8 +198,8 @@ impl DevCluster {
             self.postgres = Some(PrivatePostgres::start(&self.directory.path().join("postgres")).await?);
         }
         let urls = self.database_urls().await?;
-        for (place, url) in (0..self.plan.replicas).zip(&urls) {
-            ReplicaDatabase::of(place, url)?.ensure_usable(cluster).await?;
+        for (index, url) in (0..self.plan.replicas).zip(&urls) {
+            ReplicaDatabase::of(index, url)?.ensure_usable(cluster).await?;
         }
         if *interrupted.borrow() {
             return Err(DevError::Interrupted);
@@ -210,7 +210,7 @@ impl DevCluster {
         let names = self.start_replicas()?;
         self.await_output(&event_marker("ready"), names, &mut interrupted, show).await?;
         let apis: Vec<String> =
-            (0..self.plan.replicas).map(|place| format!("http://{}", self.plan.replica(place).1)).collect();
+            (0..self.plan.replicas).map(|index| format!("http://{}", self.plan.replica(index).1)).collect();
         show(DevClusterUpdate::Step("starting the relay".to_owned()));
         self.start_relay(&apis)?;
         let relay = BTreeSet::from([RELAY.to_owned()]);
@@ -240,16 +240,16 @@ impl DevCluster {
     /// from the file that an earlier run saved.
     async fn database_urls(&self) -> Result<Vec<String>, DevError> {
         let mut urls = Vec::new();
-        for place in 0..self.plan.replicas {
+        for index in 0..self.plan.replicas {
             urls.push(match (&self.postgres, &self.config.asked.database) {
                 (Some(postgres), _) => {
-                    let name = format!("quorate_r{place}");
+                    let name = format!("quorate_r{index}");
                     postgres.ensure_database(&name).await?;
                     postgres.url(&name)
                 }
-                (None, Some(template)) => DatabaseTemplate::url(template, place),
+                (None, Some(template)) => DatabaseTemplate::url(template, index),
                 (None, None) => {
-                    let path = self.layout.replica(place.into()).join(DATABASE_URL_FILE);
+                    let path = self.layout.replica(index.into()).join(DATABASE_URL_FILE);
                     std::fs::read_to_string(&path).map(|text| text.trim_end().to_owned()).map_err(
                         |error| DevError::NotAsFounded {
                             path,
@@ -273,15 +273,15 @@ impl DevCluster {
     ) -> Result<Genesis, DevError> {
         let Self { plan, layout, .. } = self;
         plan.save(self.directory.path())?;
-        for (place, url) in urls.iter().enumerate() {
-            let path = layout.replica(place).join(DATABASE_URL_FILE);
-            std::fs::create_dir_all(layout.replica(place))
+        for (index, url) in urls.iter().enumerate() {
+            let path = layout.replica(index).join(DATABASE_URL_FILE);
+            std::fs::create_dir_all(layout.replica(index))
                 .and_then(|()| replace_private_file(&path, format!("{url}\n").as_bytes()))
                 .map_err(|error| DevError::Write { path, error })?;
         }
         let replicas: Vec<_> = (0..plan.replicas)
-            .map(|place| {
-                let (peer, http) = plan.replica(place);
+            .map(|index| {
+                let (peer, http) = plan.replica(index);
                 ReplicaLocation { peer, http, database_url_file: Some(DATABASE_URL_FILE.into()) }
             })
             .collect();
@@ -328,10 +328,10 @@ impl DevCluster {
 
     fn start_replicas(&mut self) -> Result<BTreeSet<String>, DevError> {
         let mut names = BTreeSet::new();
-        for place in 0..self.plan.replicas {
-            let name = ReplicaIndex::new(place).to_string();
+        for index in 0..self.plan.replicas {
+            let name = ReplicaIndex::new(index).to_string();
             let mut arguments = to_strings(["-o", "jsonl", "run", "--config"]);
-            arguments.push(self.layout.replica_config(place.into()).display().to_string());
+            arguments.push(self.layout.replica_config(index.into()).display().to_string());
             arguments.extend(self.trace_arguments());
             self.start_child(&name, &arguments)?;
             names.insert(name);
@@ -343,7 +343,7 @@ impl DevCluster {
         let mut arguments = to_strings(["relay", "--listen"]);
         arguments.push(self.plan.otlp().to_string());
         arguments.extend(["--queue".to_owned(), self.directory.path().join("relay").display().to_string()]);
-        let named = apis.iter().enumerate().map(|(place, api)| format!("r{place}={api}"));
+        let named = apis.iter().enumerate().map(|(index, api)| format!("r{index}={api}"));
         arguments.extend(named.flat_map(|replica| ["--to".to_owned(), replica]));
         self.start_child(RELAY, &arguments)
     }
@@ -463,8 +463,8 @@ impl DevCluster {
 
     fn exit_message(&mut self, name: &str) -> String {
         let config = (0..self.plan.replicas)
-            .find(|place| ReplicaIndex::new(*place).to_string() == name)
-            .map(|place| self.layout.replica_config(place.into()));
+            .find(|index| ReplicaIndex::new(*index).to_string() == name)
+            .map(|index| self.layout.replica_config(index.into()));
         let child = self.children.iter_mut().find(|child| child.name == name);
         let how = child.and_then(Child::exit_status).unwrap_or_else(|| "its output is closed".to_owned());
         match config {
@@ -554,13 +554,13 @@ fn check_existing_cluster(layout: &Layout, plan: &DevSettings) -> Result<Digest,
     if genesis.digest() != root.root().genesis {
         return Err(refused(path, "does not match the genesis digest in root.json".to_owned()));
     }
-    for place in 0..plan.replicas {
-        let path = layout.replica(place.into()).join("replica.key");
+    for index in 0..plan.replicas {
+        let path = layout.replica(index.into()).join("replica.key");
         let key = read_secret_key(&path).map_err(|error| refused(path.clone(), with_causes(&error)))?;
         match committee.index_of(&key.public()) {
-            Some(found) if found.as_u16() == place => {}
+            Some(found) if found.as_u16() == index => {}
             Some(found) => {
-                return Err(refused(path, format!("contains the key of {found}, not of r{place}")));
+                return Err(refused(path, format!("contains the key of {found}, not of r{index}")));
             }
             None => {
                 return Err(refused(

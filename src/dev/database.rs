@@ -57,8 +57,8 @@ pub enum DatabaseTemplateError {
 
 impl DatabaseTemplate {
     /// Returns the database URL of the replica with this index.
-    pub(crate) fn url(&self, place: u16) -> String {
-        self.0.replace(PLACEHOLDER, &ReplicaIndex::new(place).to_string())
+    pub(crate) fn url(&self, index: u16) -> String {
+        self.0.replace(PLACEHOLDER, &ReplicaIndex::new(index).to_string())
     }
 }
 
@@ -167,8 +167,8 @@ pub(crate) struct ReplicaDatabase {
 }
 
 impl ReplicaDatabase {
-    pub(crate) fn of(place: u16, url: &str) -> Result<Self, DevDatabaseError> {
-        let replica = ReplicaIndex::new(place);
+    pub(crate) fn of(index: u16, url: &str) -> Result<Self, DevDatabaseError> {
+        let replica = ReplicaIndex::new(index);
         let options = connect_options(url).map_err(|_| DevDatabaseError::Url { replica })?;
         Ok(Self { replica, options })
     }

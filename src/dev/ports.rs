@@ -39,9 +39,9 @@ impl fmt::Display for PortsInUseError {
     /// together.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let together = |one: &TakenPort, next: &TakenPort| one.why == next.why;
-        for (place, group) in self.taken.chunk_by(together).enumerate() {
+        for (index, group) in self.taken.chunk_by(together).enumerate() {
             let ports: Vec<_> = group.iter().map(|taken| taken.address.to_string()).collect();
-            let separator = if place == 0 { "" } else { ", " };
+            let separator = if index == 0 { "" } else { ", " };
             let verb = if ports.len() == 1 { "is" } else { "are" };
             write!(f, "{separator}{} {verb} {}", ports.join(" and "), group[0].why)?;
         }

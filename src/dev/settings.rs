@@ -192,7 +192,7 @@ impl DevSettings {
             return Err(DevSettingsError::NotOurs { folder: directory.to_owned() });
         }
         if !is_created
-            && (0..u16::MAX).map_while(|place| existing_replica_directory(&layout, place)).any(has_journal)
+            && (0..u16::MAX).map_while(|index| existing_replica_directory(&layout, index)).any(has_journal)
         {
             return Err(DevSettingsError::RootLost { folder: directory.to_owned() });
         }
@@ -301,8 +301,8 @@ impl DevSettings {
 
     /// Returns a replica's peer address and its API address.
     #[must_use]
-    pub fn replica(&self, place: u16) -> (SocketAddr, SocketAddr) {
-        let peer = self.base_port + 2 * place;
+    pub fn replica(&self, index: u16) -> (SocketAddr, SocketAddr) {
+        let peer = self.base_port + 2 * index;
         (local(peer), local(peer + 1))
     }
 
@@ -314,16 +314,16 @@ impl DevSettings {
 
     /// Returns every address that must be free, with the flag that changes it.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
-        let replicas = (0..self.replicas).flat_map(|place| {
-            let (peer, http) = self.replica(place);
+        let replicas = (0..self.replicas).flat_map(|index| {
+            let (peer, http) = self.replica(index);
             [(peer, "--base-port"), (http, "--base-port")]
         });
         replicas.chain([(self.otlp(), "--otlp-port")])
     }
 }
 
-fn existing_replica_directory(layout: &Layout, place: u16) -> Option<PathBuf> {
-    Some(layout.replica(usize::from(place))).filter(|directory| directory.exists())
+fn existing_replica_directory(layout: &Layout, index: u16) -> Option<PathBuf> {
+    Some(layout.replica(usize::from(index))).filter(|directory| directory.exists())
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is called on an iterator of owned paths")]

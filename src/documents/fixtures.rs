@@ -59,9 +59,9 @@ pub fn finding_policy(name: &str) -> Policy {
     }
 }
 
-/// Returns evidence that the replica at index `place` signed two different reports for window 7.
-pub fn double_report(place: u16) -> Evidence {
-    let (replica, window) = (ReplicaIndex::new(place), WindowIndex::new(7));
+/// Returns evidence that the replica at index `index` signed two different reports for window 7.
+pub fn double_report(index: u16) -> Evidence {
+    let (replica, window) = (ReplicaIndex::new(index), WindowIndex::new(7));
     let signed = |missed| {
         let (signed_at, body) = (UnixMillis::ZERO, Digest::ZERO);
         let header = ReportHeader { replica, window, selection: None, missed, signed_at, body };
@@ -79,7 +79,7 @@ pub fn signed_envelope(document_type: &str, body: Vec<u8>, signers: &[SecretKey]
 }
 
 pub fn root() -> Root {
-    let owner = |place: usize| format!("owner-{place}");
+    let owner = |index: usize| format!("owner-{index}");
     let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
     Root {
         v: 1,
@@ -88,25 +88,25 @@ pub fn root() -> Root {
         replicas: replica_keys()
             .iter()
             .enumerate()
-            .map(|(place, key)| RootReplica {
+            .map(|(index, key)| RootReplica {
                 keyid: key.public().id(),
                 ed25519: raw(key),
-                owner: owner(place),
+                owner: owner(index),
                 address: None,
             })
             .collect(),
         owners: owner_keys()
             .iter()
             .enumerate()
-            .map(|(place, key)| RootOwner { name: owner(place), ed25519: raw(key) })
+            .map(|(index, key)| RootOwner { name: owner(index), ed25519: raw(key) })
             .collect(),
         operators: operator_keys()
             .iter()
             .zip([("ana", 0), ("bea", 1), ("bob", 1)])
-            .map(|(key, (name, place))| RootOperator {
+            .map(|(key, (name, index))| RootOperator {
                 name: name.to_owned(),
                 ed25519: raw(key),
-                owner: owner(place),
+                owner: owner(index),
             })
             .collect(),
         owner_threshold: 3,

@@ -123,8 +123,8 @@ impl Attributes {
     /// Returns the value of the attribute with this name.
     #[must_use]
     pub fn get<Name: Borrow<str> + ?Sized>(&self, name: &Name) -> Option<&AttributeValue> {
-        let place = self.0.list.binary_search_by(|(other, _)| other.as_str().cmp(name.borrow())).ok()?;
-        Some(&self.0.list[place].1)
+        let index = self.0.list.binary_search_by(|(other, _)| other.as_str().cmp(name.borrow())).ok()?;
+        Some(&self.0.list[index].1)
     }
 
     /// Returns whether an attribute with this name exists.
@@ -397,7 +397,9 @@ impl UnconfirmedSources {
 }
 
 impl MissedSources {
-    /// Returns a human-readable description of each thing that the report does not count for. Keep the wording: it is stored in `merged_windows.missed_sources` and printed as `missed` by `quorate plan explain -o jsonl`.
+    /// Returns a human-readable description of each thing that the report does not count for. Keep the
+    /// wording: it is stored in `merged_windows.missed_sources` and printed as `missed` by
+    /// `quorate plan explain -o jsonl`.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let unnamed = self.unnamed.map(|_| "sources that no policy names".to_owned());

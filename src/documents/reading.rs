@@ -65,12 +65,12 @@ impl Genesis {
     #[must_use]
     pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let further = |policy: &Policy| policy.condition.further_indicators().len();
-        let earlier = self.declarations().take_while(|(_, places)| places.start < policy);
+        let earlier = self.declarations().take_while(|(_, indices)| indices.start < policy);
         let earlier =
-            earlier.map(|(declared, places)| further(declared) * (places.end.min(policy) - places.start));
+            earlier.map(|(declared, indices)| further(declared) * (indices.end.min(policy) - indices.start));
         let begin = self.policies.len() + earlier.sum::<usize>();
         let count = self.policies.get(policy).map_or(0, further);
-        let places = std::iter::once(policy).chain(begin..begin + count);
-        places.map(|place| readings.get(place).copied().unwrap_or(IndicatorReading::Unknown)).collect()
+        let indices = std::iter::once(policy).chain(begin..begin + count);
+        indices.map(|index| readings.get(index).copied().unwrap_or(IndicatorReading::Unknown)).collect()
     }
 }

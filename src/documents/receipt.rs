@@ -348,11 +348,11 @@ mod tests {
     #[test]
     fn changing_any_byte_invalidates_a_receipt() {
         let envelope = signed_by_agent(RECEIPT_TYPE, receipt().to_bytes());
-        for place in 0..envelope.len() {
+        for index in 0..envelope.len() {
             for flip in [1, 0x20, 0x80] {
                 let mut changed = envelope.clone();
-                changed[place] ^= flip;
-                assert!(verify(&changed).is_err(), "byte {place} xor {flip:#x}");
+                changed[index] ^= flip;
+                assert!(verify(&changed).is_err(), "byte {index} xor {flip:#x}");
             }
         }
     }

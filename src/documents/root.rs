@@ -754,10 +754,10 @@ mod tests {
     #[test]
     fn changing_any_byte_invalidates_a_root() {
         let envelope = signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()[..3]);
-        for place in 0..envelope.len() {
+        for index in 0..envelope.len() {
             let mut changed = envelope.clone();
-            changed[place] ^= 1;
-            assert!(VerifiedRoot::first(&changed).is_err(), "byte {place}");
+            changed[index] ^= 1;
+            assert!(VerifiedRoot::first(&changed).is_err(), "byte {index}");
         }
     }
 }

@@ -218,7 +218,7 @@ impl VerifiedEvidence {
         Self::verify_at(evidence, None, committee)
     }
 
-    /// Verifies evidence. If `place` is given, it checks only the signature at that index in a proposal's
+    /// Verifies evidence. If `index` is given, it checks only the signature at that index in a proposal's
     /// certificates.
     ///
     /// The accuser must then locate the invalid signature, so bogus evidence costs at most two signature
@@ -228,7 +228,7 @@ impl VerifiedEvidence {
     /// The same as [`Self::verify`].
     pub fn verify_at(
         evidence: Evidence,
-        place: Option<u16>,
+        index: Option<u16>,
         committee: &Committee,
     ) -> Result<Self, EvidenceError> {
         let EvidenceClaim { offender, kind, slot } = EvidenceClaim::of(&evidence, committee)?;
@@ -242,7 +242,7 @@ impl VerifiedEvidence {
             Evidence::InvalidCertificate { proposal, certificates, .. } => {
                 check(proposal)?;
                 if is_entitled(&evidence, committee) {
-                    check_invalid(certificates, place, committee)?;
+                    check_invalid(certificates, index, committee)?;
                 }
             }
         }
@@ -593,15 +593,15 @@ fn proposal_view(
     Ok(proposal.view)
 }
 
-/// Succeeds if one of a proposal's certificates is invalid. Checks only the signature at index `place` if it
+/// Succeeds if one of a proposal's certificates is invalid. Checks only the signature at index `index` if it
 /// is given, and otherwise all signatures.
 fn check_invalid(
     certificates: &[u8],
-    place: Option<u16>,
+    index: Option<u16>,
     committee: &Committee,
 ) -> Result<(), EvidenceError> {
     let Some(signatures) = signatures_to_verify(certificates, committee)? else { return Ok(()) };
-    let (first, most) = place.map_or((0, usize::MAX), |place| (usize::from(place), 1));
+    let (first, most) = index.map_or((0, usize::MAX), |index| (usize::from(index), 1));
     let mut looked_at = signatures.iter().skip(first).take(most);
     if looked_at.all(|signed| signed.verifies(committee)) {
         return Err(EvidenceError::CertificatesVerify);
@@ -618,8 +618,8 @@ fn check_invalid(
 pub fn false_signature(evidence: &Evidence, committee: &Committee) -> Option<u16> {
     let Evidence::InvalidCertificate { certificates, .. } = evidence else { return None };
     let Some(signatures) = signatures_to_verify(certificates, committee).ok()? else { return Some(0) };
-    let place = signatures.iter().position(|signed| !signed.verifies(committee))?;
-    u16::try_from(place).ok()
+    let index = signatures.iter().position(|signed| !signed.verifies(committee))?;
+    u16::try_from(index).ok()
 }
 
 /// Returns the distinct signatures to verify in a proposal's certificates, or `None` if the certificates are

@@ -621,11 +621,11 @@ mod tests {
     #[test]
     fn changing_any_byte_of_a_request_fails_verification() {
         let envelope = stop().sign(&operator_keys()[0]).to_json();
-        for place in 0..envelope.len() {
+        for index in 0..envelope.len() {
             for flip in [1, 0x20, 0x80] {
                 let mut changed = envelope.clone();
-                changed[place] ^= flip;
-                assert!(verify(&changed).is_err(), "byte {place} xor {flip:#x}");
+                changed[index] ^= flip;
+                assert!(verify(&changed).is_err(), "byte {index} xor {flip:#x}");
             }
         }
     }

@@ -184,8 +184,8 @@ fn record_name_flaws(
     flaws: &mut Flaws,
 ) {
     let key = |dataset: &Dataset, name: &str| {
-        let place = if is_of_rules_3 { names::server(&dataset.namespace) } else { &dataset.namespace };
-        (place.to_owned(), name.to_lowercase())
+        let index = if is_of_rules_3 { names::server(&dataset.namespace) } else { &dataset.namespace };
+        (index.to_owned(), name.to_lowercase())
     };
     let folded: BTreeMap<_, _> = spellings.keys().map(|it| (key(it, &it.name), *it)).collect();
     for (dataset, spellings) in spellings {
@@ -205,18 +205,18 @@ fn record_name_flaws(
 
 fn link_upstream_accesses(accesses: &mut [DatasetAccess<'_>], order: &RunOrder<'_>) {
     let mut by_workflow: BTreeMap<NameHash, Vec<usize>> = BTreeMap::new();
-    for place in 0..accesses.len() {
-        let later = &accesses[place];
+    for index in 0..accesses.len() {
+        let later = &accesses[index];
         let Some(workflow) = later.run.facts.parent else { continue };
         let earlier = by_workflow.entry(workflow).or_default();
         let mut nearest = earlier.iter().rev().take(MAX_EARLIER).map(|first| (*first, &accesses[*first]));
         let opening = nearest.find_map(|(first, it)| {
             Some((first, it.combine_with_later(later).filter(|_| order.is_before(it.run, later.run))?))
         });
-        earlier.push(place);
+        earlier.push(index);
         if let Some((first, opening)) = opening {
             accesses[first].is_refilled = opening.own.write.is_some();
-            accesses[place].opening = Some(opening);
+            accesses[index].opening = Some(opening);
         }
     }
 }

@@ -103,17 +103,17 @@ fn graph<'a>(
     let awaited = running.values().flat_map(|sensor| awaits(sensor));
     let mut holding_up: BTreeMap<&str, BTreeSet<usize>> =
         awaited.map(|job| (job.as_str(), BTreeSet::new())).collect();
-    for (place, WaitNode { claim, .. }) in nodes.iter().enumerate() {
+    for (index, WaitNode { claim, .. }) in nodes.iter().enumerate() {
         for name in claim.downstream.iter().chain([&claim.job]).flat_map(|job| enclosing(job)) {
-            if let Some(places) = holding_up.get_mut(name) {
-                places.insert(place);
+            if let Some(indices) = holding_up.get_mut(name) {
+                indices.insert(index);
             }
         }
     }
-    for (place, node) in nodes.iter_mut().enumerate() {
+    for (index, node) in nodes.iter_mut().enumerate() {
         let awaited = node.sensor.into_iter().flat_map(awaits).flat_map(|job| &holding_up[job.as_str()]);
         // A sensor that names its own workflow waits for an earlier run of it.
-        node.waits_for.extend(awaited.filter(|other| **other != place));
+        node.waits_for.extend(awaited.filter(|other| **other != index));
     }
     nodes
 }
@@ -155,11 +155,11 @@ fn build_hazard(
     let pool = Dataset { namespace: asked.run.namespace.clone(), name };
     let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
     let (mut next, mut shown) = (vec![first], BTreeSet::new());
-    while let Some(place) = next.pop().filter(|_| shown.len() < MAX_SHOWN) {
-        if !shown.insert(place) {
+    while let Some(index) = next.pop().filter(|_| shown.len() < MAX_SHOWN) {
+        if !shown.insert(index) {
             continue;
         }
-        let WaitNode { pool: PoolSnapshot { name, slots, .. }, claim, sensor, waits_for } = &nodes[place];
+        let WaitNode { pool: PoolSnapshot { name, slots, .. }, claim, sensor, waits_for } = &nodes[index];
         next.extend(waits_for.intersection(stuck));
         if let Some(sensor) = sensor {
             let what = format!(

@@ -120,8 +120,8 @@ impl Hazard {
     }
 }
 
-fn letter(place: usize) -> String {
-    ('A'..='Z').nth(place).map_or_else(|| (place + 1).to_string(), String::from)
+fn letter(index: usize) -> String {
+    ('A'..='Z').nth(index).map_or_else(|| (index + 1).to_string(), String::from)
 }
 
 impl fmt::Display for Hazard {
@@ -132,10 +132,10 @@ impl fmt::Display for Hazard {
         };
         let confidence = <&str>::from(self.confidence);
         writeln!(f, "{kind}, {confidence}: {}", self.dataset)?;
-        for (place, HazardRun { job, run_id }) in self.runs.iter().enumerate() {
+        for (index, HazardRun { job, run_id }) in self.runs.iter().enumerate() {
             match run_id {
-                Some(id) => writeln!(f, "  {}  {job}, run {id}", letter(place))?,
-                None => writeln!(f, "  {}  {job}, not started", letter(place))?,
+                Some(id) => writeln!(f, "  {}  {job}, run {id}", letter(index))?,
+                None => writeln!(f, "  {}  {job}, not started", letter(index))?,
             }
         }
         for TimelineEntry { at_ms, run, what } in &self.timeline {

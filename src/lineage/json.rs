@@ -35,8 +35,8 @@ impl<'a> Json<'a> {
     pub(crate) fn fields<const N: usize>(self, names: [&str; N]) -> [Self; N] {
         let mut found = [Self::default(); N];
         self.each(&mut |name, value| {
-            if let Some(place) = names.iter().position(|wanted| *wanted == name) {
-                found[place] = value;
+            if let Some(index) = names.iter().position(|wanted| *wanted == name) {
+                found[index] = value;
             }
         });
         found

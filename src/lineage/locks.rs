@@ -93,18 +93,18 @@ struct Clocks<'a> {
 
 impl Clocks<'_> {
     fn of(&mut self, run: NameHash) -> &mut (usize, VectorClock) {
-        let place = self.runs.len();
+        let index = self.runs.len();
         self.runs
             .entry(run)
-            .or_insert_with(|| (place, VectorClock((0..=place).map(|it| u32::from(it == place)).collect())))
+            .or_insert_with(|| (index, VectorClock((0..=index).map(|it| u32::from(it == index)).collect())))
     }
 
     /// Returns a run's clock for another clock to join, then advances it so that the run's later steps are
     /// not covered.
     fn publish(&mut self, run: NameHash) -> VectorClock {
-        let (place, clock) = self.of(run);
+        let (index, clock) = self.of(run);
         let published = clock.clone();
-        clock.0[*place] += 1;
+        clock.0[*index] += 1;
         published
     }
 
@@ -147,21 +147,21 @@ pub(crate) fn find(
     let mut checker =
         Checker { runs, since, unclear: find_ambiguous_runs(&steps, flaws), clocks, held, nested, found };
     let mut edges = forks_and_joins(&steps, runs).into_iter().peekable();
-    for (place, step) in steps.iter().enumerate() {
-        let mut make_capacity = |clocks: &mut Clocks<'_>, run| {
+    for (index, step) in steps.iter().enumerate() {
+        let mut free_capacity = |clocks: &mut Clocks<'_>, run| {
             if clocks.runs.len() >= MAX_RUNS && !clocks.runs.contains_key(&run) {
                 flaws.note(Flaw::TooManyAtOnce, &step.event.run);
                 *clocks = Clocks::default();
             }
         };
-        while let Some((_, _, from, to)) = edges.next_if(|edge| edge.0 <= place) {
-            make_capacity(&mut checker.clocks, to);
+        while let Some((_, _, from, to)) = edges.next_if(|edge| edge.0 <= index) {
+            free_capacity(&mut checker.clocks, to);
             if checker.clocks.runs.contains_key(&from) {
                 let clock = checker.clocks.publish(from);
                 checker.clocks.of(to).1.join(&clock);
             }
         }
-        make_capacity(&mut checker.clocks, step.run);
+        free_capacity(&mut checker.clocks, step.run);
         checker.process_step(*step);
     }
     checker.found.into_values().flat_map(BTreeMap::into_values).collect()
@@ -174,8 +174,8 @@ fn forks_and_joins(
     runs: &Runs,
 ) -> BTreeSet<(usize, UnixMillis, NameHash, NameHash)> {
     let mut spans: BTreeMap<NameHash, (usize, usize)> = BTreeMap::new();
-    for (place, step) in steps.iter().enumerate() {
-        spans.entry(step.run).or_insert((place, place)).1 = place;
+    for (index, step) in steps.iter().enumerate() {
+        spans.entry(step.run).or_insert((index, index)).1 = index;
     }
     let mut edges = BTreeSet::new();
     for (key, (first, last)) in spans {
@@ -204,9 +204,9 @@ fn find_ambiguous_runs<'a>(
         *known = known.and(until);
     };
     let instant = |step: &ProgramStep<'_>| (step.event.nanos, step.event.sequence, step.run);
-    for (place, step) in steps.iter().enumerate() {
+    for (index, step) in steps.iter().enumerate() {
         if step.event.exclusion != Exclusion::None
-            || (place > 0 && instant(&steps[place - 1]) == instant(step))
+            || (index > 0 && instant(&steps[index - 1]) == instant(step))
         {
             mark(step.event, None);
         }
@@ -229,9 +229,9 @@ fn find_ambiguous_runs<'a>(
 
 impl<'a> Checker<'a> {
     fn process_step(&mut self, step: ProgramStep<'a>) {
-        let (place, clock) = self.clocks.of(step.run);
+        let (index, clock) = self.clocks.of(step.run);
         let held = self.held.entry(step.run).or_default();
-        let done = ClockedStep { step, held: held.clone(), tick: clock.0[*place] };
+        let done = ClockedStep { step, held: held.clone(), tick: clock.0[*index] };
         let own = held.iter().rposition(|lock| lock.resource == step.resource);
         match step.operation {
             StepOperation::Acquire => {

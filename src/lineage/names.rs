@@ -158,7 +158,7 @@ fn usual_host(scheme: &str, host: &str, default_port: &str) -> String {
         "fabric-warehouse" => {
             let host = host.replace(',', ":");
             let is_zone =
-                |(place, label): &(usize, &str)| *place == 1 && label.len() == 3 && label.starts_with('z');
+                |(index, label): &(usize, &str)| *index == 1 && label.len() == 3 && label.starts_with('z');
             let labels = host.trim_end_matches(":1433").split('.').enumerate().filter(|it| !is_zone(it));
             Vec::from_iter(labels.map(|(_, label)| label)).join(".")
         }
@@ -190,8 +190,8 @@ fn normalize_name(namespace: String, name: &str) -> Name {
         Style::LowerTable => unquoted(name).to_lowercase(),
         // Every second piece is inside quotes.
         Style::UpperTable => {
-            let piece = |(place, text): (usize, &str)| {
-                if place % 2 == 0 { text.to_uppercase() } else { text.to_owned() }
+            let piece = |(index, text): (usize, &str)| {
+                if index % 2 == 0 { text.to_uppercase() } else { text.to_owned() }
             };
             name.split('"').enumerate().map(piece).collect()
         }

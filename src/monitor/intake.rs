@@ -50,8 +50,8 @@ pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 /// heartbeat timeout and bodies in flight.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 
-/// The minimum stall threshold. A process that stalls for longer than the threshold, normally half a window, counts as not listening.
-/// Requests survive a shorter stall.
+/// The minimum stall threshold. A process that stalls for longer than the threshold, normally half a window,
+/// counts as not listening. Requests survive a shorter stall.
 const MIN_STALL_THRESHOLD: Millis = Millis::from_secs(2);
 
 /// How long OpenTelemetry exporters wait for a response by default.
@@ -489,8 +489,8 @@ impl Monitor {
     pub fn note_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let before = self.running_at.replace(now).unwrap_or(now);
-        let is_stall =
-            now.since(before) > Millis::new(window.as_millis() / 2).clamp(MIN_STALL_THRESHOLD, EXPORT_TIMEOUT);
+        let is_stall = now.since(before)
+            > Millis::new(window.as_millis() / 2).clamp(MIN_STALL_THRESHOLD, EXPORT_TIMEOUT);
         // Under rules 1, recording this loss would invalidate whole reports.
         if is_stall && rules.reports_name_missed_sources() {
             self.coverage.record(LossScope::All, LossCause::NotListening, before.minus(window), now);

@@ -49,19 +49,19 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
     /// duplicate, or if the set is full and the sample is older than all others.
     pub(crate) fn add(&mut self, time: UnixNanos, value: V, limit: usize) -> isize {
         let sample = (time, value);
-        let place = match self.newest.back() {
+        let index = match self.newest.back() {
             Some(last) if *last >= sample => match self.newest.binary_search(&sample) {
                 Ok(_) => return 0,
-                Err(place) => place,
+                Err(index) => index,
             },
             Some(_) | None => self.newest.len(),
         };
         let gained = sample.1.weight().cast_signed();
         if self.newest.len() < limit {
-            self.newest.insert(place, sample);
+            self.newest.insert(index, sample);
             return gained;
         }
-        let Some(before) = place.checked_sub(1) else {
+        let Some(before) = index.checked_sub(1) else {
             return 0;
         };
         let oldest = self.newest.pop_front().map_or(0, |(_, oldest)| oldest.weight().cast_signed());

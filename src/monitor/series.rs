@@ -125,9 +125,9 @@ impl SeriesIndex {
         (own.forgotten, own.quota) = (self.forgotten, self.quota);
         let is_its =
             |entry: &Option<SeriesEntry>| entry.as_ref().is_some_and(|entry| entry.key.source == *source);
-        let places: Vec<SeriesId> =
+        let indices: Vec<SeriesId> =
             (0..).map(SeriesId).zip(&self.entries).filter(|(_, e)| is_its(e)).map(|(id, _)| id).collect();
-        for id in places {
+        for id in indices {
             if let Some(entry) = self.remove_entry(id) {
                 moved.insert(id, own.put(entry));
             }
@@ -187,8 +187,8 @@ impl SeriesIndex {
     fn put(&mut self, entry: SeriesEntry) -> SeriesId {
         let id = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
-            let place = u32::try_from(self.entries.len() - 1);
-            SeriesId(place.expect("sources and their series are bounded far below 2^32"))
+            let index = u32::try_from(self.entries.len() - 1);
+            SeriesId(index.expect("sources and their series are bounded far below 2^32"))
         });
         self.by_fingerprint.entry(entry.fingerprint).or_default().push(id);
         self.identities += entry.identity.len();
@@ -201,9 +201,9 @@ impl SeriesIndex {
         let entry = self.entries.get_mut(id.0 as usize).and_then(Option::take)?;
         self.free.push(id);
         self.identities -= entry.identity.len();
-        if let Some(places) = self.by_fingerprint.get_mut(&entry.fingerprint) {
-            places.retain(|place| *place != id);
-            if places.is_empty() {
+        if let Some(indices) = self.by_fingerprint.get_mut(&entry.fingerprint) {
+            indices.retain(|index| *index != id);
+            if indices.is_empty() {
                 self.by_fingerprint.remove(&entry.fingerprint);
             }
         }
@@ -262,8 +262,8 @@ impl SeriesIndex {
 
     /// Returns the IDs of the series that match the predicate.
     pub(crate) fn ids_where(&self, holds: impl Fn(&SeriesEntry) -> bool) -> Vec<SeriesId> {
-        let places = (0..).map(SeriesId).zip(&self.entries);
-        places.filter(|(_, e)| e.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
+        let indices = (0..).map(SeriesId).zip(&self.entries);
+        indices.filter(|(_, e)| e.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
     }
 
     /// Removes a series. `newest_start` is the start time of its newest stream.

@@ -278,7 +278,7 @@ fn streams_of_finished_tasks_are_evicted_after_an_hour_and_not_counted_again() {
 fn a_series_with_two_kinds_has_one_reported_and_one_counted_as_omitted() {
     let samples = [("m", cumulative(at(0), 1_000, 3)), ("m", level(2_000, 8))];
     for order in [[0, 1], [1, 0]] {
-        let closed = &closed(&order.map(|place: usize| samples[place].clone()), 1)[0];
+        let closed = &closed(&order.map(|index: usize| samples[index].clone()), 1)[0];
         assert_eq!(closed.left_out, 1, "the omitted series is counted");
         assert!(matches!(closed.summary.series.get(&series("m")), Some(SeriesSummary::Level { .. })));
     }

@@ -528,8 +528,8 @@ fn source_owners<'a>(policy: &Policy, facts: &CheckContext<'a>) -> Option<Vec<&'
         received.push(next.name.as_str());
         for selector in next.selectors() {
             let source = selector.source.as_ref()?;
-            let place = snapshot.genesis.sources.binary_search_by(|bound| bound.id.cmp(source)).ok()?;
-            owners.push(snapshot.genesis.sources.get(place)?.owner.as_str());
+            let index = snapshot.genesis.sources.binary_search_by(|bound| bound.id.cmp(source)).ok()?;
+            owners.push(snapshot.genesis.sources.get(index)?.owner.as_str());
         }
         if let Condition::Expression { expression, .. } = &next.condition {
             for (_, name) in expression.referenced_policies() {

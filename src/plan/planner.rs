@@ -164,8 +164,8 @@ impl<'a> CyclePlanner<'a> {
     fn claim_target(&mut self, target: &TargetId, by: &'a Policy) {
         self.claimed_targets.insert(target.clone(), by);
         let changed = self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notice(state));
-        if let Some(place) = changed.and_then(|(target, _)| self.snapshot.genesis.target_index(target)) {
-            self.changing.set(self.snapshot.genesis, place, true);
+        if let Some(index) = changed.and_then(|(target, _)| self.snapshot.genesis.target_index(target)) {
+            self.changing.set(self.snapshot.genesis, index, true);
         }
     }
 
@@ -353,7 +353,7 @@ impl<'a> CyclePlanner<'a> {
         let genesis = self.snapshot.genesis;
         let too_many = genesis
             .target_index(&action.target)
-            .and_then(|place| self.changing.exceeded_limit(genesis, policy, place));
+            .and_then(|index| self.changing.exceeded_limit(genesis, policy, index));
         too_many.map_or(Ok(()), |(others, most)| Err(HoldReason::TooManyChanging { others, most }))
     }
 

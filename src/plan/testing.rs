@@ -190,7 +190,7 @@ pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
         now: NOW,
         window: WindowIndex::new(180),
         finality: Finality::Confirmed,
-        reporters: (0..4).map(|place| (ReplicaIndex::new(place), MissedSamples::Nothing)).collect(),
+        reporters: (0..4).map(|index| (ReplicaIndex::new(index), MissedSamples::Nothing)).collect(),
         readings: genesis.policies.iter().map(|_| IndicatorReading::Fresh(value(37))).collect(),
         targets,
         stopped: BTreeMap::new(),

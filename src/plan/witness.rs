@@ -141,7 +141,7 @@ mod tests {
             let named = witnesses
                 .iter()
                 .zip(0..)
-                .map(|(from, place)| policy_reading_from(&format!("w{place}"), *from));
+                .map(|(from, index)| policy_reading_from(&format!("w{index}"), *from));
             let mut policies: Vec<Policy> = named.collect();
             let mut action = acting.action.take().expect("it acts");
             action.witnesses = policies.iter().map(|witness| witness.name.clone()).collect();

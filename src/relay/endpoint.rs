@@ -46,8 +46,8 @@ use quorate_runtime::clock::wall_clock;
 
 const LOG_TARGET: &str = "quorate::relay::door";
 
-/// The maximum bytes of bodies from one tenant (the clients whose tokens permit the same sources) that are being read, decoded or written at once: 16 bodies of the
-/// maximum size.
+/// The maximum bytes of bodies from one tenant (the clients whose tokens permit the same sources) that are
+/// being read, decoded or written at once: 16 bodies of the maximum size.
 const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
 
 #[derive(Debug, Default)]
@@ -76,7 +76,8 @@ impl RelayEndpoint {
         Self { origins, ..Self::with_capacity(writer, carried, MAX_BODIES_BYTES) }
     }
 
-    /// Creates an endpoint that holds at most `bytes` bytes of request bodies in memory per tenant, and twice that in total.
+    /// Creates an endpoint that holds at most `bytes` bytes of request bodies in memory per tenant, and twice
+    /// that in total.
     pub(crate) fn with_capacity(writer: QueueWriter, delivery: SharedDeliveryState, bytes: usize) -> Self {
         let memory_permits = reading::memory_budget(bytes);
         Self {

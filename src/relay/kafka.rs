@@ -348,11 +348,11 @@ impl TopicReader {
 
     fn ingest_record(&mut self, record: &BorrowedMessage<'_>) {
         let Some(body) = record.payload() else { return };
-        let place = format!("partition {}, offset {}", record.partition(), record.offset());
+        let index = format!("partition {}, offset {}", record.partition(), record.offset());
         let written =
             record.timestamp().to_millis().and_then(|at| u64::try_from(at).ok()).map(UnixMillis::new);
         if written.is_some_and(|at| wall_clock().since(at) > self.max_age) {
-            return self.skip(&format!("{place}: it is older than --max-age"));
+            return self.skip(&format!("{index}: it is older than --max-age"));
         }
         self.wait_for_in_flight(MAX_IN_FLIGHT - 1);
         let (endpoint, ending, body) =
@@ -371,8 +371,8 @@ impl TopicReader {
                         tokio::time::sleep(POLL).await;
                     }
                     status => {
-                        let output = to_bytes(answer.into_body(), REFUSAL_BYTES).await.unwrap_or_default();
-                        return Some(format!("{place}: {status}: {}", output.escape_ascii()));
+                        let response = to_bytes(answer.into_body(), REFUSAL_BYTES).await.unwrap_or_default();
+                        return Some(format!("{index}: {status}: {}", response.escape_ascii()));
                     }
                 }
             }

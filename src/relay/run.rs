@@ -202,9 +202,9 @@ impl Relay {
             self.status_source.config.max_age,
             self.shutdown.subscribe(),
         );
-        let (edge, ended) = reading.map_err(RelayError::Thread)?;
+        let (breaker, ended) = reading.map_err(RelayError::Thread)?;
         self.senders.spawn(async { drop(ended.await) });
-        self.status_source.topic = Some(edge);
+        self.status_source.topic = Some(breaker);
         Ok(())
     }
 
@@ -289,7 +289,7 @@ impl RelayStatusSource {
     pub(crate) fn dependencies(&self) -> Vec<DependencyStatus> {
         self.senders
             .iter()
-            .map(|(_, edge)| edge)
+            .map(|(_, breaker)| breaker)
             .chain(&self.topic)
             .map(SharedCircuitBreaker::status)
             .collect()
@@ -298,7 +298,7 @@ impl RelayStatusSource {
     pub(crate) fn status(&self) -> RelayStatus {
         let (now, queue) = (wall_clock(), self.writer.status());
         let senders = self.config.replicas.iter().zip(&*self.senders).zip(&queue.lanes);
-        let replica = |((replica, (window, edge)), sender): (
+        let replica = |((replica, (window, breaker)), sender): (
             (&RelayDestination, &(SharedSenderState, SharedCircuitBreaker)),
             &ReplicaQueueStatus,
         )| {
@@ -308,7 +308,7 @@ impl RelayStatusSource {
                 name: replica.name.clone(),
                 address: replica.address.clone(),
                 reach: view.reach,
-                next_try_ms: edge.status().next_try_ms,
+                next_try_ms: breaker.status().next_try_ms,
                 trouble: view.last_error,
                 lag,
                 lag_ms: lag.oldest_at.map_or(0, |at| now.since(at).as_millis()),

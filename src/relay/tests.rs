@@ -91,7 +91,7 @@ fn without_heartbeats<S: Clone + Send + Sync + 'static>() -> Router<S> {
 }
 
 fn config<const N: usize>(directory: &Path, addresses: [String; N]) -> RelayConfig {
-    let named = |(place, address)| RelayDestination { name: format!("r{place}"), address };
+    let named = |(index, address)| RelayDestination { name: format!("r{index}"), address };
     RelayConfig {
         replicas: addresses.into_iter().enumerate().map(named).collect(),
         folder: directory.to_owned(),

@@ -187,9 +187,9 @@ mod tests {
     }
 
     fn links(ahead: &[Option<i64>]) -> LinksStatus {
-        let peers = (1u16..).zip(ahead).map(|(place, ahead)| LinkStatus {
+        let peers = (1u16..).zip(ahead).map(|(index, ahead)| LinkStatus {
             clock_ahead_ms: *ahead,
-            ..LinkStatus::new(ReplicaIndex::new(place), "r:1")
+            ..LinkStatus::new(ReplicaIndex::new(index), "r:1")
         });
         LinksStatus { peers: peers.collect(), ..LinksStatus::default() }
     }

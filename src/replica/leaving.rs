@@ -61,9 +61,9 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
     let (cluster, epoch) = (next.committee().cluster(), next.committee().epoch());
     let ended = epoch.previous().unwrap_or(Epoch::ZERO);
     let (mut started, mut awaited) = (JoinSet::new(), BTreeSet::new());
-    for ((place, key), replica) in next.committee().iter().zip(&next.root().replicas) {
+    for ((index, key), replica) in next.committee().iter().zip(&next.root().replicas) {
         let (key, secret, address) = (*key, secret.clone(), replica.address.clone().unwrap_or_default());
-        let name = format!("{place} at {address}");
+        let name = format!("{index} at {address}");
         awaited.insert(name.clone());
         started.spawn(async move {
             while !matches!(ask_how_it_ended(cluster, ended, &secret, (key, &address)).await, Ok(Some(_))) {

@@ -583,7 +583,7 @@ fn encode_health(
     encoder: &mut DescriptorEncoder<'_>,
     status: &StatusSnapshot,
 ) -> Result<(), std::fmt::Error> {
-    let help = "1 for the replica's current service level";
+    let help = "1 for the replica's current health level";
     let mut works = encoder.encode_descriptor("works", help, None, MetricType::Gauge)?;
     for word in ServiceLevel::ALL {
         let labels = [("word", word.as_str())];

@@ -55,8 +55,8 @@ impl PaceLog {
         let commands = block.payload().commands();
         self.second(now).commands += commands.len() as u64;
         for command in commands {
-            let place = self.submitted.iter().position(|(digest, _)| *digest == command.digest());
-            if let Some((_, at)) = place.and_then(|place| self.submitted.remove(place)) {
+            let index = self.submitted.iter().position(|(digest, _)| *digest == command.digest());
+            if let Some((_, at)) = index.and_then(|index| self.submitted.remove(index)) {
                 push_sample(&mut self.second(now).commits, now.since(at));
             }
         }

@@ -204,9 +204,9 @@ impl StatePublisher {
 
     /// Publishes the last known state of one target.
     fn publish_belief(&self, target: &TargetId, state: &ReplicatedState) {
-        let Some(place) = state.genesis().target_index(target) else { return };
+        let Some(index) = state.genesis().target_index(target) else { return };
         self.beliefs.send_modify(|beliefs| {
-            if let Some((kept, belief)) = Arc::make_mut(beliefs).get_mut(place).zip(state.belief(place)) {
+            if let Some((kept, belief)) = Arc::make_mut(beliefs).get_mut(index).zip(state.belief(index)) {
                 *kept = belief;
             }
         });
@@ -229,5 +229,5 @@ impl StatePublisher {
 }
 
 fn all_beliefs(state: &ReplicatedState) -> Vec<Belief> {
-    (0..).map_while(|place| state.belief(place)).collect()
+    (0..).map_while(|index| state.belief(index)).collect()
 }

@@ -210,9 +210,9 @@ impl ReplicaTasks {
             refused: published.refused().clone(),
             journal: config.data_dir.clone(),
         };
-        let edges = store.as_ref().map(|store: &StoreChannels| store.breaker.clone()).into_iter();
+        let dependencies = store.as_ref().map(|store: &StoreChannels| store.breaker.clone()).into_iter();
         let outside = ExternalState::new(
-            edges.chain(lasting.tracer.circuit_breaker()),
+            dependencies.chain(lasting.tracer.circuit_breaker()),
             &agent_api,
             &listener,
             &member.root,

@@ -160,13 +160,13 @@ mod tests {
                 (if goes_wrong { window } else { window % 7 }, goes_wrong && window > 2_150);
             consensus.syncs += 10;
             consensus.sync_time += Duration::from_millis(if is_late { 900 } else { 20 });
-            let link = |place: u16| {
-                let peer = ReplicaIndex::new(place);
+            let link = |index: u16| {
+                let peer = ReplicaIndex::new(index);
                 consensus.observed.add(peer, ConductCounter::VotesAwaited, 10);
                 consensus.observed.add(
                     peer,
                     ConductCounter::VoteDelayMs,
-                    if is_late && place == 2 { 1_200 } else { 30 },
+                    if is_late && index == 2 { 1_200 } else { 30 },
                 );
                 let (round_trip, clock_ahead_ms) =
                     (Some(Duration::from_millis(8)), Some(-i64::from(worn / 4)));

@@ -278,46 +278,49 @@ mod tests {
 
     #[test]
     fn attempts_in_flight_are_limited_and_concurrent_failures_count_once() {
-        let mut edge = CircuitBreaker::new(LIMITS);
-        assert_eq!((edge.state(), edge.since()), (DependencyState::Untried, None));
-        let mut attempts: Vec<_> = std::iter::from_fn(|| edge.try_start(|| at(0))).collect();
+        let mut breaker = CircuitBreaker::new(LIMITS);
+        assert_eq!((breaker.state(), breaker.since()), (DependencyState::Untried, None));
+        let mut attempts: Vec<_> = std::iter::from_fn(|| breaker.try_start(|| at(0))).collect();
         assert_eq!(attempts.len(), 3);
-        assert!(!edge.record_success(attempts.pop().expect("there are three"), || at(10)));
-        assert_eq!((edge.state(), edge.since()), (DependencyState::Up, Some(at(10))));
+        assert!(!breaker.record_success(attempts.pop().expect("there are three"), || at(10)));
+        assert_eq!((breaker.state(), breaker.since()), (DependencyState::Up, Some(at(10))));
         for attempt in attempts {
-            edge.record_failure(attempt, at(20), None, 0);
+            breaker.record_failure(attempt, at(20), None, 0);
         }
-        assert_eq!((edge.state(), edge.since(), edge.counts()), (DependencyState::Away, Some(at(20)), (3, 2)));
-        assert_eq!(edge.remaining_backoff(at(20)), at(80), "two concurrent failures count as one");
+        assert_eq!(
+            (breaker.state(), breaker.since(), breaker.counts()),
+            (DependencyState::Away, Some(at(20)), (3, 2))
+        );
+        assert_eq!(breaker.remaining_backoff(at(20)), at(80), "two concurrent failures count as one");
     }
 
     #[test]
     fn only_one_probe_is_in_flight_at_a_time() {
-        let mut edge = CircuitBreaker::new(LIMITS);
-        let first = edge.try_start(|| at(0)).expect("the first attempt is allowed");
-        edge.record_failure(first, at(0), None, 0);
-        assert!(edge.try_start(|| at(79)).is_none());
-        let probe = edge.try_start(|| at(80)).expect("the backoff has expired");
-        assert_eq!(edge.state(), DependencyState::Probing);
-        assert!(edge.try_start(|| at(9_000)).is_none());
-        edge.cancelled(&probe);
-        let probe = edge.try_start(|| at(9_000)).expect("the previous probe was cancelled");
-        edge.record_failure(probe, at(9_000), None, 0);
-        assert_eq!((edge.remaining_backoff(at(9_000)), edge.since()), (at(160), Some(at(0))));
-        edge.wake(at(9_001));
-        let probe = edge.try_start(|| at(9_001)).expect("the backoff was ended early");
-        assert!(edge.record_success(probe, || at(9_002)), "the dependency was down");
-        assert_eq!((edge.state(), edge.since()), (DependencyState::Up, Some(at(9_002))));
-        assert!(edge.try_start(|| at(9_002)).is_some() && edge.try_start(|| at(9_002)).is_some());
+        let mut breaker = CircuitBreaker::new(LIMITS);
+        let first = breaker.try_start(|| at(0)).expect("the first attempt is allowed");
+        breaker.record_failure(first, at(0), None, 0);
+        assert!(breaker.try_start(|| at(79)).is_none());
+        let probe = breaker.try_start(|| at(80)).expect("the backoff has expired");
+        assert_eq!(breaker.state(), DependencyState::Probing);
+        assert!(breaker.try_start(|| at(9_000)).is_none());
+        breaker.cancelled(&probe);
+        let probe = breaker.try_start(|| at(9_000)).expect("the previous probe was cancelled");
+        breaker.record_failure(probe, at(9_000), None, 0);
+        assert_eq!((breaker.remaining_backoff(at(9_000)), breaker.since()), (at(160), Some(at(0))));
+        breaker.wake(at(9_001));
+        let probe = breaker.try_start(|| at(9_001)).expect("the backoff was ended early");
+        assert!(breaker.record_success(probe, || at(9_002)), "the dependency was down");
+        assert_eq!((breaker.state(), breaker.since()), (DependencyState::Up, Some(at(9_002))));
+        assert!(breaker.try_start(|| at(9_002)).is_some() && breaker.try_start(|| at(9_002)).is_some());
     }
 
     /// Checks the module's invariant with a dependency that is down for an hour.
     #[test]
     fn a_dependency_that_never_responds_is_retried_rarely() {
-        let (mut edge, mut tried) = (CircuitBreaker::new(LIMITS), Vec::new());
+        let (mut breaker, mut tried) = (CircuitBreaker::new(LIMITS), Vec::new());
         for time in (0..3_600_000).step_by(10) {
-            if let Some(attempt) = edge.try_start(|| at(time)) {
-                edge.record_failure(attempt, at(time), None, time.wrapping_mul(7_919));
+            if let Some(attempt) = breaker.try_start(|| at(time)) {
+                breaker.record_failure(attempt, at(time), None, time.wrapping_mul(7_919));
                 tried.push(time);
             }
         }

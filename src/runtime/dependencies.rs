@@ -142,24 +142,25 @@ impl SharedCircuitBreaker {
 /// Returns an error if the encoder cannot write.
 pub fn encode_dependency_metrics(
     encoder: &mut DescriptorEncoder<'_>,
-    edges: &[DependencyStatus],
+    dependencies: &[DependencyStatus],
 ) -> Result<(), std::fmt::Error> {
     let help = "1 while the dependency is up, otherwise 0";
     let mut up = encoder.encode_descriptor("edge_up", help, None, MetricType::Gauge)?;
-    for edge in edges {
-        let labels = [("edge", edge.name.as_str())];
-        ConstGauge::new(u64::from(edge.state == DependencyState::Up)).encode(up.encode_family(&labels)?)?;
+    for dependency in dependencies {
+        let labels = [("edge", dependency.name.as_str())];
+        ConstGauge::new(u64::from(dependency.state == DependencyState::Up))
+            .encode(up.encode_family(&labels)?)?;
     }
     type Count = fn(&DependencyStatus) -> u64;
     let counts: [(&str, &str, Count); 2] = [
-        ("edge_attempts", "Completed attempts to reach the dependency", |edge| edge.attempts),
-        ("edge_failures", "Failed attempts to reach the dependency", |edge| edge.failures),
+        ("edge_attempts", "Completed attempts to reach the dependency", |dependency| dependency.attempts),
+        ("edge_failures", "Failed attempts to reach the dependency", |dependency| dependency.failures),
     ];
     for (name, help, count) in counts {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for edge in edges {
-            let labels = [("edge", edge.name.as_str())];
-            ConstCounter::new(count(edge)).encode(family.encode_family(&labels)?)?;
+        for dependency in dependencies {
+            let labels = [("edge", dependency.name.as_str())];
+            ConstCounter::new(count(dependency)).encode(family.encode_family(&labels)?)?;
         }
     }
     Ok(())
@@ -251,15 +252,15 @@ mod tests {
             longest: Millis::new(50),
             longest_asked: Millis::ZERO,
         };
-        let edge = SharedCircuitBreaker::new("database", limits);
-        drop(edge.try_start().expect("no attempt is in flight"));
-        edge.try_start().expect("the other one was dropped").failed("it is away", None);
-        let status = edge.status();
+        let dependency = SharedCircuitBreaker::new("database", limits);
+        drop(dependency.try_start().expect("no attempt is in flight"));
+        dependency.try_start().expect("the other one was dropped").failed("it is away", None);
+        let status = dependency.status();
         assert_eq!((status.name.as_str(), status.state), ("database", DependencyState::Away));
         assert_eq!((status.trouble.as_deref(), status.attempts, status.failures), (Some("it is away"), 1, 1));
-        assert!(status.since_ms.is_some() && status.next_try_ms.is_some() && edge.is_down());
-        assert!(edge.ready().await.succeeded(), "the dependency was down");
-        let status = edge.status();
+        assert!(status.since_ms.is_some() && status.next_try_ms.is_some() && dependency.is_down());
+        assert!(dependency.ready().await.succeeded(), "the dependency was down");
+        let status = dependency.status();
         assert_eq!((status.state, status.next_try_ms, status.failures), (DependencyState::Up, None, 1));
     }
 }

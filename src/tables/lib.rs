@@ -92,9 +92,9 @@ impl CsvHeader {
     fn from_record(record: &text::CsvRecord, rows: usize) -> Option<Self> {
         let names = column_names(record);
         let plain: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
-        let place = |name: &str| plain.iter().position(|column| column == name);
+        let index = |name: &str| plain.iter().position(|column| column == name);
         let first = plain.iter().position(|name| TIME_COLUMN_NAMES.contains(&name.as_str()))?;
-        let (time, time_of_day) = match (place("date"), place("time")) {
+        let (time, time_of_day) = match (index("date"), index("time")) {
             (Some(date), Some(time_of_day)) if first == date.min(time_of_day) => (date, Some(time_of_day)),
             _ => (first, None),
         };

@@ -73,9 +73,9 @@ impl Committee {
     /// Returns [`CommitteeError`] if the number of keys is out of range or a key appears twice.
     pub fn new(cluster: Digest, epoch: Epoch, members: Vec<PublicKey>) -> Result<Self, CommitteeError> {
         let size = CommitteeSize::new(members.len())?;
-        let places = (0..CommitteeSize::MAX).map(ReplicaIndex::new);
-        for (second, key) in places.clone().zip(&members) {
-            let earlier = places.clone().zip(&members[..second.as_usize()]);
+        let indices = (0..CommitteeSize::MAX).map(ReplicaIndex::new);
+        for (second, key) in indices.clone().zip(&members) {
+            let earlier = indices.clone().zip(&members[..second.as_usize()]);
             for (first, other) in earlier {
                 if key == other {
                     return Err(CommitteeError::DuplicateKey { first, second });
@@ -163,13 +163,13 @@ impl Committee {
     /// Returns the index of the replica with this public key.
     #[must_use]
     pub fn index_of(&self, key: &PublicKey) -> Option<ReplicaIndex> {
-        self.iter().find(|(_, member)| *member == key).map(|(place, _)| place)
+        self.iter().find(|(_, member)| *member == key).map(|(index, _)| index)
     }
 
     /// Returns the index of the replica with this key ID.
     #[must_use]
     pub fn index_of_key_id(&self, id: KeyId) -> Option<ReplicaIndex> {
-        self.iter().find(|(_, member)| member.id() == id).map(|(place, _)| place)
+        self.iter().find(|(_, member)| member.id() == id).map(|(index, _)| index)
     }
 
     /// Iterates over the replicas' indices and public keys, in order.
@@ -234,13 +234,13 @@ mod tests {
         let key = |seed| SecretKey::from_seed(&[seed; 32]).public();
         let committee = Committee::new(Digest::ZERO, Epoch::new(1), vec![key(1), key(2), key(3), key(4)]);
         let committee = committee.expect("four keys");
-        let places: Vec<_> = (0..4).map(ReplicaIndex::new).collect();
-        assert!(committee.replicas().eq(places.iter().copied()));
-        assert!(committee.iter().map(|(place, _)| place).eq(places));
-        for (place, member) in committee.iter() {
-            assert_eq!(committee.key(place), Some(member));
-            assert_eq!(committee.index_of(member), Some(place));
-            assert_eq!(committee.index_of_key_id(member.id()), Some(place));
+        let indices: Vec<_> = (0..4).map(ReplicaIndex::new).collect();
+        assert!(committee.replicas().eq(indices.iter().copied()));
+        assert!(committee.iter().map(|(index, _)| index).eq(indices));
+        for (index, member) in committee.iter() {
+            assert_eq!(committee.key(index), Some(member));
+            assert_eq!(committee.index_of(member), Some(index));
+            assert_eq!(committee.index_of_key_id(member.id()), Some(index));
         }
         assert_eq!((committee.index_of(&key(5)), committee.index_of_key_id(key(5).id())), (None, None));
     }

@@ -110,8 +110,8 @@ pub struct InvalidReplicaName(String);
 impl ReplicaIndex {
     /// Wraps a committee index. Does not check that the committee has a replica at that index.
     #[must_use]
-    pub const fn new(place: u16) -> Self {
-        Self(place)
+    pub const fn new(index: u16) -> Self {
+        Self(index)
     }
 
     /// Returns the index as a `u16`.
@@ -137,8 +137,8 @@ impl std::str::FromStr for ReplicaIndex {
     type Err = InvalidReplicaName;
 
     fn from_str(name: &str) -> Result<Self, InvalidReplicaName> {
-        let place = name.strip_prefix('r').and_then(|place| place.parse().ok()).map(Self);
-        place.filter(|place| place.to_string() == name).ok_or_else(|| InvalidReplicaName(name.to_owned()))
+        let index = name.strip_prefix('r').and_then(|index| index.parse().ok()).map(Self);
+        index.filter(|index| index.to_string() == name).ok_or_else(|| InvalidReplicaName(name.to_owned()))
     }
 }
 

@@ -76,37 +76,37 @@ pub fn leaf_hash(item: &[u8]) -> Digest {
 pub struct InclusionProof(Vec<Digest>);
 
 impl InclusionProof {
-    /// Builds the proof for the leaf at index `place`, or returns `None` if the index is out of range. To
+    /// Builds the proof for the leaf at index `index`, or returns `None` if the index is out of range. To
     /// build several proofs, use a [`ProofTree`].
     #[must_use]
-    pub fn of(leaves: &[Digest], place: usize) -> Option<Self> {
-        ProofTree::of(leaves.to_vec()).proof(place)
+    pub fn of(leaves: &[Digest], index: usize) -> Option<Self> {
+        ProofTree::of(leaves.to_vec()).proof(index)
     }
 
-    /// Returns whether this proves that `leaf` is at index `place` in a tree with `items` leaves and this
+    /// Returns whether this proves that `leaf` is at index `index` in a tree with `items` leaves and this
     /// `root` (RFC 9162, section 2.1.3.2).
     #[must_use]
-    pub fn proves(&self, leaf: Digest, place: u64, items: u64, root: Digest) -> bool {
-        if place >= items {
+    pub fn proves(&self, leaf: Digest, index: u64, items: u64, root: Digest) -> bool {
+        if index >= items {
             return false;
         }
-        let (mut place, mut last) = (place, items - 1);
+        let (mut index, mut last) = (index, items - 1);
         let mut hash = leaf;
         for beside in &self.0 {
             if last == 0 {
                 return false;
             }
-            if place % 2 == 1 || place == last {
+            if index % 2 == 1 || index == last {
                 hash = node_hash(beside, &hash);
-                if place % 2 == 0 {
+                if index % 2 == 0 {
                     // This is the rightmost node, so skip the levels at which it has no sibling.
-                    let skipped = place.trailing_zeros();
-                    (place, last) = (place >> skipped, last >> skipped);
+                    let skipped = index.trailing_zeros();
+                    (index, last) = (index >> skipped, last >> skipped);
                 }
             } else {
                 hash = node_hash(&hash, beside);
             }
-            (place, last) = (place / 2, last / 2);
+            (index, last) = (index / 2, last / 2);
         }
         last == 0 && hash == root
     }
@@ -139,14 +139,14 @@ impl ProofTree {
         Self { levels }
     }
 
-    /// Returns the proof for the leaf at index `place`, or `None` if the index is out of range.
+    /// Returns the proof for the leaf at index `index`, or `None` if the index is out of range.
     #[must_use]
-    pub fn proof(&self, place: usize) -> Option<InclusionProof> {
-        let mut place = Some(place).filter(|place| *place < self.levels[0].len())?;
+    pub fn proof(&self, index: usize) -> Option<InclusionProof> {
+        let mut index = Some(index).filter(|index| *index < self.levels[0].len())?;
         let mut path = Vec::with_capacity(self.levels.len());
         for level in &self.levels {
-            path.extend(level.get(place ^ 1));
-            place /= 2;
+            path.extend(level.get(index ^ 1));
+            index /= 2;
         }
         Some(InclusionProof(path))
     }
@@ -224,11 +224,11 @@ mod tests {
         for size in 1..items.len() {
             let leaves: Vec<Digest> = items[..size].iter().map(|item| leaf_hash(item)).collect();
             let root = merkle_tree_hash(&items[..size]);
-            for place in 0..size {
-                let proof = InclusionProof::of(&leaves, place).expect("the index is in range");
+            for index in 0..size {
+                let proof = InclusionProof::of(&leaves, index).expect("the index is in range");
                 for claimed in 0..=size {
-                    let proven = proof.proves(leaves[place], claimed as u64, size as u64, root);
-                    assert_eq!(proven, claimed == place, "item {place} of {size}, claimed at {claimed}");
+                    let proven = proof.proves(leaves[index], claimed as u64, size as u64, root);
+                    assert_eq!(proven, claimed == index, "item {index} of {size}, claimed at {claimed}");
                 }
             }
             assert_eq!(InclusionProof::of(&leaves, size), None);

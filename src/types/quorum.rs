@@ -71,8 +71,8 @@ impl CommitteeSize {
     /// Never panics, because the index is below the number of replicas.
     #[must_use]
     pub fn leader(self, view: View) -> ReplicaIndex {
-        let place = view.number() % u64::from(self.0);
-        ReplicaIndex::new(u16::try_from(place).expect("a committee has at most 100 replicas"))
+        let index = view.number() % u64::from(self.0);
+        ReplicaIndex::new(u16::try_from(index).expect("a committee has at most 100 replicas"))
     }
 
     /// Returns f + 1, the smallest number of replicas that must include an honest one.

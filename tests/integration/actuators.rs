@@ -39,8 +39,8 @@ impl AirflowAgentProcess {
             |name: &str| File::create(cluster.directory().join(name)).expect("the directory is writable");
         let mut command = quorate();
         command.args(["-o", "jsonl", "agent", "run", "--target", TARGET, "--stale-after", "10"]);
-        for place in 0..REPLICAS {
-            command.arg("--replica").arg(format!("http://{}", cluster.http(place)));
+        for index in 0..REPLICAS {
+            command.arg("--replica").arg(format!("http://{}", cluster.http(index)));
         }
         command
             .args(["--actuator", "airflow", "--airflow", &airflow.url, "--airflow-pool", "extract_pool"])

@@ -30,16 +30,16 @@ const SEGMENTS: usize = 6;
 async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() {
     let (first, last) = (fresh_database().await, fresh_database().await);
     let mut cluster = ManualCluster::create(&[Some(first.clone()), None, None, Some(last)]);
-    (0..3).for_each(|place| cluster.start(place));
+    (0..3).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
     engine.set_backlog(BACKLOG);
     let plan = cluster.eventually("a logged plan", || cluster.newest_plan(0));
     engine.set_backlog(0);
     cluster.wait_for_checkpoints(0, 4);
-    for place in 0..3 {
+    for index in 0..3 {
         cluster.eventually("the first segment to be gone", || {
             cluster
-                .segments(place)
+                .segments(index)
                 .first()
                 .filter(|path| !path.ends_with("0000000000000001.journal"))
                 .cloned()
@@ -120,7 +120,7 @@ async fn recreate(url: &str) {
 async fn a_replica_that_was_down_for_many_checkpoints_catches_up_under_load_and_journals_stay_small() {
     let (first, second) = (fresh_database().await, fresh_database().await);
     let mut cluster = ManualCluster::create(&[Some(first), None, None, None]);
-    (0..REPLICAS).for_each(|place| cluster.start(place));
+    (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
     engine.set_backlog(1);
     cluster.wait_for_checkpoints(2, 1);
@@ -147,10 +147,10 @@ async fn a_replica_that_was_down_for_many_checkpoints_catches_up_under_load_and_
     );
 
     cluster.wait_for_checkpoints(1, 6);
-    for place in 0..REPLICAS {
-        let segments = cluster.segments(place);
-        assert!(segments.len() <= SEGMENTS, "r{place}: {segments:?}");
-        let status = cluster.status(place).expect("the replica is running");
+    for index in 0..REPLICAS {
+        let segments = cluster.segments(index);
+        assert!(segments.len() <= SEGMENTS, "r{index}: {segments:?}");
+        let status = cluster.status(index).expect("the replica is running");
         assert!(!status.not_ready.iter().any(|why| why.reason == NotReadyReason::Diverged), "{status:?}");
     }
     drop(engine);

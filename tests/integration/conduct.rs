@@ -177,8 +177,8 @@ fn each_drill_injects_its_fault_and_produces_a_report() {
     assert!(report["measured"]["r0"]["during"]["seconds"].as_u64() >= Some(2), "{report}");
     assert!(merged_counter(&cluster, "proposals_withheld") > 0);
 
-    let vital = |place, kind, peer: Option<u16>| {
-        let mut vitals = cluster.status(place)?.vitals.into_iter();
+    let vital = |index, kind, peer: Option<u16>| {
+        let mut vitals = cluster.status(index)?.vitals.into_iter();
         Some(vitals.find(|vital| (vital.kind, vital.peer) == (kind, peer.map(ReplicaIndex::new)))?.now)
     };
     let failures: [(&str, &dyn Fn() -> bool); 5] = [

@@ -194,19 +194,19 @@ impl InProcessCluster {
         let window = genesis.parameters.window;
         let started_at = WindowIndex::containing(first, window).start(window);
         let monitor = Monitor::new(MonitorParameters::of(genesis.rules, &genesis.parameters), started_at);
-        let cycle = |place: u16, key: &SecretKey| {
+        let cycle = |index: u16, key: &SecretKey| {
             let config = CycleConfig {
                 former: Vec::new(),
                 genesis: genesis.clone(),
                 committee: Arc::clone(&committee),
                 operators: Operators::default(),
-                me: ReplicaIndex::new(place),
+                me: ReplicaIndex::new(index),
                 key: key.clone(),
             };
             Cycle::new(config).expect("the genesis is sound")
         };
         Self {
-            cycles: (0..REPLICAS).zip(&keys).map(|(place, key)| cycle(place, key)).collect(),
+            cycles: (0..REPLICAS).zip(&keys).map(|(index, key)| cycle(index, key)).collect(),
             monitors: vec![monitor; usize::from(REPLICAS)],
             tip: QuorumCertificate::genesis(&committee),
             submitted: Vec::new(),
@@ -220,14 +220,14 @@ impl InProcessCluster {
     /// Makes every replica ingest the batches, close the window and report it. Then processes all resulting
     /// commands.
     fn process_window(&mut self, window: WindowIndex, arrived: &[&Batch], now: UnixMillis) {
-        for place in 0..self.cycles.len() {
+        for index in 0..self.cycles.len() {
             for batch in self.order.reorder_batches(arrived) {
-                self.monitors[place].ingest(&batch, now);
+                self.monitors[index].ingest(&batch, now);
             }
-            let closed = self.monitors[place].close(window).expect("windows are closed in order");
+            let closed = self.monitors[index].close(window).expect("windows are closed in order");
             // Simulate a small clock skew.
-            let signed_at = now.plus(Millis::new(7 * place as u64));
-            self.cycles[place].report(window, closed.summary, &closed.unseen, signed_at);
+            let signed_at = now.plus(Millis::new(7 * index as u64));
+            self.cycles[index].report(window, closed.summary, &closed.unseen, signed_at);
         }
         for pause in [100, 2_000] {
             self.settle();
@@ -248,8 +248,8 @@ impl InProcessCluster {
                 return;
             }
             for (from, endorsement) in endorsements {
-                for place in (0..self.cycles.len()).filter(|place| *place != from.as_usize()) {
-                    self.cycles[place].receive(from, endorsement.clone()).expect("replicas are honest");
+                for index in (0..self.cycles.len()).filter(|index| *index != from.as_usize()) {
+                    self.cycles[index].receive(from, endorsement.clone()).expect("replicas are honest");
                 }
             }
             for commands in self.order.reorder_commands(commands) {
@@ -271,12 +271,12 @@ impl InProcessCluster {
     }
 
     fn collect(&mut self) {
-        for ((cycle, decisions), place) in self.cycles.iter_mut().zip(&mut self.decisions).zip(0..) {
+        for ((cycle, decisions), index) in self.cycles.iter_mut().zip(&mut self.decisions).zip(0..) {
             while let Some(output) = cycle.poll_output() {
                 match output {
                     CycleOutput::Submit(command) => self.submitted.push(command),
                     CycleOutput::Endorse(endorsement) => {
-                        self.endorsements.push((ReplicaIndex::new(place), endorsement));
+                        self.endorsements.push((ReplicaIndex::new(index), endorsement));
                     }
                     CycleOutput::Folded(folded) => {
                         for change in folded.changes {
@@ -297,12 +297,12 @@ impl InProcessCluster {
 
 fn record_change(decisions: &mut Decisions, change: FoldChange, genesis: &Genesis, first: UnixMillis) {
     if let FoldChange::Found { finding, .. } = &change {
-        let place = finding.policy.as_ref().map(|name| {
+        let index = finding.policy.as_ref().map(|name| {
             let named = genesis.policies.iter().position(|policy| policy.name == *name);
             named.expect("findings name policies of the genesis")
         });
         let close = finding.window.close(genesis.parameters.window).since(first).as_millis();
-        decisions.findings.push((place, finding.symptom, close));
+        decisions.findings.push((index, finding.symptom, close));
     }
     if let FoldChange::PlanLogged(certified) = change {
         let plan = certified.document().clone();

@@ -181,8 +181,8 @@ fn a_cluster_keeps_its_identity_across_ten_random_kills() {
     cluster.wait_for_exit();
     cluster.resume();
     cluster.eventually("heights to advance at every replica", || {
-        let goes_on = |place| {
-            let now = cluster.status(place)?;
+        let goes_on = |index| {
+            let now = cluster.status(index)?;
             (now.height > before.height && now.agreed_time_ms > before.agreed_time_ms).then_some(())
         };
         (0..4).map(goes_on).collect::<Option<Vec<()>>>()

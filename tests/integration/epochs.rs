@@ -62,11 +62,11 @@ impl EpochChangeFiles {
     }
 
     /// Runs a command from the deployment guide in one party's directory.
-    fn run_as_party(&self, cluster: &ManualCluster, place: usize, command: &str) -> String {
+    fn run_as_party(&self, cluster: &ManualCluster, index: usize, command: &str) -> String {
         let shared = [&self.draft, &self.before, &self.next];
         run_with_replicas(
             &cluster.http[..REPLICAS - 1],
-            &cluster.layout.replica(place),
+            &cluster.layout.replica(index),
             &shared,
             &self.substitute_paths(command),
         )
@@ -82,32 +82,32 @@ impl EpochChangeFiles {
             .expect("the fingerprint is printed")
             .1;
         let commands = guide_commands("7. The next root", &[("FINGERPRINT", &fingerprint.replace(' ', ""))]);
-        (0..3).for_each(|place| drop(self.run_as_party(cluster, place, &commands[0])));
+        (0..3).for_each(|index| drop(self.run_as_party(cluster, index, &commands[0])));
         self.run_as_party(cluster, 1, &commands[1]);
     }
 }
 
 /// Sets up a new replica's directory as the deployment guide describes, and starts the replica.
-fn start_new(cluster: &mut ManualCluster, change: &EpochChangeFiles, place: usize) {
-    let (home, http) = (cluster.layout.replica(place), cluster.http[place]);
+fn start_new(cluster: &mut ManualCluster, change: &EpochChangeFiles, index: usize) {
+    let (home, http) = (cluster.layout.replica(index), cluster.http[index]);
     fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml"))
         .expect("the test has write access");
     let root = cluster.directory.path().join("root.json");
     let join = change.substitute_paths(&guide_commands("8. Start the new replica", &[])[0]);
     run_in(&home, &[&root, &change.next], &format!("{join} --http {http}"));
-    cluster.start(place);
+    cluster.start(index);
 }
 
-fn wait_for_epoch(cluster: &ManualCluster, place: usize, epoch: u64) {
-    cluster.eventually(&format!("epoch {epoch} at r{place}"), || {
-        cluster.status(place).filter(|status| status.epoch == Epoch::new(epoch) && status.is_ready())
+fn wait_for_epoch(cluster: &ManualCluster, index: usize, epoch: u64) {
+    cluster.eventually(&format!("epoch {epoch} at r{index}"), || {
+        cluster.status(index).filter(|status| status.epoch == Epoch::new(epoch) && status.is_ready())
     });
 }
 
 #[test]
 fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membership() {
     let mut cluster = ManualCluster::create_by_parties();
-    (0..REPLICAS).for_each(|place| cluster.start(place));
+    (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
     engine.set_backlog(BACKLOG);
     let plan = cluster.eventually("a certified plan", || cluster.newest_plan(3));
@@ -130,7 +130,7 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     }
     change.sign_and_submit(&cluster);
     start_new(&mut cluster, &change, 4);
-    (0..5).for_each(|place| wait_for_epoch(&cluster, place, 2));
+    (0..5).for_each(|index| wait_for_epoch(&cluster, index, 2));
     let served = cluster.eventually("a plan at r4", || cluster.newest_plan(4));
     cluster.eventually("the others to serve it", || cluster.newest_plan(0).filter(|other| *other == served));
 
@@ -146,7 +146,7 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     run_with_replicas(&cluster.http[..3], &home, &[&change.draft], &change.substitute_paths(&commands[1]));
     change.sign_and_submit(&cluster);
     start_new(&mut cluster, &change, 5);
-    [0, 1, 2, 4, 5].into_iter().for_each(|place| wait_for_epoch(&cluster, place, 3));
+    [0, 1, 2, 4, 5].into_iter().for_each(|index| wait_for_epoch(&cluster, index, 3));
     assert_eq!(cluster.status(5).expect("the replica is running").replica, "r3");
 
     // The replica that was down detects by itself that it has been removed.
@@ -157,7 +157,7 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     let newest = cluster
         .eventually("a plan of the newest epoch", || cluster.newest_plan(5).filter(|newer| *newer != served));
     recover_from_lost_quorum(&mut cluster, port + 4);
-    let engine = MockTelemetryEngine::start([0, 1, 4, 6].map(|place| cluster.http[place]).to_vec());
+    let engine = MockTelemetryEngine::start([0, 1, 4, 6].map(|index| cluster.http[index]).to_vec());
     engine.set_backlog(3 * BACKLOG);
     cluster.eventually("a plan after the loss", || cluster.newest_plan(1).filter(|newer| *newer != newest));
 }
@@ -165,15 +165,15 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
 /// Recovers after two of five machines are lost for good, which leaves fewer than the quorum of four. One of
 /// them is replaced.
 fn recover_from_lost_quorum(cluster: &mut ManualCluster, port: u16) {
-    [2, 5].into_iter().for_each(|place| cluster.kill(place));
+    [2, 5].into_iter().for_each(|index| cluster.kill(index));
     let change = EpochChangeFiles::for_epoch(cluster, 4);
     let close = guide_commands("10. A lost quorum", &[]).remove(0);
-    for place in [0, 1, 4] {
-        cluster.kill(place);
-        run_in(&cluster.layout.replica(place), &[&change.draft], &change.substitute_paths(&close));
-        cluster.start(place);
+    for index in [0, 1, 4] {
+        cluster.kill(index);
+        run_in(&cluster.layout.replica(index), &[&change.draft], &change.substitute_paths(&close));
+        cluster.start(index);
         cluster.eventually("the replica to report the closed epoch", || {
-            let reasons = cluster.status(place)?.not_ready;
+            let reasons = cluster.status(index)?.not_ready;
             reasons.into_iter().find(|why| why.reason == NotReadyReason::EpochClosed)
         });
     }
@@ -186,7 +186,7 @@ fn recover_from_lost_quorum(cluster: &mut ManualCluster, port: u16) {
     run_with_replicas(&cluster.http[..2], &home, &[&change.draft], &change.substitute_paths(&commands[1]));
     change.sign_and_submit(cluster);
     start_new(cluster, &change, 6);
-    [0, 1, 4, 6].into_iter().for_each(|place| wait_for_epoch(cluster, place, 4));
+    [0, 1, 4, 6].into_iter().for_each(|index| wait_for_epoch(cluster, index, 4));
 
     // The lost blocks may have contained a stop request, so targets are held until their owner resumes them.
     let status = cluster.status(6).expect("the replica is running");
@@ -202,7 +202,7 @@ fn start_loaded_cluster() -> (ManualCluster, MockTelemetryEngine) {
     let mut cluster = ManualCluster::create(&[const { None }; REPLICAS]);
     fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
-    (0..REPLICAS).for_each(|place| cluster.start(place));
+    (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
     engine.set_backlog(BACKLOG);
     cluster.wait_for_checkpoints(0, 1);
@@ -217,7 +217,7 @@ fn move_to(cluster: &ManualCluster, next: u64, protocol: &str) {
     assert!(
         submit_unchanged_root(cluster, &change).wait().expect("the child process can be awaited").success()
     );
-    (0..REPLICAS).for_each(|place| wait_for_epoch(cluster, place, next));
+    (0..REPLICAS).for_each(|index| wait_for_epoch(cluster, index, next));
 }
 
 /// Has the owners sign an unchanged root and submit it. Returns the submitting process.
@@ -233,8 +233,8 @@ fn submit_to(http: &[SocketAddr], cluster: &ManualCluster, change: &EpochChangeF
     let output = run("cluster propose next.toml");
     let fingerprint =
         output.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
-    for place in 0..3 {
-        let (key, fingerprint) = (cluster.layout.owner_key(place), fingerprint.replace(' ', ""));
+    for index in 0..3 {
+        let (key, fingerprint) = (cluster.layout.owner_key(index), fingerprint.replace(' ', ""));
         run(&format!(
             "cluster sign next.toml --after root.json --owner-key {} --root root-2.json --fingerprint {fingerprint}",
             key.display()
@@ -253,7 +253,7 @@ fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
     let mut cluster = ManualCluster::create_with_rules(Rules::One, &[const { None }; REPLICAS]);
     fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
-    (0..REPLICAS).for_each(|place| cluster.start(place));
+    (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
     engine.set_backlog(BACKLOG);
     for (switch, next) in (0..switches).zip(2..) {
@@ -266,20 +266,20 @@ fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
         thread::sleep(Duration::from_millis(next * 97 % 600));
         let victims = (0..REPLICAS).cycle().skip(switch % REPLICAS).take(1 + switch % REPLICAS);
         let victims: Vec<usize> = victims.collect();
-        victims.iter().for_each(|place| cluster.kill(*place));
-        victims.iter().for_each(|place| cluster.start_without_waiting(*place));
+        victims.iter().for_each(|index| cluster.kill(*index));
+        victims.iter().for_each(|index| cluster.start_without_waiting(*index));
         let _ended = submit.wait().expect("the child process can be awaited");
         let again = change.substitute_paths("cluster submit root-2.json");
         cluster.eventually("a restarted replica to respond", || cluster.status(victims[0]));
         run_with_replicas(&cluster.http, cluster.directory.path(), &[], &again);
-        (0..REPLICAS).for_each(|place| wait_for_epoch(&cluster, place, next));
+        (0..REPLICAS).for_each(|index| wait_for_epoch(&cluster, index, next));
         let shown = run_with_replicas(&cluster.http, cluster.directory.path(), &[], "cluster show");
         assert!(shown.contains(&format!("replicas run {protocol}")), "{shown}");
     }
     let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 2);
     let above = cluster.wait_for_checkpoints(0, 1);
-    (1..REPLICAS).for_each(|place| cluster.wait_for_agreement_above(0, place, above));
+    (1..REPLICAS).for_each(|index| cluster.wait_for_agreement_above(0, index, above));
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
     let mut cluster = ManualCluster::create_with_rules(Rules::Two, &[const { None }; REPLICAS]);
     fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
-    (0..REPLICAS).for_each(|place| cluster.start(place));
+    (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
     engine.set_backlog(BACKLOG);
     let change = EpochChangeFiles::for_epoch(&cluster, 2);
@@ -308,7 +308,7 @@ fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
         Some(4)
     );
     run("cluster submit root-2.json --force");
-    (0..REPLICAS).for_each(|place| wait_for_epoch(&cluster, place, 2));
+    (0..REPLICAS).for_each(|index| wait_for_epoch(&cluster, index, 2));
     let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 3);
 }
@@ -319,7 +319,7 @@ async fn a_database_blocked_during_an_epoch_change_misses_no_blocks() {
     let mut cluster = ManualCluster::create(&[Some(database.clone()), None, None, None]);
     fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
-    (0..REPLICAS).for_each(|place| cluster.start(place));
+    (0..REPLICAS).for_each(|index| cluster.start(index));
     let follows = |above: Height| {
         let store = cluster.status(0)?.store;
         (store.applied_height > above).then_some(store)
@@ -368,7 +368,7 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
     let mut cluster = ManualCluster::create(&[Some(database.clone()), None, None, None]);
     fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
-    (0..REPLICAS).for_each(|place| cluster.start(place));
+    (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
     engine.set_backlog(BACKLOG);
     let follows = |cluster: &ManualCluster, above: Height| {
@@ -378,12 +378,12 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
     cluster.eventually("the database to follow", || follows(&cluster, Height::new(4)));
 
     // Two of the four replicas are lost for good. The other two form a new committee.
-    (0..REPLICAS).for_each(|place| cluster.kill(place));
+    (0..REPLICAS).for_each(|index| cluster.kill(index));
     let change = EpochChangeFiles::for_epoch(&cluster, 2);
-    for place in 0..2 {
+    for index in 0..2 {
         let close = "cluster close next-2.toml --epoch 1 --config replica.toml";
-        run_in(&cluster.layout.replica(place), &[&change.draft], close);
-        cluster.start(place);
+        run_in(&cluster.layout.replica(index), &[&change.draft], close);
+        cluster.start(index);
     }
     let draft = fs::read_to_string(&change.draft).expect("it was written");
     let (lines, mut replicas) = (draft.lines(), 0);
@@ -399,7 +399,7 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
             .expect("the child process can be awaited")
             .success()
     );
-    (0..2).for_each(|place| wait_for_epoch(&cluster, place, 2));
+    (0..2).for_each(|index| wait_for_epoch(&cluster, index, 2));
     let store = cluster.eventually("the database to resume", || follows(&cluster, Height::new(1 << 32)));
     let gap = store.gap.expect("heights were skipped");
 
@@ -420,7 +420,7 @@ fn agents_databases_and_windows_continue_in_the_next_epoch() {
 
     // Renew the root with the same replicas and a later expiry.
     let (layout, home) = (Layout::of(cluster.directory().to_owned()), cluster.directory().to_owned());
-    let http: Vec<SocketAddr> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
+    let http: Vec<SocketAddr> = (0..REPLICAS).map(|index| cluster.http(index)).collect();
     let run = |command: &str| run_with_replicas(&http, &home, &[], command);
     let output = run("cluster propose next.toml");
     let fingerprint = output
@@ -430,8 +430,8 @@ fn agents_databases_and_windows_continue_in_the_next_epoch() {
         .expect("the fingerprint is printed")
         .1
         .replace(' ', "");
-    for place in 0..3 {
-        let (key, root) = (layout.owner_key(place), layout.root());
+    for index in 0..3 {
+        let (key, root) = (layout.owner_key(index), layout.root());
         run(&format!(
             "cluster sign next.toml --after {} --owner-key {} --root root-2.json --fingerprint {fingerprint}",
             root.display(),
@@ -445,15 +445,15 @@ fn agents_databases_and_windows_continue_in_the_next_epoch() {
     let applied =
         cluster.wait_for_event(AGENT, "applied", |reported| reported["seq"].as_u64() > first["seq"].as_u64());
     let cycle = applied["seq"].as_u64().expect("it is a number");
-    for place in 0..REPLICAS {
+    for index in 0..REPLICAS {
         let status = cluster.eventually("the database to follow", || {
-            let status = cluster.status(place)?;
+            let status = cluster.status(index)?;
             (status.cycle.number() >= cycle && status.store.lag_heights < 100).then_some(status)
         });
         assert_eq!(
             (status.epoch, status.store.gap, status.store.failure),
             (Epoch::new(2), None, None),
-            "r{place}"
+            "r{index}"
         );
     }
     // Any window that was interrupted by the epoch change must have been reported again.

@@ -33,7 +33,7 @@ fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
     cluster.replace_replica(3, adversary);
 
     let proven = (0..3)
-        .map(|place| cluster.eventually("evidence in the status", || first_double_vote(&cluster, place)));
+        .map(|index| cluster.eventually("evidence in the status", || first_double_vote(&cluster, index)));
     let proven: Vec<EvidenceStatus> = proven.collect();
     for proof in &proven {
         assert_eq!((proof.replica.as_str(), proof.kind), ("r3", EvidenceKind::DoubleVote));
@@ -70,8 +70,8 @@ fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
 }
 
 /// Returns the first double-vote evidence in a replica's status.
-fn first_double_vote(cluster: &DevTestCluster, place: usize) -> Option<EvidenceStatus> {
-    let proofs = cluster.status(place)?.evidence;
+fn first_double_vote(cluster: &DevTestCluster, index: usize) -> Option<EvidenceStatus> {
+    let proofs = cluster.status(index)?.evidence;
     proofs.into_iter().find(|proof| proof.kind == EvidenceKind::DoubleVote)
 }
 
@@ -91,8 +91,8 @@ fn verify_offline(cluster: &DevTestCluster, file: &Path, document: &[u8]) -> Opt
 }
 
 /// Returns the evidence document stored in a replica's database.
-fn stored_evidence(cluster: &DevTestCluster, place: usize, digest: &str) -> Option<Vec<u8>> {
-    let flags = ReplicaFlags { config: Some(cluster.replica_file(place)), ..ReplicaFlags::default() };
+fn stored_evidence(cluster: &DevTestCluster, index: usize, digest: &str) -> Option<Vec<u8>> {
+    let flags = ReplicaFlags { config: Some(cluster.replica_file(index)), ..ReplicaFlags::default() };
     let config = ReplicaConfig::resolve(flags).expect("the replica runs with it");
     let url = config.database.expect("the cluster has databases");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

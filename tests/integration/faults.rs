@@ -146,27 +146,27 @@ fn killing_all_replicas_at_once_causes_no_equivocation_and_changes_no_plan() {
     engine.set_backlog(BACKLOG);
     cluster.wait_for_event("r0", "plan_derived", |_| true);
     cluster.kill(&all);
-    all.iter().for_each(|place| cluster.restart(*place));
+    all.iter().for_each(|index| cluster.restart(*index));
     let logged = cluster.eventually("a logged plan at every replica", || {
-        let plans: Option<Vec<_>> = all.iter().map(|place| cluster.plans(*place)).collect();
+        let plans: Option<Vec<_>> = all.iter().map(|index| cluster.plans(*index)).collect();
         plans.filter(|plans| plans.iter().all(|of_one| !of_one.is_empty()))
     });
     let height = cluster.status(0).expect("the replica is running").height;
     cluster.kill(&all);
-    all.iter().for_each(|place| cluster.restart(*place));
+    all.iter().for_each(|index| cluster.restart(*index));
     cluster.eventually("new blocks at every replica", || {
-        let grown = |place: &usize| cluster.status(*place).is_some_and(|status| status.height > height);
+        let grown = |index: &usize| cluster.status(*index).is_some_and(|status| status.height > height);
         all.iter().all(grown).then_some(())
     });
-    for (place, before) in logged.iter().enumerate() {
-        let after = cluster.plans(place).expect("the server responds");
-        assert!(after.starts_with(before), "r{place} served {before:?}, and then {after:?}");
+    for (index, before) in logged.iter().enumerate() {
+        let after = cluster.plans(index).expect("the server responds");
+        assert!(after.starts_with(before), "r{index} served {before:?}, and then {after:?}");
     }
     drop(engine);
     cluster.stop_replicas();
-    for place in all {
-        let signed = journal::check(&cluster.replica_file(place));
-        assert!(signed.votes > 0 && signed.reports > 0 && signed.endorsements > 0, "r{place}: {signed:?}");
+    for index in all {
+        let signed = journal::check(&cluster.replica_file(index));
+        assert!(signed.votes > 0 && signed.reports > 0 && signed.endorsements > 0, "r{index}: {signed:?}");
     }
 }
 
@@ -184,8 +184,8 @@ fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() 
         let later = cluster.events("r0", "window_final").into_iter().skip(closed);
         (later.filter(|reported| reported["reports"] == REPLICAS).count() >= 5).then_some(())
     });
-    for place in 0..3 {
-        let derived = cluster.events(&format!("r{place}"), "plan_derived");
+    for index in 0..3 {
+        let derived = cluster.events(&format!("r{index}"), "plan_derived");
         assert!(derived.is_empty(), "a backlog reported by only one replica yields no plan: {derived:?}");
     }
 
@@ -196,15 +196,15 @@ fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() 
     let derived = cluster.wait_for_event("r0", "plan_derived", of_logged);
     let applied = cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
     assert_eq!((&derived["digest"], &applied["state"]), (&logged["digest"], &derived["to"]));
-    for place in 0..3 {
+    for index in 0..3 {
         cluster.eventually("an alarm that names the forger", || {
-            let alarms = cluster.status(place)?.alarms;
+            let alarms = cluster.status(index)?.alarms;
             alarms
                 .iter()
                 .any(|alarm| alarm.kind == AlarmKind::OtherPlan && alarm.replica == "r3")
                 .then_some(())
         });
-        let alarms = cluster.status(place).expect("the replica is running").alarms;
+        let alarms = cluster.status(index).expect("the replica is running").alarms;
         assert!(alarms.iter().all(|alarm| alarm.replica == "r3"), "no other replica is accused: {alarms:?}");
     }
 }

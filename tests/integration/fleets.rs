@@ -175,7 +175,7 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
         "[cycle]\nwindow = '{window}s'\nactivation_limit = '1m'\ncheckpoint_interval = {CHECKPOINT_INTERVAL}\n"
     );
     let mut cluster = ManualCluster::create_with_policies(&(cycle + &text), "1", &[None, None, None, None]);
-    (0..3).for_each(|place| cluster.start(place));
+    (0..3).for_each(|index| cluster.start(index));
     let (replicas, layout) = (cluster.http.clone(), cluster.layout.clone());
     let run = |command: &str| run_with_replicas(&replicas[..3], home, &[], command);
     fs::copy(layout.root(), home.join("root.json")).expect("the test has write access");
@@ -194,13 +194,13 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
     }
 
     let (old, new, quiet) = (dag(half), dag(count), dag(half + 1));
-    let target = |cluster: &ManualCluster, place, dag: &str| {
-        cluster.status(place)?.targets.into_iter().find(|target| target.target.as_str().ends_with(dag))
+    let target = |cluster: &ManualCluster, index, dag: &str| {
+        cluster.status(index)?.targets.into_iter().find(|target| target.target.as_str().ends_with(dag))
     };
-    let planned = |cluster: &ManualCluster, place, dag: &String| {
+    let planned = |cluster: &ManualCluster, index, dag: &String| {
         cluster.eventually("a plan", || {
             post_failed_runs(cluster, &[dag, &new]);
-            Some(target(cluster, place, dag)?.plan).filter(|plan| *plan != Digest::ZERO)
+            Some(target(cluster, index, dag)?.plan).filter(|plan| *plan != Digest::ZERO)
         })
     };
     let plan = planned(&cluster, 0, &old);

@@ -35,8 +35,8 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
     let copy = duplicate_replica(&config, &cluster.directory().join("copy"));
     cluster.restart(3);
     cluster.eventually("an honest restart to be ready", || cluster.status(3)?.is_ready().then_some(()));
-    for place in 0..REPLICAS {
-        let status = cluster.status(place).expect("the process is running");
+    for index in 0..REPLICAS {
+        let status = cluster.status(index).expect("the process is running");
         assert!(!status.alarms.iter().any(|alarm| alarm.kind == AlarmKind::KeyInUse), "{:?}", status.alarms);
     }
 
@@ -54,11 +54,11 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
         assert!(tellers >= 2, "at least f+1 peers report it: {detail}");
     }
     cluster.eventually("every peer to name the key's replica", || {
-        let names = |place| {
-            let alarms = cluster.status(place)?.alarms;
+        let names = |index| {
+            let alarms = cluster.status(index)?.alarms;
             alarms.into_iter().find(|alarm| alarm.kind == AlarmKind::KeyInUse && alarm.replica == "r3")
         };
-        (0..3).all(|place| names(place).is_some()).then_some(())
+        (0..3).all(|index| names(index).is_some()).then_some(())
     });
     let metrics = http::get(cluster.http(0), "/metrics").expect("the request gets a response");
     let metrics = String::from_utf8(metrics).expect("it is text");

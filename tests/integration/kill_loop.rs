@@ -93,14 +93,14 @@ fn start_listener(cluster: &mut DevTestCluster) -> PathBuf {
     wire
 }
 
-fn height(cluster: &DevTestCluster, place: usize) -> Option<u64> {
-    Some(cluster.status(place)?.height.number())
+fn height(cluster: &DevTestCluster, index: usize) -> Option<u64> {
+    Some(cluster.status(index)?.height.number())
 }
 
 /// Waits until a replica has committed a block above height `above`, and returns the elapsed time.
-fn wait_for_commit_above(cluster: &DevTestCluster, place: usize, above: u64) -> Millis {
+fn wait_for_commit_above(cluster: &DevTestCluster, index: usize, above: u64) -> Millis {
     let watch = Stopwatch::start();
-    cluster.eventually("a new block", || (height(cluster, place)? > above).then_some(()));
+    cluster.eventually("a new block", || (height(cluster, index)? > above).then_some(()));
     watch.elapsed()
 }
 
@@ -111,16 +111,16 @@ fn assert_no_equivocation(cluster: &mut DevTestCluster, wire: &Path) -> (Stateme
     let committee = journal::member(&cluster.replica_file(0)).root.committee().clone();
     let statements = statements_of(cluster, wire, committee);
     let stored: Vec<DatabaseContents> =
-        KILLED.iter().map(|place| DatabaseContents::read(&cluster.replica_file(*place))).collect();
+        KILLED.iter().map(|index| DatabaseContents::read(&cluster.replica_file(*index))).collect();
     (statements, stored)
 }
 
 fn statements_of(cluster: &DevTestCluster, wire: &Path, committee: Committee) -> Statements {
     let mut statements = Statements::new(committee);
     statements.wire(wire);
-    for place in 0..REPLICAS {
-        let signed = journal::read(&cluster.replica_file(place));
-        let replica = ReplicaIndex::new(u16::try_from(place).expect("the value is within the limit"));
+    for index in 0..REPLICAS {
+        let signed = journal::read(&cluster.replica_file(index));
+        let replica = ReplicaIndex::new(u16::try_from(index).expect("the value is within the limit"));
         statements.journal(replica, &signed);
     }
     statements
@@ -146,7 +146,7 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
     if protocol == Protocol::default() {
         return;
     }
-    let http: Vec<_> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
+    let http: Vec<_> = (0..REPLICAS).map(|index| cluster.http(index)).collect();
     let run = |command: &str| run_with_replicas(&http, cluster.directory(), &[], command);
     let output = run(&format!("cluster propose next.toml --protocol {}", protocol.name()));
     let fingerprint =
@@ -157,9 +157,9 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
         run(&format!("cluster sign next.toml --after root.json {flags}"));
     }
     run("cluster submit root-2.json");
-    for place in 0..REPLICAS {
+    for index in 0..REPLICAS {
         cluster.eventually("the next epoch", || {
-            cluster.status(place).filter(|it| it.epoch.number() == 2 && it.is_ready())
+            cluster.status(index).filter(|it| it.epoch.number() == 2 && it.is_ready())
         });
     }
 }
@@ -173,7 +173,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let engine = cluster.engine();
     switch_protocol(&cluster, protocol);
     let wire = start_listener(&mut cluster);
-    let addresses = KILLED.iter().map(|place| cluster.http(*place)).collect();
+    let addresses = KILLED.iter().map(|index| cluster.http(*index)).collect();
     let client = OperatorLoop::start(cluster.directory(), addresses);
     // Keep a leader down until it is replaced. A quick restart would not force a view change.
     let view = cluster.status(0).expect("the process is running").view.number();
@@ -189,12 +189,12 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         // This sleep randomizes the moment of the kill.
         std::thread::sleep(Duration::from_millis(choices.pick(300)));
         let victims = choices.victims();
-        let before = KILLED.iter().filter_map(|place| height(&cluster, *place)).max().unwrap_or(0);
+        let before = KILLED.iter().filter_map(|index| height(&cluster, *index)).max().unwrap_or(0);
         cluster.kill(&victims);
         killed += victims.len();
         rounds += 1;
         let watch = Stopwatch::start();
-        victims.iter().for_each(|place| cluster.restart(*place));
+        victims.iter().for_each(|index| cluster.restart(*index));
         wait_for_commit_above(&cluster, victims[0], before);
         slowest = slowest.max(watch.elapsed());
     }
@@ -205,8 +205,8 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         .max()
         .expect("something was acknowledged");
     cluster.eventually("every database to hold what was acknowledged", || {
-        let stored = |place: &usize| Some(cluster.status(*place)?.store.applied_height.number());
-        KILLED.iter().all(|place| stored(place) > Some(newest)).then_some(())
+        let stored = |index: &usize| Some(cluster.status(*index)?.store.applied_height.number());
+        KILLED.iter().all(|index| stored(index) > Some(newest)).then_some(())
     });
     drop(engine);
     let (statements, stored) = assert_no_equivocation(&mut cluster, &wire);
@@ -284,13 +284,13 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
     for fault in &DISK_FAULTS {
         cluster.kill(&[victim]);
         let log = cluster.directory().join(format!("successor-r{victim}.log"));
-        let output_before = fs::metadata(&log).map_or(0, |file| file.len());
+        let reported_before = fs::metadata(&log).map_or(0, |file| file.len());
         let command = on_failing_disk(&cluster, victim, fault);
         cluster.replace_replica(victim, command);
         let status = cluster.wait_for_replacement_exit(victim);
         let output = fs::read(&log).expect("the replica wrote its log");
         let output =
-            String::from_utf8_lossy(&output[usize::try_from(output_before).expect("logs are small")..])
+            String::from_utf8_lossy(&output[usize::try_from(reported_before).expect("logs are small")..])
                 .into_owned();
         let what = format!("{} {}", fault.syscall, fault.error);
         assert_eq!(status.code(), Some(1), "{what}: {output}");
@@ -311,10 +311,10 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
 }
 
 /// Returns a command that runs a replica under `strace`, which makes system calls on its journal fail.
-fn on_failing_disk(cluster: &DevTestCluster, place: usize, fault: &DiskFault) -> Command {
+fn on_failing_disk(cluster: &DevTestCluster, index: usize, fault: &DiskFault) -> Command {
     /// The number of segments that the replica may create during the run.
     const SEGMENTS: u64 = 64;
-    let directory = journal::directory(&cluster.replica_file(place));
+    let directory = journal::directory(&cluster.replica_file(index));
     let names = fs::read_dir(&directory).expect("the replica created the journal directory");
     let newest = names
         .filter_map(|name| name.ok()?.file_name().to_str()?.strip_suffix(".journal")?.parse::<u64>().ok())
@@ -329,7 +329,7 @@ fn on_failing_disk(cluster: &DevTestCluster, place: usize, fault: &DiskFault) ->
         command.arg("-P").arg(directory.join(format!("{segment:016}.journal")));
     }
     command.arg(env!("CARGO_BIN_EXE_quorate")).args(["-o", "jsonl", "run", "--config"]);
-    command.arg(cluster.replica_file(place));
+    command.arg(cluster.replica_file(index));
     command
 }
 

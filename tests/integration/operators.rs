@@ -44,23 +44,23 @@ fn operate(cluster: &DevTestCluster, operator: usize, words: &[&str]) -> Output 
 }
 
 /// Asserts that a command succeeded, and returns its last line of output as JSON.
-fn success_json(output: &Output) -> Value {
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    let lines = String::from_utf8_lossy(&output.stdout);
+fn success_json(status: &Output) -> Value {
+    assert_eq!(status.status.code(), Some(0), "{}", String::from_utf8_lossy(&status.stderr));
+    let lines = String::from_utf8_lossy(&status.stdout);
     serde_json::from_str(lines.lines().last().unwrap_or_default()).expect("the command prints JSON objects")
 }
 
 /// Asserts that the command was refused, and that its error contains `words`.
-fn assert_refused(output: &Output, words: &str) {
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(4), "{text}");
+fn assert_refused(status: &Output, words: &str) {
+    let text = String::from_utf8_lossy(&status.stderr);
+    assert_eq!(status.status.code(), Some(4), "{text}");
     assert!(text.contains(words), "{words:?} is not in {text}");
 }
 
 /// Returns a replica's view of the target: its mode, the sequence number of its newest plan, and the
 /// operators who stopped it.
-fn target(cluster: &DevTestCluster, place: usize) -> Option<(Mode, u64, Vec<String>)> {
-    let line = target_status(cluster.status(place)?);
+fn target(cluster: &DevTestCluster, index: usize) -> Option<(Mode, u64, Vec<String>)> {
+    let line = target_status(cluster.status(index)?);
     let stops = line.stopped_by.into_iter().map(|stop| stop.operator).collect();
     Some((line.mode, line.seq.number(), stops))
 }
@@ -69,7 +69,7 @@ fn target(cluster: &DevTestCluster, place: usize) -> Option<(Mode, u64, Vec<Stri
 /// replicas, but the others may lag.
 fn wait_on_all_replicas(cluster: &DevTestCluster, what: &str, is_shown: impl Fn(StatusSnapshot) -> bool) {
     cluster.eventually(&format!("every replica to show {what}"), || {
-        (0..REPLICAS).all(|place| cluster.status(place).is_some_and(&is_shown)).then_some(())
+        (0..REPLICAS).all(|index| cluster.status(index).is_some_and(&is_shown)).then_some(())
     });
 }
 
@@ -93,8 +93,8 @@ impl ManualAgent {
         command.args(["--actuator", "worker-pool", "--slots", "3", "--key"]).arg(key);
         command.arg("--root").arg(Layout::of(cluster.directory().to_owned()).root());
         command.arg("--state-dir").arg(cluster.directory().join("own-agent"));
-        for place in 0..REPLICAS {
-            command.args(["--replica", &format!("http://{}", cluster.http(place))]);
+        for index in 0..REPLICAS {
+            command.args(["--replica", &format!("http://{}", cluster.http(index))]);
         }
         command.env(END_WITH_PARENT, "1").stdin(Stdio::piped());
         command.stdout(File::create(&events).expect("the test directory is writable"));
@@ -275,7 +275,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
     };
     let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
     let envelope = resume.sign(&key).to_json();
-    let send = |place| http::post(cluster.http(place), "/v1/operator-requests", &envelope);
+    let send = |index| http::post(cluster.http(index), "/v1/operator-requests", &envelope);
     assert_eq!(send(0).map(|(status, _)| status), Some(202));
     let digest = Digest::of(&resume.to_bytes());
     cluster.eventually("the resume to be committed", || {
@@ -287,9 +287,9 @@ fn a_replayed_resume_lifts_no_later_stop() {
 
     success_json(&operate(&cluster, 0, &["stop", "--target", TARGET]));
     wait_on_all_replicas(&cluster, "the later stop", |status| target_status(status).mode == Mode::Hold);
-    for place in 0..REPLICAS {
+    for index in 0..REPLICAS {
         // The replay gets the outcome of the first submission, and is not ordered again.
-        assert_eq!(send(place).map(|(status, _)| status), Some(200), "r{place}");
+        assert_eq!(send(index).map(|(status, _)| status), Some(200), "r{index}");
     }
     // A resume that was signed before this stop and submitted after it has no effect, although it has not
     // expired.
@@ -326,13 +326,13 @@ fn receipts_count_from_an_enrolled_key_and_from_no_other() {
     let secret_given = ["agent", "enroll", "--target", TARGET, "--agent-key", &key_name];
     assert_refused(&operate(&cluster, 0, &secret_given), "secret");
     success_json(&operate(&cluster, 0, &enroll));
-    let bound = |place: usize| {
-        let line = cluster.status(place)?.targets.into_iter().find(|line| line.target.as_str() == TARGET)?;
+    let bound = |index: usize| {
+        let line = cluster.status(index)?.targets.into_iter().find(|line| line.target.as_str() == TARGET)?;
         Some(line.agents.iter().map(Digest::to_string).collect::<Vec<_>>())
     };
     let spare = made["keyid"].as_str().expect("the output has the key ID").to_owned();
     let both = cluster.eventually("all replicas to list the key", || {
-        (0..REPLICAS).all(|place| bound(place).is_some_and(|keys| keys.contains(&spare))).then(|| bound(0))
+        (0..REPLICAS).all(|index| bound(index).is_some_and(|keys| keys.contains(&spare))).then(|| bound(0))
     });
     let genesis_key = both.into_iter().flatten().find(|keyid| *keyid != spare).expect("the first is bound");
 
@@ -346,7 +346,7 @@ fn receipts_count_from_an_enrolled_key_and_from_no_other() {
     cluster.wait_for_event(AGENT, "applied", |_| true);
     cluster.eventually("its receipts to be refused and counted", || {
         let refused =
-            (0..REPLICAS).filter_map(|place| cluster.status(place)).flat_map(|output| output.refused);
+            (0..REPLICAS).filter_map(|index| cluster.status(index)).flat_map(|status| status.refused);
         refused.into_iter().find(|line| line.document == "receipt" && line.reason == "unbound_key")
     });
     assert!(cluster.events("r0", "receipt_logged").is_empty());
@@ -366,8 +366,8 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     let ask = |words: &[&str]| {
         let mut command = quorate();
         command.args(["-o", "jsonl", "policy"]).args(words);
-        for place in 0..REPLICAS {
-            command.args(["--replica", &format!("http://{}", cluster.http(place))]);
+        for index in 0..REPLICAS {
+            command.args(["--replica", &format!("http://{}", cluster.http(index))]);
         }
         command.output().expect("the command runs")
     };
@@ -414,12 +414,12 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
 
     cluster.kill(&[2]);
     cluster.restart(2);
-    for place in 0..REPLICAS {
+    for index in 0..REPLICAS {
         let policies = cluster.eventually("every replica to use the new policies", || {
-            let policies = cluster.status(place)?.policies;
+            let policies = cluster.status(index)?.policies;
             (wanted == policies.in_force.to_string()).then_some(policies)
         });
-        assert_eq!((policies.signed_by.len(), policies.waiting.len()), (3, 0), "r{place}");
+        assert_eq!((policies.signed_by.len(), policies.waiting.len()), (3, 0), "r{index}");
     }
     // The plan can be replayed from the bundle alone, because the bundle contains the policies that were in
     // force.

@@ -259,9 +259,9 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
     processes::signal(dev_relay, Signal::KILL);
     poll(|| (!processes::is_running(dev_relay)).then_some(())).expect("the relay is gone");
 
-    let names: Vec<String> = (0..REPLICAS).map(|place| format!("r{place}")).collect();
+    let names: Vec<String> = (0..REPLICAS).map(|index| format!("r{index}")).collect();
     let replicas: Vec<(&str, SocketAddr)> =
-        names.iter().enumerate().map(|(place, name)| (name.as_str(), cluster.http(place))).collect();
+        names.iter().enumerate().map(|(index, name)| (name.as_str(), cluster.http(index))).collect();
     let relay = RelayUnderTest::start(&cluster.directory().join("relay"), address, &replicas);
     post(5);
     let waits = poll(|| (relay.replicas()?[3]["lag"]["bodies"].as_u64()? >= 25).then_some(()));
@@ -271,11 +271,11 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
     all.expect("every replica gets every body");
     let taken = relay.replicas().expect("the request gets a response");
     assert!(taken[3]["sent"].as_u64() >= Some(25), "{taken:?}");
-    for place in 0..REPLICAS {
+    for index in 0..REPLICAS {
         assert!(
-            points(cluster.http(place)) >= Some(25),
-            "replica {place}: {:?}",
-            points(cluster.http(place))
+            points(cluster.http(index)) >= Some(25),
+            "replica {index}: {:?}",
+            points(cluster.http(index))
         );
     }
 }
@@ -311,7 +311,7 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
     });
     cluster.stop_replicas();
     post("START", "b");
-    (0..REPLICAS).for_each(|place| cluster.restart_without_waiting(place));
+    (0..REPLICAS).for_each(|index| cluster.restart_without_waiting(index));
     cluster.eventually("a plan is logged", || {
         // A replica that the relay reached too late treats these runs as uncertain until they send another
         // event.

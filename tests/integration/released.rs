@@ -114,8 +114,8 @@ type ReceivedFrames = Vec<(u64, u16, Vec<u8>)>;
 fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
     let (received, committed): (ReceivedFrames, Vec<Digest>) =
         borsh::from_slice(&unpacked("frames.borsh.gz")).expect("it was recorded");
-    let key = |place: u8| SecretKey::from_seed(&[place + 1; 32]);
-    let members = (0..4).map(|place| key(place).public()).collect();
+    let key = |index: u8| SecretKey::from_seed(&[index + 1; 32]);
+    let members = (0..4).map(|index| key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"released"), Epoch::new(1), members).expect("distinct keys");
     let config = Config {
         committee: Arc::new(committee),

@@ -44,9 +44,9 @@ const SPEED: &str = "5";
 const BACKLOG: i64 = 30;
 
 /// Returns the command that runs a replica with the database at `url`.
-fn replica(cluster: &DevTestCluster, place: usize, url: &str) -> Command {
+fn replica(cluster: &DevTestCluster, index: usize, url: &str) -> Command {
     let mut command = quorate();
-    command.args(["-o", "jsonl", "run", "--config"]).arg(cluster.replica_file(place));
+    command.args(["-o", "jsonl", "run", "--config"]).arg(cluster.replica_file(index));
     command.args(["--database-url", url, "--database-lag-max-blocks", &LAG_MAX.to_string()]);
     command
 }

@@ -58,12 +58,12 @@ struct TappedCluster {
 impl TappedCluster {
     fn new() -> Self {
         let keys: Vec<SecretKey> =
-            (1..=REPLICAS).map(|place| SecretKey::from_seed(&[place.to_le_bytes()[0]; 32])).collect();
+            (1..=REPLICAS).map(|index| SecretKey::from_seed(&[index.to_le_bytes()[0]; 32])).collect();
         let members = keys.iter().map(SecretKey::public).collect();
         let committee = Committee::new(Digest::of(b"traffic"), Epoch::new(1), members);
         let committee = Arc::new(committee.expect("four distinct keys"));
-        let replica = |(place, key): (u16, SecretKey)| {
-            let me = ReplicaIndex::new(place);
+        let replica = |(index, key): (u16, SecretKey)| {
+            let me = ReplicaIndex::new(index);
             let (committee, times) = (Arc::clone(&committee), ViewTimes::default());
             let core = Config {
                 committee: Arc::clone(&committee),
@@ -173,16 +173,16 @@ impl TappedCluster {
     fn observe(&mut self, window: u64, backlog: i64) {
         let window = WindowIndex::new(window);
         let reported_at = window.close(WINDOW).plus(Millis::from_secs(2));
-        for place in (0..REPLICAS).map(ReplicaIndex::new) {
-            let cycle = &mut self.replicas[place.as_usize()].cycle;
+        for index in (0..REPLICAS).map(ReplicaIndex::new) {
+            let cycle = &mut self.replicas[index.as_usize()].cycle;
             cycle.report(window, summary(backlog), &UnseenSources::default(), reported_at);
-            self.process_outputs(place);
+            self.process_outputs(index);
         }
         self.settle();
         // Advance the clock, so that the replica whose turn it is submits the certificate.
-        for place in (0..REPLICAS).map(ReplicaIndex::new) {
-            self.replicas[place.as_usize()].cycle.tick(reported_at.plus(Millis::from_secs(2)));
-            self.process_outputs(place);
+        for index in (0..REPLICAS).map(ReplicaIndex::new) {
+            self.replicas[index.as_usize()].cycle.tick(reported_at.plus(Millis::from_secs(2)));
+            self.process_outputs(index);
         }
         self.settle();
     }

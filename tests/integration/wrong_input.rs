@@ -335,10 +335,7 @@ fn a_replica_reports_a_full_disk_and_continues_once_there_is_free_space() {
     // With free space, it continues from its previous height.
     disk.clear();
     disk.fill(48 * 1024);
-    assert!(
-        height_at_start(&disk, &run) >= before,
-        "no committed block is lost"
-    );
+    assert!(height_at_start(&disk, &run) >= before, "no committed block is lost");
 }
 
 /// Runs a replica until its disk is full, and returns the height at which it started.

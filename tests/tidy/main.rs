@@ -91,10 +91,10 @@ fn every_test_in_the_fault_table_exists() {
     let table =
         files.iter().find(|(path, _)| path == "tests/data/faults.md").expect("the fault table exists");
     let named: Vec<(&str, &str)> = table.1.split('`').filter_map(|name| name.split_once("::")).collect();
-    let exists = |(place, test): &&(&str, &str)| {
+    let exists = |(index, test): &&(&str, &str)| {
         let function = format!("fn {test}()");
         files.iter().any(|(path, text)| {
-            let within = path.trim_end_matches(".rs").split('/').any(|part| part == *place);
+            let within = path.trim_end_matches(".rs").split('/').any(|part| part == *index);
             within && path.ends_with(".rs") && text.contains(&function)
         })
     };

@@ -230,8 +230,8 @@ pub fn response_excerpt<'a>(answer: &HttpResponse, secrets: impl IntoIterator<It
 fn redacted_excerpt<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
     let hidden = secrets.into_iter().fold(text, |text, secret| secret.redact(&text));
     let line = hidden.trim().chars().map(|character| if character.is_control() { ' ' } else { character });
-    let output: String = line.take(MAX_EXCERPT_CHARS).collect();
-    if output.is_empty() { "nothing".to_owned() } else { output }
+    let excerpt: String = line.take(MAX_EXCERPT_CHARS).collect();
+    if excerpt.is_empty() { "nothing".to_owned() } else { excerpt }
 }
 
 /// Returns the suggested next step for an HTTP error status.

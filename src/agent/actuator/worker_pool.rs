@@ -280,11 +280,11 @@ fn metrics(
         value: Some(number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX))),
         ..NumberDataPoint::default()
     };
-    let gauge = |(place, (name, unit)): (usize, (&str, &str))| Metric {
+    let gauge = |(index, (name, unit)): (usize, (&str, &str))| Metric {
         name: name.to_owned(),
         unit: unit.to_owned(),
         data: Some(metric::Data::Gauge(Gauge {
-            data_points: pools.iter().map(|(pool, levels)| point(pool, levels[place])).collect(),
+            data_points: pools.iter().map(|(pool, levels)| point(pool, levels[index])).collect(),
         })),
         ..Metric::default()
     };

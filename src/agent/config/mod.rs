@@ -174,7 +174,7 @@ impl TargetSelector {
             .ids
             .iter()
             .enumerate()
-            .find_map(|(place, id)| Some((place, id.captures_with_labels(target, labels)?)));
+            .find_map(|(index, id)| Some((index, id.captures_with_labels(target, labels)?)));
         found.filter(|_| {
             !self.except.iter().any(|except| except.captures_with_labels(target, labels).is_some())
         })

@@ -142,8 +142,8 @@ impl TargetProvider for FileTargets {
         labels: &NameCaptures,
     ) -> Option<Result<(AnyActuator, EngineLimiter), String>> {
         self.tables.iter_mut().find_map(|EngineTargetTable { selector, matched, engine, prototype }| {
-            let (place, parts) = selector.match_target(target, labels)?;
-            matched.insert(place);
+            let (index, parts) = selector.match_target(target, labels)?;
+            matched.insert(index);
             Some(
                 prototype.actuator(target, parts, &self.state_dir).map(|actuator| (actuator, engine.clone())),
             )
@@ -160,7 +160,7 @@ impl TargetProvider for FileTargets {
 
     fn unmatched(&self) -> Vec<String> {
         let unmatched = self.tables.iter().flat_map(|table| {
-            table.selector.ids.iter().enumerate().filter(|(place, _)| !table.matched.contains(place))
+            table.selector.ids.iter().enumerate().filter(|(index, _)| !table.matched.contains(index))
         });
         unmatched.map(|(_, id)| id.to_string()).collect()
     }

@@ -19,9 +19,9 @@ pub(super) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
 
 /// Returns the status handle of an agent that needs two of three replicas.
 pub fn insight() -> AgentStatusHandle {
-    let edge = |name: &str| SharedCircuitBreaker::new(name, LIMITS);
-    let insight = AgentStatusHandle::new(Some(target()), 2, ["r0", "r1", "r2"].map(edge).into());
-    insight.add(target(), edge("engine"));
+    let breaker = |name: &str| SharedCircuitBreaker::new(name, LIMITS);
+    let insight = AgentStatusHandle::new(Some(target()), 2, ["r0", "r1", "r2"].map(breaker).into());
+    insight.add(target(), breaker("engine"));
     insight
 }
 

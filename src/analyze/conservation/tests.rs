@@ -195,21 +195,21 @@ proptest! {
             .collect();
         let verdict = findings(&merged).pop().flatten().map(|(symptom, ..)| symptom);
         // Test both extremes and points between them.
-        let least = |place: usize| if place.is_multiple_of(3) { 0.0 } else { 1.0 };
+        let least = |index: usize| if index.is_multiple_of(3) { 0.0 } else { 1.0 };
         let extremes = [false, true].map(|most| {
-            (0..18).map(|place| {
+            (0..18).map(|index| {
                 // The stock of the first window has the opposite sign.
-                let at = if place == 2 { 0.0 } else { least(place) };
+                let at = if index == 2 { 0.0 } else { least(index) };
                 if most { 1.0 - at } else { at }
             }).collect::<Vec<f64>>()
         });
         let mut missing = Vec::new();
         for choice in choices.iter().chain(&extremes) {
-            let mut place = 0;
+            let mut index = 0;
             let mut point = |(low, width): (i64, i64)| {
                 #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "small numbers of a test")]
-                let chosen = low + (choice[place] * width as f64).round() as i64;
-                place += 1;
+                let chosen = low + (choice[index] * width as f64).round() as i64;
+                index += 1;
                 chosen
             };
             let points: Vec<[i64; 3]> = windows

@@ -450,11 +450,11 @@ fn a_corrupted_state_is_either_rejected_or_safe_to_use() {
     let bytes = seen.bytes();
     let (mut taken, mut refused) = (0, 0);
     // Corrupt every fifth byte of the state, each in three ways.
-    for (place, change) in
-        (0..bytes.len()).step_by(5).flat_map(|place| [1, 0x80, 0xFF].map(|change| (place, change)))
+    for (index, change) in
+        (0..bytes.len()).step_by(5).flat_map(|index| [1, 0x80, 0xFF].map(|change| (index, change)))
     {
         let mut changed = bytes.clone();
-        changed[place] ^= change;
+        changed[index] ^= change;
         let Ok(analyzer) = borsh::from_slice::<Analyzer>(&changed) else {
             refused += 1;
             continue;

@@ -148,14 +148,14 @@ impl BurnWindow {
     }
 
     fn push(&mut self, at: UnixMillis, errors: f64, events: f64) {
-        let places = self.slots.len() as u64;
+        let indices = self.slots.len() as u64;
         // BURN-4.
         let slot = (at.as_millis() / (self.length.as_millis() / SLOTS)).max(self.newest);
         for passed in (self.newest + 1..=slot).rev().take(self.slots.len()) {
-            self.slots[buffer_index(passed, places)] = BurnSlot::default();
+            self.slots[buffer_index(passed, indices)] = BurnSlot::default();
         }
         self.newest = slot;
-        let slot = &mut self.slots[buffer_index(slot, places)];
+        let slot = &mut self.slots[buffer_index(slot, indices)];
         slot.errors += errors;
         slot.events += events;
     }
@@ -174,8 +174,8 @@ impl BurnWindow {
     }
 }
 
-fn buffer_index(slot: u64, places: u64) -> usize {
-    usize::try_from(slot % places).expect("the index is below 13")
+fn buffer_index(slot: u64, indices: u64) -> usize {
+    usize::try_from(slot % indices).expect("the index is below 13")
 }
 
 /// Aliases for names from earlier releases.

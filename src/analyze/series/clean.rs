@@ -82,16 +82,16 @@ impl CleanSamples {
 
     fn next_value(&mut self) -> f64 {
         let noise = self.noise * self.normal();
-        let place = self.next + self.phase;
+        let index = self.next + self.phase;
         match self.kind {
             CleanSeries::Constant => self.level,
             CleanSeries::Noisy => self.level + noise,
             CleanSeries::Trending => self.level + self.slope * to_f64(self.next) + noise,
-            CleanSeries::Daily => self.level + 20.0 * daily_cycle(place) + noise,
-            CleanSeries::Weekly if place / SAMPLES_PER_DAY % 7 < 5 => {
-                self.level + 20.0 * daily_cycle(place) + noise
+            CleanSeries::Daily => self.level + 20.0 * daily_cycle(index) + noise,
+            CleanSeries::Weekly if index / SAMPLES_PER_DAY % 7 < 5 => {
+                self.level + 20.0 * daily_cycle(index) + noise
             }
-            CleanSeries::Weekly => self.level - 15.0 + 8.0 * daily_cycle(place) + noise,
+            CleanSeries::Weekly => self.level - 15.0 + 8.0 * daily_cycle(index) + noise,
             CleanSeries::Remembering => {
                 self.memory = 0.9 * self.memory + noise;
                 self.level + self.memory
@@ -116,7 +116,7 @@ impl CleanSamples {
                 let rate = 0.2 + 0.01 * self.level;
                 (0..20).map(|_| if self.uniform() < rate / 20.0 { 1.0 } else { 0.0 }).sum()
             }
-            CleanSeries::Gaps => self.level + 20.0 * daily_cycle(place) + noise,
+            CleanSeries::Gaps => self.level + 20.0 * daily_cycle(index) + noise,
         }
     }
 
@@ -159,8 +159,8 @@ impl Iterator for CleanSamples {
 }
 
 /// Returns the daily cycle, from -1 to 1. Two parabolas approximate a sine wave.
-fn daily_cycle(place: u64) -> f64 {
-    let half = 2.0 * to_f64(place % SAMPLES_PER_DAY) / to_f64(SAMPLES_PER_DAY);
+fn daily_cycle(index: u64) -> f64 {
+    let half = 2.0 * to_f64(index % SAMPLES_PER_DAY) / to_f64(SAMPLES_PER_DAY);
     if half < 1.0 { 4.0 * half * (1.0 - half) } else { -4.0 * (half - 1.0) * (2.0 - half) }
 }
 

@@ -84,19 +84,19 @@ impl LinearTrend {
         let blocks = count_to_f64(self.means.len() as u64);
         let middle = (blocks - 1.0) / 2.0;
         let mean = self.means.iter().sum::<f64>() / blocks;
-        let (mut both, mut places, mut heights) = (0.0, 0.0, 0.0);
-        for (place, height) in (0_u64..).zip(&self.means) {
-            let (place, height) = (count_to_f64(place) - middle, height - mean);
-            both += place * height;
-            places += place * place;
+        let (mut both, mut indices, mut heights) = (0.0, 0.0, 0.0);
+        for (index, height) in (0_u64..).zip(&self.means) {
+            let (index, height) = (count_to_f64(index) - middle, height - mean);
+            both += index * height;
+            indices += index * index;
             heights += height * height;
         }
         let needed = if self.fit.is_some() { KEEP_R_SQUARED } else { ACCEPT_R_SQUARED };
-        if heights <= 0.0 || both * both < needed * places * heights {
+        if heights <= 0.0 || both * both < needed * indices * heights {
             return None;
         }
         let block = count_to_f64(self.block_size);
-        let slope = both / places / block;
+        let slope = both / indices / block;
         Some(LineFit { start: mean - slope * (middle * block + (block - 1.0) / 2.0), slope })
     }
 }

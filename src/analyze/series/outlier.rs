@@ -228,9 +228,9 @@ impl Outlier {
         let mut sorted: Vec<f32> = self.distances.iter().copied().collect();
         sorted.sort_unstable_by(f32::total_cmp);
         let (last, tail) = (sorted.len() - 1, sorted.len() / TAIL_DIVISOR);
-        let at = |place: usize| f64::from(sorted[place]);
+        let at = |index: usize| f64::from(sorted[index]);
         let middle = at(last / 2);
-        let wider = |place: usize| (at(last - place) - middle).max(middle - at(place));
+        let wider = |index: usize| (at(last - index) - middle).max(middle - at(index));
         (self.median_distance, self.usual_distance) =
             (middle, wider(tail).max(MIN_FRACTION_OF_LARGEST * wider(0)));
         if self.counts_rare_events() {

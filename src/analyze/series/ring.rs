@@ -21,17 +21,17 @@ impl MeanRingBuffer {
     }
 
     pub(super) fn push(&mut self, value: f64) {
-        let places = self.capacity as usize;
-        if self.values.len() < places {
+        let indices = self.capacity as usize;
+        if self.values.len() < indices {
             // Reserve the exact size, because doubling would exceed the memory bound for the state.
-            self.values.reserve_exact(places - self.values.len());
+            self.values.reserve_exact(indices - self.values.len());
             self.values.push(value);
             self.sum += value;
             return;
         }
-        let place = &mut self.values[self.next as usize];
-        self.sum += value - *place;
-        *place = value;
+        let index = &mut self.values[self.next as usize];
+        self.sum += value - *index;
+        *index = value;
         self.next += 1;
         if self.next == self.capacity {
             self.next = 0;
@@ -40,11 +40,11 @@ impl MeanRingBuffer {
     }
 
     /// Returns whether the buffer is consistent and has the given capacity.
-    pub(super) fn is_valid(&self, places: u32) -> bool {
-        let full = self.values.len() == places as usize;
+    pub(super) fn is_valid(&self, indices: u32) -> bool {
+        let full = self.values.len() == indices as usize;
         let turns =
-            if full { self.next < places } else { self.next == 0 && self.values.len() < places as usize };
-        self.capacity == places
+            if full { self.next < indices } else { self.next == 0 && self.values.len() < indices as usize };
+        self.capacity == indices
             && turns
             && is_plausible(self.sum)
             && self.values.iter().copied().all(is_plausible)

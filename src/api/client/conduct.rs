@@ -60,13 +60,13 @@ impl OperatorClient {
         let (needed, mut found) = (self.agreement_threshold(root), None);
         let mut answers = self.poll_status(part);
         while answers.next(&mut progress).await {
-            let output = answers.read(|status| Some(status.clone()));
-            let overviews = output.iter().map(|output| output.conduct.as_ref());
+            let statuses = answers.read(|status| Some(status.clone()));
+            let overviews = statuses.iter().map(|statuses| statuses.conduct.as_ref());
             let overviews: Vec<_> = overviews.filter(|overview| overview.is_none_or(&is_awaited)).collect();
             let overview = find_agreed(&overviews, needed).map(|(overview, _)| overview.cloned());
             let have_all_answered = answers.latest.len() == self.replica_count();
-            let is_hopeless = output.len() + answers.pending_count(output.len()) < needed;
-            found = overview.or(found.map(|(earlier, _)| earlier)).map(|overview| (overview, output));
+            let is_hopeless = statuses.len() + answers.pending_count(statuses.len()) < needed;
+            found = overview.or(found.map(|(earlier, _)| earlier)).map(|overview| (overview, statuses));
             if is_hopeless || found.is_some() && have_all_answered {
                 break;
             }
@@ -88,9 +88,9 @@ impl OperatorClient {
         let needed = self.agreement_threshold(root);
         let mut answers = self.poll_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let output = answers
+            let statuses = answers
                 .read(|status| (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?));
-            if let Some((overview, _)) = find_agreed(&output, needed) {
+            if let Some((overview, _)) = find_agreed(&statuses, needed) {
                 return Ok(overview.clone());
             }
         }
@@ -110,11 +110,11 @@ impl OperatorClient {
         let needed = root.committee().size().one_honest();
         let mut answers = self.poll(&format!("/v1/replicas/{replica}/case"), 0);
         while answers.next(&mut progress).await {
-            let output = answers.read(|answer| Some(answer.body.to_vec()));
-            if let Some(case) = VerifiedCase::gather(output.iter().map(Vec::as_slice), root.committee()) {
+            let statuses = answers.read(|answer| Some(answer.body.to_vec()));
+            if let Some(case) = VerifiedCase::gather(statuses.iter().map(Vec::as_slice), root.committee()) {
                 return Ok(case);
             }
-            if output.len() + answers.pending_count(output.len()) < needed {
+            if statuses.len() + answers.pending_count(statuses.len()) < needed {
                 break;
             }
         }
@@ -132,16 +132,16 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(), OperatorClientError> {
         let mut handed = BTreeMap::new();
-        for (place, url) in self.replicas.iter().enumerate() {
-            let answer = post(&self.client, &self.breakers[place], url, "roots", root.to_json()).await;
-            let output = answer.err().unwrap_or(SubmitResponse::Taken);
-            progress(url, &output);
-            handed.insert(place, output);
+        for (index, url) in self.replicas.iter().enumerate() {
+            let answer = post(&self.client, &self.breakers[index], url, "roots", root.to_json()).await;
+            let statuses = answer.err().unwrap_or(SubmitResponse::Taken);
+            progress(url, &statuses);
+            handed.insert(index, statuses);
         }
         let any = |is_it: fn(&SubmitResponse) -> bool| handed.values().any(is_it);
         match (
-            any(|output| matches!(output, SubmitResponse::Taken)),
-            any(|output| matches!(output, SubmitResponse::Refused(_))),
+            any(|statuses| matches!(statuses, SubmitResponse::Taken)),
+            any(|statuses| matches!(statuses, SubmitResponse::Refused(_))),
         ) {
             (true, _) => Ok(()),
             (false, true) => Err(OperatorClientError::Refused(error_messages(&handed, |_| true))),

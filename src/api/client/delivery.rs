@@ -34,22 +34,23 @@ impl OperatorClient {
         let enough = self.agreement_threshold(root);
         let (tell, mut received) = mpsc::channel(self.replica_count().max(1));
         let mut tasks = JoinSet::new();
-        for (place, url) in self.replicas.iter().enumerate() {
-            let edge = self.breakers[place].clone();
-            let delivery = RequestDelivery { client: self.client.clone(), edge, url: url.clone(), digest };
-            tasks.spawn(delivery.run(place, envelope.to_json(), tell.clone()));
+        for (index, url) in self.replicas.iter().enumerate() {
+            let breaker = self.breakers[index].clone();
+            let delivery = RequestDelivery { client: self.client.clone(), breaker, url: url.clone(), digest };
+            tasks.spawn(delivery.run(index, envelope.to_json(), tell.clone()));
         }
         drop(tell);
         let mut handed: BTreeMap<usize, SubmitResponse> = BTreeMap::new();
         let mut outcomes: BTreeMap<usize, RequestOutcome> = BTreeMap::new();
-        while let Ok(Some((place, output))) = tokio::time::timeout_at(self.deadline, received.recv()).await {
-            match output {
-                DeliveryUpdate::Submitted(output) if handed.get(&place) == Some(&output) => {}
-                DeliveryUpdate::Submitted(output) => {
-                    progress(&self.replicas[place], &output);
-                    handed.insert(place, output);
+        while let Ok(Some((index, response))) = tokio::time::timeout_at(self.deadline, received.recv()).await
+        {
+            match response {
+                DeliveryUpdate::Submitted(response) if handed.get(&index) == Some(&response) => {}
+                DeliveryUpdate::Submitted(response) => {
+                    progress(&self.replicas[index], &response);
+                    handed.insert(index, response);
                 }
-                DeliveryUpdate::Outcome(outcome) => drop(outcomes.insert(place, outcome)),
+                DeliveryUpdate::Outcome(outcome) => drop(outcomes.insert(index, outcome)),
             }
             let reported: Vec<RequestOutcome> = outcomes.values().cloned().collect();
             if let Some((outcome, confirmed_by)) = find_agreed(&reported, enough) {
@@ -60,9 +61,9 @@ impl OperatorClient {
             {
                 return known;
             }
-            let refusals = error_messages(&handed, |output| matches!(output, SubmitResponse::Refused(_)));
+            let refusals = error_messages(&handed, |response| matches!(response, SubmitResponse::Refused(_)));
             let refused =
-                handed.values().filter(|output| matches!(output, SubmitResponse::Refused(_))).count();
+                handed.values().filter(|response| matches!(response, SubmitResponse::Refused(_))).count();
             if self.replica_count() - refused < enough {
                 return Err(OperatorClientError::Refused(refusals));
             }
@@ -71,19 +72,19 @@ impl OperatorClient {
         if let Some(known) = agree_on_effect(&reported, enough) {
             return known;
         }
-        let taken = handed.values().filter(|output| **output == SubmitResponse::Taken).count();
-        let output = error_messages(&handed, |_| true);
+        let taken = handed.values().filter(|response| **response == SubmitResponse::Taken).count();
+        let response = error_messages(&handed, |_| true);
         if taken == 0 {
-            return Err(OperatorClientError::Unanswered(output));
+            return Err(OperatorClientError::Unanswered(response));
         }
-        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: output })
+        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: response })
     }
 }
 
 /// The task that delivers one request to one replica.
 struct RequestDelivery {
     client: HttpClient,
-    edge: SharedCircuitBreaker,
+    breaker: SharedCircuitBreaker,
     url: String,
     digest: Digest,
 }
@@ -96,11 +97,12 @@ enum DeliveryUpdate {
 impl RequestDelivery {
     /// Submits the request until the replica accepts or rejects it, then polls for its outcome. The caller
     /// aborts the task once it has enough outcomes.
-    async fn run(self, place: usize, body: Vec<u8>, tell: mpsc::Sender<(usize, DeliveryUpdate)>) {
+    async fn run(self, index: usize, body: Vec<u8>, tell: mpsc::Sender<(usize, DeliveryUpdate)>) {
         loop {
-            let handed = submit(&self.client, &self.edge, &self.url, "operator-requests", body.clone()).await;
+            let handed =
+                submit(&self.client, &self.breaker, &self.url, "operator-requests", body.clone()).await;
             let again = matches!(handed, SubmitResponse::Unanswered(_));
-            if tell.send((place, DeliveryUpdate::Submitted(handed))).await.is_err() {
+            if tell.send((index, DeliveryUpdate::Submitted(handed))).await.is_err() {
                 return;
             }
             if !again {
@@ -112,11 +114,11 @@ impl RequestDelivery {
         let bounds = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
         let address = format!("{}/v1/operator-requests/{}?wait={WAIT_SECONDS}", self.url, self.digest);
         loop {
-            let answer = get(&self.client, &self.edge, &self.url, &address, bounds).await;
+            let answer = get(&self.client, &self.breaker, &self.url, &address, bounds).await;
             let outcome = answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
             if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == self.digest) {
                 // The receiver is dropped once it has enough responses.
-                let _ = tell.send((place, DeliveryUpdate::Outcome(outcome))).await;
+                let _ = tell.send((index, DeliveryUpdate::Outcome(outcome))).await;
                 return;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

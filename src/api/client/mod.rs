@@ -160,11 +160,11 @@ fn is_old_counter(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
 }
 
-fn format_other_errors(output: &[String]) -> String {
-    if output.is_empty() {
+fn format_other_errors(response: &[String]) -> String {
+    if response.is_empty() {
         String::new()
     } else {
-        format!("; other replicas responded: {}", output.join("; "))
+        format!("; other replicas responded: {}", response.join("; "))
     }
 }
 
@@ -290,7 +290,8 @@ impl OperatorClient {
             TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
         };
         let stops = |status: &StatusSnapshot| stops_in(status, targets);
-        let (stops, confirmed_by) = self.await_agreement(self.poll_status(part), root, progress, stops).await?;
+        let (stops, confirmed_by) =
+            self.await_agreement(self.poll_status(part), root, progress, stops).await?;
         if let TargetSelection::These(names) = targets
             && let Some(unknown) = names.iter().find(|name| !stops.contains_key(*name))
         {
@@ -380,19 +381,21 @@ impl OperatorClient {
         let (needed, enough) = (size.quorum().min(self.replica_count()), self.agreement_threshold(root));
         let mut answers = self.poll_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let output: Vec<&StatusSnapshot> = answers.read(Some);
-            if output.len() >= needed || (output.len() >= enough && answers.pending_count(output.len()) == 0)
+            let response: Vec<&StatusSnapshot> = answers.read(Some);
+            if response.len() >= needed
+                || (response.len() >= enough && answers.pending_count(response.len()) == 0)
             {
-                let mut counters: Vec<u64> = output
+                let mut counters: Vec<u64> = response
                     .iter()
-                    .map(|output| output.counters.get(&key).copied().unwrap_or_default())
+                    .map(|response| response.counters.get(&key).copied().unwrap_or_default())
                     .collect();
-                let mut times: Vec<UnixMillis> = output.iter().map(|output| output.agreed_time_ms).collect();
+                let mut times: Vec<UnixMillis> =
+                    response.iter().map(|response| response.agreed_time_ms).collect();
                 counters.sort_unstable_by(|one, other| other.cmp(one));
                 times.sort_unstable_by(|one, other| other.cmp(one));
                 return Ok((counters[enough - 1], times[enough - 1]));
             }
-            if output.len() + answers.pending_count(output.len()) < enough {
+            if response.len() + answers.pending_count(response.len()) < enough {
                 break;
             }
         }
@@ -410,11 +413,11 @@ impl OperatorClient {
     ) -> Result<(T, usize), OperatorClientError> {
         let needed = self.agreement_threshold(root);
         while answers.next(&mut progress).await {
-            let output = answers.read(|answer| Some(part(answer)));
-            if let Some((part, confirmed_by)) = find_agreed(&output, needed) {
+            let response = answers.read(|answer| Some(part(answer)));
+            if let Some((part, confirmed_by)) = find_agreed(&response, needed) {
                 return Ok((part.clone(), confirmed_by));
             }
-            if output.len() + answers.pending_count(output.len()) < needed {
+            if response.len() + answers.pending_count(response.len()) < needed {
                 break;
             }
         }
@@ -435,8 +438,8 @@ impl OperatorClient {
         let needed = self.agreement_threshold(root);
         let mut answers = self.poll_with(PageReader::policies);
         while answers.next(&mut progress).await {
-            let output = answers.read(|served| is_awaited(served).then_some(served));
-            if let Some((served, _)) = find_agreed(&output, needed) {
+            let response = answers.read(|served| is_awaited(served).then_some(served));
+            if let Some((served, _)) = find_agreed(&response, needed) {
                 return Ok(ServedPolicies::clone(served));
             }
         }
@@ -510,13 +513,13 @@ impl OperatorClient {
     ) -> ReplicaResponses<T> {
         let (tell, receiver) = mpsc::channel(self.replica_count().max(1));
         let mut tasks = JoinSet::new();
-        for (place, url) in self.replicas.iter().enumerate() {
-            let (client, edge, url) = (self.client.clone(), self.breakers[place].clone(), url.clone());
+        for (index, url) in self.replicas.iter().enumerate() {
+            let (client, breaker, url) = (self.client.clone(), self.breakers[index].clone(), url.clone());
             let (read, tell) = (read.clone(), tell.clone());
             tasks.spawn(async move {
                 loop {
-                    let answer = read(PageReader::new(client.clone(), edge.clone(), url.clone()));
-                    if tell.send((place, answer.await)).await.is_err() {
+                    let answer = read(PageReader::new(client.clone(), breaker.clone(), url.clone()));
+                    if tell.send((index, answer.await)).await.is_err() {
                         break;
                     }
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -542,17 +545,17 @@ impl<A> ReplicaResponses<A> {
     /// `progress` when a replica starts to fail.
     async fn next(&mut self, mut progress: impl FnMut(&str, &SubmitResponse)) -> bool {
         let received = tokio::time::timeout_at(self.deadline, self.receiver.recv()).await;
-        let Ok(Some((place, answer))) = received else { return false };
-        if let (Err(failure), None | Some(Ok(_))) = (&answer, self.latest.get(&place)) {
-            progress(&self.replicas[place], failure);
+        let Ok(Some((index, answer))) = received else { return false };
+        if let (Err(failure), None | Some(Ok(_))) = (&answer, self.latest.get(&index)) {
+            progress(&self.replicas[index], failure);
         }
-        self.latest.insert(place, answer);
+        self.latest.insert(index, answer);
         true
     }
 
     /// Applies `read` to each replica's latest successful response, and returns the results that are `Some`.
     fn read<'a, T>(&'a self, read: impl Fn(&'a A) -> Option<T>) -> Vec<T> {
-        self.latest.values().filter_map(|output| read(output.as_ref().ok()?)).collect()
+        self.latest.values().filter_map(|response| read(response.as_ref().ok()?)).collect()
     }
 
     /// Returns the number of replicas that may still respond. `read` is the number of usable responses so
@@ -561,14 +564,14 @@ impl<A> ReplicaResponses<A> {
         let answered = self
             .latest
             .values()
-            .filter(|output| !matches!(output, Err(SubmitResponse::Unanswered(_))))
+            .filter(|response| !matches!(response, Err(SubmitResponse::Unanswered(_))))
             .count();
         debug_assert!(read <= answered, "the usable responses are a subset of all responses");
         self.replicas.len() - answered
     }
 
     fn errors(&self) -> Vec<String> {
-        let failures = self.latest.values().filter_map(|output| match output {
+        let failures = self.latest.values().filter_map(|response| match response {
             Err(SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why)) => Some(why.clone()),
             Err(SubmitResponse::Taken) | Ok(_) => None,
         });
@@ -577,19 +580,19 @@ impl<A> ReplicaResponses<A> {
 }
 
 /// Returns a value that occurs at least `enough` times, and its count.
-fn find_agreed<T: PartialEq>(output: &[T], enough: usize) -> Option<(&T, usize)> {
-    output.iter().map(|one| (one, count_equal(one, output))).find(|(_, times)| *times >= enough)
+fn find_agreed<T: PartialEq>(response: &[T], enough: usize) -> Option<(&T, usize)> {
+    response.iter().map(|one| (one, count_equal(one, response))).find(|(_, times)| *times >= enough)
 }
 
-fn count_equal<T: PartialEq>(one: &T, output: &[T]) -> usize {
-    output.iter().filter(|other| *other == one).count()
+fn count_equal<T: PartialEq>(one: &T, response: &[T]) -> usize {
+    response.iter().filter(|other| *other == one).count()
 }
 
 fn error_messages(
     handed: &BTreeMap<usize, SubmitResponse>,
     wanted: impl Fn(&SubmitResponse) -> bool,
 ) -> Vec<String> {
-    let words = handed.values().filter(|output| wanted(output)).filter_map(|output| match output {
+    let words = handed.values().filter(|response| wanted(response)).filter_map(|response| match response {
         SubmitResponse::Taken => None,
         SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why) => Some(why.clone()),
     });
@@ -608,12 +611,12 @@ fn stops_in(status: &StatusSnapshot, targets: &TargetSelection) -> BTreeMap<Targ
 
 async fn get(
     client: &HttpClient,
-    edge: &SharedCircuitBreaker,
+    breaker: &SharedCircuitBreaker,
     url: &str,
     address: &str,
     bounds: ResponseLimits,
 ) -> Result<HttpResponse, SubmitResponse> {
-    let attempt = edge.ready().await;
+    let attempt = breaker.ready().await;
     let answer = client.get(address, bounds).await;
     end_attempt(attempt, &answer);
     match answer {
@@ -637,25 +640,25 @@ fn classify_error(url: &str, answer: &HttpResponse) -> SubmitResponse {
 
 async fn submit(
     client: &HttpClient,
-    edge: &SharedCircuitBreaker,
+    breaker: &SharedCircuitBreaker,
     url: &str,
     what: &str,
     body: Vec<u8>,
 ) -> SubmitResponse {
-    post(client, edge, url, what, body).await.map_or_else(|output| output, |_| SubmitResponse::Taken)
+    post(client, breaker, url, what, body).await.map_or_else(|response| response, |_| SubmitResponse::Taken)
 }
 
 /// Posts `body` to `/v1/{what}`, and returns the response if the replica accepted it.
 async fn post(
     client: &HttpClient,
-    edge: &SharedCircuitBreaker,
+    breaker: &SharedCircuitBreaker,
     url: &str,
     what: &str,
     body: Vec<u8>,
 ) -> Result<HttpResponse, SubmitResponse> {
     let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
     let address = format!("{url}/v1/{what}");
-    let attempt = edge.ready().await;
+    let attempt = breaker.ready().await;
     let answer = client.post(&address, "application/json", body, bounds).await;
     end_attempt(attempt, &answer);
     match answer {

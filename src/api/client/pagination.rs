@@ -79,15 +79,15 @@ impl OperatorClient {
 /// Reads one result from one replica, with as many requests as needed.
 pub(super) struct PageReader {
     client: HttpClient,
-    edge: SharedCircuitBreaker,
+    breaker: SharedCircuitBreaker,
     url: String,
     /// The total size of the responses so far. A faulty replica could serve pages forever.
     read_bytes: usize,
 }
 
 impl PageReader {
-    pub(super) const fn new(client: HttpClient, edge: SharedCircuitBreaker, url: String) -> Self {
-        Self { client, edge, url, read_bytes: 0 }
+    pub(super) const fn new(client: HttpClient, breaker: SharedCircuitBreaker, url: String) -> Self {
+        Self { client, breaker, url, read_bytes: 0 }
     }
 
     pub(super) async fn get(
@@ -95,7 +95,7 @@ impl PageReader {
         path: &str,
         bounds: ResponseLimits,
     ) -> Result<HttpResponse, SubmitResponse> {
-        get(&self.client, &self.edge, &self.url, &format!("{}{path}", self.url), bounds).await
+        get(&self.client, &self.breaker, &self.url, &format!("{}{path}", self.url), bounds).await
     }
 
     async fn json<T: DeserializeOwned>(

@@ -100,40 +100,41 @@ impl OperatorClient {
         // At most two rounds. A replica that cannot submit the root to consensus until others have accepted
         // it adds its signature in the first round.
         for _ in 0..2 {
-            for (place, url) in self.replicas.iter().enumerate() {
+            for (index, url) in self.replicas.iter().enumerate() {
                 let body = signed.envelope().to_json();
-                let output = match post(&self.client, &self.breakers[place], url, route, body).await {
+                let response = match post(&self.client, &self.breakers[index], url, route, body).await {
                     Ok(answer) => {
                         let (is_ordered, more) = parse_root_response(&answer, before, &signed);
                         is_queued |= is_ordered;
                         signed = more.unwrap_or(signed);
                         SubmitResponse::Taken
                     }
-                    Err(output) => output,
+                    Err(response) => response,
                 };
-                if handed.get(&place) != Some(&output) {
-                    progress(url, &output);
+                if handed.get(&index) != Some(&response) {
+                    progress(url, &response);
                 }
-                handed.insert(place, output);
+                handed.insert(index, response);
             }
-            let have_all_refused = handed.values().all(|output| matches!(output, SubmitResponse::Refused(_)));
+            let have_all_refused =
+                handed.values().all(|response| matches!(response, SubmitResponse::Refused(_)));
             if is_queued || have_all_refused {
                 break;
             }
         }
-        let count = |of: fn(&SubmitResponse) -> bool| handed.values().filter(|output| of(output)).count();
+        let count = |of: fn(&SubmitResponse) -> bool| handed.values().filter(|response| of(response)).count();
         let (taken, refused) = (
-            count(|output| matches!(output, SubmitResponse::Taken)),
-            count(|output| matches!(output, SubmitResponse::Refused(_))),
+            count(|response| matches!(response, SubmitResponse::Taken)),
+            count(|response| matches!(response, SubmitResponse::Refused(_))),
         );
         if !is_queued {
-            let mut output = error_messages(&handed, |_| true);
+            let mut response = error_messages(&handed, |_| true);
             let (got, needed) = (signed.accepted_by(before.committee()), before.committee().size().quorum());
-            output.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
+            response.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
             return Err(if refused > 0 {
-                OperatorClientError::Refused(output)
+                OperatorClientError::Refused(response)
             } else {
-                OperatorClientError::Unanswered(output)
+                OperatorClientError::Unanswered(response)
             });
         }
         let mut answers = self.poll(&format!("/v1/roots/{}", root.committee().epoch()), 0);
@@ -151,8 +152,8 @@ impl OperatorClient {
                 return Ok(served_by);
             }
         }
-        let output = error_messages(&handed, |_| true);
-        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: output })
+        let response = error_messages(&handed, |_| true);
+        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: response })
     }
 
     /// Returns the active agents that do not support this rules version, merged from all replicas that
@@ -184,22 +185,22 @@ impl OperatorClient {
         let mut addresses = vec![String::new(); size];
         let mut has_agent = BTreeMap::new();
         while answers.next(&mut progress).await {
-            let output: Vec<&StatusSnapshot> = answers.read(Some);
-            for line in output.iter().flat_map(|output| &output.targets) {
+            let response: Vec<&StatusSnapshot> = answers.read(Some);
+            for line in response.iter().flat_map(|response| &response.targets) {
                 *has_agent.entry(line.target.clone()).or_insert(false) |= line.agent_asked_ms.is_some();
             }
-            let peers: Vec<_> = output.iter().flat_map(|output| &output.peers).collect();
-            for (place, address) in root.committee().replicas().zip(&mut addresses) {
+            let peers: Vec<_> = response.iter().flat_map(|response| &response.peers).collect();
+            for (index, address) in root.committee().replicas().zip(&mut addresses) {
                 let of_place =
-                    |peer: &&&PeerStatus| peer.replica == place.to_string() && !peer.address.is_empty();
+                    |peer: &&&PeerStatus| peer.replica == index.to_string() && !peer.address.is_empty();
                 let named: Vec<String> =
                     peers.iter().filter(of_place).map(|peer| peer.address.clone()).collect();
                 if let Some(most) = named.iter().max_by_key(|one| count_equal(*one, &named)) {
                     address.clone_from(most);
                 }
             }
-            if answers.pending_count(output.len()) == 0
-                || output.len() > 1 && addresses.iter().all(|it| !it.is_empty())
+            if answers.pending_count(response.len()) == 0
+                || response.len() > 1 && addresses.iter().all(|it| !it.is_empty())
             {
                 break;
             }

@@ -129,8 +129,9 @@ fn replica(taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static, numbe
 async fn deliver(client: &OperatorClient) -> (Result<u64, OperatorClientError>, Vec<SubmitResponse>) {
     let (envelope, digest) = envelope();
     let mut received = Vec::new();
-    let delivered =
-        client.deliver(&envelope, digest, &verified_root(), |_, output| received.push(output.clone())).await;
+    let delivered = client
+        .deliver(&envelope, digest, &verified_root(), |_, response| received.push(response.clone()))
+        .await;
     (delivered.map(|committed| committed.marks[0].number.number()), received)
 }
 
@@ -153,7 +154,7 @@ async fn a_request_is_retried_on_busy_replicas() {
     assert!(asked.load(Ordering::Relaxed) >= 8, "each replica was retried until it accepted");
     assert!(
         received.contains(&SubmitResponse::Taken)
-            && received.iter().any(|output| matches!(output, SubmitResponse::Unanswered(_)))
+            && received.iter().any(|response| matches!(response, SubmitResponse::Unanswered(_)))
     );
 }
 
@@ -246,7 +247,7 @@ async fn an_unaccepted_or_uncommitted_request_fails_at_the_deadline() {
     let taken = client(vec![replica(|| StatusCode::ACCEPTED, None), busy()], Duration::from_secs(3)).await;
     let error = deliver(&taken).await.0.expect_err("it is never committed");
     assert!(
-        matches!(&error, OperatorClientError::NotCommitted { taken: 1, given: 2, said: output } if output.len() == 1),
+        matches!(&error, OperatorClientError::NotCommitted { taken: 1, given: 2, said: response } if response.len() == 1),
         "{error}"
     );
 }
@@ -295,9 +296,9 @@ async fn policies_are_returned_once_enough_replicas_serve_the_awaited_version() 
     let replicas =
         vec![serving(served(b"a lie")), serving(new.clone()), serving(old.clone()), serving(new.clone())];
     let client = client(replicas, TIMEOUT).await;
-    let changed = |output: &ServedPolicies| output.status.in_force != old.status.in_force;
-    let output = client.policies(&verified_root(), changed, |_, _| {}).await;
-    assert_eq!(output.expect("two of four replicas agree"), new);
+    let changed = |response: &ServedPolicies| response.status.in_force != old.status.in_force;
+    let response = client.policies(&verified_root(), changed, |_, _| {}).await;
+    assert_eq!(response.expect("two of four replicas agree"), new);
 }
 
 #[tokio::test]

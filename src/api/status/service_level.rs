@@ -60,7 +60,10 @@ impl StatusSnapshot {
         let not_voting = self.peers.iter().filter(|peer| peer.connected && peer.not_voting);
         let lacking = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
         // A database failure is already reported in `not_ready`.
-        let failing = self.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
+        let failing = self
+            .edges
+            .iter()
+            .filter(|dependency| dependency.next_try_ms.is_some() && dependency.name != "database");
         HealthInputs {
             not_ready: self
                 .not_ready
@@ -78,7 +81,7 @@ impl StatusSnapshot {
             replicas_without_telemetry: lacking.map(String::as_str).collect(),
             has_unreadable_source: self.margin.as_ref().is_some_and(|it| !it.unseen_sources.is_empty()),
             blocked_policies: self.hindered.iter().map(|it| (it.policy.as_str(), it.by.as_str())).collect(),
-            failing_collectors: failing.map(|edge| edge.name.as_str()).collect(),
+            failing_collectors: failing.map(|dependency| dependency.name.as_str()).collect(),
         }
     }
 }
@@ -192,45 +195,45 @@ mod tests {
         type Change = fn(&mut StatusSnapshot);
         let rows: [(Change, ServiceLevel, &str); 7] = [
             (|_| {}, ServiceLevel::Full, ""),
-            (|output| output.peers[2].connected = false, ServiceLevel::Degraded, "replica r3"),
+            (|status| status.peers[2].connected = false, ServiceLevel::Degraded, "replica r3"),
             (
-                |output| output.targets[0].agent_silent_since_ms = Some(UnixMillis::new(900_000)),
+                |status| status.targets[0].agent_silent_since_ms = Some(UnixMillis::new(900_000)),
                 ServiceLevel::Degraded,
                 "the agent of pool (silent)",
             ),
             (
-                |output| output.targets[0].unapplied_since_ms = Some(UnixMillis::new(900_000)),
+                |status| status.targets[0].unapplied_since_ms = Some(UnixMillis::new(900_000)),
                 ServiceLevel::Degraded,
                 "a receipt for plan 4 of pool (issued 1970-01-01 00:15:00.000 UTC)",
             ),
             (
-                |output| output.windows.without_series_since_ms = Some(UnixMillis::new(900_000)),
+                |status| status.windows.without_series_since_ms = Some(UnixMillis::new(900_000)),
                 ServiceLevel::Blind,
                 "series (none received since 1970-01-01 00:15:00.000 UTC)",
             ),
             (
-                |output| output.windows.lag_ms = Millis::from_secs(61),
+                |status| status.windows.lag_ms = Millis::from_secs(61),
                 ServiceLevel::Holding,
                 "new windows (the newest is 61 s old)",
             ),
             (|_| {}, ServiceLevel::Full, ""),
         ];
         for (change, works, missing) in rows {
-            let mut output = snapshot();
-            output.peers[2].connected = true;
-            change(&mut output);
-            output.update_service_level(&Parameters::for_window(Millis::from_secs(10)), true);
-            assert_eq!((output.works, output.without.join(", ").as_str()), (works, missing));
+            let mut status = snapshot();
+            status.peers[2].connected = true;
+            change(&mut status);
+            status.update_service_level(&Parameters::for_window(Millis::from_secs(10)), true);
+            assert_eq!((status.works, status.without.join(", ").as_str()), (works, missing));
         }
-        let mut output = snapshot();
-        output.windows.without_series_since_ms = since;
-        output.not_ready = vec![reason(NotReadyReason::NoQuorum), reason(NotReadyReason::StoreFailing)];
-        output.update_service_level(&Parameters::for_window(Millis::from_secs(10)), true);
-        assert_eq!(output.works, ServiceLevel::Holding);
+        let mut status = snapshot();
+        status.windows.without_series_since_ms = since;
+        status.not_ready = vec![reason(NotReadyReason::NoQuorum), reason(NotReadyReason::StoreFailing)];
+        status.update_service_level(&Parameters::for_window(Millis::from_secs(10)), true);
+        assert_eq!(status.works, ServiceLevel::Holding);
         assert!(
-            output.without.starts_with(&["a quorum".to_owned(), "its database".to_owned()]),
+            status.without.starts_with(&["a quorum".to_owned(), "its database".to_owned()]),
             "{:?}",
-            output.without
+            status.without
         );
     }
 }

@@ -109,8 +109,8 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, TokenFileError> {
     if text.tokens.len() > MAX_TOKENS {
         return Err(TokenFileError::TooMany(path.to_owned()));
     }
-    for (place, token) in text.tokens.iter().enumerate() {
-        if is_listed(&text.tokens[..place], token) {
+    for (index, token) in text.tokens.iter().enumerate() {
+        if is_listed(&text.tokens[..index], token) {
             return Err(TokenFileError::Twice { path: path.to_owned(), name: token.name.clone() });
         }
     }

@@ -142,14 +142,14 @@ impl Tokens {
     /// Returns the [`Denial`] reason otherwise.
     pub fn admit(&self, text: &str, scopes: &[TokenScope], now: UnixMillis) -> Result<&ListedToken, Denial> {
         let digest = digest_of(text);
-        let (mut found, mut place) = (Choice::from(0), 0);
+        let (mut found, mut index) = (Choice::from(0), 0);
         for (at, token) in self.0.iter().enumerate() {
             let equal = token.sha256.as_bytes().ct_eq(digest.as_bytes());
             // The index always fits, because the list has at most `MAX_TOKENS` entries.
-            place = u32::conditional_select(&place, &u32::try_from(at).unwrap_or(u32::MAX), equal);
+            index = u32::conditional_select(&index, &u32::try_from(at).unwrap_or(u32::MAX), equal);
             found |= equal;
         }
-        let known = bool::from(found).then(|| self.0.get(place as usize)).flatten();
+        let known = bool::from(found).then(|| self.0.get(index as usize)).flatten();
         match known {
             None => Err(Denial::Unknown),
             Some(token) if token.has_expired(now) => Err(Denial::Expired),

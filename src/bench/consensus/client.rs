@@ -93,8 +93,8 @@ impl BenchClient {
     fn remove_in_flight(&mut self, number: u64) -> Option<Instant> {
         let oldest = self.in_flight.pop_front_if(|(oldest, _)| *oldest == number);
         let taken = oldest.or_else(|| {
-            let place = self.in_flight.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-            self.in_flight.remove(place)
+            let index = self.in_flight.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+            self.in_flight.remove(index)
         });
         taken.map(|(_, handed_over)| handed_over)
     }

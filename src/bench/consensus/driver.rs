@@ -109,8 +109,8 @@ pub enum BenchError {
 pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchResults, BenchError> {
     let directory = BenchTempDir::new(&setting.folder)?;
     let mut replicas = Vec::new();
-    for place in 0..setting.replicas {
-        replicas.push(BenchReplicaProcess::start(place, setting, directory.path())?);
+    for index in 0..setting.replicas {
+        replicas.push(BenchReplicaProcess::start(index, setting, directory.path())?);
     }
     let mut addresses = Vec::new();
     for replica in &mut replicas {
@@ -182,7 +182,7 @@ impl CounterSnapshot {
             reading.cpu_time += usage.processor;
             reading.peak_bytes = reading.peak_bytes.max(usage.peak_bytes);
         }
-        for (place, replica) in replicas.iter_mut().enumerate() {
+        for (index, replica) in replicas.iter_mut().enumerate() {
             replica.send(&BenchDriverCommand::Count).await?;
             let output = replica.receive(Duration::ZERO).await?;
             let BenchReplicaMessage::Counted(counts) = output else {
@@ -190,7 +190,7 @@ impl CounterSnapshot {
             };
             reading.syncs += counts.syncs;
             reading.sent_bytes += counts.sent_bytes;
-            if place == 0 {
+            if index == 0 {
                 reading.counts = counts;
             }
         }

@@ -72,8 +72,8 @@ impl<E> From<TaskEnded> for BenchReplicaError<E> {
 
 /// Returns a replica's key. Benchmark keys need not be secret, because the cluster runs on loopback for a few
 /// seconds and controls nothing.
-fn key(place: u16) -> SecretKey {
-    SecretKey::from_seed(Digest::of_value(&("quorate bench", place)).as_bytes())
+fn key(index: u16) -> SecretKey {
+    SecretKey::from_seed(Digest::of_value(&("quorate bench", index)).as_bytes())
 }
 
 /// Runs the replica until the driver closes standard input.
@@ -119,7 +119,7 @@ fn start<E>(
     listener: TcpListener,
     peers: Vec<String>,
 ) -> Result<(ConsensusHandles, Consensus, PeerLinks), BenchReplicaError<E>> {
-    let members = (0..seat.replicas).map(|place| key(place).public()).collect();
+    let members = (0..seat.replicas).map(|index| key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"quorate bench"), Epoch::new(1), members)?;
     let committee = committee.with_protocol(seat.protocol);
     let (me, secret) = (ReplicaIndex::new(seat.place), key(seat.place));

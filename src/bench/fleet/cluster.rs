@@ -137,7 +137,7 @@ impl FleetCluster {
     /// Returns each replica's resource usage so far.
     pub(super) fn usage(&self) -> Result<Vec<ProcessUsage>, FleetError> {
         let replicas =
-            (0..self.info.replicas.len()).filter_map(|place| self.info.processes.get(&format!("r{place}")));
+            (0..self.info.replicas.len()).filter_map(|index| self.info.processes.get(&format!("r{index}")));
         Ok(replicas.map(|process| ProcessUsage::of(*process)).collect::<Result<_, _>>()?)
     }
 }

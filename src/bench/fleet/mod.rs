@@ -155,8 +155,8 @@ pub async fn measure(
     let (targets, shape) = (setting.targets, FleetShape::of(setting.targets));
     let twice = setting.rows.contains(&FleetScenario::Twice);
     let asked = |row| twice || setting.rows.contains(&row);
-    let steady = async |is_asked: bool, place, shape, queues| match is_asked {
-        true => Box::pin(measure_steady_state(setting, place, shape, queues)).await.map(Some),
+    let steady = async |is_asked: bool, index, shape, queues| match is_asked {
+        true => Box::pin(measure_steady_state(setting, index, shape, queues)).await.map(Some),
         false => Ok(None),
     };
 

@@ -174,7 +174,7 @@ fn drafted_rules(file: &Path) -> Option<u32> {
 }
 
 fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
-    let (place, replicas) =
+    let (index, replicas) =
         (replica.strip_prefix('r').and_then(|it| it.parse::<usize>().ok()), &root.root().replicas);
     let unknown = || {
         Failure::usage(anyhow::anyhow!(
@@ -182,7 +182,7 @@ fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
             replicas.len() - 1
         ))
     };
-    Ok(place.and_then(|place| replicas.get(place)).ok_or_else(unknown)?.ed25519)
+    Ok(index.and_then(|index| replicas.get(index)).ok_or_else(unknown)?.ed25519)
 }
 
 fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), String> {

@@ -407,7 +407,8 @@ struct TargetModeLine {
 
 impl fmt::Display for RequestCommittedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { request, operator, height, said_by: confirmed_by, asked, root_served_by, targets, .. } = self;
+        let Self { request, operator, height, said_by: confirmed_by, asked, root_served_by, targets, .. } =
+            self;
         let when = match height {
             Some(height) => format!("committed at height {height}"),
             None => "already in effect (`quorate status` shows the current state)".to_owned(),

@@ -126,11 +126,11 @@ async fn bundle(arguments: BundleArguments, output: CliOutput) -> Result<ExitCod
         put(name, redact_urls(&text).as_bytes())?;
     }
     let mut missing = Vec::new();
-    for (place, replica) in replicas.iter().enumerate() {
+    for (index, replica) in replicas.iter().enumerate() {
         let replica = ReplicaClient::new(client.clone(), replica);
         for (path, file) in BUNDLE_ENDPOINTS {
             match replica.get(path, MAX_RESPONSE_BYTES).await {
-                Ok(answer) => put(format!("replica-{place}-{file}"), &answer)?,
+                Ok(answer) => put(format!("replica-{index}-{file}"), &answer)?,
                 Err(error) => missing.push(format!("{}{path}: {error}", replica.url())),
             }
         }

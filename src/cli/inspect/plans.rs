@@ -228,13 +228,13 @@ impl LoggedPlanLine {
             let certified = certified.map_err(Failure::refused)?;
             let committee =
                 roots.of(certified.document().epoch).unwrap_or_else(|| roots.newest()).committee();
-            let mut places: Vec<_> =
+            let mut indices: Vec<_> =
                 certified.signers().iter().filter_map(|key| committee.index_of_key_id(*key)).collect();
-            places.sort_unstable();
+            indices.sort_unstable();
             return Ok(Self {
                 plan: certified.document().clone(),
                 digest: certified.digest(),
-                signers: places.into_iter().map(|place| place.to_string()).collect(),
+                signers: indices.into_iter().map(|index| index.to_string()).collect(),
                 verified: true,
                 envelope: certified.envelope().clone(),
                 is_of_earlier_epoch: committee.epoch() < roots.newest().committee().epoch(),

@@ -57,9 +57,9 @@ pub struct StatusArgs {
     replicas: Vec<String>,
     /// Show each replica's dependencies and whether they are reachable
     #[arg(long = "dependencies", alias = "edges")]
-    edges: bool,
+    dependencies: bool,
     /// With --dependencies: also query this relay, or this agent that runs with --http; repeat for each one
-    #[arg(long = "also", alias = "beside", value_name = "URL", requires = "edges")]
+    #[arg(long = "also", alias = "beside", value_name = "URL", requires = "dependencies")]
     beside: Vec<String>,
     /// For rolling restarts: first wait up to SECONDS until every replica is ready and has reported a
     /// complete window
@@ -73,7 +73,7 @@ pub struct StatusArgs {
 ///
 /// # Errors
 /// Returns [`Failure`] if the output cannot be written.
-pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
     let asked: Vec<String> = arguments.replicas.iter().chain(&arguments.beside).cloned().collect();
     let client = arguments.reach.client(&asked)?;
     let mut lines = fetch_all_statuses(&client, &arguments.replicas).await?;
@@ -87,29 +87,29 @@ pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, F
         }
     }
     for line in &lines {
-        output.record(&ReplicaStatusRecord::of(line))?;
+        reported.record(&ReplicaStatusRecord::of(line))?;
     }
-    if arguments.edges {
+    if arguments.dependencies {
         let mut neighbours = Vec::new();
         for url in arguments.beside {
             let text = fetch_service_dependencies(&client, &url).await;
-            output.record(&ServiceStatusRecord {
+            reported.record(&ServiceStatusRecord {
                 url: &url,
                 error: text.as_ref().err(),
                 status: text.as_ref().ok(),
             })?;
             neighbours.push((url, text));
         }
-        output.human_line(DependencyList(&lines, &neighbours))?;
+        reported.human_line(DependencyList(&lines, &neighbours))?;
     } else {
-        output.human_line(StatusTable(&lines))?;
+        reported.human_line(StatusTable(&lines))?;
     }
     let verdict = exit_code(&lines);
     let is_late = |line: &&ReplicaStatusResult| arguments.wait_whole.is_some() && !line.is_fully_ready();
     if let Some(ReplicaStatusResult { url, .. }) =
         lines.iter().find(is_late).filter(|_| verdict == ExitCode::Done)
     {
-        output.human_line(format_args!(
+        reported.human_line(format_args!(
             "{url} has not reported a complete window yet: wait before you restart another replica"
         ))?;
         return Ok(ExitCode::Degraded);
@@ -173,18 +173,18 @@ mod tests {
     }
 
     fn unready() -> StatusSnapshot {
-        let mut output = snapshot();
-        output.not_ready.push(NotReady {
+        let mut status = snapshot();
+        status.not_ready.push(NotReady {
             reason: NotReadyReason::NoQuorum,
             detail: "2 of at least 3 replicas are linked".to_owned(),
         });
-        output
+        status
     }
 
     fn alarmed() -> StatusSnapshot {
-        let mut output = snapshot();
-        output.raise(AlarmKind::OtherPlan, "r3", "it signed another plan".to_owned(), UnixMillis::new(1_000));
-        output
+        let mut status = snapshot();
+        status.raise(AlarmKind::OtherPlan, "r3", "it signed another plan".to_owned(), UnixMillis::new(1_000));
+        status
     }
 
     #[test]
@@ -213,8 +213,8 @@ mod tests {
     #[test]
     fn wait_ready_does_not_wait_for_a_replica_whose_status_lacks_the_whole_field() {
         for (windows, is_whole) in [(r#"{"lag_ms":1}"#, true), (r#"{"lag_ms":1,"whole":null}"#, false)] {
-            let output = StatusSnapshot { windows: serde_json::from_str(windows).unwrap(), ..snapshot() };
-            assert_eq!(line(Ok(output)).is_fully_ready(), is_whole, "{windows}");
+            let status = StatusSnapshot { windows: serde_json::from_str(windows).unwrap(), ..snapshot() };
+            assert_eq!(line(Ok(status)).is_fully_ready(), is_whole, "{windows}");
         }
     }
 
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn dependencies_are_listed_with_their_last_error_and_next_retry() {
-        let edge = DependencyStatus {
+        let dependency = DependencyStatus {
             name: "database".to_owned(),
             state: DependencyState::Away,
             since_ms: Some(UnixMillis::new(1_000)),
@@ -335,16 +335,18 @@ mod tests {
             attempts: 9,
             failures: 3,
         };
-        let lines =
-            [line(Ok(StatusSnapshot { edges: vec![edge], ..snapshot() })), line(Err("gone".to_owned()))];
-        let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: down\nr0 -> database: away since 1970-01-01 \
+        let lines = [
+            line(Ok(StatusSnapshot { edges: vec![dependency], ..snapshot() })),
+            line(Err("gone".to_owned())),
+        ];
+        let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: down\nr0 -> database: down since 1970-01-01 \
              00:00:01.000 UTC; 3 of 9 attempts failed, last error: the database does not answer; next \
              retry at 1970-01-01 00:00:06.000 UTC\nhttp://127.0.0.1:1: gone";
         assert_eq!(DependencyList(&lines, &[]).to_string(), expected);
-        let neighbour = |output: &str| {
+        let neighbour = |status: &str| {
             (
                 "http://127.0.0.1:2".to_owned(),
-                Ok(serde_json::from_str(output).expect("the status is valid JSON")),
+                Ok(serde_json::from_str(status).expect("the status is valid JSON")),
             )
         };
         let engine = r#"{"name":"engine","state":"up","since_ms":null,"trouble":null,"next_try_ms":null,"attempts":2,"failures":0}"#;
@@ -361,9 +363,9 @@ mod tests {
     #[test]
     fn json_output_has_one_object_per_replica() {
         let record = |line| serde_json::to_value(ReplicaStatusRecord::of(&line)).expect("it has a JSON form");
-        let output = record(line(Ok(unready())));
+        let status = record(line(Ok(unready())));
         assert_eq!(
-            (&output["ready"], &output["replica"], &output["height"]),
+            (&status["ready"], &status["replica"], &status["height"]),
             (&false.into(), &"r0".into(), &7.into())
         );
         let gone = record(line(Err("it does not answer".to_owned())));

@@ -93,7 +93,7 @@ fn parse_duration(text: &str) -> Result<Millis, &'static str> {
 ///
 /// # Errors
 /// Returns [`Failure`] with code 4 if the drill is refused, and 1 if the replicas do not respond.
-pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitCode, Failure> {
     let (problem, DrillScopeArgs { names, lasts, operator }) = match arguments.command {
         DrillCommand::StopLeader(drilled) => (DrillFault::StopLeader {}, drilled),
         DrillCommand::DelayLinks(DrillDelayArgs { by, drilled }) => {
@@ -109,12 +109,12 @@ pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitC
         DrillCommand::StopRelay(drilled) => (DrillFault::StopRelay {}, drilled),
         DrillCommand::End(operator) => {
             let (request, open) =
-                OperatorSession::open(operator, output).await?.sign_motion(Motion::EndDrill {}).await?;
-            output.event(&MotionSignedEvent::of(Motion::EndDrill {}, request, open))?;
+                OperatorSession::open(operator, status).await?.sign_motion(Motion::EndDrill {}).await?;
+            status.event(&MotionSignedEvent::of(Motion::EndDrill {}, request, open))?;
             return Ok(ExitCode::Done);
         }
     };
-    let mut session = OperatorSession::open(operator, output).await?;
+    let mut session = OperatorSession::open(operator, status).await?;
     session.replicas.conduct(|_| true).await?;
     let motion = Motion::Drill {
         drill: Drill { replicas: names.into_iter().collect(), trouble: problem, lasts_ms: lasts },
@@ -124,11 +124,11 @@ pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitC
     let interrupted = tokio::spawn(wait_for_shutdown_request());
     let (request, open) = session.sign_motion(motion.clone()).await?;
     let has_begun = open.is_none();
-    output.event(&MotionSignedEvent::of(motion, request, open))?;
+    status.event(&MotionSignedEvent::of(motion, request, open))?;
     if !has_begun {
         return Ok(ExitCode::Done);
     }
-    output.human_line(format_args!(
+    status.human_line(format_args!(
         "the drill runs for {}, and the report follows one or two windows later; Ctrl-C ends the drill \
          now",
         format_duration(lasts)
@@ -147,7 +147,7 @@ pub(crate) async fn run(arguments: DrillArgs, output: CliOutput) -> Result<ExitC
             await_report(&session, request).await?
         }
     };
-    output.event(&report)?;
+    status.event(&report)?;
     Ok(if report.end == Some(DrillEnd::Completed) && report.early_stop_reason().is_none() {
         ExitCode::Done
     } else {
@@ -163,10 +163,10 @@ async fn await_report(session: &OperatorSession, request: Digest) -> Result<Dril
     let is_over = |overview: &ConductOverview| {
         overview.drill.as_ref().is_some_and(|it| it.request == request && it.end.is_some())
     };
-    let (overview, output) = session.replicas.conduct(is_over).await?;
-    let measured = output
+    let (overview, status) = session.replicas.conduct(is_over).await?;
+    let measured = status
         .into_iter()
-        .filter_map(|output| Some((output.replica, output.drill.filter(|it| it.request == request)?)));
+        .filter_map(|status| Some((status.replica, status.drill.filter(|it| it.request == request)?)));
     Ok(DrillSummary {
         request,
         end: overview.drill.and_then(|record| record.end),

@@ -89,14 +89,14 @@ pub(super) fn bind_address(address: &str) -> SocketAddr {
 pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let policies = PolicyFile::read(&arguments.policy).map_err(Failure::configuration)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
-    let places = if arguments.replica.is_empty() {
+    let indices = if arguments.replica.is_empty() {
         let local = local_addresses(arguments.replicas, arguments.base_port)
             .ok_or_else(|| Failure::usage(anyhow::anyhow!("--base-port: not enough ports above it")))?;
         local.into_iter().map(|(peer, http)| (peer.to_string(), http)).collect()
     } else {
         arguments.replica.clone()
     };
-    let peers: Vec<String> = places.iter().map(|(peer, _)| peer.clone()).collect();
+    let peers: Vec<String> = indices.iter().map(|(peer, _)| peer.clone()).collect();
     if let Some(address) = shared_address(peers.iter().map(String::as_str)) {
         return Err(Failure::usage(anyhow::anyhow!(
             "--replica: two replicas have the same address, {address}"
@@ -106,7 +106,7 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
         folder: arguments.dir.clone(),
         policies,
         speed: ReplaySpeed::REAL_TIME,
-        replicas: places
+        replicas: indices
             .into_iter()
             .map(|(peer, http)| ReplicaLocation { peer: bind_address(&peer), http, database_url_file: None })
             .collect(),
@@ -128,8 +128,8 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
 /// `None` if the ports run out.
 pub(crate) fn local_addresses(replicas: u16, base_port: u16) -> Option<Vec<(SocketAddr, SocketAddr)>> {
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let ports = |place: u16| {
-        let peer = base_port.checked_add(place.checked_mul(2)?)?;
+    let ports = |index: u16| {
+        let peer = base_port.checked_add(index.checked_mul(2)?)?;
         Some((address(peer), address(peer.checked_add(1)?)))
     };
     (0..replicas).map(ports).collect()

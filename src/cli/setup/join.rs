@@ -81,13 +81,13 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
     expiry_warning(appointed.root()).map_or(Ok(()), |warning| output.warn(warning))?;
     let key_file = arguments.dir.join("replica.key");
     let key = read_secret_key(&key_file).map_err(Failure::refused)?;
-    let place = appointed.committee().index_of(&key.public()).ok_or_else(|| {
+    let index = appointed.committee().index_of(&key.public()).ok_or_else(|| {
         let error = anyhow::anyhow!("{}: this key is not one of the root's replicas", key_file.display());
         Failure::refused(error).next("use the key that was added to the draft")
     })?;
     let listen = match arguments.listen {
         Some(address) => address,
-        None => bind_address(&peers[usize::from(place.as_u16())]),
+        None => bind_address(&peers[usize::from(index.as_u16())]),
     };
     if let Some(next) = &next {
         write_cluster_file(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;
@@ -104,7 +104,7 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
     };
     file.write(&arguments.dir).map_err(Failure::failed)?;
     output.event(&ReplicaJoinedEvent {
-        replica: place.to_string(),
+        replica: index.to_string(),
         cluster: root.committee().cluster(),
         config: arguments.dir.join("replica.toml"),
     })?;

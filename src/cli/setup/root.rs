@@ -217,9 +217,9 @@ impl RootSummary {
             addresses.unwrap_or_else(|| root.replicas.iter().filter_map(|it| it.address.clone()).collect());
         let member =
             |name: &str, owner: &str| RootSummaryEntry { name: name.to_owned(), owner: owner.to_owned() };
-        let replica = |(place, owner): (usize, &str)| match addresses.get(place) {
-            Some(address) => member(&format!("r{place} at {address}"), owner),
-            None => member(&format!("r{place}"), owner),
+        let replica = |(index, owner): (usize, &str)| match addresses.get(index) {
+            Some(address) => member(&format!("r{index} at {address}"), owner),
+            None => member(&format!("r{index}"), owner),
         };
         let target = |target: &Target| member(target.id.as_str(), &target.owner);
         Self {

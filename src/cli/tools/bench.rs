@@ -252,9 +252,9 @@ pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Fa
             output.event(&circuit_breaker::measure())?;
             Ok(ExitCode::Done)
         }
-        BenchSubcommand::Replica(BenchReplicaArgs { place, replicas, protocol, journal }) => {
+        BenchSubcommand::Replica(BenchReplicaArgs { place: index, replicas, protocol, journal }) => {
             let driver = CliOutput::new(OutputFormat::Jsonl);
-            let seat = consensus::BenchReplicaConfig { place, replicas, protocol, journal };
+            let seat = consensus::BenchReplicaConfig { place: index, replicas, protocol, journal };
             consensus::run(seat, |text| driver.record(text)).await.map_err(Failure::failed)?;
             Ok(ExitCode::Done)
         }

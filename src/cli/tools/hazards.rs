@@ -189,11 +189,11 @@ impl LineageRecording {
         Ok(())
     }
 
-    fn add(&mut self, document: &[u8], place: &dyn Display) {
+    fn add(&mut self, document: &[u8], index: &dyn Display) {
         if document.trim_ascii().is_empty() {
             return;
         }
-        let mut skip = |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{place}: {why}"));
+        let mut skip = |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{index}: {why}"));
         // Marquez wraps the event list in an object.
         let page = document
             .trim_ascii_start()

@@ -144,8 +144,8 @@ fn write_attributes(
     f: &mut fmt::Formatter<'_>,
     attributes: &BTreeMap<&str, serde_json::Value>,
 ) -> fmt::Result {
-    for (place, (key, value)) in attributes.iter().enumerate() {
-        write!(f, "{}{key}={value}", if place == 0 { "{" } else { ", " })?;
+    for (index, (key, value)) in attributes.iter().enumerate() {
+        write!(f, "{}{key}={value}", if index == 0 { "{" } else { ", " })?;
     }
     f.write_str(if attributes.is_empty() { "" } else { "}" })
 }

@@ -186,7 +186,7 @@ impl Replay {
         requests: Vec<RecordedRequest>,
         output: CliOutput,
     ) -> Result<ReplaySummary, Failure> {
-        let places = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+        let indices = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let mut sending = JoinSet::new();
         let (all, last) = (requests.len(), requests.last().map_or(0, |request| request.received_at_ms));
         let mut next_mark = 10;
@@ -195,11 +195,11 @@ impl Replay {
             let elapsed = Duration::from_millis(self.clock.elapsed().as_millis());
             tokio::time::sleep(due.saturating_sub(elapsed)).await;
             let received_at_ms = request.received_at_ms;
-            let place = Arc::clone(&places).acquire_owned().await;
+            let index = Arc::clone(&indices).acquire_owned().await;
             let (client, to, shift) = (self.client.clone(), self.to.clone(), self.shift);
             sending.spawn(async move {
                 let sent = send(&client, &to, &request, shift).await;
-                drop(place);
+                drop(index);
                 sent
             });
             while let Some(sent) = sending.try_join_next() {

@@ -100,12 +100,12 @@ pub(super) fn recovery(
 ) -> Result<Option<RecoveryPoint>, DraftError> {
     let closings: Vec<ClosingStatement> =
         closed.iter().map(|text| text.read(before)).collect::<Result<_, _>>()?;
-    for (place, one) in closings.iter().enumerate() {
+    for (index, one) in closings.iter().enumerate() {
         let contradicts = |other: &&ClosingStatement| {
             let (one, other) = (one.vote.checkpoint, other.vote.checkpoint);
             one.height == other.height && one != other
         };
-        if let Some(other) = closings[..place].iter().find(contradicts) {
+        if let Some(other) = closings[..index].iter().find(contradicts) {
             let (one, other, height) = (other.vote.voter, one.vote.voter, one.vote.checkpoint.height);
             return Err(DraftRecoveryError::Contradiction { one, other, height }.into());
         }
@@ -116,8 +116,8 @@ pub(super) fn recovery(
     let closed: BTreeSet<ReplicaIndex> = closings.iter().map(|closing| closing.vote.voter).collect();
     let open: Vec<String> = committee
         .iter()
-        .filter(|(place, key)| !closed.contains(place) && stays(key))
-        .map(|(place, _)| place.to_string())
+        .filter(|(index, key)| !closed.contains(index) && stays(key))
+        .map(|(index, _)| index.to_string())
         .collect();
     if open.len() >= committee.size().quorum() {
         let (replicas, epoch) = (open.join(", "), committee.epoch());
@@ -143,7 +143,7 @@ mod tests {
     };
     use quorate_types::{Digest, Height, ReplicaIndex, View};
 
-    fn closing(place: u16, height: u64, state: &[u8]) -> ClosingStatement {
+    fn closing(index: u16, height: u64, state: &[u8]) -> ClosingStatement {
         let checkpoint = Checkpoint {
             height: Height::new(height),
             view: View::new(height),
@@ -151,7 +151,7 @@ mod tests {
             state: StateSnapshot::of(state).expect("it is small").id(),
         };
         let signed = StableCheckpoint::signed(verified_root().committee(), checkpoint, &replica_keys());
-        let (voter, signature) = signed.certificate.signatures[usize::from(place)];
+        let (voter, signature) = signed.certificate.signatures[usize::from(index)];
         ClosingStatement { vote: CheckpointVote { checkpoint, voter, signature }, qc: signed.qc }
     }
 
@@ -160,7 +160,7 @@ mod tests {
     fn recovery_height(closed: &[ClosingStatement], kept: &[usize]) -> Result<Option<u64>, String> {
         let before = verified_root();
         let next: Vec<RootReplica> =
-            kept.iter().map(|place| before.root().replicas[*place].clone()).collect();
+            kept.iter().map(|index| before.root().replicas[*index].clone()).collect();
         let closed: Vec<_> = closed.iter().map(ClosingEntry::of).collect();
         let recovery = recovery(&closed, &before, &next).map_err(|error| error.to_string())?;
         Ok(recovery.map(|recovery| recovery.height.number()))

@@ -165,13 +165,13 @@ impl Draft {
 /// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.
 fn assign_indexes(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<RootReplica> {
     let mut take = |old: &RootReplica| {
-        let place = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;
-        Some(now.remove(place))
+        let index = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;
+        Some(now.remove(index))
     };
-    let mut places: Vec<Option<RootReplica>> = before.iter().map(&mut take).collect();
+    let mut indices: Vec<Option<RootReplica>> = before.iter().map(&mut take).collect();
     let mut new = now.into_iter();
-    for free in places.iter_mut().filter(|place| place.is_none()) {
+    for free in indices.iter_mut().filter(|index| index.is_none()) {
         *free = new.next();
     }
-    places.into_iter().flatten().chain(new).collect()
+    indices.into_iter().flatten().chain(new).collect()
 }

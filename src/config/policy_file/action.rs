@@ -27,7 +27,7 @@ pub(super) fn check_then(
     let whole = then.span();
     let then = then.into_inner();
     let named = then.target.as_ref().map(|id| find_target(id, targets, source)).transpose()?;
-    let place = then.target.as_ref().map_or(whole.clone(), Spanned::span);
+    let index = then.target.as_ref().map_or(whole.clone(), Spanned::span);
     if named.is_none() && policy.for_each.is_none() {
         return Err(source.error(whole, "missing field `target`"));
     }
@@ -40,7 +40,7 @@ pub(super) fn check_then(
     let expiry =
         then.expiry.as_ref().map_or(DEFAULT_EXPIRY.plus(approvals.within), |expiry| expiry.get_ref().0);
     if !(parameters.activation_limit.plus(approvals.within)..=LONGEST_EXPIRY).contains(&expiry) {
-        let place = then.expiry.as_ref().map_or(place, Spanned::span);
+        let index = then.expiry.as_ref().map_or(index, Spanned::span);
         let limit = format_duration(parameters.activation_limit);
         let after = match approvals.within {
             Millis::ZERO => String::new(),
@@ -50,7 +50,7 @@ pub(super) fn check_then(
             ),
         };
         let message = format!("expiry must be at least activation_limit ({limit}){after} and at most 24h");
-        return Err(source.error(place, message));
+        return Err(source.error(index, message));
     }
     let cooldown = check_cooldown(&then.cooldown, source)?;
     // By default, a plan has until the end of the cooldown to take effect. Without a cooldown, it has until
@@ -60,8 +60,8 @@ pub(super) fn check_then(
     let default_within = default_within.plus(policy.over.unwrap_or(Millis::ZERO));
     let verify_within = then.verify_within.as_ref().map_or(default_within, |within| within.get_ref().0);
     if verify_within == Millis::ZERO {
-        let place = then.verify_within.as_ref().map_or(place, Spanned::span);
-        return Err(source.error(place, "verify_within must be more than 0"));
+        let index = then.verify_within.as_ref().map_or(index, Spanned::span);
+        return Err(source.error(index, "verify_within must be more than 0"));
     }
     let controls = controls::check_controls(&then, change, &kind, source)?;
     let controls = PolicyControls { approvals, ..controls };
@@ -89,11 +89,11 @@ fn find_target(
     source: ConfigText<'_>,
 ) -> Result<(TargetId, TargetKind), ConfigError> {
     let (span, id) = (id.span(), id.get_ref());
-    let place = targets.binary_search_by_key(&id, |target| &target.id).map_err(|_| {
+    let index = targets.binary_search_by_key(&id, |target| &target.id).map_err(|_| {
         let known = targets.iter().map(|target| target.id.as_str());
         source.error(span, format!("there is no target {id}{}", did_you_mean(id.as_str(), known)))
     })?;
-    Ok((id.clone(), targets[place].kind.clone()))
+    Ok((id.clone(), targets[index].kind.clone()))
 }
 
 /// Returns a placeholder for the targets of a template's instances. The genesis later checks each instance

@@ -66,7 +66,7 @@ pub(super) fn check_controls(
 
 /// Rejects the controls that apply only to pools and numbers.
 fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<(), ConfigError> {
-    let places = [
+    let indices = [
         ("max_step", then.max_step.as_ref().map(Spanned::span)),
         ("up", then.up.as_ref().map(Spanned::span)),
         ("down", then.down.as_ref().map(Spanned::span)),
@@ -78,11 +78,11 @@ fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<()
         ("up_after_down", then.up_after_down.as_ref().map(Spanned::span)),
         ("down_after_up", then.down_after_up.as_ref().map(Spanned::span)),
     ];
-    match places.into_iter().find_map(|(key, place)| place.map(|place| (key, place))) {
-        Some((key, place)) => {
+    match indices.into_iter().find_map(|(key, index)| index.map(|index| (key, index))) {
+        Some((key, index)) => {
             let target = then.target.as_ref().map_or("such a target", |target| target.get_ref().as_str());
             let message = format!("`{key}` applies only to pools and numbers, and {target} is neither");
-            Err(source.error(place, message))
+            Err(source.error(index, message))
         }
         None => Ok(()),
     }
@@ -127,10 +127,10 @@ fn check_dead_band(
 
 fn check_per_hour(given: Option<&Spanned<u32>>, source: ConfigText<'_>) -> Result<Option<u32>, ConfigError> {
     match given.map(|given| (*given.get_ref(), given.span())) {
-        Some((0, place)) => {
+        Some((0, index)) => {
             let message = "a limit per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` or \
                  `up = false`";
-            Err(source.error(place, message))
+            Err(source.error(index, message))
         }
         Some((most, _)) => Ok(Some(most)),
         None => Ok(None),

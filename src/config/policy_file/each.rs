@@ -38,12 +38,12 @@ pub(super) fn check_targets(
     source: ConfigText<'_>,
 ) -> Result<Vec<FileTarget>, ConfigError> {
     let mut targets: BTreeMap<TargetId, FileTarget> = BTreeMap::new();
-    for (place, table) in tables.into_iter().enumerate() {
+    for (index, table) in tables.into_iter().enumerate() {
         let mut table = table.into_inner();
         let id = table.id.span();
         let rows = match table.each.take() {
-            Some(rows) => check_rows(&table, rows.get_ref(), place, source)?,
-            None => vec![table.check(place, source)?],
+            Some(rows) => check_rows(&table, rows.get_ref(), index, source)?,
+            None => vec![table.check(index, source)?],
         };
         for target in rows {
             let span = target.row.clone().unwrap_or(id.clone());
@@ -58,7 +58,7 @@ pub(super) fn check_targets(
 fn check_rows(
     table: &TargetTableText,
     rows: &[Spanned<RowText>],
-    place: usize,
+    index: usize,
     source: ConfigText<'_>,
 ) -> Result<Vec<FileTarget>, ConfigError> {
     let (mut targets, mut faults) = (Vec::new(), Vec::new());
@@ -67,7 +67,7 @@ fn check_rows(
         let id = text.id.get_ref().clone();
         // Pass an empty text: computing an error's line number scans the whole text, and every row may have
         // an error.
-        let checked = text.check(place, ConfigText { text: "", ..source });
+        let checked = text.check(index, ConfigText { text: "", ..source });
         let filled = checked.map_err(|error| error.message().to_owned()).and_then(|mut target| {
             target.seen.iter_mut().try_for_each(|series| series.fill(&target.id, &target.labels))?;
             Ok(target)

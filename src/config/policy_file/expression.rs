@@ -78,8 +78,8 @@ pub(super) fn check_expression(
     let LoweredExpression { names, steps, offsets } = lower(text.get_ref(), &known).map_err(refused)?;
     let offsets: Vec<usize> = offsets.into_iter().map(in_file).collect();
     let expression = Expression::new(names, steps).map_err(|error| {
-        let place = offsets.get(error.at).copied().unwrap_or(span.start);
-        source.error(place..span.end, error.why)
+        let index = offsets.get(error.at).copied().unwrap_or(span.start);
+        source.error(index..span.end, error.why)
     })?;
     let mut indicators = Vec::new();
     let mut unread = inputs;
@@ -128,26 +128,26 @@ fn check_input(input: InputText, source: ConfigText<'_>) -> Result<Indicator, Co
     Ok(Indicator { selector, statistic, combine })
 }
 
-/// Resolves the `found()` references of all expressions, after all policies have been parsed. `places` holds
+/// Resolves the `found()` references of all expressions, after all policies have been parsed. `indices` holds
 /// the file offsets of each policy's steps.
 pub(super) fn resolve_policy_references(
     policies: &mut [Policy],
-    places: &[Vec<usize>],
+    indices: &[Vec<usize>],
     source: ConfigText<'_>,
 ) -> Result<(), ConfigError> {
-    for (asking, places) in places.iter().enumerate() {
+    for (asking, indices) in indices.iter().enumerate() {
         let Condition::Expression { expression, .. } = &policies[asking].condition else { continue };
         let mut first = None;
         for (step, name) in expression.referenced_policies() {
             let asked = referenced_policy(policies, asking, name).map_err(|why| {
-                let place = places[step];
+                let index = indices[step];
                 let known = policies.iter().map(|policy| policy.name.as_str());
                 let message = if known.clone().any(|known| known == name) {
                     why.to_owned()
                 } else {
                     format!("there is no policy {name}{}", did_you_mean(name, known))
                 };
-                source.error(place..place, message)
+                source.error(index..index, message)
             })?;
             if asked.name != policies[asking].name {
                 first.get_or_insert_with(|| asked.indicator.clone());
@@ -303,12 +303,12 @@ impl ExpressionCompiler<'_> {
             return Err(ExpressionParseError::new(at, format!("{name} is not an input of the policy{hint}")));
         }
         let names = &mut self.lowered.names;
-        let place = names.iter().position(|known| known == name).unwrap_or_else(|| {
+        let index = names.iter().position(|known| known == name).unwrap_or_else(|| {
             names.push(name.to_owned());
             names.len() - 1
         });
-        let place = u8::try_from(place).map_err(|_| ExpressionParseError::new(at, "too many inputs"))?;
-        self.push(ExpressionStep::Input(place), at);
+        let index = u8::try_from(index).map_err(|_| ExpressionParseError::new(at, "too many inputs"))?;
+        self.push(ExpressionStep::Input(index), at);
         Ok(())
     }
 
@@ -432,25 +432,25 @@ fn count(operands: usize, at: usize) -> Result<u8, ExpressionParseError> {
 fn offset_in_raw_string(raw: &str, at: usize) -> usize {
     let quotes = if raw.starts_with("\"\"\"") || raw.starts_with("'''") { 3 } else { 1 };
     let has_escapes = raw.starts_with('"');
-    let mut place = quotes;
+    let mut index = quotes;
     if quotes == 3 {
         // The newline after the opening quotes is not part of the value.
         let body = &raw[quotes..];
-        place += body.len() - body.strip_prefix("\r\n").or(body.strip_prefix('\n')).unwrap_or(body).len();
+        index += body.len() - body.strip_prefix("\r\n").or(body.strip_prefix('\n')).unwrap_or(body).len();
     }
     let mut passed = 0;
-    while let Some(rest) = raw.get(place..) {
+    while let Some(rest) = raw.get(index..) {
         let escaped = if has_escapes { rest.strip_prefix('\\') } else { None };
         let is_continued = escaped.is_some_and(|escaped| escaped.starts_with([' ', '\t', '\r', '\n']));
         if let Some(escaped) = escaped.filter(|_| is_continued) {
-            place += rest.len() - escaped.trim_start().len();
+            index += rest.len() - escaped.trim_start().len();
             continue;
         }
         if passed == at {
             break;
         }
         passed += 1;
-        place += match escaped.and_then(|escaped| escaped.chars().next()) {
+        index += match escaped.and_then(|escaped| escaped.chars().next()) {
             Some('x') => 4,
             Some('u') => 6,
             Some('U') => 10,
@@ -458,7 +458,7 @@ fn offset_in_raw_string(raw: &str, at: usize) -> usize {
             None => 1,
         };
     }
-    place.min(raw.len())
+    index.min(raw.len())
 }
 
 #[cfg(test)]

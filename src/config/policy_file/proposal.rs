@@ -255,10 +255,10 @@ enum InsertPosition {
     NewTable(String),
 }
 
-/// Returns the offset of the end of the line, if only whitespace or a comment follows `place`.
-fn end_of_line(text: &str, place: usize) -> Option<usize> {
-    let rest = text[place..].lines().next().unwrap_or_default();
-    matches!(rest.trim_start().chars().next(), None | Some('#')).then_some(place + rest.len())
+/// Returns the offset of the end of the line, if only whitespace or a comment follows `index`.
+fn end_of_line(text: &str, index: usize) -> Option<usize> {
+    let rest = text[index..].lines().next().unwrap_or_default();
+    matches!(rest.trim_start().chars().next(), None | Some('#')).then_some(index + rest.len())
 }
 
 /// Returns the byte ranges to delete with a row: the row, its comma, and its line if nothing else is on it.

@@ -164,10 +164,10 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
         ("\"1m\"", "\"61m\"", (8, 8), "over must be 1 to 360 windows"),
         ("\"adds-up\"", "\"adds up\"", (2, 8), "a policy name must have 1 to 64 characters"),
     ];
-    for (part, instead, place, message) in rows {
+    for (part, instead, index, message) in rows {
         let error = PolicyFile::parse("check.toml", &CHECK.replacen(part, instead, 1)).expect_err(message);
         assert!(error.to_string().contains(message), "{message}: {error}");
-        let (line, column) = place;
+        let (line, column) = index;
         assert_eq!(error.position(), Some(FilePosition { line, column }), "{message}");
     }
     let error =
@@ -306,8 +306,8 @@ fn errors_are_reported_with_their_location() {
         assert!(VALID_FILE.contains(part), "{part:?} is not in the file");
         let text = VALID_FILE.replacen(part, instead, 1);
         let error = PolicyFile::parse("bad.toml", &text).expect_err(instead);
-        let place = Some(FilePosition { line: *line, column: *column });
-        if error.position() != place || !error.message().contains(words) {
+        let index = Some(FilePosition { line: *line, column: *column });
+        if error.position() != index || !error.message().contains(words) {
             wrong.push(format!("{instead:?}: {error}"));
         }
     }
@@ -592,7 +592,7 @@ fn invalid_controls_are_rejected_at_their_line() {
     for (action, written, words) in rows {
         let text = VALID_FILE.replace(then, &format!("{action}{written}"));
         let error = PolicyFile::parse("bad.toml", &text).expect_err(written);
-        let line = error.position().map(|place| place.line);
+        let line = error.position().map(|index| index.line);
         assert!(line == Some(21) && error.message().contains(words), "{written}: {error}");
     }
 }

@@ -51,8 +51,8 @@ pub(super) fn check_witnesses(
     if names.len() > MAX_WITNESSES {
         return Err(refused(format!("a policy can have at most {MAX_WITNESSES} witnesses")));
     }
-    for (place, name) in names.iter().enumerate() {
-        if names[..place].contains(name) {
+    for (index, name) in names.iter().enumerate() {
+        if names[..index].contains(name) {
             return Err(refused(format!("{name} appears twice in `witness`")));
         }
         let Some(witness) = policies.iter().find(|policy| policy.name == *name) else {
@@ -196,8 +196,8 @@ when = { above = 1, until = 0 }
         ];
         for (part, instead, line, words) in rows {
             let error = PolicyFile::parse("bad.toml", &GOOD.replacen(part, instead, 1)).expect_err(instead);
-            let place = error.position().map(|place| place.line);
-            assert!(place == Some(line) && error.message().contains(words), "{instead}: {error}");
+            let index = error.position().map(|index| index.line);
+            assert!(index == Some(line) && error.message().contains(words), "{instead}: {error}");
         }
     }
 }

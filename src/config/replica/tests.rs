@@ -151,8 +151,8 @@ fn a_non_loopback_address_needs_a_certificate_and_tokens() {
             (Ok(_), None) => {}
             (Err(error), Some(words)) => {
                 assert!(error.message().contains(words), "{keys} {line:?}: {error}");
-                let place = text.find("\"0.0.0.0:8100\"").expect("it is there");
-                let expected = line.is_empty().then(|| text[..place].matches('\n').count() + 1);
+                let index = text.find("\"0.0.0.0:8100\"").expect("it is there");
+                let expected = line.is_empty().then(|| text[..index].matches('\n').count() + 1);
                 assert_eq!(error.position().map(|FilePosition { line, .. }| line), expected, "{error}");
             }
             (config, words) => panic!("{keys} {line:?}: {config:?}, not {words:?}"),

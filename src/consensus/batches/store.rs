@@ -88,10 +88,10 @@ impl BatchStore {
         let digest = (bytes >= self.min_batch_bytes.max(1)).then(|| digest_of_all(commands));
         let Some(digest) = digest.filter(|digest| !self.batches.contains_key(digest)) else { return };
         let (mut anchors, mut distance) = (Vec::new(), ANCHOR_BYTES);
-        for (place, command) in commands.iter().enumerate() {
+        for (index, command) in commands.iter().enumerate() {
             distance += command.size_bytes();
-            let is_due = distance >= ANCHOR_BYTES || place + 1 == commands.len();
-            if is_due && *self.anchors.entry(command.digest()).or_insert((digest, place)) == (digest, place) {
+            let is_due = distance >= ANCHOR_BYTES || index + 1 == commands.len();
+            if is_due && *self.anchors.entry(command.digest()).or_insert((digest, index)) == (digest, index) {
                 anchors.push(command.digest());
             }
             if is_due {
@@ -114,16 +114,16 @@ impl BatchStore {
         let is_same = |(one, other): &(&Command, &Command)| one == other;
         let (mut runs, mut covered, mut next) = (Vec::new(), 0, 0);
         while let Some(command) = commands.get(next) {
-            let Some((digest, place)) = self.anchors.get(&command.digest()) else {
+            let Some((digest, index)) = self.anchors.get(&command.digest()) else {
                 next += 1;
                 continue;
             };
             let batch = &self.batches[digest];
-            let (earlier, later) = batch.commands.split_at(*place);
+            let (earlier, later) = batch.commands.split_at(*index);
             let back =
                 commands[covered..next].iter().rev().zip(earlier.iter().rev()).take_while(is_same).count();
             let forth = commands[next..].iter().zip(later).take_while(is_same).count();
-            let (at, first, count) = (short(next - back), short(place - back), short(back + forth));
+            let (at, first, count) = (short(next - back), short(index - back), short(back + forth));
             runs.push((batch.submitter, CommandRun { at, batch: *digest, first, count }));
             next += forth;
             covered = next;
@@ -157,8 +157,8 @@ impl BatchStore {
             self.anchors.remove(anchor);
         }
         let account = self.accounts.entry(batch.submitter).or_default();
-        let place = account.batches.iter().position(|(_, kept)| kept == digest);
-        account.batches.remove(place.expect("each stored batch is listed under its submitter"));
+        let index = account.batches.iter().position(|(_, kept)| kept == digest);
+        account.batches.remove(index.expect("each stored batch is listed under its submitter"));
         account.commands -= batch.commands.len();
         account.bytes -= batch.bytes;
     }

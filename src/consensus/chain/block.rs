@@ -25,7 +25,7 @@ impl Payload {
     pub fn new(mut commands: Vec<Command>) -> Self {
         compact(&mut commands);
         let repeats = repeated_bodies(&commands);
-        let repeated: usize = repeats.keys().map(|place| commands[*place].body().len()).sum();
+        let repeated: usize = repeats.keys().map(|index| commands[*index].body().len()).sum();
         let size_bytes = commands.iter().map(Command::size_bytes).sum::<usize>() - repeated;
         Self { commands, repeats, size_bytes }
     }
@@ -65,16 +65,16 @@ fn repeated_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
     }
     let mut firsts = BTreeMap::new();
     let with_first =
-        |(place, command): (usize, &Command)| (place, *firsts.entry(command.body_digest()).or_insert(place));
-    commands.iter().enumerate().map(with_first).filter(|(place, first)| place != first).collect()
+        |(index, command): (usize, &Command)| (index, *firsts.entry(command.body_digest()).or_insert(index));
+    commands.iter().enumerate().map(with_first).filter(|(index, first)| index != first).collect()
 }
 
 impl BorshSerialize for Payload {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let mut bodies: Vec<&[u8]> = Vec::with_capacity(self.commands.len());
         let mut rows: Vec<(&[u8], u32)> = Vec::with_capacity(self.commands.len());
-        for (place, command) in self.commands.iter().enumerate() {
-            if let Some(first) = self.repeats.get(&place) {
+        for (index, command) in self.commands.iter().enumerate() {
+            if let Some(first) = self.repeats.get(&index) {
                 rows.push((command.head(), rows[*first].1));
             } else {
                 rows.push((command.head(), u32::try_from(bodies.len()).map_err(invalid)?));
@@ -99,15 +99,15 @@ impl BorshDeserialize for Payload {
         // Only accept the canonical encoding that `serialize` writes: distinct bodies, in order of first use.
         let mut used = 0;
         let mut commands = Vec::with_capacity(rows.len());
-        for (head, place) in rows {
-            let place = place as usize;
+        for (head, index) in rows {
+            let index = index as usize;
             let (digest, body) = bodies
-                .get(place)
+                .get(index)
                 .ok_or_else(|| invalid("a command refers to a body that is not in the block"))?;
-            if place > used {
+            if index > used {
                 return Err(invalid("command bodies are not in order of first use"));
             }
-            used += usize::from(place == used);
+            used += usize::from(index == used);
             if head.len() + body.len() > MAX_COMMAND_BYTES {
                 return Err(invalid(CommandError::TooLarge { got: head.len() + body.len() }));
             }

@@ -51,10 +51,10 @@ impl CommandPage {
     /// Creates commands whose heads and bodies are the given ranges of `bytes`.
     fn commands(
         bytes: Bytes,
-        places: Vec<(Range<usize>, Range<usize>)>,
+        indices: Vec<(Range<usize>, Range<usize>)>,
     ) -> Result<Vec<Command>, CommandError> {
-        places.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
-        let rows = places.into_iter().map(|(head, body)| CommandPageEntry {
+        indices.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
+        let rows = indices.into_iter().map(|(head, body)| CommandPageEntry {
             digests: CommandDigests::of(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
             head,
             body,
@@ -206,14 +206,14 @@ pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
     let number_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     let part_at = |at: usize| Some(at + LENGTH_BYTES..(at + LENGTH_BYTES).checked_add(number_at(at)?)?);
     let count = number_at(0).filter(|count| *count <= MAX_GOSSIP_COMMANDS)?;
-    let (mut places, mut end) = (Vec::with_capacity(count), LENGTH_BYTES);
+    let (mut indices, mut end) = (Vec::with_capacity(count), LENGTH_BYTES);
     for _ in 0..count {
         let head = part_at(end)?;
         let body = part_at(head.end)?;
         end = body.end;
-        places.push((head, body));
+        indices.push((head, body));
     }
-    (end == bytes.len()).then(|| CommandPage::commands(bytes, places))?.ok()
+    (end == bytes.len()).then(|| CommandPage::commands(bytes, indices))?.ok()
 }
 
 /// Copies commands out of any page of which they use less than half. Otherwise a peer could keep a whole page
@@ -312,8 +312,8 @@ mod tests {
         ) {
             let parts = parts.into_iter().map(|(head, body)| (vec![1_u8; head], vec![0_u8; body]));
             let mut bytes = borsh::to_vec(&Vec::from_iter(parts)).unwrap();
-            for (place, byte) in changes {
-                *place.get_mut(&mut bytes) = byte;
+            for (index, byte) in changes {
+                *index.get_mut(&mut bytes) = byte;
             }
             bytes.resize(bytes.len().saturating_add_signed(length), 0);
             assert_eq!(borsh::from_slice::<Vec<Command>>(&bytes).ok(), read_batch(bytes.into()));

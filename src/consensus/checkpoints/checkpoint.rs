@@ -169,12 +169,12 @@ mod tests {
     };
     use quorate_types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, View};
 
-    fn key(place: u16) -> SecretKey {
-        SecretKey::from_seed(&[u8::try_from(place + 1).expect("a small committee"); 32])
+    fn key(index: u16) -> SecretKey {
+        SecretKey::from_seed(&[u8::try_from(index + 1).expect("a small committee"); 32])
     }
 
     fn committee(cluster: &[u8], epoch: u64) -> Committee {
-        let members = (0..4).map(|place| key(place).public()).collect();
+        let members = (0..4).map(|index| key(index).public()).collect();
         Committee::new(Digest::of(cluster), Epoch::new(epoch), members).expect("distinct keys")
     }
 
@@ -190,7 +190,7 @@ mod tests {
     fn certificate(signers: &[u16]) -> CheckpointCertificate {
         let statement = checkpoint_statement(&committee(b"cluster", 1), &checkpoint());
         let signatures =
-            signers.iter().map(|place| (ReplicaIndex::new(*place), key(*place).sign(&statement))).collect();
+            signers.iter().map(|index| (ReplicaIndex::new(*index), key(*index).sign(&statement))).collect();
         CheckpointCertificate { checkpoint: checkpoint(), signatures }
     }
 
@@ -244,7 +244,7 @@ mod tests {
         let qc = |view: u64, height: u64, block: &[u8]| {
             let (view, height, block) = (View::new(view), Height::new(height), Digest::of(block));
             let statement = vote_statement(&committee, view, height, block);
-            let signatures = (0..3).map(|place| (ReplicaIndex::new(place), key(place).sign(&statement)));
+            let signatures = (0..3).map(|index| (ReplicaIndex::new(index), key(index).sign(&statement)));
             QuorumCertificate { view, height, block, signatures: signatures.collect() }
         };
         let stable = |qc| StableCheckpoint { certificate: certificate(&[0, 1, 2]), qc }.verify(&committee);

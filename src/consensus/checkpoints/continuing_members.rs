@@ -31,7 +31,7 @@ impl ContinuingMembers {
     #[must_use]
     pub fn of(committee: &Committee, next: &Committee) -> Self {
         let stays = committee.iter().filter(|(_, key)| next.index_of(key).is_some());
-        Self { members: stays.map(|(place, _)| place).collect(), needed: next.size().one_honest() }
+        Self { members: stays.map(|(index, _)| index).collect(), needed: next.size().one_honest() }
     }
 
     /// Returns whether enough of these replicas have signed the certificate.

@@ -151,11 +151,11 @@ pub struct ProvenChunk {
 }
 
 impl ProvenChunk {
-    /// Returns whether this is the chunk at index `place` of the snapshot.
+    /// Returns whether this is the chunk at index `index` of the snapshot.
     #[must_use]
-    pub fn is_chunk_of(&self, snapshot: &SnapshotId, place: u32) -> bool {
-        let (place, chunks) = (u64::from(place), u64::from(snapshot.chunks));
-        self.proof.proves(leaf_hash(&self.bytes), place, chunks, snapshot.root)
+    pub fn is_chunk_of(&self, snapshot: &SnapshotId, index: u32) -> bool {
+        let (index, chunks) = (u64::from(index), u64::from(snapshot.chunks));
+        self.proof.proves(leaf_hash(&self.bytes), index, chunks, snapshot.root)
     }
 }
 

@@ -90,9 +90,9 @@ impl SlotStatement {
 
     pub(crate) fn proposal(proposal: &Proposal) -> Self {
         let block = &proposal.block;
-        let output = (block.view(), block.id(), proposal.certificates_digest());
+        let signed = (block.view(), block.id(), proposal.certificates_digest());
         let slot = Slot::view(block.view());
-        Self::new(StatementKind::Proposal, slot, block.proposer(), &output, proposal.signature)
+        Self::new(StatementKind::Proposal, slot, block.proposer(), &signed, proposal.signature)
     }
 
     pub(crate) fn timeout(timeout: &Timeout) -> Self {
@@ -111,8 +111,8 @@ impl SlotStatement {
     /// Returns a statement for each timeout in a timeout certificate.
     pub(crate) fn timeouts(tc: &TimeoutCertificate) -> impl Iterator<Item = Self> {
         tc.timeouts.iter().map(|timeout| {
-            let output = (tc.view, timeout.high_qc_view);
-            Self::new(StatementKind::Timeout, Slot::view(tc.view), timeout.signer, &output, timeout.signature)
+            let signed = (tc.view, timeout.high_qc_view);
+            Self::new(StatementKind::Timeout, Slot::view(tc.view), timeout.signer, &signed, timeout.signature)
         })
     }
 

@@ -151,10 +151,10 @@ impl Observer {
             self.remember(from, ballot);
             self.attendance.voted(from, ballot.1);
             if let Some(round) = self.rounds.iter_mut().rfind(|round| round.ballot == ballot)
-                && let Some(place) = round.awaited.iter().position(|peer| *peer == from)
+                && let Some(index) = round.awaited.iter().position(|peer| *peer == from)
             {
                 let delay = elapsed(round.since, now);
-                round.awaited.swap_remove(place);
+                round.awaited.swap_remove(index);
                 self.counts.add(from, ConductCounter::VotesAwaited, 1);
                 self.counts.add(from, ConductCounter::VoteDelayMs, delay.as_millis());
                 self.counts.add(from, ConductCounter::VotesLate, is_late(delay, timer).into());

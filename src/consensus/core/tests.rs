@@ -26,8 +26,8 @@ use quorate_types::{
     StatementKind, View, leaf_hash,
 };
 
-fn key(place: u16) -> SecretKey {
-    SecretKey::from_seed(&[u8::try_from(place + 1).expect("the committee is small"); 32])
+fn key(index: u16) -> SecretKey {
+    SecretKey::from_seed(&[u8::try_from(index + 1).expect("the committee is small"); 32])
 }
 
 fn committee(replicas: u16) -> Arc<Committee> {
@@ -35,21 +35,21 @@ fn committee(replicas: u16) -> Arc<Committee> {
 }
 
 fn committee_with_protocol(protocol: Protocol, replicas: u16) -> Arc<Committee> {
-    let members = (0..replicas).map(|place| key(place).public()).collect();
+    let members = (0..replicas).map(|index| key(index).public()).collect();
     let committee =
         Committee::new(Digest::of(b"test"), Epoch::new(1), members).expect("the keys are distinct");
     Arc::new(committee.with_protocol(protocol))
 }
 
-fn config(replicas: u16, place: u16) -> Config {
-    config_with_protocol(Protocol::HotStuff2, replicas, place)
+fn config(replicas: u16, index: u16) -> Config {
+    config_with_protocol(Protocol::HotStuff2, replicas, index)
 }
 
-fn config_with_protocol(protocol: Protocol, replicas: u16, place: u16) -> Config {
+fn config_with_protocol(protocol: Protocol, replicas: u16, index: u16) -> Config {
     Config {
         committee: committee_with_protocol(protocol, replicas),
-        me: ReplicaIndex::new(place),
-        key: key(place),
+        me: ReplicaIndex::new(index),
+        key: key(index),
         times: ViewTimes::default(),
         checkpoint_interval: 2,
     }
@@ -93,8 +93,8 @@ impl InMemoryCoreCluster {
     }
 
     fn with_protocol(protocol: Protocol, replicas: u16) -> Self {
-        let config = |place| config_with_protocol(protocol, replicas, place);
-        let cores = (0..replicas).map(|place| CoreRecovery::new(config(place)).finish()).collect();
+        let config = |index| config_with_protocol(protocol, replicas, index);
+        let cores = (0..replicas).map(|index| CoreRecovery::new(config(index)).finish()).collect();
         Self { protocol, ..Self::from_cores(cores) }
     }
 
@@ -182,16 +182,16 @@ impl InMemoryCoreCluster {
     }
 
     fn run_timers(&mut self) {
-        let is_cut = |place: usize| self.disconnected.iter().any(|cut| usize::from(*cut) == place);
-        let up = self.cores.iter().enumerate().filter(|(place, _)| !is_cut(*place));
+        let is_cut = |index: usize| self.disconnected.iter().any(|cut| usize::from(*cut) == index);
+        let up = self.cores.iter().enumerate().filter(|(index, _)| !is_cut(*index));
         let due = up
             .filter_map(|(_, core)| core.next_timeout())
             .min()
             .expect("at least one replica has a timer running");
         self.now = self.now.max(due);
-        for place in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
-            if !self.disconnected.contains(&place) {
-                self.handle_input(place, Input::Timer).expect("a timer input never fails");
+        for index in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
+            if !self.disconnected.contains(&index) {
+                self.handle_input(index, Input::Timer).expect("a timer input never fails");
             }
         }
         self.deliver_all();
@@ -213,23 +213,23 @@ impl InMemoryCoreCluster {
             if due.is_none() {
                 return;
             }
-            for place in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
-                self.handle_input(place, Input::Timer).expect("a timer input never fails");
+            for index in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
+                self.handle_input(index, Input::Timer).expect("a timer input never fails");
             }
         }
     }
 
-    fn restart(&mut self, place: u16) {
+    fn restart(&mut self, index: u16) {
         let replicas = u16::try_from(self.cores.len()).expect("the committee is small");
-        let mut recovery = CoreRecovery::new(config_with_protocol(self.protocol, replicas, place));
+        let mut recovery = CoreRecovery::new(config_with_protocol(self.protocol, replicas, index));
         let mut commits = Vec::new();
-        for record in self.journals[usize::from(place)].clone() {
+        for record in self.journals[usize::from(index)].clone() {
             let committed = recovery.record(record).expect("the replica's own journal is consistent");
             commits.extend(committed.map(|committed| committed.block.id()));
         }
-        self.commits[usize::from(place)] = commits;
-        self.cores[usize::from(place)] = recovery.finish();
-        self.drain_outputs(place);
+        self.commits[usize::from(index)] = commits;
+        self.cores[usize::from(index)] = recovery.finish();
+        self.drain_outputs(index);
     }
 }
 
@@ -238,9 +238,9 @@ fn chunks_of(snapshot: &StateSnapshot, request: ChunkRequest) -> Chunks {
     let ChunkRequest { height, root, first } = request;
     let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
     let chunks = snapshot.chunks().iter().enumerate().skip(first as usize).take(2);
-    let chunks = chunks.map(|(place, bytes)| ProvenChunk {
+    let chunks = chunks.map(|(index, bytes)| ProvenChunk {
         bytes: Arc::clone(bytes),
-        proof: InclusionProof::of(&leaves, place).expect("the chunk index is in range"),
+        proof: InclusionProof::of(&leaves, index).expect("the chunk index is in range"),
     });
     Chunks { height, root, first, chunks: chunks.collect() }
 }

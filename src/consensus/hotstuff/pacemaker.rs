@@ -401,9 +401,9 @@ mod tests {
                 pacemaker.mark_silent();
                 pacemaker.enter(View::new(view));
             }
-            for (place, turns) in whole.iter().enumerate() {
-                assert!(turns[0] <= 1 && turns[1] <= 9, "replica {place} of {replicas}: {turns:?}");
-                assert!((6..=10).contains(&turns.len()), "replica {place} of {replicas}: {turns:?}");
+            for (index, turns) in whole.iter().enumerate() {
+                assert!(turns[0] <= 1 && turns[1] <= 9, "replica {index} of {replicas}: {turns:?}");
+                assert!((6..=10).contains(&turns.len()), "replica {index} of {replicas}: {turns:?}");
             }
         }
     }

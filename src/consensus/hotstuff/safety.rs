@@ -95,8 +95,8 @@ impl SafetyRecord {
         let justify = self.high_qc.get().clone();
         let block = Arc::new(Block::new(view, signer.me(), justify, payload));
         let certificates = Digest::of(&certificates_bytes(block.justify(), entry.as_ref()));
-        let output = (view, block.id(), certificates);
-        let signature = signer.sign(StatementKind::Proposal, Slot::view(view), &output);
+        let signed = (view, block.id(), certificates);
+        let signature = signer.sign(StatementKind::Proposal, Slot::view(view), &signed);
         Proposal { block, entry, signature }
     }
 

@@ -681,10 +681,10 @@ impl<D: Disk> ConsensusTask<D> {
     /// consensus continues while the application is slow.
     fn forward_events(&mut self) {
         while !self.backlog.is_empty()
-            && let Ok(place) = self.events.try_reserve()
+            && let Ok(index) = self.events.try_reserve()
             && let Some(event) = self.backlog.pop()
         {
-            place.send(event);
+            index.send(event);
         }
     }
 

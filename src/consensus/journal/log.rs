@@ -181,8 +181,8 @@ impl<D: Disk> Journal<D> {
         let mut buffer = std::mem::take(&mut self.buffer);
         // Growing the buffer or starting a new segment breaks the alignment, which costs this record an extra
         // copy.
-        let place = usize::try_from(self.offset).expect("a segment fits into memory");
-        let start = place.wrapping_sub(buffer.as_ptr().addr()) % ALIGNMENT;
+        let index = usize::try_from(self.offset).expect("a segment fits into memory");
+        let start = index.wrapping_sub(buffer.as_ptr().addr()) % ALIGNMENT;
         buffer.resize(start + RECORD_HEAD_BYTES, 0);
         write(&mut buffer);
         let payload = &buffer[start + RECORD_HEAD_BYTES..];

@@ -147,9 +147,9 @@ pub(super) fn read_all<D: Disk>(
     let (Some(first), Some(last)) = (segments.first().copied(), segments.last().copied()) else {
         return Ok(end);
     };
-    for (place, segment) in (0..).zip(segments) {
+    for (index, segment) in (0..).zip(segments) {
         // A file name may contain `u64::MAX`, so avoid overflow.
-        let (expected, file) = (first.saturating_add(place), file_name(segment));
+        let (expected, file) = (first.saturating_add(index), file_name(segment));
         if segment != expected {
             let damage = JournalDamage::MissingSegment { segment: expected };
             return Err(JournalOpenError::Damaged { file: file_name(expected), offset: 0, damage });

@@ -58,18 +58,18 @@ impl<V> DigestMap<V> {
     }
 
     pub(crate) fn get(&self, digest: &Digest) -> Option<&V> {
-        let entry = |place: &u32| &self.entries[*place as usize];
+        let entry = |index: &u32| &self.entries[*index as usize];
         self.indexes
-            .find(self.key.hash(digest), |place| entry(place).0 == *digest)
-            .map(|place| &entry(place).1)
+            .find(self.key.hash(digest), |index| entry(index).0 == *digest)
+            .map(|index| &entry(index).1)
     }
 
     /// Adds an entry unless the digest is already present.
     pub(crate) fn insert(&mut self, digest: Digest, value: V) {
         let Self { key, indexes, entries } = self;
-        let at = |place: &u32| &entries[*place as usize].0;
+        let at = |index: &u32| &entries[*index as usize].0;
         let entry =
-            indexes.entry(key.hash(&digest), |place| *at(place) == digest, |place| key.hash(at(place)));
+            indexes.entry(key.hash(&digest), |index| *at(index) == digest, |index| key.hash(at(index)));
         if let Entry::Vacant(vacant) = entry {
             vacant.insert(
                 u32::try_from(entries.len()).expect("every table's size limit is far below u32::MAX"),
@@ -95,8 +95,8 @@ mod tests {
     fn inserted_entries_remain_until_the_table_is_cleared() {
         let digests = || (0..20_000_u32).map(|number| Digest::of_value(&number));
         let mut map = DigestMap::new(HashKey::default(), 0);
-        digests().chain(digests()).enumerate().for_each(|(place, digest)| map.insert(digest, place));
-        assert!(digests().enumerate().all(|(place, digest)| map.get(&digest) == Some(&place)));
+        digests().chain(digests()).enumerate().for_each(|(index, digest)| map.insert(digest, index));
+        assert!(digests().enumerate().all(|(index, digest)| map.get(&digest) == Some(&index)));
         map.clear();
         assert!(digests().all(|digest| map.get(&digest).is_none()));
     }

@@ -244,7 +244,7 @@ impl Mempool {
 
     /// Queues the block's commands that are not yet pending, with the proposer as their submitter.
     pub(crate) fn insert_block(&mut self, proposer: ReplicaIndex, payload: &Payload) {
-        let absent = self.positions(payload).filter(|(_, place)| place.is_none());
+        let absent = self.positions(payload).filter(|(_, index)| index.is_none());
         let mut absent = Vec::from_iter(absent.map(|(command, _)| command.clone()));
         compact(&mut absent);
         for command in absent {
@@ -262,8 +262,8 @@ impl Mempool {
     /// Finds a pending command. Blocks usually list commands in queue order, so checking the `likely`
     /// position first avoids a table lookup.
     fn find(&self, command: &Command, likely: Option<QueuePosition>) -> Option<QueuePosition> {
-        let is_there = |place: &QueuePosition| {
-            self.queues[&place.submitter].entries.get(place.index).is_some_and(|it| it.command == *command)
+        let is_there = |index: &QueuePosition| {
+            self.queues[&index.submitter].entries.get(index.index).is_some_and(|it| it.command == *command)
         };
         likely.filter(is_there).or_else(|| self.position_of(self.recent.ticket(&command.digest())?))
     }
@@ -274,8 +274,10 @@ impl Mempool {
     ) -> impl Iterator<Item = (&'a Command, Option<QueuePosition>)> {
         let mut before: Option<QueuePosition> = None;
         payload.commands().iter().map(move |command| {
-            before =
-                self.find(command, before.map(|place| QueuePosition { index: place.index + 1, ..place }));
+            before = self.find(
+                command,
+                before.map(|position| QueuePosition { index: position.index + 1, ..position }),
+            );
             (command, before)
         })
     }
@@ -284,23 +286,23 @@ impl Mempool {
     /// have reported it.
     pub(crate) fn record_commit_report(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
         let Some(ticket) = self.recent.ticket(&digest) else { return };
-        let Some(place) = self.position_of(ticket) else { return };
-        let output = self.commit_reports.entry(ticket).or_default();
-        output.insert(by);
-        if output.len() >= enough {
-            self.remove(place);
+        let Some(index) = self.position_of(ticket) else { return };
+        let reporters = self.commit_reports.entry(ticket).or_default();
+        reporters.insert(by);
+        if reporters.len() >= enough {
+            self.remove(index);
             self.count_committed(0, 1);
         }
     }
 
     /// Removes the commands of a committed block from the queues.
     pub(crate) fn commit_block(&mut self, payload: &Payload) {
-        let mut place = None;
+        let mut index = None;
         for command in payload.commands() {
             // After a removal, the next command in the queue is at the same index.
-            place = self.find(command, place);
-            match place {
-                Some(place) => self.remove(place),
+            index = self.find(command, index);
+            match index {
+                Some(index) => self.remove(index),
                 None => drop(self.recent.insert(command.digest())),
             }
         }
@@ -335,10 +337,10 @@ impl Mempool {
     /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
         let first = next_turn(&mut self.turn);
-        let places =
-            earlier.iter().flat_map(|payload| self.positions(payload)).filter_map(|(_, place)| place);
+        let indices =
+            earlier.iter().flat_map(|payload| self.positions(payload)).filter_map(|(_, index)| index);
         let mut ordered: Vec<_> =
-            places.map(|place| self.queues[&place.submitter].entries[place.index].ticket).collect();
+            indices.map(|index| self.queues[&index.submitter].entries[index.index].ticket).collect();
         ordered.sort();
         let mut bodies = DigestMap::new(self.recent.key(), self.len().min(MAX_BLOCK_COMMANDS));
         let mut bytes = 0;
@@ -600,7 +602,8 @@ mod tests {
         let mut pending = Mempool::new(HashKey::default());
         (0..2).for_each(|submitter| submit(&mut pending, submitter, 6, 1));
         let all = pending.oldest(None);
-        let block = |places: &[usize]| Payload::new(places.iter().map(|place| all[*place].clone()).collect());
+        let block =
+            |indices: &[usize]| Payload::new(indices.iter().map(|index| all[*index].clone()).collect());
         let (first, second) = (block(&[2, 3, 1, 6, 7, 7]), block(&[11, 5]));
         pending.insert_block(ME, &first);
         assert_eq!(pending.len(), 12, "the commands are already pending");

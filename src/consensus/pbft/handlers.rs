@@ -130,8 +130,8 @@ impl Machine<Pbft> {
         if votes.has(&vote) {
             return Ok(());
         }
-        let output = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
-        check_signature(&self.committee, vote.voter, &output, &vote.signature)?;
+        let signed = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
+        check_signature(&self.committee, vote.voter, &signed, &vote.signature)?;
         if vote.voter == self.me {
             // CONS-R2: every journaled vote of this view is already counted.
             self.mark_journal_lost(vote.view);

@@ -133,8 +133,8 @@ impl ViewChange {
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let Self { view, decided, prepared, sender, signature } = &self;
         let body = view_change_body(*view, decided, prepared.as_ref());
-        let output = statement(committee, StatementKind::ViewChange, &body);
-        check_signature(committee, *sender, &output, signature)?;
+        let signed = statement(committee, StatementKind::ViewChange, &body);
+        check_signature(committee, *sender, &signed, signature)?;
         let views = prepared.iter().map(|prepared| prepared.certificate.view);
         if views.chain([decided.view]).any(|of| of >= *view) {
             return Err(ConsensusVerifyError::FromTheFuture);
@@ -199,8 +199,8 @@ impl NewView {
         known: &BTreeMap<ReplicaIndex, Verified<ViewChange>>,
     ) -> Result<Verified<Self>, ConsensusVerifyError> {
         let body = new_view_body(self.view, &self.changes);
-        let output = statement(committee, StatementKind::NewView, &body);
-        check_signature(committee, primary, &output, &self.signature)?;
+        let signed = statement(committee, StatementKind::NewView, &body);
+        check_signature(committee, primary, &signed, &self.signature)?;
         check_signers(committee, self.changes.iter().map(|change| change.sender))?;
         for change in &self.changes {
             if change.view != self.view {

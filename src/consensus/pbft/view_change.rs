@@ -157,14 +157,14 @@ impl Machine<Pbft> {
             self.mark_journal_lost(*view);
             return Ok(());
         }
-        let output = SlotStatement::new(
+        let signed = SlotStatement::new(
             StatementKind::ViewChange,
             Slot::view(*view),
             *sender,
             &view_change_body(*view, decided, prepared.as_ref()),
             *signature,
         );
-        self.record_statements([output], SignatureVerified::Yes);
+        self.record_statements([signed], SignatureVerified::Yes);
         if let Some(PreparedBlock { certificate, .. }) = prepared {
             self.detect_lost_journal_in_qc(StatementKind::Prepare, certificate);
             self.record_statements(
@@ -235,9 +235,9 @@ impl Machine<Pbft> {
             return Ok(());
         }
         let body = new_view_body(view, &new_view.changes);
-        let output =
+        let signed =
             SlotStatement::new(StatementKind::NewView, Slot::view(view), leader, &body, new_view.signature);
-        self.record_statements([output], SignatureVerified::Yes);
+        self.record_statements([signed], SignatureVerified::Yes);
         self.outputs.push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::NewView(new_view.clone()))));
         self.enter_view(new_view);
         Ok(())

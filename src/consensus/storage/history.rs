@@ -352,8 +352,8 @@ impl<D: Disk> ConsensusHistory<D> {
         for note in &named.notes {
             locations.push(self.append_piece(&CheckpointRecordPart::Note(note.clone()))?);
         }
-        for place in named.notes_before..self.notes.len() {
-            let note = self.read_note(self.notes[place])?;
+        for index in named.notes_before..self.notes.len() {
+            let note = self.read_note(self.notes[index])?;
             locations.push(self.append_piece(&CheckpointRecordPart::Note(note))?);
         }
         Ok(locations)
@@ -466,13 +466,13 @@ impl<D: Disk> ConsensusHistory<D> {
         let base = &*base;
         let (mut chunks, mut bytes) = (Vec::new(), 0);
         let from = usize::try_from(first).unwrap_or(usize::MAX);
-        for (place, location) in base.chunks.iter().enumerate().skip(from).take(MAX_SENT_CHUNKS) {
+        for (index, location) in base.chunks.iter().enumerate().skip(from).take(MAX_SENT_CHUNKS) {
             let chunk = read_chunk(&self.journal, *location)?.ok_or(ArchiveError::NotTheSnapshot(height))?;
             bytes += chunk.len();
             if !chunks.is_empty() && bytes > MAX_SENT_CHUNKS_BYTES {
                 break;
             }
-            let Some(proof) = base.proofs.proof(place) else { break };
+            let Some(proof) = base.proofs.proof(index) else { break };
             chunks.push(ProvenChunk { bytes: chunk, proof });
         }
         if chunks.is_empty() {

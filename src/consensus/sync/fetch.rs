@@ -257,7 +257,7 @@ mod tests {
 
     fn qc(height: u64) -> QuorumCertificate {
         let signature = SecretKey::from_seed(&[1; 32]).sign(b"any");
-        let signatures = (0..5).map(|place| (ReplicaIndex::new(place), signature)).collect();
+        let signatures = (0..5).map(|index| (ReplicaIndex::new(index), signature)).collect();
         let (height, view) = (Height::new(height), View::new(height));
         QuorumCertificate { view, height, block: Digest::of(b"block"), signatures }
     }
@@ -406,11 +406,11 @@ mod tests {
     fn delivering_blocks_withdraws_a_peers_checkpoint_offer() {
         let mut fetch = BlockFetcher::default();
         fetch.set_target(&Verified::new_unchecked(qc(1_000)));
-        let mut gone = |place, helped: &[u16]| {
+        let mut gone = |index, helped: &[u16]| {
             for by in helped {
                 fetch.record_progress(ReplicaIndex::new(*by), Height::new(1));
             }
-            fetch.record_pruned(ReplicaIndex::new(place), checkpoint(512), Height::ZERO, ONE_HONEST).is_some()
+            fetch.record_pruned(ReplicaIndex::new(index), checkpoint(512), Height::ZERO, ONE_HONEST).is_some()
         };
         assert!(!gone(0, &[]) && !gone(1, &[]));
         assert!(!gone(2, &[1]), "only two of the three required offers remain");

@@ -126,7 +126,7 @@ impl StateTransfer {
         }
         let first = target.chunks.iter().position(Option::is_none)?;
         let others =
-            (0..size.replicas()).filter_map(|place| u16::try_from(place).ok()).map(ReplicaIndex::new);
+            (0..size.replicas()).filter_map(|index| u16::try_from(index).ok()).map(ReplicaIndex::new);
         let known = |peer: &ReplicaIndex| target.peers.get(peer).copied().unwrap_or_default();
         let peer = others.filter(|peer| *peer != me).min_by_key(|peer| (known(peer), *peer))?;
         target.peers.entry(peer).or_default().asked += 1;
@@ -155,10 +155,10 @@ impl StateTransfer {
         }
         let mut taken = ChunkResponseOutcome::Again;
         for (offset, chunk) in (0..).zip(answer.chunks) {
-            let Some(place) = answer.first.checked_add(offset) else { break };
-            let slot = usize::try_from(place).ok().and_then(|place| target.chunks.get_mut(place));
+            let Some(index) = answer.first.checked_add(offset) else { break };
+            let slot = usize::try_from(index).ok().and_then(|index| target.chunks.get_mut(index));
             let Some(slot) = slot.filter(|slot| slot.is_none()) else { continue };
-            if !chunk.is_chunk_of(&checkpoint.state, place) {
+            if !chunk.is_chunk_of(&checkpoint.state, index) {
                 target.peers.entry(from).or_default().failures += 1;
                 return ChunkResponseOutcome::False;
             }
@@ -265,9 +265,9 @@ mod tests {
         let snapshot = snapshot();
         let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
         let first = usize::try_from(request.first).expect("small");
-        let chunks = (first..snapshot.chunks().len()).take(chunks).map(|place| ProvenChunk {
-            bytes: std::sync::Arc::clone(&snapshot.chunks()[place]),
-            proof: InclusionProof::of(&leaves, place).expect("the index is in range"),
+        let chunks = (first..snapshot.chunks().len()).take(chunks).map(|index| ProvenChunk {
+            bytes: std::sync::Arc::clone(&snapshot.chunks()[index]),
+            proof: InclusionProof::of(&leaves, index).expect("the index is in range"),
         });
         Chunks { height: request.height, root: request.root, first: request.first, chunks: chunks.collect() }
     }

@@ -23,12 +23,12 @@ fn shadow_genesis(acts_as_well: bool) -> Genesis {
 }
 
 /// Returns the advice scores that a replica produced, each with the cycle number of the advice.
-fn scores(cluster: &CycleTestCluster, place: usize) -> Vec<(u64, AdviceOutcome)> {
+fn scores(cluster: &CycleTestCluster, index: usize) -> Vec<(u64, AdviceOutcome)> {
     let score = |change: &FoldChange| {
         let FoldChange::AdviceScored { advice, regret, .. } = change else { return None };
         Some((advice.seq.number(), *regret))
     };
-    cluster.outputs[place].changes.iter().filter_map(score).collect()
+    cluster.outputs[index].changes.iter().filter_map(score).collect()
 }
 
 /// Windows last ten seconds, and an advised plan would have had to help within a minute.
@@ -45,14 +45,14 @@ fn advice_stays_pending_until_it_is_scored_and_never_becomes_a_plan() {
             cluster.cycles[3].install(&snapshot).expect("it is a state of this cluster");
         }
     }
-    for (place, output) in cluster.outputs.iter().enumerate() {
+    for (position, output) in cluster.outputs.iter().enumerate() {
         let certified = output.certified_advice.iter().map(|(policy, advice)| {
             assert_eq!(policy, "backlog");
             advice.document().plan().seq
         });
-        assert_eq!(certified.collect::<Vec<_>>(), [1, 8].map(CycleNumber::new), "replica {place}");
+        assert_eq!(certified.collect::<Vec<_>>(), [1, 8].map(CycleNumber::new), "replica {position}");
         assert!(output.certified_plans.is_empty());
-        assert_eq!(scores(&cluster, place), [(1, AdviceOutcome::Regretted), (8, AdviceOutcome::Needless)]);
+        assert_eq!(scores(&cluster, position), [(1, AdviceOutcome::Regretted), (8, AdviceOutcome::Needless)]);
     }
     let roots: Vec<_> = cluster.cycles.iter().map(super::Cycle::root).collect();
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]), "equal logs give equal state");

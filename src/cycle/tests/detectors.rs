@@ -21,9 +21,9 @@ fn all_replicas_plan_for_an_approaching_limit_including_one_that_joined_late() {
     };
     let mut cluster = CycleTestCluster::of(&genesis);
     for index in 0..60 {
-        cluster.report(FIRST_WINDOW + index, |place| {
+        cluster.report(FIRST_WINDOW + index, |position| {
             // One of the four replicas reports a value far past the limit.
-            backlog(if place == 3 { 1000 } else { i64::try_from(index).expect("small") })
+            backlog(if position == 3 { 1000 } else { i64::try_from(index).expect("small") })
         });
     }
     let snapshot = cluster.cycles[1].snapshot();

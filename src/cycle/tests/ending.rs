@@ -62,18 +62,18 @@ fn a_trusted_root_leads_to_the_successor_that_took_effect() {
     assert_eq!(origin.height, cluster.tip.height);
 
     // Every replica starts the next epoch from that same state.
-    let begin = |place: u16| {
+    let begin = |index: u16| {
         let mut cycle = Cycle::new(CycleConfig {
             former: vec![Arc::new(first_root())],
             genesis: genesis(),
             committee: Arc::new(root.committee().clone()),
             operators: root.operators().clone(),
-            me: ReplicaIndex::new(place),
-            key: replica_keys()[usize::from(place)].clone(),
+            me: ReplicaIndex::new(index),
+            key: replica_keys()[usize::from(index)].clone(),
         })
         .expect("the genesis is valid");
         cycle
-            .install(&cluster.cycles[usize::from(place)].snapshot())
+            .install(&cluster.cycles[usize::from(index)].snapshot())
             .expect("this is the previous epoch's final state");
         cycle
     };

@@ -83,21 +83,21 @@ impl DagFleetFixture {
         let close = window.close(self.current_genesis().parameters.window);
         let cluster = &mut self.cluster;
         let reported = cluster.outputs[0].changes.len();
-        for place in 0..4 {
+        for index in 0..4 {
             let summary = WindowSummary { series: failures.iter().map(series).collect() };
-            cluster.cycles[place].report(
+            cluster.cycles[index].report(
                 window,
                 summary,
                 &UnseenSources::default(),
                 close.plus(Millis::from_secs(2)),
             );
-            cluster.collect(place);
+            cluster.collect(index);
         }
         cluster.order();
         cluster.endorse(&[0, 1, 2, 3]);
-        for place in 0..4 {
-            cluster.cycles[place].tick(close.plus(Millis::from_secs(9)));
-            cluster.collect(place);
+        for index in 0..4 {
+            cluster.cycles[index].tick(close.plus(Millis::from_secs(9)));
+            cluster.collect(index);
         }
         cluster.order();
         self.window += 1;
@@ -216,10 +216,10 @@ fn counts_survive_target_changes_and_a_restart_and_a_shadow_target_gets_advice()
     let mut fleet = DagFleetFixture::of(&created);
     assert_eq!(fleet.fail(&[("gone", 1), ("stays", 2)]), NONE);
     fleet.sign(&[0, 1], &genesis(EXAMPLE, "added? also stays"));
-    for place in 0..4 {
-        let mut restarted = cycle_of(&created, &fleet.cluster.committee, place);
+    for index in 0..4 {
+        let mut restarted = cycle_of(&created, &fleet.cluster.committee, index);
         restarted.install(&fleet.cluster.cycles[3].snapshot()).expect("it is this cluster's");
-        fleet.cluster.cycles[usize::from(place)] = restarted;
+        fleet.cluster.cycles[usize::from(index)] = restarted;
     }
     assert_eq!(
         fleet.fail(&[("added", 3), ("also", 2), ("gone", 9), ("stays", 1)]),

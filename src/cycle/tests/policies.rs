@@ -95,9 +95,9 @@ fn a_certified_plan_is_not_logged_if_its_policy_was_removed() {
         output.submitted.extend(submitted);
     }
     let late = UnixMillis::new((FIRST_WINDOW + 2) * 10_000 + 4_000);
-    for place in 0..4 {
-        cluster.cycles[place].tick(late);
-        cluster.collect(place);
+    for index in 0..4 {
+        cluster.cycles[index].tick(late);
+        cluster.collect(index);
     }
     cluster.order();
     for output in &cluster.outputs {

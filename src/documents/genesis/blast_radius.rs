@@ -20,30 +20,35 @@ pub struct ChangingTargets {
 
 impl ChangingTargets {
     /// Creates the set from the indices of the changing targets.
-    pub fn new(genesis: &Genesis, places: impl IntoIterator<Item = usize>) -> Self {
+    pub fn new(genesis: &Genesis, indices: impl IntoIterator<Item = usize>) -> Self {
         let (by_template, target_count) =
             (vec![0; genesis.templates().len()], genesis.present_targets().count());
         let mut changing = Self { target_indices: BTreeSet::new(), by_template, target_count };
-        places.into_iter().for_each(|place| changing.set(genesis, place, true));
+        indices.into_iter().for_each(|index| changing.set(genesis, index, true));
         changing
     }
 
-    /// Records whether the target at index `place` is changing.
-    pub fn set(&mut self, genesis: &Genesis, place: usize, is_changing: bool) {
+    /// Records whether the target at index `index` is changing.
+    pub fn set(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
         let is_news =
-            if is_changing { self.target_indices.insert(place) } else { self.target_indices.remove(&place) };
-        let name = |place: &usize| &genesis.targets[*place].id;
+            if is_changing { self.target_indices.insert(index) } else { self.target_indices.remove(&index) };
+        let name = |index: &usize| &genesis.targets[*index].id;
         for (template, count) in genesis.templates().iter().zip(&mut self.by_template) {
-            if is_news && template.targets.binary_search_by_key(&name(&place), name).is_ok() {
+            if is_news && template.targets.binary_search_by_key(&name(&index), name).is_ok() {
                 *count = if is_changing { *count + 1 } else { *count - 1 };
             }
         }
     }
 
-    /// Checks whether a plan by `policy` for the target at index `place` would exceed a `changing_at_once`
+    /// Checks whether a plan by `policy` for the target at index `position` would exceed a `changing_at_once`
     /// limit. If so, returns the number of other changing targets and the limit.
     #[must_use]
-    pub fn exceeded_limit(&self, genesis: &Genesis, policy: &Policy, place: usize) -> Option<(usize, usize)> {
+    pub fn exceeded_limit(
+        &self,
+        genesis: &Genesis,
+        policy: &Policy,
+        position: usize,
+    ) -> Option<(usize, usize)> {
         let all = (self.target_indices.len(), self.target_count);
         let set = genesis.template_for(policy).filter(|set| set.policy.acts_on_each()).and_then(|set| {
             let index = genesis.templates().iter().position(|template| template.places == set.places)?;
@@ -52,7 +57,7 @@ impl ChangingTargets {
         let own = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
         let shares = [(all, Some(genesis.parameters.changing_milli)), (set.unwrap_or(all), own)];
         let limits = shares.into_iter().filter_map(|((changing, targets), milli)| {
-            let others = changing.saturating_sub(usize::from(self.target_indices.contains(&place)));
+            let others = changing.saturating_sub(usize::from(self.target_indices.contains(&position)));
             Some((others, (targets * milli? as usize / 1000).max(1)))
         });
         limits.filter(|(others, most)| others >= most).min_by_key(|(_, most)| *most)
@@ -63,7 +68,7 @@ impl ChangingTargets {
 #[doc(hidden)]
 impl ChangingTargets {
     #[must_use]
-    pub fn too_many(&self, genesis: &Genesis, policy: &Policy, place: usize) -> Option<(usize, usize)> {
-        self.exceeded_limit(genesis, policy, place)
+    pub fn too_many(&self, genesis: &Genesis, policy: &Policy, index: usize) -> Option<(usize, usize)> {
+        self.exceeded_limit(genesis, policy, index)
     }
 }

@@ -70,7 +70,7 @@ impl Genesis {
     #[must_use]
     pub fn without_policies(self) -> Self {
         let mut by_name: Vec<usize> = (0..self.targets.len()).collect();
-        by_name.sort_by_key(|place| &self.targets[*place].id);
+        by_name.sort_by_key(|index| &self.targets[*index].id);
         Self { policies: Vec::new(), instances: Instances { templates: Vec::new(), by_name }, ..self }
     }
 
@@ -97,13 +97,13 @@ impl Genesis {
             for_each.check().map_err(|why| GenesisError::Policy { name: policy.name.clone(), why })?;
             let covers = for_each.covers();
             let is_covered = |target: &Target| target.kind != TargetKind::Removed && covers(&target.id);
-            let places = genesis.instances.by_name.iter().copied();
-            let targets: Vec<usize> = places.filter(|place| is_covered(&genesis.targets[*place])).collect();
+            let indices = genesis.instances.by_name.iter().copied();
+            let targets: Vec<usize> = indices.filter(|index| is_covered(&genesis.targets[*index])).collect();
             count += targets.len();
             at_most("instances of policies", count, MAX_INSTANCES)?;
             let (first, mut faults) = (genesis.policies.len(), Vec::new());
             genesis.policies.reserve_exact(targets.len());
-            for target in targets.iter().map(|place| &genesis.targets[*place]) {
+            for target in targets.iter().map(|index| &genesis.targets[*index]) {
                 let instance = policy.instance(target, &templates);
                 bytes = bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
                 at_most("bytes of instances", bytes, MAX_INSTANCES_BYTES)?;
@@ -130,12 +130,12 @@ impl Genesis {
     pub fn declarations(&self) -> impl Iterator<Item = (&Policy, Range<usize>)> {
         let (mut templates, mut next) = (self.templates().iter().peekable(), 0);
         std::iter::from_fn(move || {
-            let (policy, places) = match templates.next_if(|template| template.places.start == next) {
+            let (policy, indices) = match templates.next_if(|template| template.places.start == next) {
                 Some(template) => (&template.policy, template.places.clone()),
                 None => (self.policies.get(next)?, next..next + 1),
             };
-            next = places.end;
-            Some((policy, places))
+            next = indices.end;
+            Some((policy, indices))
         })
     }
 
@@ -165,26 +165,26 @@ impl Genesis {
     /// Returns the index of the policy or instance with this name.
     #[must_use]
     pub fn policy_index(&self, name: &str) -> Option<usize> {
-        let places = match self.template_of(name) {
+        let indices = match self.template_of(name) {
             Some(template) => template.places.clone(),
             None => self.declarations().find(|(policy, _)| policy.name == name)?.1,
         };
-        let among = self.policies.get(places.clone())?;
-        Some(places.start + among.binary_search_by(|policy| policy.name.as_str().cmp(name)).ok()?)
+        let among = self.policies.get(indices.clone())?;
+        Some(indices.start + among.binary_search_by(|policy| policy.name.as_str().cmp(name)).ok()?)
     }
 
     /// Returns the index of the target with this name. A target's index never changes.
     #[must_use]
     pub fn target_index(&self, id: &TargetId) -> Option<usize> {
         let by_name = &self.instances.by_name;
-        let place = if by_name.len() == self.targets.len() {
-            by_name[by_name.binary_search_by_key(&id, |place| &self.targets[*place].id).ok()?]
+        let index = if by_name.len() == self.targets.len() {
+            by_name[by_name.binary_search_by_key(&id, |index| &self.targets[*index].id).ok()?]
         } else {
             let sorted = self.targets.binary_search_by_key(&id, |target| &target.id).ok();
             // Targets that were added later are appended, so the list may be unsorted.
             sorted.or_else(|| self.targets.iter().position(|target| target.id == *id))?
         };
-        (self.targets[place].kind != TargetKind::Removed).then_some(place)
+        (self.targets[index].kind != TargetKind::Removed).then_some(index)
     }
 }
 

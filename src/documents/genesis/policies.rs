@@ -38,7 +38,7 @@ impl Genesis {
                 return Err(GenesisError::TooMany { what, got, most });
             }
         }
-        (0..policies.len()).try_for_each(|place| check_policy(self, policies, place))?;
+        (0..policies.len()).try_for_each(|index| check_policy(self, policies, index))?;
         self.templates().iter().try_for_each(|template| self.check_instances(template))
     }
 
@@ -146,14 +146,14 @@ fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static st
     }
 }
 
-/// Validates the policy at index `place` of `policies`, which are the genesis' current or proposed policies.
+/// Validates the policy at index `index` of `policies`, which are the genesis' current or proposed policies.
 ///
 /// # Errors
 /// Returns the first [`GenesisError`].
-fn check_policy(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), GenesisError> {
-    let policy = &policies[place];
+fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<(), GenesisError> {
+    let policy = &policies[index];
     let is_named = (1..=MAX_POLICY_NAME_BYTES).contains(&policy.name.len());
-    if !is_named || policies[..place].iter().any(|other| other.name == policy.name) {
+    if !is_named || policies[..index].iter().any(|other| other.name == policy.name) {
         return Err(GenesisError::PolicyName { name: policy.name.clone() });
     }
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
@@ -164,9 +164,9 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<
     check_over(policy).map_err(refused)?;
     check_templates(genesis, policy).map_err(refused)?;
     check_conservation(policy, &genesis.parameters).map_err(refused)?;
-    check_expression(policies, place).map_err(refused)?;
+    check_expression(policies, index).map_err(refused)?;
     let is_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
-    if !is_check(policy) && policies[..place].last().is_some_and(is_check) {
+    if !is_check(policy) && policies[..index].last().is_some_and(is_check) {
         return Err(refused("conservation checks must come after all other policies"));
     }
     check_fallback(policy).map_err(refused)?;
@@ -190,12 +190,12 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<
 
 /// Checks that an expression has an indicator for each series name, and refers only to policies that are
 /// evaluated before it.
-fn check_expression(policies: &[Policy], place: usize) -> Result<(), &'static str> {
-    let policy = &policies[place];
+fn check_expression(policies: &[Policy], index: usize) -> Result<(), &'static str> {
+    let policy = &policies[index];
     let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
     let mut first = None;
     for (_, name) in expression.referenced_policies() {
-        let asked = referenced_policy(policies, place, name)?;
+        let asked = referenced_policy(policies, index, name)?;
         first = first.or((asked.name != policy.name).then_some(asked));
     }
     let has_indicators = match first {
@@ -227,7 +227,7 @@ pub fn referenced_policy<'a>(
             Err("an expression cannot refer to a capacity model, because that produces a finding in every \
                  window")
         }
-        Some((place, Policy { condition: Condition::Expression { .. }, .. })) if place > asking => {
+        Some((index, Policy { condition: Condition::Expression { .. }, .. })) if index > asking => {
             Err("an expression cannot refer to an expression that is declared after it; reorder the \
                  policies")
         }
@@ -240,11 +240,11 @@ fn check_witnesses(policy: &Policy, action: &PolicyAction, policies: &[Policy]) 
     if action.witnesses.len() > MAX_WITNESSES {
         return Err(refused("a policy may have at most 8 witnesses"));
     }
-    for (place, name) in action.witnesses.iter().enumerate() {
+    for (index, name) in action.witnesses.iter().enumerate() {
         let unknown = || GenesisError::UnknownWitness { policy: policy.name.clone(), witness: name.clone() };
         let witness = policies.iter().find(|other| other.name == *name).ok_or_else(unknown)?;
         check_witness(policy, witness).map_err(refused)?;
-        if action.witnesses[..place].contains(name) {
+        if action.witnesses[..index].contains(name) {
             return Err(refused("a witness appears twice"));
         }
     }

@@ -101,8 +101,8 @@ impl Buckets {
                 return Err(BucketsError::Index);
             }
             let mut buckets = Vec::new();
-            for (place, count) in (0_i64..).zip(counts).filter(|(_, count)| **count > 0) {
-                let index = offset.checked_add(place).and_then(|index| i32::try_from(index).ok());
+            for (position, count) in (0_i64..).zip(counts).filter(|(_, count)| **count > 0) {
+                let index = offset.checked_add(position).and_then(|index| i32::try_from(index).ok());
                 let index = index.filter(|index| is_valid_index(scale, *index)).ok_or(BucketsError::Index)?;
                 buckets.push((index, *count));
             }

@@ -136,9 +136,9 @@ impl Expression {
 
     /// Iterates over the `found()` steps, yielding each step's index and the policy name that it refers to.
     pub fn referenced_policies(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.steps.iter().enumerate().filter_map(|(place, step)| {
+        self.steps.iter().enumerate().filter_map(|(index, step)| {
             let ExpressionStep::Found(policy) = step else { return None };
-            Some((place, policy.as_str()))
+            Some((index, policy.as_str()))
         })
     }
 
@@ -165,8 +165,8 @@ impl Expression {
         if self.names.len() > MAX_INPUTS {
             return Err(whole("an expression may read at most 8 series"));
         }
-        for (place, name) in self.names.iter().enumerate() {
-            if !is_name(name) || self.names[..place].contains(name) {
+        for (index, name) in self.names.iter().enumerate() {
+            if !is_name(name) || self.names[..index].contains(name) {
                 return Err(whole(
                     "series names in an expression must be unique and contain only letters, digits and `_`",
                 ));
@@ -392,7 +392,7 @@ impl ExpressionStep {
                 (number.to_string(), OperatorPrecedence::Sign)
             }
             Self::Number(number) => (number.to_string(), OperatorPrecedence::Whole),
-            Self::Input(place) => (input(usize::from(*place)), OperatorPrecedence::Whole),
+            Self::Input(index) => (input(usize::from(*index)), OperatorPrecedence::Whole),
             Self::Found(policy) => (format!("found('{policy}')"), OperatorPrecedence::Whole),
             Self::Negate => (format!("-{}", within(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign),
             Self::Not => (format!("!{}", within(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign),

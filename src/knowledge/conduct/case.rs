@@ -258,7 +258,7 @@ impl VerifiedCase {
             VerifiedEvidence::from_json(proof.as_bytes(), committee)?;
         }
         let signers = committee.iter().filter(|(_, key)| signed.signers.contains(&key.id()));
-        Ok(Self { case, signers: signers.map(|(place, _)| place).collect(), envelope })
+        Ok(Self { case, signers: signers.map(|(index, _)| index).collect(), envelope })
     }
 
     /// Returns the signed case.

@@ -22,7 +22,7 @@ impl AgreedTime {
     /// Returns a copy for the next epoch's committee, with each remaining replica's time at its new index
     /// (FOLD-N1).
     pub(super) fn for_next_epoch(&self, before: &Committee, after: &Committee) -> Self {
-        let newest = |key| before.index_of(key).and_then(|place| self.replica_time(place));
+        let newest = |key| before.index_of(key).and_then(|index| self.replica_time(index));
         Self { size: after.size(), newest: after.iter().map(|(_, key)| newest(key)).collect(), now: self.now }
     }
 

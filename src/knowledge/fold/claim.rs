@@ -72,8 +72,8 @@ impl AgentClaim {
         let (Some(seen), Some(amount)) = (seen, state.amount()) else {
             return before; // FOLD-D2
         };
-        let output = Quantity::from_u64(u64::from(amount));
-        if seen.low <= output && output <= seen.high {
+        let claimed = Quantity::from_u64(u64::from(amount));
+        if seen.low <= claimed && claimed <= seen.high {
             self.dispute = None; // FOLD-D2
             return None;
         }

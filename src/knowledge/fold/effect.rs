@@ -88,17 +88,17 @@ impl AdviceRecord {
 }
 
 /// Judges how a policy's symptom has developed since the baseline values `seen`, regardless of what was done
-/// in the meantime (FOLD-E3). `place` is the policy's index in the genesis.
+/// in the meantime (FOLD-E3). `index` is the policy's index in the genesis.
 pub(super) fn judge_symptom(
     closed: &MergedWindow,
     genesis: &Genesis,
-    place: usize,
+    index: usize,
     seen: &[IndicatorObservation],
 ) -> PlanEffect {
-    let judged = genesis.policies.get(place).filter(|policy| policy.is_judged());
+    let judged = genesis.policies.get(index).filter(|policy| policy.is_judged());
     let Some(policy) = judged else { return PlanEffect::Inconclusive };
     let reading = match closed.finality {
-        Finality::Confirmed => closed.readings.get(place),
+        Finality::Confirmed => closed.readings.get(index),
         Finality::Unconfirmed => None,
     };
     let newest = seen.last().map(|seen| seen.window.close(genesis.parameters.window));
@@ -111,7 +111,7 @@ pub(super) fn judge_symptom(
     }
     match (&policy.condition, reading) {
         (Condition::Expression { expression, .. }, Some(_)) => {
-            judge_expression(expression, &genesis.readings_of(place, &closed.readings))
+            judge_expression(expression, &genesis.readings_of(index, &closed.readings))
         }
         (
             Condition::Threshold { side, leave, .. },

@@ -98,8 +98,8 @@ pub fn judge_root(
     let replicas: BTreeSet<KeyId> = next.committee().iter().map(|(_, key)| key.id()).collect();
     let has_role = |key: &PublicKey| replicas.contains(&key.id()) || next.operators().has_role(key);
     let targets = genesis.targets.iter().zip(0..).filter(|(target, _)| target.kind != TargetKind::Removed);
-    for (target, place) in targets {
-        if operations.target(place).is_some_and(|permit| permit.agents().any(has_role)) {
+    for (target, index) in targets {
+        if operations.target(index).is_some_and(|permit| permit.agents().any(has_role)) {
             return Err(RootRefusal::AgentKeyTaken(target.id.clone()));
         }
     }

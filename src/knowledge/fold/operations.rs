@@ -135,8 +135,8 @@ impl OperatorState {
 
     /// Puts every target on hold after recovery from a lost quorum (FOLD-N8).
     pub(super) fn hold_after_quorum_loss(&mut self, genesis: &Genesis, now: Option<UnixMillis>) {
-        for (place, _) in genesis.present_targets() {
-            if let Some(permit) = self.target_mut(place) {
+        for (index, _) in genesis.present_targets() {
+            if let Some(permit) = self.target_mut(index) {
                 permit.hold_after_quorum_loss(now);
             }
         }
@@ -150,12 +150,12 @@ impl OperatorState {
 
     /// Returns the stops, approvals and agent keys of the target at this index in the genesis.
     #[must_use]
-    pub fn target(&self, place: usize) -> Option<&TargetControls> {
-        self.targets.get(place).map(Arc::as_ref)
+    pub fn target(&self, index: usize) -> Option<&TargetControls> {
+        self.targets.get(index).map(Arc::as_ref)
     }
 
-    fn target_mut(&mut self, place: usize) -> Option<&mut TargetControls> {
-        self.targets.get_mut(place).map(Arc::make_mut)
+    fn target_mut(&mut self, index: usize) -> Option<&mut TargetControls> {
+        self.targets.get_mut(index).map(Arc::make_mut)
     }
 
     /// Returns the newest counter of an operator's key, or zero before its first request.
@@ -252,42 +252,42 @@ impl OperatorState {
         let (operator, signed) = (request.operator(), request.request());
         match &signed.request {
             OperatorAction::Stop { targets, mode } => {
-                let places = target_indexes(targets, parties.genesis)?;
-                for place in &places {
-                    if let Some(permit) = self.target_mut(*place) {
+                let indices = target_indexes(targets, parties.genesis)?;
+                for index in &indices {
+                    if let Some(permit) = self.target_mut(*index) {
                         permit.stop(operator.key.id(), *mode, signed.counter, now);
                     }
                 }
-                Ok(RequestEffects::for_targets(places))
+                Ok(RequestEffects::for_targets(indices))
             }
             OperatorAction::Resume { targets, seen } => {
                 let lifted = self.stops_to_lift(targets, seen, operator, parties)?;
-                for (place, stops) in &lifted {
-                    if let Some(permit) = self.target_mut(*place) {
-                        permit.lift(stops, cycle, has_plan(*place));
+                for (index, stops) in &lifted {
+                    if let Some(permit) = self.target_mut(*index) {
+                        permit.lift(stops, cycle, has_plan(*index));
                     }
                 }
                 Ok(RequestEffects::for_targets(lifted.into_keys().collect()))
             }
             OperatorAction::BindAgent { target, ed25519, replaces } => {
-                let (place, key) = self.check_bind(target, *ed25519, *replaces, operator, parties)?;
-                if let Some(permit) = self.target_mut(place) {
+                let (index, key) = self.check_bind(target, *ed25519, *replaces, operator, parties)?;
+                if let Some(permit) = self.target_mut(index) {
                     permit.bind(key, *replaces);
                 }
                 Ok(RequestEffects::default())
             }
             OperatorAction::UnbindAgent { target, keyid } => {
-                let place = self.check_unbind(target, *keyid, operator, parties.genesis)?;
-                if let Some(permit) = self.target_mut(place) {
+                let index = self.check_unbind(target, *keyid, operator, parties.genesis)?;
+                if let Some(permit) = self.target_mut(index) {
                     permit.unbind(*keyid);
                 }
                 Ok(RequestEffects::default())
             }
             OperatorAction::ChangeAgents { targets, bind, unbind } => {
-                for (place, changed) in
+                for (index, changed) in
                     self.with_agent_keys_changed(targets, *bind, *unbind, operator, parties)?
                 {
-                    if let Some(permit) = self.targets.get_mut(place) {
+                    if let Some(permit) = self.targets.get_mut(index) {
                         *permit = Arc::new(changed);
                     }
                 }
@@ -309,18 +309,18 @@ impl OperatorState {
                 Ok(RequestEffects::default())
             }
             OperatorAction::Approve { target, plan } => {
-                let (place, owner) = self.check_approval(target, *plan, operator, parties, now)?;
-                if let Some(permit) = self.target_mut(place) {
+                let (index, owner) = self.check_approval(target, *plan, operator, parties, now)?;
+                if let Some(permit) = self.target_mut(index) {
                     permit.approve(operator, owner, parties.operators);
                 }
-                Ok(RequestEffects::for_targets(BTreeSet::from([place])))
+                Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
             OperatorAction::Reject { target, plan } => {
-                let (place, _) = self.check_awaiting_approval(target, *plan, parties.genesis, now)?;
-                if let Some(permit) = self.target_mut(place) {
+                let (index, _) = self.check_awaiting_approval(target, *plan, parties.genesis, now)?;
+                if let Some(permit) = self.target_mut(index) {
                     permit.reject();
                 }
-                Ok(RequestEffects::for_targets(BTreeSet::from([place])))
+                Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
         }
     }
@@ -331,16 +331,16 @@ impl OperatorState {
     }
 
     /// Marks the target at this index as removed in control cycle `cycle` (FOLD-F7).
-    pub(super) fn remove_target(&mut self, place: usize, cycle: CycleNumber) {
-        if let Some(permit) = self.target_mut(place) {
+    pub(super) fn remove_target(&mut self, index: usize, cycle: CycleNumber) {
+        if let Some(permit) = self.target_mut(index) {
             permit.remove(cycle);
         }
     }
 
     /// Resets the entry of a removed target that was added again under rules 2 (FOLD-F7). `has_plan` is true
     /// if the target had plans before.
-    pub(super) fn readd_target(&mut self, place: usize, target: &Target, has_plan: bool) {
-        if let Some(permit) = self.target_mut(place) {
+    pub(super) fn readd_target(&mut self, index: usize, target: &Target, has_plan: bool) {
+        if let Some(permit) = self.target_mut(index) {
             permit.readd(target, has_plan);
         }
     }
@@ -349,28 +349,28 @@ impl OperatorState {
     /// true if the same target occupied this slot before.
     pub(super) fn init_added_target(
         &mut self,
-        place: usize,
+        index: usize,
         target: &Target,
         cycle: CycleNumber,
         is_returning: bool,
     ) {
-        if let Some(permit) = self.target_mut(place) {
+        if let Some(permit) = self.target_mut(index) {
             permit.reset_for_added_target(target, cycle, is_returning);
         }
     }
 
     /// Sets the target's mode for a newly logged plan, which may be applied or must wait for approvals
     /// (FOLD-O6, FOLD-G1).
-    pub(super) fn plan_logged(&mut self, place: usize, consent: Option<PlanApprovals>) {
-        if let Some(permit) = self.target_mut(place) {
+    pub(super) fn plan_logged(&mut self, index: usize, consent: Option<PlanApprovals>) {
+        if let Some(permit) = self.target_mut(index) {
             permit.plan_logged(consent);
         }
     }
 
     /// Cancels the wait for approvals because the policy of the target's newest plan is no longer in effect
     /// (FOLD-G7).
-    pub(super) fn mark_plan_outdated(&mut self, place: usize) {
-        if let Some(permit) = self.target_mut(place) {
+    pub(super) fn mark_plan_outdated(&mut self, index: usize) {
+        if let Some(permit) = self.target_mut(index) {
             permit.mark_plan_outdated();
         }
     }
@@ -378,8 +378,8 @@ impl OperatorState {
     /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
     /// bound, or the counter is already used or too old.
     #[doc(hidden)]
-    pub fn take_receipt_counter(&mut self, place: usize, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
-        self.target_mut(place)?.take_receipt_counter(key, counter)
+    pub fn take_receipt_counter(&mut self, index: usize, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
+        self.target_mut(index)?.take_receipt_counter(key, counter)
     }
 
     /// Checks that the request is not a duplicate, and that its counter is higher than the key's newest
@@ -403,16 +403,16 @@ impl OperatorState {
     }
 
     /// Withdraws the target's newest plan, so that agents no longer apply it (FOLD-S7).
-    pub(super) fn withdraw(&mut self, place: usize) {
-        if let Some(permit) = self.target_mut(place) {
+    pub(super) fn withdraw(&mut self, index: usize) {
+        if let Some(permit) = self.target_mut(index) {
             permit.withdraw();
         }
     }
 
     /// Makes a withdrawn plan valid again, unless the target was stopped since. Returns whether the plan is
     /// valid (FOLD-S7).
-    pub(super) fn reinstate(&mut self, place: usize, seq: CycleNumber) -> bool {
-        self.target_mut(place).is_some_and(|permit| permit.reinstate(seq))
+    pub(super) fn reinstate(&mut self, index: usize, seq: CycleNumber) -> bool {
+        self.target_mut(index).is_some_and(|permit| permit.reinstate(seq))
     }
 
     /// Returns the stops that a resume would lift, by target index (FOLD-O3, FOLD-O5).
@@ -425,8 +425,8 @@ impl OperatorState {
     ) -> Result<BTreeMap<usize, BTreeSet<KeyId>>, OperatorRefusal> {
         let genesis = parties.genesis;
         let (mut lifted, mut later) = (BTreeMap::new(), None);
-        for place in target_indexes(targets, genesis)? {
-            let Some((target, permit)) = genesis.targets.get(place).zip(self.targets.get(place)) else {
+        for index in target_indexes(targets, genesis)? {
+            let Some((target, permit)) = genesis.targets.get(index).zip(self.targets.get(index)) else {
                 continue;
             };
             let mut stops = BTreeSet::new();
@@ -438,9 +438,9 @@ impl OperatorState {
                     unseen = Some(stopped_later_refusal(target, by, parties.operators));
                 }
             }
-            let is_waiting = self.resumable.contains(&place) && operator.owner == target.owner; // FOLD-S10
+            let is_waiting = self.resumable.contains(&index) && operator.owner == target.owner; // FOLD-S10
             if !stops.is_empty() || is_waiting && !permit.is_stopped() {
-                lifted.insert(place, stops);
+                lifted.insert(index, stops);
             } else if matches!(targets, TargetSelection::These(_)) {
                 return Err(unseen.unwrap_or_else(|| nothing_to_lift_refusal(permit, operator, target)));
             }
@@ -463,10 +463,10 @@ impl OperatorState {
         operator: &Operator,
         parties: EpochContext<'_>,
     ) -> Result<(usize, PublicKey), OperatorRefusal> {
-        let (place, permit) = self.check_ownership(target, operator, parties.genesis)?;
+        let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
         let key = agent_key(ed25519, parties)?;
         permit.may_bind(key.id(), replaces)?;
-        Ok((place, key))
+        Ok((index, key))
     }
 
     /// Returns the index and the new state of each target after a bulk change of agent keys (FOLD-O19).
@@ -480,8 +480,8 @@ impl OperatorState {
     ) -> Result<Vec<(usize, TargetControls)>, OperatorRefusal> {
         let bind = bind.map(|raw| agent_key(raw, parties)).transpose()?;
         let changed = |target| {
-            let (place, permit) = self.check_ownership(target, operator, parties.genesis)?;
-            Ok((place, permit.with_agents(bind, unbind)?))
+            let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
+            Ok((index, permit.with_agents(bind, unbind)?))
         };
         targets.iter().map(changed).collect()
     }
@@ -495,9 +495,9 @@ impl OperatorState {
         operator: &Operator,
         genesis: &Genesis,
     ) -> Result<usize, OperatorRefusal> {
-        let (place, permit) = self.check_ownership(target, operator, genesis)?;
+        let (index, permit) = self.check_ownership(target, operator, genesis)?;
         permit.may_unbind(keyid)?;
-        Ok(place)
+        Ok(index)
     }
 
     /// Checks that `plan` is the target's newest plan and is waiting for approvals. Returns the target's
@@ -510,12 +510,12 @@ impl OperatorState {
         now: Option<UnixMillis>,
     ) -> Result<(usize, &PlanApprovals), OperatorRefusal> {
         let unknown = || OperatorRefusal::UnknownTarget(id.clone());
-        let place = genesis.target_index(id).ok_or_else(unknown)?;
-        let permit = self.targets.get(place).ok_or_else(unknown)?;
+        let index = genesis.target_index(id).ok_or_else(unknown)?;
+        let permit = self.targets.get(index).ok_or_else(unknown)?;
         let refused = |why| OperatorRefusal::NotAwaited { target: id.clone(), why };
         let consent = permit.consent().ok_or_else(|| refused(ApprovalRefusal::NoneNeeded))?;
         consent.check(plan, now).map_err(refused)?;
-        Ok((place, consent))
+        Ok((index, consent))
     }
 
     /// Checks that the operator may approve the plan, and returns the target's index and owner (FOLD-G2,
@@ -528,13 +528,13 @@ impl OperatorState {
         parties: EpochContext<'a>,
         now: Option<UnixMillis>,
     ) -> Result<(usize, &'a str), OperatorRefusal> {
-        let (place, consent) = self.check_awaiting_approval(id, plan, parties.genesis, now)?;
+        let (index, consent) = self.check_awaiting_approval(id, plan, parties.genesis, now)?;
         if let Some(other) = consent.approver_for_owner(&operator.owner, parties.operators) {
             let (by, owner) = (other.name.clone(), other.owner.clone());
             return Err(OperatorRefusal::OwnerHasApproved { by, owner }); // FOLD-G3
         }
-        let owner = parties.genesis.targets.get(place).map(|target| target.owner.as_str());
-        Ok((place, owner.ok_or_else(|| OperatorRefusal::UnknownTarget(id.clone()))?))
+        let owner = parties.genesis.targets.get(index).map(|target| target.owner.as_str());
+        Ok((index, owner.ok_or_else(|| OperatorRefusal::UnknownTarget(id.clone()))?))
     }
 
     /// Checks that the operator acts for the target's owner, and returns the target's index and state.
@@ -545,10 +545,10 @@ impl OperatorState {
         genesis: &Genesis,
     ) -> Result<(usize, &TargetControls), OperatorRefusal> {
         let unknown = || OperatorRefusal::UnknownTarget(id.clone());
-        let place = genesis.target_index(id).ok_or_else(unknown)?;
-        let (target, permit) = genesis.targets.get(place).zip(self.targets.get(place)).ok_or_else(unknown)?;
+        let index = genesis.target_index(id).ok_or_else(unknown)?;
+        let (target, permit) = genesis.targets.get(index).zip(self.targets.get(index)).ok_or_else(unknown)?;
         if target.owner == operator.owner {
-            Ok((place, permit))
+            Ok((index, permit))
         } else {
             Err(not_permitted(operator, target, ""))
         }
@@ -568,7 +568,7 @@ fn agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, Op
 fn target_indexes(targets: &TargetSelection, genesis: &Genesis) -> Result<BTreeSet<usize>, OperatorRefusal> {
     match targets {
         TargetSelection::All(AllTargets::All) => {
-            Ok(genesis.present_targets().map(|(place, _)| place).collect())
+            Ok(genesis.present_targets().map(|(index, _)| index).collect())
         }
         TargetSelection::These(names) => names
             .iter()

@@ -13,8 +13,8 @@ use quorate_types::PublicKey;
 #[must_use]
 pub fn roster(shard: usize, genesis: &Genesis, operations: &OperatorState) -> Roster {
     let targets = genesis.targets.iter().enumerate().skip(shard * SHARD_TARGETS).take(SHARD_TARGETS);
-    let entries = targets.filter(|(_, target)| target.kind != TargetKind::Removed).map(|(place, target)| {
-        let agents = operations.target(place).into_iter().flat_map(TargetControls::agents);
+    let entries = targets.filter(|(_, target)| target.kind != TargetKind::Removed).map(|(index, target)| {
+        let agents = operations.target(index).into_iter().flat_map(TargetControls::agents);
         let entry = RosterEntry {
             owner: target.owner.clone(),
             agents: agents.map(PublicKey::id).collect(),

@@ -44,8 +44,8 @@ impl Selections {
         if next.digest() == self.current.digest() {
             return;
         }
-        let place = |selector| self.current.selectors().binary_search(selector);
-        let age = |selector| place(selector).map_or(0, |place| MAX_EARLIER.min(self.ages[place] + 1));
+        let index = |selector| self.current.selectors().binary_search(selector);
+        let age = |selector| index(selector).map_or(0, |index| MAX_EARLIER.min(self.ages[index] + 1));
         self.ages = next.selectors().iter().map(age).collect();
         self.earlier.insert(0, self.current.digest());
         self.earlier.truncate(MAX_EARLIER.into());

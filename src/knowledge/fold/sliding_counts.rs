@@ -45,15 +45,15 @@ impl SlidingCounts {
     pub(super) fn count(
         &mut self,
         genesis: &Genesis,
-        place: usize,
+        index: usize,
         (window, finality): (WindowIndex, Finality),
         merged: MergeOutcome,
     ) -> MergeOutcome {
-        let Some((over, side)) = genesis.policies.get(place).and_then(period_and_side) else { return merged };
+        let Some((over, side)) = genesis.policies.get(index).and_then(period_and_side) else { return merged };
         let events = match (finality, merged) {
             // FOLD-R7
             (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown,
-            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&place) => return merged, // FOLD-R6
+            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return merged, // FOLD-R6
             (_, MergeOutcome::NoSamples) => NO_EVENTS,
             (_, MergeOutcome::Value(events)) => events,
         };
@@ -65,7 +65,7 @@ impl SlidingCounts {
             covered: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
             ..SlidingCount::default()
         };
-        let SlidingCount { buckets, covered } = self.0.entry(place).or_insert(first);
+        let SlidingCount { buckets, covered } = self.0.entry(index).or_insert(first);
         *covered = (if covered.1 >= start { covered.0 } else { start }, close);
         match buckets.back_mut() {
             _ if events == NO_EVENTS => {}
@@ -97,8 +97,8 @@ impl SlidingCounts {
         genesis: &Genesis,
         until: impl Fn(&Policy) -> Option<UnixMillis>,
     ) -> impl Iterator<Item = String> {
-        self.0.iter().filter(|(_, count)| !count.buckets.is_empty()).filter_map(move |(place, count)| {
-            let policy = genesis.policies.get(*place)?;
+        self.0.iter().filter(|(_, count)| !count.buckets.is_empty()).filter_map(move |(index, count)| {
+            let policy = genesis.policies.get(*index)?;
             let Condition::Threshold { side: ThresholdSide::Above, enter, .. } = policy.condition else {
                 return None;
             };
@@ -113,20 +113,20 @@ impl SlidingCounts {
     /// Keeps each count whose policy still has the same indicator, period and side, and drops the others
     /// (FOLD-F1).
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
-        let moved = std::mem::take(&mut self.0).into_iter().filter_map(|(place, count)| {
-            let old = before.get(place)?;
-            let place = genesis.policy_index(&old.name)?;
-            let new = &genesis.policies[place];
+        let moved = std::mem::take(&mut self.0).into_iter().filter_map(|(index, count)| {
+            let old = before.get(index)?;
+            let index = genesis.policy_index(&old.name)?;
+            let new = &genesis.policies[index];
             (old.indicator == new.indicator && period_and_side(old) == period_and_side(new))
-                .then_some((place, count))
+                .then_some((index, count))
         });
         self.0 = moved.collect();
     }
 
     /// Returns whether every count belongs to a policy with `over` and is within the bucket limit.
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
-        self.0.iter().all(|(place, count)| {
-            genesis.policies.get(*place).and_then(period_and_side).is_some()
+        self.0.iter().all(|(index, count)| {
+            genesis.policies.get(*index).and_then(period_and_side).is_some()
                 && count.buckets.len() as u64 <= BUCKETS + 1
         })
     }

@@ -141,7 +141,7 @@ const fn as_closed(change: &FoldChange) -> Option<&MergedWindow> {
 }
 
 fn indexes_by_digest(policies: &[Policy]) -> BTreeMap<Digest, usize> {
-    policies.iter().enumerate().map(|(place, policy)| (Digest::of_value(policy), place)).collect()
+    policies.iter().enumerate().map(|(index, policy)| (Digest::of_value(policy), index)).collect()
 }
 
 impl ReplicatedState {
@@ -228,8 +228,8 @@ impl ReplicatedState {
             // FOLD-C1
             Ok(ControlCommand::Conduct(_)) if !self.has_conduct() => changes.push(FoldChange::Malformed),
             Ok(ControlCommand::Evidence(evidence)) => self.apply_evidence(evidence, 0, &mut changes),
-            Ok(ControlCommand::EvidenceAt { evidence, place }) => {
-                self.apply_evidence(evidence, place, &mut changes);
+            Ok(ControlCommand::EvidenceAt { evidence, place: index }) => {
+                self.apply_evidence(evidence, index, &mut changes);
             }
             Ok(ControlCommand::Conduct(statement)) => self.apply_conduct_statement(&statement, &mut changes),
             Ok(ControlCommand::Root { envelope }) => changes.push(self.apply_root(&envelope)),
@@ -241,22 +241,22 @@ impl ReplicatedState {
     /// Records the advice that a policy in shadow mode gave in the control cycle that just ran (FOLD-E7).
     /// Returns the score of the advice that it replaces, if any.
     pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
-        let place = self.genesis.target_index(&advice.plan().target)?;
+        let index = self.genesis.target_index(&advice.plan().target)?;
         let indicator = self.genesis.policy_index(policy)?;
         let seen = newest_values(&self.histories)(indicator); // FOLD-E3
-        self.targets.advise(place, policy, advice, seen)
+        self.targets.advise(index, policy, advice, seen)
     }
 
     /// Returns the state of the target at this index in the genesis.
     #[must_use]
-    pub fn target(&self, place: usize) -> Option<&TargetState> {
-        self.targets.state(place)
+    pub fn target(&self, index: usize) -> Option<&TargetState> {
+        self.targets.state(index)
     }
 
     /// Returns the newest plan of the target at this index, if that plan has no logged receipt.
     #[must_use]
-    pub fn unreported(&self, place: usize) -> Option<&Certified<Plan>> {
-        self.targets.plan_without_receipt(place)
+    pub fn unreported(&self, index: usize) -> Option<&Certified<Plan>> {
+        self.targets.plan_without_receipt(index)
     }
 
     /// Returns the view of the state that a control cycle reads after this window. If one command closes
@@ -287,8 +287,8 @@ impl ReplicatedState {
     /// (FOLD-O8).
     fn stopped_targets(&self) -> BTreeMap<TargetId, Vec<String>> {
         let permits = self.genesis.targets.iter().zip(0..);
-        let stopped = permits.filter_map(|(target, place)| {
-            let permit = self.operations.target(place).filter(|permit| permit.is_stopped())?;
+        let stopped = permits.filter_map(|(target, index)| {
+            let permit = self.operations.target(index).filter(|permit| permit.is_stopped())?;
             let names = permit.stops().filter_map(|(key, _)| self.operators.by_key(key));
             Some((target.id.clone(), names.map(|operator| operator.name.clone()).collect()))
         });
@@ -299,8 +299,8 @@ impl ReplicatedState {
     /// deadline.
     fn targets_awaiting_approval(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
         let permits = self.genesis.targets.iter().zip(0..);
-        let awaiting = permits.filter_map(|(target, place)| {
-            let until = self.operations.target(place)?.consent()?.awaited(now)?;
+        let awaiting = permits.filter_map(|(target, index)| {
+            let until = self.operations.target(index)?.consent()?.awaited(now)?;
             Some((target.id.clone(), until))
         });
         awaiting.collect()
@@ -412,7 +412,8 @@ impl ReplicatedState {
             };
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        let has_plan = |place| self.targets.newest_seq(place).is_some_and(|seq| seq > CycleNumber::ZERO);
+        let has_plan =
+            |position| self.targets.newest_seq(position).is_some_and(|seq| seq > CycleNumber::ZERO);
         if let Err(why) = check_supported_by_rules(&request, rules) {
             changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
             return;
@@ -453,10 +454,11 @@ impl ReplicatedState {
                 let request = Box::new(request);
                 changes.push(FoldChange::OperatorRequestLogged { request, heads: numbers });
                 changes.extend(heads.into_iter().chain(facts.into_iter().map(FoldChange::from)));
-                let denied =
-                    |place: &&usize| self.operations.target(**place).is_some_and(TargetControls::is_denied);
-                for place in target_indexes.iter().filter(denied) {
-                    changes.extend(self.targets.abandon_plan(*place, now, &self.genesis)); // FOLD-G4, FOLD-G5
+                let denied = |position: &&usize| {
+                    self.operations.target(**position).is_some_and(TargetControls::is_denied)
+                };
+                for position in target_indexes.iter().filter(denied) {
+                    changes.extend(self.targets.abandon_plan(*position, now, &self.genesis)); // FOLD-G4, FOLD-G5
                 }
                 if let Some((wanted, requests)) = adopted {
                     self.change_policies(wanted, &requests, changes);
@@ -474,10 +476,10 @@ impl ReplicatedState {
 
     /// Starts the verification period of the target's newest plan if the plan is now fully approved
     /// (FOLD-G6).
-    fn start_verification(&mut self, place: usize) {
-        let may_act = self.operations.target(place).is_some_and(|permit| permit.mode() == Mode::Act);
+    fn start_verification(&mut self, index: usize) {
+        let may_act = self.operations.target(index).is_some_and(|permit| permit.mode() == Mode::Act);
         if let Some(now) = self.agreed.now().filter(|_| may_act) {
-            self.targets.start_evaluation(place, now, &self.genesis, newest_values(&self.histories));
+            self.targets.start_evaluation(index, now, &self.genesis, newest_values(&self.histories));
         }
     }
 
@@ -504,5 +506,5 @@ impl ReplicatedState {
 
 /// Returns a function that maps an indicator's index to its newest values, oldest first.
 fn newest_values(memories: &[IndicatorHistory]) -> impl Fn(usize) -> Vec<IndicatorObservation> {
-    |place| memories.get(place).map_or_else(Vec::new, IndicatorHistory::newest)
+    |index| memories.get(index).map_or_else(Vec::new, IndicatorHistory::newest)
 }

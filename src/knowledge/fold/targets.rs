@@ -103,17 +103,17 @@ impl TargetTable {
         self.numbers.resize(self.records.len().div_ceil(SHARD_TARGETS), HeadNumber::ZERO);
     }
 
-    /// Reinitializes the record at index `place` for a removed target that was added again (FOLD-F7). Returns
+    /// Reinitializes the record at index `index` for a removed target that was added again (FOLD-F7). Returns
     /// whether the target had plans before.
-    pub(super) fn reinstate(&mut self, place: usize, target: &Target) -> bool {
-        let Some(record) = self.records.get_mut(place) else { return false };
+    pub(super) fn reinstate(&mut self, index: usize, target: &Target) -> bool {
+        let Some(record) = self.records.get_mut(index) else { return false };
         record.readd(target);
         record.newest.is_some()
     }
 
     /// Clears all state of the target that previously used this slot (FOLD-F9).
-    pub(super) fn reset(&mut self, place: usize, target: &Target) {
-        if let Some(record) = self.records.get_mut(place) {
+    pub(super) fn reset(&mut self, index: usize, target: &Target) {
+        if let Some(record) = self.records.get_mut(index) {
             *record = TargetRecord::initial(target);
         }
     }
@@ -168,32 +168,32 @@ impl TargetTable {
         genesis: &Genesis,
         operations: &OperatorState,
     ) -> impl Iterator<Item = TargetState> {
-        self.records.iter().zip(&genesis.targets).enumerate().map(move |(place, (record, target))| {
+        self.records.iter().zip(&genesis.targets).enumerate().map(move |(index, (record, target))| {
             let mut state = record.state.clone();
             drop_old_plans(&mut state.recent_plans, now);
             state.judging = record.judging(genesis);
-            state.changing_until = record.changing_until(target, operations.target(place), now);
+            state.changing_until = record.changing_until(target, operations.target(index), now);
             state
         })
     }
 
-    /// Returns the state of the target at index `place`.
-    pub(super) fn state(&self, place: usize) -> Option<&TargetState> {
-        self.records.get(place).map(|record| &record.state)
+    /// Returns the state of the target at index `index`.
+    pub(super) fn state(&self, index: usize) -> Option<&TargetState> {
+        self.records.get(index).map(|record| &record.state)
     }
 
-    /// Returns the newest plan of the target at index `place`, if no receipt for that plan has been logged.
-    pub(super) fn plan_without_receipt(&self, place: usize) -> Option<&Certified<Plan>> {
-        let record = self.records.get(place)?;
+    /// Returns the newest plan of the target at index `index`, if no receipt for that plan has been logged.
+    pub(super) fn plan_without_receipt(&self, index: usize) -> Option<&Certified<Plan>> {
+        let record = self.records.get(index)?;
         record.newest.as_deref().filter(|newest| record.reported < newest.document().seq)
     }
 
-    pub(super) fn newest_plan(&self, place: usize) -> Option<&Arc<Certified<Plan>>> {
-        self.records.get(place)?.newest.as_ref()
+    pub(super) fn newest_plan(&self, index: usize) -> Option<&Arc<Certified<Plan>>> {
+        self.records.get(index)?.newest.as_ref()
     }
 
-    pub(super) fn newest_seq(&self, place: usize) -> Option<CycleNumber> {
-        self.records.get(place).map(|record| record.state.newest_seq)
+    pub(super) fn newest_seq(&self, index: usize) -> Option<CycleNumber> {
+        self.records.get(index).map(|record| record.state.newest_seq)
     }
 
     /// Converts the stored window indexes to a new window length (FOLD-N9).
@@ -233,12 +233,12 @@ impl TargetTable {
         let first = shard * SHARD_TARGETS;
         let lines = genesis.targets.iter().zip(&self.records).enumerate().skip(first).take(SHARD_TARGETS);
         let is_there = |(_, (target, _)): &(usize, (&Target, _))| target.kind != TargetKind::Removed;
-        let targets = lines.filter(is_there).map(|(place, (target, record))| HeadEntry {
+        let targets = lines.filter(is_there).map(|(index, (target, record))| HeadEntry {
             target: target.id.clone(),
             seq: record.state.newest_seq,
             plan: record.state.newest_plan,
             // Fail safe: a target without a permit is on hold.
-            mode: operations.target(place).map_or(Mode::Hold, TargetControls::mode),
+            mode: operations.target(index).map_or(Mode::Hold, TargetControls::mode),
         });
         let digest = || roster(shard, genesis, operations).digest();
         let roster = || self.rosters.get(shard).map_or_else(digest, |kept| *kept.get_or_init(digest));
@@ -266,14 +266,14 @@ impl TargetTable {
 
     fn is_changing(
         &self,
-        place: usize,
+        index: usize,
         genesis: &Genesis,
         operations: &OperatorState,
         now: UnixMillis,
     ) -> bool {
-        let known = self.records.get(place).zip(genesis.targets.get(place));
+        let known = self.records.get(index).zip(genesis.targets.get(index));
         known.is_some_and(|(record, target)| {
-            record.changing_until(target, operations.target(place), now).is_some()
+            record.changing_until(target, operations.target(index), now).is_some()
         })
     }
 
@@ -288,7 +288,7 @@ impl TargetTable {
         let changing = self.changing.take().unwrap_or_else(|| {
             ChangingTargets::new(
                 genesis,
-                (0..self.records.len()).filter(|place| self.is_changing(*place, genesis, operations, now)),
+                (0..self.records.len()).filter(|index| self.is_changing(*index, genesis, operations, now)),
             )
         });
         self.changing.insert(changing)
@@ -297,14 +297,14 @@ impl TargetTable {
     /// Updates the cache of changing targets after one target received a new plan or receipt (FOLD-P6).
     pub(super) fn update_changing(
         &mut self,
-        place: usize,
+        index: usize,
         genesis: &Genesis,
         operations: &OperatorState,
         now: UnixMillis,
     ) {
-        let is_changing = self.is_changing(place, genesis, operations, now);
+        let is_changing = self.is_changing(index, genesis, operations, now);
         if let Some(changing) = &mut self.changing {
-            changing.set(genesis, place, is_changing);
+            changing.set(genesis, index, is_changing);
         }
     }
 
@@ -316,12 +316,12 @@ impl TargetTable {
 
     /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
     ///
-    /// `place` and `policy` are the genesis indexes of the plan's target and policy. `baseline` holds the
+    /// `index` and `policy` are the genesis indexes of the plan's target and policy. `baseline` holds the
     /// newest values of the policy's indicator. Returns the effect of the superseded plan, if that plan had
     /// not been evaluated yet (FOLD-E1).
     pub(super) fn log_plan(
         &mut self,
-        place: usize,
+        index: usize,
         (policy, baseline): (usize, Vec<IndicatorObservation>),
         certified: &Certified<Plan>,
         genesis: &Genesis,
@@ -329,8 +329,8 @@ impl TargetTable {
         now: UnixMillis,
     ) -> Result<Option<FoldChange>, PlanRefusal> {
         let by = genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        let too_many = self.changing(genesis, operations, now).exceeded_limit(genesis, by, place);
-        let record = self.records.get_mut(place).ok_or(PlanRefusal::UnknownTarget)?;
+        let too_many = self.changing(genesis, operations, now).exceeded_limit(genesis, by, index);
+        let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
         let (plan, digest) = (certified.document(), certified.digest());
         if digest == record.state.newest_plan {
             return Err(PlanRefusal::Duplicate); // FOLD-P2
@@ -386,14 +386,14 @@ impl TargetTable {
         Ok(superseded)
     }
 
-    /// Validates a receipt for `target`, whose index in the genesis is `place` (FOLD-A1 and FOLD-A2).
+    /// Validates a receipt for `target`, whose index in the genesis is `index` (FOLD-A1 and FOLD-A2).
     pub(super) fn check_receipt(
         &self,
-        place: usize,
+        index: usize,
         target: &Target,
         receipt: &Receipt,
     ) -> Result<(), ReceiptRefusal> {
-        let record = self.records.get(place).ok_or(ReceiptRefusal::UnknownTarget)?;
+        let record = self.records.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
         if !target.kind.can_be(receipt.after) {
             let why = "the receipt's `after` state is not valid for this kind of target".to_owned();
             return Err(ReceiptRefusal::NotVerified(why)); // FOLD-A1
@@ -405,20 +405,20 @@ impl TargetTable {
     }
 
     /// Returns whether a receipt with this body digest was logged recently, under any key (FOLD-A3).
-    pub(super) fn has_recent_receipt(&self, place: usize, body: Digest) -> bool {
-        self.records.get(place).is_some_and(|record| record.receipt_digests.contains(&body))
+    pub(super) fn has_recent_receipt(&self, index: usize, body: Digest) -> bool {
+        self.records.get(index).is_some_and(|record| record.receipt_digests.contains(&body))
     }
 
     /// Records a receipt that has passed FOLD-A1 to FOLD-A3 (FOLD-A4). `body` is the digest of its body.
     /// Returns `true` if this receipt changes the newest plan from not applied to applied.
     pub(super) fn log_receipt(
         &mut self,
-        place: usize,
+        index: usize,
         receipt: &Receipt,
         body: Digest,
         turn: ReceiptOrder,
     ) -> bool {
-        let Some(record) = self.records.get_mut(place) else { return false };
+        let Some(record) = self.records.get_mut(index) else { return false };
         push_bounded(&mut record.receipt_digests, body, MAX_RECEIPT_DIGESTS);
         match turn {
             ReceiptOrder::Newest => {}
@@ -472,12 +472,12 @@ impl TargetTable {
     /// meantime.
     pub(super) fn postpone_evaluation(
         &mut self,
-        place: usize,
+        index: usize,
         now: UnixMillis,
         genesis: &Genesis,
         seen: impl Fn(usize) -> Vec<IndicatorObservation>,
     ) {
-        let Some(record) = self.records.get_mut(place) else { return };
+        let Some(record) = self.records.get_mut(index) else { return };
         let (Some(pending), Some(newest)) = (&mut record.pending, &record.newest) else { return };
         let Some(policy) = genesis.policies.get(pending.policy) else { return };
         let Some(action) = &policy.action else { return };
@@ -501,8 +501,8 @@ impl TargetTable {
     ) -> Vec<FoldChange> {
         let end = closed.window.close(genesis.parameters.window);
         let mut changes = Vec::new();
-        for (place, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
-            let permit = operations.target(place);
+        for (index, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
+            let permit = operations.target(index);
             let is_due = record.judgement_due_at(permit).is_some_and(|due| end >= due);
             let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
             let effect = if record.newest_is_fallback() {
@@ -526,12 +526,12 @@ impl TargetTable {
     /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect
     /// for each pending plan whose policy was changed or removed.
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<FoldChange> {
-        let place_now = |place: usize| {
-            let policy = before.get(place)?;
-            genesis.policy_index(&policy.name).filter(|place| genesis.policies[*place] == *policy)
+        let place_now = |index: usize| {
+            let policy = before.get(index)?;
+            genesis.policy_index(&policy.name).filter(|index| genesis.policies[*index] == *policy)
         };
         let staying: BTreeSet<&String> =
-            (0..before.len()).filter_map(place_now).map(|place| &genesis.policies[place].name).collect();
+            (0..before.len()).filter_map(place_now).map(|index| &genesis.policies[index].name).collect();
         let stays = |name: &String| staying.contains(name);
         let digests: BTreeSet<Digest> = genesis.policies.iter().map(Digest::of_value).collect();
         let mut changes = Vec::new();
@@ -556,13 +556,13 @@ impl TargetTable {
     /// policy's indicator. Returns the score of the advice that it replaces, if any.
     pub(super) fn advise(
         &mut self,
-        place: usize,
+        index: usize,
         policy: &str,
         advice: &Advice,
         seen: Vec<IndicatorObservation>,
     ) -> Option<FoldChange> {
         let plan = advice.plan();
-        let record = self.records.get_mut(place)?.state.advice.entry(policy.to_owned()).or_default();
+        let record = self.records.get_mut(index)?.state.advice.entry(policy.to_owned()).or_default();
         let standing = PendingAdvice {
             seq: plan.seq,
             digest: Digest::of(&advice.to_bytes()),
@@ -585,10 +585,10 @@ impl TargetTable {
             let present = (state.state, state.newest_plan, state.contradiction);
             for (name, record) in &mut state.advice {
                 let Some(advice) = record.standing.take_if(|advice| end >= advice.by) else { continue };
-                let place = genesis.policy_index(name);
+                let index = genesis.policy_index(name);
                 let is_untouched = present == (advice.from, advice.newest_plan, None);
-                let regret = place.filter(|_| is_untouched).map_or(AdviceOutcome::Unknown, |place| {
-                    judge_symptom(closed, genesis, place, &advice.seen).into()
+                let regret = index.filter(|_| is_untouched).map_or(AdviceOutcome::Unknown, |index| {
+                    judge_symptom(closed, genesis, index, &advice.seen).into()
                 });
                 record.count(regret);
                 changes.push(advice_scored(name, &target.id, advice, regret));
@@ -628,12 +628,12 @@ impl TargetTable {
     /// a policy's newest indicator values, which become the baseline.
     pub(super) fn start_evaluation(
         &mut self,
-        place: usize,
+        index: usize,
         now: UnixMillis,
         genesis: &Genesis,
         seen: impl Fn(usize) -> Vec<IndicatorObservation>,
     ) {
-        let Some(pending) = self.records.get_mut(place).and_then(|record| record.pending.as_mut()) else {
+        let Some(pending) = self.records.get_mut(index).and_then(|record| record.pending.as_mut()) else {
             return;
         };
         let action = genesis.policies.get(pending.policy).and_then(|policy| policy.action.as_ref());
@@ -647,11 +647,11 @@ impl TargetTable {
     /// applied (FOLD-G4).
     pub(super) fn abandon_plan(
         &mut self,
-        place: usize,
+        index: usize,
         now: Option<UnixMillis>,
         genesis: &Genesis,
     ) -> Option<FoldChange> {
-        let (record, target) = self.records.get_mut(place).zip(genesis.targets.get(place))?;
+        let (record, target) = self.records.get_mut(index).zip(genesis.targets.get(index))?;
         let pending = record.pending.take()?;
         if let Some((plan, now)) = record.state.recent_plans.last_mut().zip(now) {
             plan.at = now;
@@ -661,15 +661,15 @@ impl TargetTable {
     }
 
     /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).
-    pub(super) fn forget_failure(&mut self, place: usize) {
-        if let Some(record) = self.records.get_mut(place) {
+    pub(super) fn forget_failure(&mut self, index: usize) {
+        if let Some(record) = self.records.get_mut(index) {
             record.state.failed = None;
         }
     }
 
     /// Clears the target's failures and contradictions after an operator resumes it (FOLD-E6).
-    pub(super) fn clear_on_resume(&mut self, place: usize) {
-        let Some(record) = self.records.get_mut(place) else { return };
+    pub(super) fn clear_on_resume(&mut self, index: usize) {
+        let Some(record) = self.records.get_mut(index) else { return };
         record.state.failed = None;
         record.tracking.resume(); // FOLD-S10
         record.state.contradiction = None;

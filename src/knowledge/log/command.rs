@@ -152,7 +152,9 @@ impl ControlCommand {
             Self::Receipt { envelope } => (CommandHead::Receipt(envelope), Vec::new()),
             Self::OperatorRequest { envelope } => (CommandHead::OperatorRequest(envelope), Vec::new()),
             Self::Evidence(evidence) => (CommandHead::Evidence(evidence), Vec::new()),
-            Self::EvidenceAt { evidence, place } => (CommandHead::EvidenceAt(evidence, place), Vec::new()),
+            Self::EvidenceAt { evidence, place: index } => {
+                (CommandHead::EvidenceAt(evidence, index), Vec::new())
+            }
             Self::Root { envelope } => (CommandHead::Root(envelope), Vec::new()),
             Self::StateReport { envelope } => (CommandHead::StateReport(envelope), Vec::new()),
             Self::Conduct(statement) => (CommandHead::Conduct(statement), Vec::new()),
@@ -198,7 +200,7 @@ impl ControlCommand {
             CommandHead::Receipt(envelope) => Self::Receipt { envelope },
             CommandHead::OperatorRequest(envelope) => Self::OperatorRequest { envelope },
             CommandHead::Evidence(evidence) => Self::Evidence(evidence),
-            CommandHead::EvidenceAt(evidence, place) => Self::EvidenceAt { evidence, place },
+            CommandHead::EvidenceAt(evidence, index) => Self::EvidenceAt { evidence, place: index },
             CommandHead::Root(envelope) => Self::Root { envelope },
             CommandHead::StateReport(envelope) => Self::StateReport { envelope },
             CommandHead::Conduct(statement) => Self::Conduct(statement),

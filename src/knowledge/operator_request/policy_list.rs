@@ -42,9 +42,9 @@ impl PolicyList {
     #[must_use]
     pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {
         let item = |policy: &Policy| {
-            let place = in_force.iter().position(|known| known == policy);
-            let place = place.and_then(|place| u16::try_from(place).ok());
-            place.map_or_else(|| PolicyListEntry::New(Box::new(policy.clone())), PolicyListEntry::Kept)
+            let index = in_force.iter().position(|known| known == policy);
+            let index = index.and_then(|index| u16::try_from(index).ok());
+            index.map_or_else(|| PolicyListEntry::New(Box::new(policy.clone())), PolicyListEntry::Kept)
         };
         Self(wanted.iter().map(item).collect())
     }
@@ -54,7 +54,7 @@ impl PolicyList {
     #[must_use]
     pub fn policies(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
         let policy = |item: &PolicyListEntry| match item {
-            PolicyListEntry::Kept(place) => in_force.get(usize::from(*place)).cloned(),
+            PolicyListEntry::Kept(index) => in_force.get(usize::from(*index)).cloned(),
             PolicyListEntry::New(policy) => Some(Policy::clone(policy)),
         };
         self.0.iter().map(policy).collect()

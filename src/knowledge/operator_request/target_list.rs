@@ -63,7 +63,7 @@ impl TargetList {
         let (known, stay) = (indexes_by_id(in_force), indexes_by_id(wanted));
         let is_gone = |known: &&Target| known.kind != TargetKind::Removed && !stay.contains_key(&known.id);
         let differs =
-            |target: &&Target| known.get(&target.id).is_none_or(|place| in_force[*place] != **target);
+            |target: &&Target| known.get(&target.id).is_none_or(|index| in_force[*index] != **target);
         let differing = wanted.iter().filter(differs).cloned();
         let differing: Vec<Target> =
             differing.chain(in_force.iter().filter(is_gone).map(tombstone)).collect();
@@ -77,9 +77,9 @@ impl TargetList {
     /// Returns a message if the change removes an unknown target or alters a field that cannot change.
     pub fn targets(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
         let (mut wanted, mut new) = (in_force.to_vec(), Vec::new());
-        let places = indexes_by_id(in_force);
+        let indices = indexes_by_id(in_force);
         for target in &self.0 {
-            match places.get(&target.id).map(|place| &mut wanted[*place]) {
+            match indices.get(&target.id).map(|index| &mut wanted[*index]) {
                 Some(known) if target.kind == TargetKind::Removed => *known = tombstone(known),
                 Some(known) if known.kind == TargetKind::Removed || has_same_identity(known, target) => {
                     *known = target.clone();
@@ -134,8 +134,8 @@ impl TargetList {
     /// Returns each listed target, sorted by name, paired with the current definition that it replaces.
     #[must_use]
     pub fn replaced<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
-        let places = indexes_by_id(in_force);
-        let before = |target: &Target| places.get(&target.id).map(|place| &in_force[*place]);
+        let indices = indexes_by_id(in_force);
+        let before = |target: &Target| indices.get(&target.id).map(|index| &in_force[*index]);
         let mut replaced: Vec<_> = self.0.iter().map(|target| (before(target), target)).collect();
         replaced.sort_unstable_by(|(_, one), (_, other)| one.id.cmp(&other.id));
         replaced

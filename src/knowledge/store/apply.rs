@@ -212,57 +212,61 @@ async fn insert_changes(
     let height = counter_column("block_headers", "height", block.header.height.number())?;
     let mut findings = FindingRows::default();
     let mut refusals = RefusalRows::default();
-    let mut place = ChangePosition { height, ordinal: 0, agreed_time, window };
+    let mut position = ChangePosition { height, ordinal: 0, agreed_time, window };
     for (change, ordinal) in block.changes.iter().zip(0..) {
-        place.ordinal = ordinal;
+        position.ordinal = ordinal;
         match change {
-            FoldChange::TimeMoved(time) => place.agreed_time = *time,
+            FoldChange::TimeMoved(time) => position.agreed_time = *time,
             FoldChange::WindowClosed(closed) => {
-                windows::insert_window(connection, place, closed, may_pack).await?;
+                windows::insert_window(connection, position, closed, may_pack).await?;
             }
             FoldChange::Gap { first, last, cycle } => {
-                windows::insert_gap(connection, place, *first, *last, *cycle).await?;
+                windows::insert_gap(connection, position, *first, *last, *cycle).await?;
             }
-            FoldChange::Found { cycle, finding } => findings.push(place, *cycle, finding)?,
-            FoldChange::PlanLogged(certified) => decisions::insert_plan(connection, place, certified).await?,
-            FoldChange::HeadDerived(head) => decisions::insert_head(connection, place, head).await?,
+            FoldChange::Found { cycle, finding } => findings.push(position, *cycle, finding)?,
+            FoldChange::PlanLogged(certified) => {
+                decisions::insert_plan(connection, position, certified).await?
+            }
+            FoldChange::HeadDerived(head) => decisions::insert_head(connection, position, head).await?,
             FoldChange::ReceiptLogged { receipt, envelope, turn } => {
-                decisions::insert_receipt(connection, place, receipt, envelope, *turn).await?;
+                decisions::insert_receipt(connection, position, receipt, envelope, *turn).await?;
             }
             FoldChange::EffectSettled { target: _, seq: _, plan, effect } => {
-                decisions::update_plan_effect(connection, place, *plan, *effect).await?;
+                decisions::update_plan_effect(connection, position, *plan, *effect).await?;
             }
             FoldChange::AdviceScored { policy, target, advice, regret } => {
-                decisions::insert_advice(connection, place, (policy, target), advice, *regret).await?;
+                decisions::insert_advice(connection, position, (policy, target), advice, *regret).await?;
             }
-            FoldChange::PlanRefused { plan, why } => refusals.push_plan(place, *plan, why),
-            FoldChange::ReceiptRefused { target, why } => refusals.push_receipt(place, target.as_ref(), why),
-            FoldChange::ReportRefused { replica, why } => refusals.push_report(place, *replica, *why),
+            FoldChange::PlanRefused { plan, why } => refusals.push_plan(position, *plan, why),
+            FoldChange::ReceiptRefused { target, why } => {
+                refusals.push_receipt(position, target.as_ref(), why)
+            }
+            FoldChange::ReportRefused { replica, why } => refusals.push_report(position, *replica, *why),
             FoldChange::OperatorRequestLogged { request, heads: _ } => {
-                decisions::insert_operator_request(connection, place, request).await?;
+                decisions::insert_operator_request(connection, position, request).await?;
             }
             FoldChange::PoliciesChanged(change) => {
                 // A change that affects only targets needs no row here, because it is stored in full with its
                 // request.
                 if change.targets.is_empty() || change.before != change.after {
-                    decisions::insert_policy_change(connection, place, change).await?;
+                    decisions::insert_policy_change(connection, position, change).await?;
                 }
             }
             FoldChange::OperatorRequestRefused { request: _, why } => {
-                refusals.push_operator_request(place, why);
+                refusals.push_operator_request(position, why);
             }
             FoldChange::EvidenceLogged(evidence) => {
-                decisions::insert_evidence(connection, place, evidence).await?;
+                decisions::insert_evidence(connection, position, evidence).await?;
             }
-            FoldChange::EvidenceRefused { offender, why } => refusals.push_evidence(place, *offender, why),
-            FoldChange::Conduct(fact) => decisions::insert_fact(connection, place, fact).await?,
-            FoldChange::EpochEnded(next) => decisions::insert_epoch(connection, place, next).await?,
-            FoldChange::RootRefused(why) => refusals.push_root(place, why),
+            FoldChange::EvidenceRefused { offender, why } => refusals.push_evidence(position, *offender, why),
+            FoldChange::Conduct(fact) => decisions::insert_fact(connection, position, fact).await?,
+            FoldChange::EpochEnded(next) => decisions::insert_epoch(connection, position, next).await?,
+            FoldChange::RootRefused(why) => refusals.push_root(position, why),
             FoldChange::Target { .. } => {}
-            FoldChange::Malformed => refusals.push_malformed(place),
+            FoldChange::Malformed => refusals.push_malformed(position),
         }
     }
     findings.insert(connection, height).await?;
     refusals.insert(connection, height).await?;
-    Ok(place.agreed_time)
+    Ok(position.agreed_time)
 }

@@ -38,7 +38,7 @@ const DETAIL_CHARACTERS_MAX: usize = 500;
 /// Stores a logged plan, its envelope and each signature.
 pub(crate) async fn insert_plan(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     certified: &Certified<Plan>,
 ) -> Result<(), ApplyError> {
     let (plan, envelope) = (certified.document(), certified.envelope());
@@ -62,8 +62,8 @@ pub(crate) async fn insert_plan(
         time_ms(plan.not_before),
         time_ms(plan.expires_at),
         envelope.unverified_body(),
-        time_ms(place.agreed_time),
-        place.height,
+        time_ms(position.agreed_time),
+        position.height,
     )
     .execute(&mut *connection)
     .await
@@ -121,7 +121,7 @@ pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Res
 /// Stores a derived head. If its certificate was stored first, the existing row must have the same digest.
 pub(crate) async fn insert_head(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     head: &Head,
 ) -> Result<(), ApplyError> {
     let body = head.to_bytes();
@@ -137,7 +137,7 @@ pub(crate) async fn insert_head(
         digest.as_bytes().as_slice(),
         time_ms(head.time),
         body,
-        place.height,
+        position.height,
     )
     .fetch_one(connection)
     .await
@@ -146,7 +146,7 @@ pub(crate) async fn insert_head(
     if stored == digest {
         return Ok(());
     }
-    let height = Height::new(u64::try_from(place.height).unwrap_or_default());
+    let height = Height::new(u64::try_from(position.height).unwrap_or_default());
     Err(ApplyError::Diverged { what: "the derived head", height, stored, got: digest })
 }
 
@@ -203,7 +203,7 @@ impl StoreWriter {
 /// already applied or rolled back, because it comes from another agent or a later attempt.
 pub(crate) async fn insert_receipt(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     receipt: &Receipt,
     envelope: &[u8],
     turn: ReceiptOrder,
@@ -221,8 +221,8 @@ pub(crate) async fn insert_receipt(
                                agent_time, counter, refused_documents, envelope)
          VALUES ($1, $2, $3, $4, $5, $6, $7, ($8::text)::jsonb, ($9::text)::jsonb, from_unix_ms($10),
                  $11, $12, $13)",
-        place.height,
-        place.ordinal,
+        position.height,
+        position.ordinal,
         receipt.target.as_str(),
         column_i64(receipt.seq.number()),
         receipt.plan.as_bytes().as_slice(),
@@ -261,20 +261,20 @@ pub(crate) async fn insert_receipt(
 /// Stores an operator's request that took effect.
 pub(crate) async fn insert_operator_request(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     request: &VerifiedOperatorRequest,
 ) -> Result<(), ApplyError> {
     let (signed, digest) = (request.request(), request.digest());
     sqlx::query!(
         "INSERT INTO operator_requests (height, ordinal, digest, operator, kind, counter, agreed_time, body, envelope)
          VALUES ($1, $2, $3, $4, $5, $6, from_unix_ms($7), $8, $9)",
-        place.height,
-        place.ordinal,
+        position.height,
+        position.ordinal,
         digest.as_bytes().as_slice(),
         request.operator().name,
         signed.request.kind(),
         column_i64(signed.counter),
-        time_ms(place.agreed_time),
+        time_ms(position.agreed_time),
         request.envelope().unverified_body(),
         request.envelope().to_json(),
     )
@@ -287,7 +287,7 @@ pub(crate) async fn insert_operator_request(
 /// Stores a policy change: the old digest, the new policies and the operators who signed it.
 pub(crate) async fn insert_policy_change(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     change: &PolicyChange,
 ) -> Result<(), ApplyError> {
     let PolicyChange { before, after, signed_by, .. } = change;
@@ -298,9 +298,9 @@ pub(crate) async fn insert_policy_change(
     sqlx::query!(
         "INSERT INTO policy_changes (height, ordinal, agreed_time, replaced, in_force, names, policies, operators, requests)
          VALUES ($1, $2, from_unix_ms($3), $4, $5, $6, $7, $8, $9)",
-        place.height,
-        place.ordinal,
-        time_ms(place.agreed_time),
+        position.height,
+        position.ordinal,
+        time_ms(position.agreed_time),
         replaced.as_bytes().as_slice(),
         in_force.as_bytes().as_slice(),
         &names,
@@ -317,20 +317,20 @@ pub(crate) async fn insert_policy_change(
 /// Stores verified evidence against a replica.
 pub(crate) async fn insert_evidence(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     evidence: &VerifiedEvidence,
 ) -> Result<(), ApplyError> {
     let (about, digest) = (sanitize_text(&evidence.slot().to_string()), evidence.digest());
     sqlx::query!(
         "INSERT INTO evidence (height, ordinal, digest, offender, kind, about, agreed_time, document)
          VALUES ($1, $2, $3, $4, $5, $6, from_unix_ms($7), $8)",
-        place.height,
-        place.ordinal,
+        position.height,
+        position.ordinal,
         digest.as_bytes().as_slice(),
         i32::from(evidence.offender().as_u16()),
         evidence.kind().as_str(),
         about,
-        time_ms(place.agreed_time),
+        time_ms(position.agreed_time),
         evidence.to_json(),
     )
     .execute(connection)
@@ -341,16 +341,16 @@ pub(crate) async fn insert_evidence(
 
 pub(crate) async fn insert_fact(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     fact: &ConductFact,
 ) -> Result<(), ApplyError> {
     let detail = serde_json::to_string(fact).expect("integers and strings are valid JSON");
     sqlx::query!(
         "INSERT INTO conduct_facts (height, ordinal, agreed_time, kind, replica, account, detail)
          VALUES ($1, $2, from_unix_ms($3), $4, $5, $6, $7::text::jsonb)",
-        place.height,
-        place.ordinal,
-        time_ms(place.agreed_time),
+        position.height,
+        position.ordinal,
+        time_ms(position.agreed_time),
         fact.kind(),
         fact.replica().map(|replica| i32::from(replica.as_u16())),
         sanitize_text(&fact.to_string()),
@@ -365,7 +365,7 @@ pub(crate) async fn insert_fact(
 /// Stores the root that starts the next epoch.
 pub(crate) async fn insert_epoch(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     next: &VerifiedRoot,
 ) -> Result<(), ApplyError> {
     let committee = next.committee();
@@ -373,8 +373,8 @@ pub(crate) async fn insert_epoch(
         "INSERT INTO epochs (epoch, last_height, agreed_time, replicas, root)
          VALUES ($1, $2, from_unix_ms($3), $4, $5)",
         counter_column("epochs", "epoch", committee.epoch().number())?,
-        place.height,
-        time_ms(place.agreed_time),
+        position.height,
+        time_ms(position.agreed_time),
         i32::try_from(committee.size().replicas()).unwrap_or(i32::MAX),
         next.envelope().to_json(),
     )
@@ -387,7 +387,7 @@ pub(crate) async fn insert_epoch(
 /// Stores the evaluated effect of a plan.
 pub(crate) async fn update_plan_effect(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     plan: Digest,
     effect: PlanEffect,
 ) -> Result<(), ApplyError> {
@@ -395,7 +395,7 @@ pub(crate) async fn update_plan_effect(
         "UPDATE plans SET effect = $2, settled_at = from_unix_ms($3) WHERE digest = $1",
         plan.as_bytes().as_slice(),
         effect.as_str(),
-        time_ms(place.agreed_time),
+        time_ms(position.agreed_time),
     )
     .execute(connection)
     .await
@@ -406,7 +406,7 @@ pub(crate) async fn update_plan_effect(
 /// Stores the outcome of advice that was not followed.
 pub(crate) async fn insert_advice(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     (policy, target): (&str, &TargetId),
     advice: &PendingAdvice,
     regret: AdviceOutcome,
@@ -414,8 +414,8 @@ pub(crate) async fn insert_advice(
     sqlx::query!(
         "INSERT INTO advice (height, ordinal, digest, policy, target, seq, state_before, desired, regret, scored_at)
          VALUES ($1, $2, $3, $4, $5, $6, ($7::text)::jsonb, ($8::text)::jsonb, $9, from_unix_ms($10))",
-        place.height,
-        place.ordinal,
+        position.height,
+        position.ordinal,
         advice.digest.as_bytes().as_slice(),
         sanitize_text(policy),
         target.as_str(),
@@ -423,7 +423,7 @@ pub(crate) async fn insert_advice(
         state_json(&advice.from),
         state_json(&advice.to),
         regret.as_str(),
-        time_ms(place.agreed_time),
+        time_ms(position.agreed_time),
     )
     .execute(connection)
     .await
@@ -460,15 +460,21 @@ struct RefusalSubject {
 }
 
 impl RefusalRows {
-    pub(crate) fn push_plan(&mut self, place: ChangePosition, plan: Option<Digest>, why: &PlanRefusal) {
+    pub(crate) fn push_plan(&mut self, position: ChangePosition, plan: Option<Digest>, why: &PlanRefusal) {
         let detail = if let PlanRefusal::NotCertified(detail) = why { Some(detail) } else { None };
         let plan = plan.map(|digest| digest.as_bytes().to_vec());
-        self.push(place, "plan", why.as_str(), detail, RefusalSubject { plan, ..RefusalSubject::default() });
+        self.push(
+            position,
+            "plan",
+            why.as_str(),
+            detail,
+            RefusalSubject { plan, ..RefusalSubject::default() },
+        );
     }
 
     pub(crate) fn push_receipt(
         &mut self,
-        place: ChangePosition,
+        position: ChangePosition,
         target: Option<&TargetId>,
         why: &ReceiptRefusal,
     ) {
@@ -479,7 +485,7 @@ impl RefusalRows {
         };
         let target = target.map(|target| target.as_str().to_owned());
         self.push(
-            place,
+            position,
             "receipt",
             why.as_str(),
             detail.as_ref(),
@@ -487,15 +493,20 @@ impl RefusalRows {
         );
     }
 
-    pub(crate) fn push_operator_request(&mut self, place: ChangePosition, why: &OperatorRefusal) {
+    pub(crate) fn push_operator_request(&mut self, position: ChangePosition, why: &OperatorRefusal) {
         let detail = why.to_string();
-        self.push(place, "operator_request", why.as_str(), Some(&detail), RefusalSubject::default());
+        self.push(position, "operator_request", why.as_str(), Some(&detail), RefusalSubject::default());
     }
 
-    pub(crate) fn push_report(&mut self, place: ChangePosition, replica: ReplicaIndex, why: ReportRefusal) {
+    pub(crate) fn push_report(
+        &mut self,
+        position: ChangePosition,
+        replica: ReplicaIndex,
+        why: ReportRefusal,
+    ) {
         let replica = Some(i32::from(replica.as_u16()));
         self.push(
-            place,
+            position,
             "report",
             why.as_str(),
             None,
@@ -505,14 +516,14 @@ impl RefusalRows {
 
     pub(crate) fn push_evidence(
         &mut self,
-        place: ChangePosition,
+        position: ChangePosition,
         offender: ReplicaIndex,
         why: &EvidenceRefusal,
     ) {
         let replica = Some(i32::from(offender.as_u16()));
         let detail = why.to_string();
         self.push(
-            place,
+            position,
             "evidence",
             why.as_str(),
             Some(&detail),
@@ -522,17 +533,23 @@ impl RefusalRows {
 
     /// Adds a refused root. It is stored as an `operator_request`, because the schema has no command kind for
     /// roots.
-    pub(crate) fn push_root(&mut self, place: ChangePosition, why: &RootRefusal) {
-        self.push(place, "operator_request", why.as_str(), Some(&why.to_string()), RefusalSubject::default());
+    pub(crate) fn push_root(&mut self, position: ChangePosition, why: &RootRefusal) {
+        self.push(
+            position,
+            "operator_request",
+            why.as_str(),
+            Some(&why.to_string()),
+            RefusalSubject::default(),
+        );
     }
 
-    pub(crate) fn push_malformed(&mut self, place: ChangePosition) {
-        self.push(place, "malformed", "malformed", None, RefusalSubject::default());
+    pub(crate) fn push_malformed(&mut self, position: ChangePosition) {
+        self.push(position, "malformed", "malformed", None, RefusalSubject::default());
     }
 
     fn push(
         &mut self,
-        place: ChangePosition,
+        position: ChangePosition,
         command: &'static str,
         reason: &'static str,
         detail: Option<&String>,
@@ -540,7 +557,7 @@ impl RefusalRows {
     ) {
         let detail = detail.map(|detail| sanitize_text(detail).chars().take(DETAIL_CHARACTERS_MAX).collect());
         let counted = self.0.entry(RefusalKey { command, reason, detail, subject });
-        counted.or_insert(RefusalCount { first: place.ordinal, commands: 0 }).commands += 1;
+        counted.or_insert(RefusalCount { first: position.ordinal, commands: 0 }).commands += 1;
     }
 
     pub(crate) async fn insert(self, connection: &mut PgConnection, height: i64) -> Result<(), ApplyError> {

@@ -69,10 +69,11 @@ impl StoreWriter {
         let gap = LogGap { first: below.height.next(), last: base.height };
         insert_gap(&mut transaction, gap.first, base).await?;
         let height = counter_column("log_gaps", "last_height", base.height.number())?;
-        let place = ChangePosition { height, ordinal: 0, agreed_time: base.agreed_time, window: self.window };
+        let position =
+            ChangePosition { height, ordinal: 0, agreed_time: base.agreed_time, window: self.window };
         for plan in &base.plans {
             if !decisions::has_plan(&mut transaction, plan.digest()).await? {
-                decisions::insert_plan(&mut transaction, place, plan).await?;
+                decisions::insert_plan(&mut transaction, position, plan).await?;
             }
         }
         let newest =

@@ -25,11 +25,11 @@ struct SparseArray {
 }
 
 impl SparseArray {
-    fn set(&mut self, place: i64, element: Option<impl Display>) {
+    fn set(&mut self, position: i64, element: Option<impl Display>) {
         let Some(element) = element else { return };
-        self.text.extend((self.length..place).map(|_| "NULL,"));
+        self.text.extend((self.length..position).map(|_| "NULL,"));
         write!(self.text, "{element},").expect("writing to memory does not fail");
-        self.length = place + 1;
+        self.length = position + 1;
     }
 
     fn literal(&self) -> String {
@@ -50,12 +50,12 @@ struct PackedRow {
 }
 
 impl PackedRow {
-    fn set(&mut self, place: i64, Interval { low, median, high }: &Interval) {
+    fn set(&mut self, position: i64, Interval { low, median, high }: &Interval) {
         let billionths = i64::try_from(median.as_nanos()).ok();
-        self.billionths.set(place, billionths);
-        self.median.set(place, billionths.is_none().then_some(median));
-        self.low.set(place, (low != median).then_some(low));
-        self.high.set(place, (high != median).then_some(high));
+        self.billionths.set(position, billionths);
+        self.median.set(position, billionths.is_none().then_some(median));
+        self.low.set(position, (low != median).then_some(low));
+        self.high.set(position, (high != median).then_some(high));
     }
 }
 
@@ -72,8 +72,8 @@ pub(crate) async fn insert_values(
     values.sort_unstable_by_key(|(series, ..)| *series);
     let mut rows: BTreeMap<(i64, Statistic), PackedRow> = BTreeMap::new();
     for (series, statistic, interval) in values {
-        let place = series % i64::from(ENTRIES_PER_ROW);
-        rows.entry((series - place, statistic)).or_default().set(place, interval);
+        let position = series % i64::from(ENTRIES_PER_ROW);
+        rows.entry((series - position, statistic)).or_default().set(position, interval);
     }
     let (firsts, statistics): (Vec<i64>, Vec<String>) =
         rows.keys().map(|(first, statistic)| (*first, statistic.as_str().to_owned())).unzip();
@@ -106,13 +106,13 @@ pub(crate) async fn insert_readings(
     let mut rows: BTreeMap<i64, PackedRow> = BTreeMap::new();
     for (reading, indicator) in readings.iter().zip(0_i64..) {
         let ReadingRow { kind, value, since_ms, learned_interval_ms } = ReadingRow::of(reading);
-        let place = indicator % i64::from(ENTRIES_PER_ROW);
-        let row = rows.entry(indicator - place).or_default();
-        row.kind.set(place, Some(kind));
-        row.since_ms.set(place, since_ms);
-        row.learned_interval_ms.set(place, learned_interval_ms);
+        let position = indicator % i64::from(ENTRIES_PER_ROW);
+        let row = rows.entry(indicator - position).or_default();
+        row.kind.set(position, Some(kind));
+        row.since_ms.set(position, since_ms);
+        row.learned_interval_ms.set(position, learned_interval_ms);
         if let Some(value) = value {
-            row.set(place, value);
+            row.set(position, value);
         }
     }
     let firsts: Vec<i64> = rows.keys().copied().collect();

@@ -138,8 +138,8 @@ impl RowDecoder {
         self.counter(column, ms).map(UnixMillis::new)
     }
 
-    pub(crate) fn replica(&self, column: &'static str, place: i32) -> Result<ReplicaIndex, CorruptRow> {
-        u16::try_from(place)
+    pub(crate) fn replica(&self, column: &'static str, position: i32) -> Result<ReplicaIndex, CorruptRow> {
+        u16::try_from(position)
             .map(ReplicaIndex::new)
             .map_err(|_| self.corrupt(column, "the value is not a valid replica index"))
     }

@@ -35,16 +35,16 @@ const MAX_UNPACKED_READINGS: usize = 512;
 /// yet.
 pub(crate) async fn insert_window(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     closed: &MergedWindow,
     may_pack: bool,
 ) -> Result<(), ApplyError> {
-    let start_ms = time_ms(closed.window.start(place.window));
+    let start_ms = time_ms(closed.window.start(position.window));
     sqlx::query!("SELECT ensure_day_partitions(from_unix_ms($1))", start_ms)
         .execute(&mut *connection)
         .await
         .map_err(StatementError::for_table("merged_windows"))?;
-    let places = |partial: bool| -> Vec<i32> {
+    let indices = |partial: bool| -> Vec<i32> {
         let of_kind =
             closed.reporters.iter().filter(|(_, missed)| (*missed == MissedSamples::Anything) == partial);
         of_kind.map(|(replica, _)| i32::from(replica.as_u16())).collect()
@@ -65,10 +65,10 @@ pub(crate) async fn insert_window(
         counter_column("merged_windows", "cycle", closed.cycle.number())?,
         time_ms(closed.closed_at),
         closed.finality.as_str(),
-        &places(false),
-        &places(true),
+        &indices(false),
+        &indices(true),
         missed,
-        place.height,
+        position.height,
     )
     .execute(&mut *connection)
     .await
@@ -266,7 +266,7 @@ struct SeriesColumns {
 /// Stores a range of windows for which there were no reports.
 pub(crate) async fn insert_gap(
     connection: &mut PgConnection,
-    place: ChangePosition,
+    position: ChangePosition,
     first: WindowIndex,
     last: WindowIndex,
     cycle: CycleNumber,
@@ -276,7 +276,7 @@ pub(crate) async fn insert_gap(
         counter_column("window_gaps", "cycle", cycle.number())?,
         counter_column("window_gaps", "first_window", first.index())?,
         counter_column("window_gaps", "last_window", last.index())?,
-        place.height,
+        position.height,
     )
     .execute(connection)
     .await
@@ -308,16 +308,16 @@ pub(crate) struct FindingRows {
 impl FindingRows {
     pub(crate) fn push(
         &mut self,
-        place: ChangePosition,
+        position: ChangePosition,
         cycle: CycleNumber,
         finding: &Finding,
     ) -> Result<(), ApplyError> {
-        self.ordinal.push(place.ordinal);
+        self.ordinal.push(position.ordinal);
         self.cycle.push(counter_column("findings", "cycle", cycle.number())?);
         self.policy.push(finding.policy.as_deref().map(sanitize_text));
         self.symptom.push(finding.symptom.as_str().to_owned());
         self.window_index.push(counter_column("findings", "window_index", finding.window.index())?);
-        self.window_start_ms.push(time_ms(finding.window.start(place.window)));
+        self.window_start_ms.push(time_ms(finding.window.start(position.window)));
         self.since_ms.push(time_ms(finding.since));
         self.observed.push(finding.observed.as_ref());
         self.against.push(finding.against.map(|quantity| quantity.to_string()));

@@ -228,20 +228,20 @@ impl<'a> CountedReports<'a> {
         for indicator in indicators {
             let (merged, selector) = (self.indicator(indicator), &indicator.selector);
             let reports = self.distinct.iter().zip(&self.indexed).enumerate();
-            for (place, (weighted, indexed)) in reports.filter(|(_, (it, _))| self.counts_for(it, selector)) {
+            for (index, (weighted, indexed)) in reports.filter(|(_, (it, _))| self.counts_for(it, selector)) {
                 let is_outlying = match (merged, indexed.value(indicator, IncreaseMode::InWindow)) {
                     (MergeOutcome::Value(interval), Some(value)) => is_far_from(interval, value),
                     (MergeOutcome::Value(_), None) => indexed.proves_silence(selector),
                     (MergeOutcome::NoSamples, value) => value.is_some(),
                     (MergeOutcome::Unknown, _) => false,
                 };
-                if is_outlying && !outlying.contains(&place) && !self.is_excused(weighted, indexed, selector)
+                if is_outlying && !outlying.contains(&index) && !self.is_excused(weighted, indexed, selector)
                 {
-                    outlying.insert(place);
+                    outlying.insert(index);
                 }
             }
         }
-        outlying.into_iter().map(|place| self.distinct[place]).collect()
+        outlying.into_iter().map(|index| self.distinct[index]).collect()
     }
 
     /// Returns whether uneven telemetry could explain a report's deviation, in which case it is not outlying

@@ -50,7 +50,7 @@ impl<'a, V> SeriesLookup<'a, V> {
         let filed = series
             .iter()
             .enumerate()
-            .flat_map(|(place, (key, _))| series_terms(key).map(move |term| (term, place)));
+            .flat_map(|(position, (key, _))| series_terms(key).map(move |term| (term, position)));
         Self { rules, index: TermIndex::new(filed.collect()), series }
     }
 
@@ -66,7 +66,7 @@ impl<'a, V> SeriesLookup<'a, V> {
     ) -> impl Iterator<Item = (&'a SeriesKey, &'a V)> + Clone {
         let fewest =
             selector_terms(selector).map(|term| self.index.lookup(term)).min_by_key(|filed| filed.len());
-        let candidates = fewest.unwrap_or_default().iter().map(|(_, place)| self.series[*place]);
+        let candidates = fewest.unwrap_or_default().iter().map(|(_, index)| self.series[*index]);
         candidates.filter(move |(key, _)| selects(self.rules, selector, key))
     }
 }
@@ -96,8 +96,8 @@ impl SeriesSelection {
         let selectors: Vec<Selector> = BTreeSet::from_iter(selectors).into_iter().cloned().collect();
         let mut asked: BTreeMap<u64, usize> = BTreeMap::new();
         selectors.iter().flat_map(selector_terms).for_each(|term| *asked.entry(term).or_default() += 1);
-        let rarest = selectors.iter().enumerate().filter_map(|(place, selector)| {
-            Some((selector_terms(selector).min_by_key(|term| asked[term])?, place))
+        let rarest = selectors.iter().enumerate().filter_map(|(position, selector)| {
+            Some((selector_terms(selector).min_by_key(|term| asked[term])?, position))
         });
         Self { index: TermIndex::new(rarest.collect()), digest: Digest::of_value(&selectors), selectors }
     }
@@ -152,8 +152,8 @@ impl SeriesSelection {
 
     fn matches_filtered(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         let mut candidates = series_terms(key).flat_map(|term| self.index.lookup(term));
-        candidates.any(|(_, place)| {
-            counts(*place) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*place], key)
+        candidates.any(|(_, index)| {
+            counts(*index) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*index], key)
         })
     }
 }
@@ -172,13 +172,13 @@ impl EarlierSelection<'_> {
     /// Returns whether the earlier selection contained this selector, and therefore all of its series.
     #[must_use]
     pub fn has_selector(&self, selector: &Selector) -> bool {
-        self.in_force.selectors.binary_search(selector).is_ok_and(|place| self.ages[place] >= self.age)
+        self.in_force.selectors.binary_search(selector).is_ok_and(|index| self.ages[index] >= self.age)
     }
 
     /// Returns whether the earlier selection is known to have included this series.
     #[must_use]
     pub fn has(&self, key: &SeriesKey) -> bool {
-        self.in_force.includes_filtered(key, |place| self.ages[place] >= self.age)
+        self.in_force.includes_filtered(key, |index| self.ages[index] >= self.age)
     }
 }
 

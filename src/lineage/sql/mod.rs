@@ -365,8 +365,8 @@ impl StatementAnalyzer {
     fn table(&mut self, name: Vec<NameHash>, locks: bool) -> Option<&mut TableState> {
         let is_unique = !self.ambiguous_names.contains(name.last()?);
         let is_it = |table: &TableState| table.name == name || (is_unique && is_same(&table.name, &name));
-        if let Some(place) = self.tables.iter().position(is_it) {
-            return self.tables.get_mut(place);
+        if let Some(index) = self.tables.iter().position(is_it) {
+            return self.tables.get_mut(index);
         }
         if self.tables.len() >= MAX_TABLES {
             return None;

@@ -54,8 +54,8 @@ pub(super) fn clean(tokens: Vec<Token>) -> Vec<Token> {
 pub(super) fn sources(statement: &[Token]) -> Vec<Vec<NameHash>> {
     use Keyword as K;
     let (mut names, mut is_in_from, mut outer) = (Vec::new(), false, Vec::new());
-    for (place, token) in statement.iter().enumerate() {
-        let follows = |word| place > 0 && keyword(&statement[place - 1]) == word;
+    for (index, token) in statement.iter().enumerate() {
+        let follows = |word| index > 0 && keyword(&statement[index - 1]) == word;
         let word = keyword(token);
         let opens =
             [K::FROM, K::JOIN, K::USING].contains(&word) && !follows(K::DELETE) && !follows(K::DISTINCT);
@@ -65,7 +65,7 @@ pub(super) fn sources(statement: &[Token]) -> Vec<Vec<NameHash>> {
             is_in_from = outer.pop().unwrap_or(false);
         } else if opens || (is_in_from && (*token == Token::Comma || word == K::ONLY)) {
             is_in_from = true;
-            names.push(name_at(&statement[place + 1..]));
+            names.push(name_at(&statement[index + 1..]));
         } else if [K::WHERE, K::GROUP, K::ORDER, K::SELECT, K::SET, K::RETURNING].contains(&word) {
             is_in_from = false;
         }

@@ -56,8 +56,8 @@ fn a_hazard_counts_while_it_lasts_and_is_zero_otherwise() {
     let pools = |second, slots| pool_snapshot(second, &[pool("p", slots, &["s"], &["a.t"])]);
     assert_eq!(windows(&[sensor("s", "a", "t"), pools(5, 1), pools(25, 2)], "waiting_circles"), [1, 1, 0]);
     for (pools, expected) in [(["p", "p"], 0), (["p", "q"], 2), (["default_pool"; 2], 2)] {
-        let writer = |place: usize| {
-            start(1, &place.to_string(), TAKE).with("run.facets.airflow.task.pool", pools[place])
+        let writer = |index: usize| {
+            start(1, &index.to_string(), TAKE).with("run.facets.airflow.task.pool", pools[index])
         };
         assert_eq!(windows(&[writer(0), writer(1)], "writers_without_shared_pool"), [expected]);
     }

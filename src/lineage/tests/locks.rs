@@ -69,11 +69,11 @@ proptest! {
         let words = ["@?x", "@!x", "@+L @-L", "@+M @-M", "@+L @-L", "@+M @-M"];
         let mut before: Vec<u32> = Vec::new();
         let mut has_race = false;
-        for (place, (run, what)) in program.iter().enumerate() {
-            let earlier = || program[..place].iter().enumerate();
+        for (index, (run, what)) in program.iter().enumerate() {
+            let earlier = || program[..index].iter().enumerate();
             let direct = earlier().filter(|(_, (by, did))| by == run || (*what > 1 && words[*did] == words[*what]));
             before.push(direct.fold(0, |all, (it, _)| all | before[it] | 1 << it));
-            has_race |= earlier().any(|(it, (_, did))| *did.max(what) == 1 && before[place] & 1 << it == 0);
+            has_race |= earlier().any(|(it, (_, did))| *did.max(what) == 1 && before[index] & 1 << it == 0);
         }
         let text: Vec<String> = program.iter().map(|(run, what)| words[*what].replace('@', &run.to_string())).collect();
         prop_assert_eq!(hazard_summary(&steps(&text.join(" "))).contains("unprotected"), has_race);

@@ -55,7 +55,8 @@ pub use self::{decoding::QUICK_BYTES, reading::BODY_TIMEOUT};
 
 const LOG_TARGET: &str = "quorate::monitor::door";
 
-/// The maximum bytes of undecoded bodies that one tenant (the clients whose tokens permit the same sources) may hold in memory: 16 bodies of the maximum size.
+/// The maximum bytes of undecoded bodies that one tenant (the clients whose tokens permit the same sources)
+/// may hold in memory: 16 bodies of the maximum size.
 pub const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
 
 /// How long a response waits for the monitor to report which points it rejected. After this timeout the

@@ -59,11 +59,11 @@ pub struct TenantQuota {
 }
 
 impl TenantQuota {
-    /// Acquires `places` permits. Returns `None` if the tenant's quota or the pool has too few left.
-    pub(crate) fn try_acquire(&self, places: usize) -> Option<QuotaPermit> {
-        let places = u32::try_from(places).ok()?;
-        let own = Arc::clone(&self.own).try_acquire_many_owned(places).ok()?;
-        let all = Arc::clone(&self.all).try_acquire_many_owned(places).ok()?;
+    /// Acquires `indices` permits. Returns `None` if the tenant's quota or the pool has too few left.
+    pub(crate) fn try_acquire(&self, indices: usize) -> Option<QuotaPermit> {
+        let indices = u32::try_from(indices).ok()?;
+        let own = Arc::clone(&self.own).try_acquire_many_owned(indices).ok()?;
+        let all = Arc::clone(&self.all).try_acquire_many_owned(indices).ok()?;
         Some(QuotaPermit { own, all })
     }
 }
@@ -101,34 +101,34 @@ mod tests {
 
     #[test]
     fn a_tenant_holds_at_most_half_the_permits_and_releases_them_on_drop() {
-        let places = PermitPool::new(4);
+        let indices = PermitPool::new(4);
         let loud = tenant("loud");
-        let held: Vec<_> = (0..4).map(|_| places.of(Some(&loud)).try_acquire(1)).collect();
+        let held: Vec<_> = (0..4).map(|_| indices.of(Some(&loud)).try_acquire(1)).collect();
         assert!(held.iter().all(Option::is_some));
-        assert!(places.of(Some(&loud)).try_acquire(1).is_none());
+        assert!(indices.of(Some(&loud)).try_acquire(1).is_none());
         assert!(
-            places.of(Some(&tenant("quiet"))).try_acquire(3).is_some(),
+            indices.of(Some(&tenant("quiet"))).try_acquire(3).is_some(),
             "another tenant has a separate quota"
         );
-        assert!(places.of(None).try_acquire(4).is_some(), "clients without a token have a separate quota");
-        assert_eq!(places.in_use(), 4);
+        assert!(indices.of(None).try_acquire(4).is_some(), "clients without a token have a separate quota");
+        assert_eq!(indices.in_use(), 4);
         drop(held);
-        assert!(places.of(Some(&loud)).try_acquire(4).is_some());
+        assert!(indices.of(Some(&loud)).try_acquire(4).is_some());
     }
 
     #[test]
     fn idle_tenants_are_evicted() {
-        let places = PermitPool::new(1);
-        let held = places.of(Some(&tenant("stays"))).try_acquire(1);
+        let indices = PermitPool::new(1);
+        let held = indices.of(Some(&tenant("stays"))).try_acquire(1);
         for n in 0..1_000 {
-            places.of(Some(&tenant(&format!("s{n}")))).try_acquire(1);
+            indices.of(Some(&tenant(&format!("s{n}")))).try_acquire(1);
         }
         assert!(
-            places.tenants.lock().expect("the lock is not poisoned").len()
+            indices.tenants.lock().expect("the lock is not poisoned").len()
                 <= super::TENANT_EVICTION_THRESHOLD + 1
         );
         assert!(
-            places.of(Some(&tenant("stays"))).try_acquire(1).is_none(),
+            indices.of(Some(&tenant("stays"))).try_acquire(1).is_none(),
             "a tenant that holds permits is not evicted"
         );
         drop(held);

@@ -35,8 +35,8 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::monitor::task";
 
-/// The maximum number of batches that one tenant (the clients whose tokens permit the same sources) may have queued for the monitor. At about 100 microseconds
-/// each, this is about 100 ms of work.
+/// The maximum number of batches that one tenant (the clients whose tokens permit the same sources) may have
+/// queued for the monitor. At about 100 microseconds each, this is about 100 ms of work.
 pub const MAX_QUEUED_BATCHES: usize = 1_024;
 
 /// The maximum memory, in bytes, of one tenant's queued batches.
@@ -514,8 +514,8 @@ impl MonitorHandle {
         let client = client.or(named.as_ref());
         let units = batch.memory_bytes().div_ceil(MEMORY_UNIT);
         let held = (self.batches.of(client).try_acquire(1), self.memory.of(client).try_acquire(units));
-        let (place, memory, capacity) = match (held, self.messages.try_reserve()) {
-            ((Some(place), Some(memory)), Ok(capacity)) => (place, memory, capacity),
+        let (index, memory, capacity) = match (held, self.messages.try_reserve()) {
+            ((Some(index), Some(memory)), Ok(capacity)) => (index, memory, capacity),
             (_, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
             (_, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
                 self.counters.overloaded.fetch_add(1, Relaxed);
@@ -527,7 +527,7 @@ impl MonitorHandle {
         capacity.send(MonitorRequest::Ingest {
             batch: Box::new(batch),
             client: client.cloned(),
-            held: [place, memory],
+            held: [index, memory],
             reply,
         });
         Ok(answer)

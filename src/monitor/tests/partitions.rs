@@ -216,7 +216,7 @@ fn results_of_quiet_sources(
     let (mut offset, mut output) = (0, Vec::new());
     for step in steps.iter().chain([&IsolationStep::Close]) {
         match step {
-            IsolationStep::Post { source: place, name, start, time_ms, value, what } => {
+            IsolationStep::Post { source: index, name, start, time_ms, value, what } => {
                 let time_ms = offset * 10_000 + time_ms;
                 let sample = match what {
                     0 => level(time_ms, *value),
@@ -224,7 +224,7 @@ fn results_of_quiet_sources(
                     _ => cumulative(at(*start), time_ms.max(*start), *value),
                 };
                 let mut batch = Batch::default();
-                batch.push(&series_of_source(source(NAMES[*place]), &format!("m{name}")), sample);
+                batch.push(&series_of_source(source(NAMES[*index]), &format!("m{name}")), sample);
                 monitor.ingest(&batch, STARTED_AT.plus(WINDOW.times(offset)));
             }
             IsolationStep::Close => {

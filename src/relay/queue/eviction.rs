@@ -58,9 +58,9 @@ impl<D: Disk> RelayQueue<D> {
         };
         self.rewrite_needed_bodies(number, large)?;
         // The segment may already be gone, because no replica needed it any more.
-        if let Some(place) = self.segments.iter().position(|segment| segment.number == number) {
-            self.drop_segment(place, |dropped| &mut dropped.bytes);
-            self.is_gap_new |= place > 0;
+        if let Some(index) = self.segments.iter().position(|segment| segment.number == number) {
+            self.drop_segment(index, |dropped| &mut dropped.bytes);
+            self.is_gap_new |= index > 0;
         }
         Ok(())
     }

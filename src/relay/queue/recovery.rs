@@ -1,8 +1,8 @@
 //! Recovers a queue from disk: its bodies, each replica's progress, torn writes and damage (RELAY-7 and
 //! RELAY-9).
 //!
-//! This module does not write to disk. [`super::RelayQueue::open`] applies the repairs. Invariant: no file content
-//! causes a panic, and only an unknown version or a failing disk causes an error.
+//! This module does not write to disk. [`super::RelayQueue::open`] applies the repairs. Invariant: no file
+//! content causes a panic, and only an unknown version or a failing disk causes an error.
 
 use std::collections::BTreeMap;
 

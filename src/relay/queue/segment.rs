@@ -68,8 +68,8 @@ pub(super) struct BodyLocation {
 impl ClientIndex {
     fn find(&self, number: u32) -> Option<BodyIndexEntry> {
         let find = |spots: &[BodyIndexEntry]| {
-            let place = spots.binary_search_by_key(&number, |spot| spot.number).ok()?;
-            spots.get(place).copied()
+            let index = spots.binary_search_by_key(&number, |spot| spot.number).ok()?;
+            spots.get(index).copied()
         };
         find(&self.entries).or_else(|| find(&self.rewritten))
     }

@@ -440,8 +440,8 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Deletes a segment, and counts its undelivered bodies as dropped for each replica.
-    pub(super) fn drop_segment(&mut self, place: usize, counter: impl Fn(&mut DroppedBodies) -> &mut u64) {
-        let Some(gone) = self.remove_segment(place) else { return };
+    pub(super) fn drop_segment(&mut self, index: usize, counter: impl Fn(&mut DroppedBodies) -> &mut u64) {
+        let Some(gone) = self.remove_segment(index) else { return };
         for sender in &mut self.replicas {
             let lost = sender.drop_segment_bodies(&self.segments, &gone);
             *counter(&mut sender.dropped) += lost;
@@ -463,8 +463,8 @@ impl<D: Disk> RelayQueue<D> {
         self.replicas.iter().map(|sender| sender.cursor(self.durable + 1)).min()
     }
 
-    fn remove_segment(&mut self, place: usize) -> Option<Segment> {
-        let gone = self.segments.remove(place)?;
+    fn remove_segment(&mut self, index: usize) -> Option<Segment> {
+        let gone = self.segments.remove(index)?;
         // If the removal fails, the next startup finds the file and removes it as already delivered.
         let _ = self.disk.remove(&file_name(gone.number));
         Some(gone)

@@ -95,8 +95,8 @@ fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
         return api.heard.record_request(headers, wall_clock());
     };
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let is_bound = |place| operations.target(place).is_some_and(|permit| permit.is_bound(key));
-    let bound = in_force.genesis.present_targets().filter(|(place, _)| is_bound(*place));
+    let is_bound = |index| operations.target(index).is_some_and(|permit| permit.is_bound(key));
+    let bound = in_force.genesis.present_targets().filter(|(index, _)| is_bound(*index));
     api.heard.record_key_request(key, bound.map(|(_, target)| &target.id), wall_clock());
 }
 

@@ -118,9 +118,9 @@ impl PendingDocumentTable {
     fn release(&mut self, digest: &Digest) {
         let Some((signer, target)) = self.waiting.remove(digest) else { return };
         if let Some(targets) = self.targets_by_signer.get_mut(&signer)
-            && let Some(place) = targets.iter().position(|other| *other == target)
+            && let Some(index) = targets.iter().position(|other| *other == target)
         {
-            targets.swap_remove(place);
+            targets.swap_remove(index);
             if targets.is_empty() {
                 self.targets_by_signer.remove(&signer);
             }

@@ -83,8 +83,8 @@ fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static s
     let unknown =
         || ("unknown_target", ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
     let operations = Arc::clone(&api.operations.borrow());
-    let place = api.in_force.borrow().genesis.target_index(&target);
-    let permit = place.and_then(|place| operations.target(place));
+    let index = api.in_force.borrow().genesis.target_index(&target);
+    let permit = index.and_then(|index| operations.target(index));
     let permit = permit.ok_or_else(unknown)?;
     let receipt = VerifiedReceipt::verify_of_any(envelope, permit.agents(), api.members.committee.cluster())
         .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;

@@ -75,12 +75,12 @@ async fn receive(
     let mut news = Vec::new();
     for (target, observation) in &report.targets {
         let is_bound =
-            |place: &usize| operations.target(*place).is_some_and(|permit| permit.is_bound(signer));
-        let Some(place) = genesis.target_index(target).filter(is_bound) else { continue };
+            |index: &usize| operations.target(*index).is_some_and(|permit| permit.is_bound(signer));
+        let Some(index) = genesis.target_index(target).filter(is_bound) else { continue };
         let counts =
             api.heard.record_report(target, signer, observation.found != TargetReadResult::Unreadable, now);
         let is_news =
-            beliefs.get(place).is_some_and(|it| it.is_news(&genesis.targets[place].kind, observation));
+            beliefs.get(index).is_some_and(|it| it.is_news(&genesis.targets[index].kind, observation));
         if counts && is_news && genesis.rules.observes_targets() {
             news.push(target.clone());
         }

@@ -251,10 +251,10 @@ impl ReplicaEventEmitter {
 
     /// Returns the names of the replicas with these keys, in committee order.
     fn signer_names(&self, signers: &[KeyId]) -> Vec<String> {
-        let mut places: Vec<_> =
+        let mut indices: Vec<_> =
             signers.iter().filter_map(|key| self.committee.index_of_key_id(*key)).collect();
-        places.sort_unstable();
-        places.into_iter().map(|place| place.to_string()).collect()
+        indices.sort_unstable();
+        indices.into_iter().map(|index| index.to_string()).collect()
     }
 }
 

@@ -52,14 +52,14 @@ impl TargetRowTracker {
         let agents: BTreeMap<TargetId, _> = agents.collect();
         *self = Self { first_missed: take(&mut self.first_missed), ..Self::default() };
         self.first_missed.retain(|target, _| genesis.target_index(target).is_some());
-        for (place, target) in genesis.present_targets() {
+        for (index, target) in genesis.present_targets() {
             let (agent_silent_since_ms, agent_asked_ms) = agents.get(&target.id).copied().unwrap_or_default();
             lines.push(TargetStatus {
                 agent_silent_since_ms,
                 agent_asked_ms,
                 ..TargetStatus::without_plan(target)
             });
-            self.target_indexes.push(place);
+            self.target_indexes.push(index);
         }
         for policy in genesis.policies.iter().filter(|policy| policy.is_judged()) {
             if let Some(line) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
@@ -114,16 +114,16 @@ impl TargetRowTracker {
     ) {
         let end = self.target_indexes.len().min(self.next + ROWS_PER_POLL);
         for (nth, line) in (self.next..).zip(&mut lines[self.next..end]) {
-            let (place, asked) = (self.target_indexes[nth], outside.agents.last_asked(&line.target));
+            let (index, asked) = (self.target_indexes[nth], outside.agents.last_asked(&line.target));
             let has_receipts =
                 |permit: &TargetControls| line.agents.iter().any(|key| permit.receipt_counter(*key) > 0);
             let expected_since = if state.genesis().rules.observes_targets() {
-                let is_expected = asked.is_none() && health::needs_agent(state, place);
+                let is_expected = asked.is_none() && health::needs_agent(state, index);
                 is_expected.then(|| *self.first_missed.entry(line.target.clone()).or_insert(now))
             } else {
                 // An operator who removes an agent permanently also stops its target, so stopped targets need
                 // no agent.
-                let permit = state.operations().target(place).filter(|permit| !permit.is_stopped());
+                let permit = state.operations().target(index).filter(|permit| !permit.is_stopped());
                 permit.is_some_and(has_receipts).then_some(outside.started_at)
             };
             let silent = outside.agents.silent_since(&line.target, expected_since, now);
@@ -164,9 +164,9 @@ impl TargetRowTracker {
     }
 }
 
-/// Fills a status row from the state of the target at genesis index `place`.
-fn write(line: &mut TargetStatus, place: usize, state: &ReplicatedState) {
-    let Some(permit) = state.operations().target(place) else { return };
+/// Fills a status row from the state of the target at genesis index `index`.
+fn write(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
+    let Some(permit) = state.operations().target(index) else { return };
     let name = |key| {
         if key == KeyId::ZERO {
             return "a lost quorum".to_owned(); // FOLD-N8
@@ -187,18 +187,18 @@ fn write(line: &mut TargetStatus, place: usize, state: &ReplicatedState) {
         .collect();
     line.awaits = permit.consent().and_then(|consent| awaited_approvals(consent, state));
     line.agents = permit.agents().map(PublicKey::id).collect();
-    let unreported = state.unreported(place).filter(|_| line.mode == Mode::Act && line.awaits.is_none());
+    let unreported = state.unreported(index).filter(|_| line.mode == Mode::Act && line.awaits.is_none());
     let issued = unreported.map(|plan| plan.document().issued_at);
     let now = state.now().unwrap_or_default();
     line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
-    if let Some(belief) = state.belief(place) {
+    if let Some(belief) = state.belief(index) {
         let restraints = belief.restraints;
         (line.state, line.unreadable_since_ms) = (belief.state, belief.unreadable_since);
         (line.changed_by_hand_ms, line.contested) =
             (restraints.changed_by_hand, restraints.is_contested().then_some(restraints.resets));
         line.backoff_until_ms = restraints.backoff_until.filter(|until| now < *until);
     }
-    if let Some(known) = state.target(place) {
+    if let Some(known) = state.target(index) {
         line.contradicted_since_ms = known.contradiction.map(|contradiction| contradiction.since);
         (line.seq, line.plan) = (known.newest_seq, known.newest_plan);
         for shown in &mut line.records {

@@ -45,9 +45,9 @@ impl From<FoldedBlock> for PendingBlock {
         let windows = || changes.iter().filter_map(as_closed_window);
         // The data in all other changes comes from the block's commands, so their size serves as the
         // estimate.
-        let output: usize = block.payload().commands().iter().map(Command::size_bytes).sum();
+        let command_bytes: usize = block.payload().commands().iter().map(Command::size_bytes).sum();
         let bytes = size_of::<Self>()
-            + output
+            + command_bytes
             + changes.len() * size_of::<FoldChange>()
             + windows().map(window_bytes).sum::<usize>()
             + changes.iter().map(head_bytes).sum::<usize>()
@@ -154,9 +154,9 @@ impl BlockSequence {
         }
         let blocks = self.blocks.iter().skip_while(|block| block.height() < stored).take(most);
         let (mut rows, mut bytes) = (0, 0);
-        let fits = |(place, block): &(usize, &Arc<PendingBlock>)| {
+        let fits = |(index, block): &(usize, &Arc<PendingBlock>)| {
             (rows, bytes) = (rows + block.rows, bytes + block.bytes);
-            *place == 0 || rows <= TRANSACTION_ROWS && bytes <= TRANSACTION_BYTES
+            *index == 0 || rows <= TRANSACTION_ROWS && bytes <= TRANSACTION_BYTES
         };
         Some(blocks.enumerate().take_while(fits).map(|(_, block)| Arc::clone(block)).collect())
     }

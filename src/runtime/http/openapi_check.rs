@@ -110,8 +110,8 @@ impl<'a> SchemaValidator<'a> {
         let mut names = list().chain([rule]).filter_map(Value::as_str);
         let is_so = match keyword {
             "$ref" => {
-                let place = rule.as_str().and_then(|place| place.strip_prefix('#'));
-                let schema = place.and_then(|place| self.0.pointer(place)?.as_object());
+                let index = rule.as_str().and_then(|index| index.strip_prefix('#'));
+                let schema = index.and_then(|index| self.0.pointer(index)?.as_object());
                 return self.documented_members(
                     schema.ok_or_else(|| format!("the reference {rule} does not resolve"))?,
                     value,

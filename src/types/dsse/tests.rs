@@ -107,7 +107,7 @@ fn refused_encodings() -> RefusedEncodings {
 
 fn hex<const N: usize>(text: &str) -> [u8; N] {
     let byte =
-        |place: usize| u8::from_str_radix(&text[2 * place..2 * place + 2], 16).expect("it is hexadecimal");
+        |index: usize| u8::from_str_radix(&text[2 * index..2 * index + 2], 16).expect("it is hexadecimal");
     assert_eq!(text.len(), 2 * N);
     std::array::from_fn(byte)
 }
@@ -169,12 +169,12 @@ fn body_and_envelope_size_limits_are_exact() {
 #[test]
 fn flipping_any_bit_invalidates_an_envelope() {
     let json = signed_by(3, b"{\"a\":1}").to_json();
-    for place in 0..json.len() {
+    for index in 0..json.len() {
         for bit in 0..8 {
             let mut changed = json.clone();
-            changed[place] ^= 1 << bit;
+            changed[index] ^= 1 << bit;
             let passed = Envelope::from_json(&changed).and_then(|read| read.verify(TYPE, &public(), 3));
-            assert!(passed.is_err(), "byte {place} bit {bit}");
+            assert!(passed.is_err(), "byte {index} bit {bit}");
         }
     }
 }

@@ -415,7 +415,7 @@ impl LogGenerator {
         let targets = match script.pick(3) {
             0 => TargetSelection::All(AllTargets::All),
             1 => TargetSelection::These([target.clone()].into()),
-            _ => TargetSelection::These((0..script.pick(4)).map(|place| CLUSTER.target(place)).collect()),
+            _ => TargetSelection::These((0..script.pick(4)).map(|index| CLUSTER.target(index)).collect()),
         };
         let newest = self.newest_plans.get(target.as_str());
         let plan = newest.map_or(Digest::ZERO, |newest| Digest::of(&newest.to_bytes()));
@@ -423,7 +423,7 @@ impl LogGenerator {
             0 => OperatorAction::Stop { targets, mode: StopMode::Hold },
             1 => OperatorAction::Stop { targets, mode: StopMode::Revoked },
             2 => {
-                let counter = |place: usize| (CLUSTER.operators[place].public().id(), self.counter);
+                let counter = |index: usize| (CLUSTER.operators[index].public().id(), self.counter);
                 let seen = (0..script.pick(CLUSTER.operators.len() + 1)).map(counter).collect();
                 OperatorAction::Resume { targets, seen }
             }

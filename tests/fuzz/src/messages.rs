@@ -150,8 +150,8 @@ fn deliver(
 /// Processes the core's outputs. Returns whether the replica installed a checkpoint.
 fn process_outputs(core: &mut Core, records: &mut Vec<ConsensusRecord>) -> bool {
     let mut installed = false;
-    while let Some(output) = core.poll_output() {
-        match output {
+    while let Some(signed) = core.poll_output() {
+        match signed {
             Output::Persist(record) | Output::Append(record) => records.push(record),
             Output::Commit(committed) => {
                 let (height, snapshot) = (committed.block.height(), state(0).id());
@@ -327,8 +327,8 @@ impl ByzantinePeers {
         let entry = self.entry_certificate(script, view);
         let certificates =
             borsh::to_vec(&(block.justify(), &entry)).expect("writing to memory does not fail");
-        let output = (view, block.id(), Digest::of(&certificates));
-        let signature = self.sign(leader, StatementKind::Proposal, &output);
+        let signed = (view, block.id(), Digest::of(&certificates));
+        let signature = self.sign(leader, StatementKind::Proposal, &signed);
         Message::Proposal(Proposal { block, entry, signature })
     }
 
@@ -452,10 +452,10 @@ pub fn endorsements(bytes: &[u8]) {
         }
         let subject = subject(&mut script);
         let body = vec![b'0' + script.byte() % 2];
-        let output = match script.pick(6) {
+        let signed = match script.pick(6) {
             0 => collector
                 .endorse(&subject, PLAN_TYPE, body, &CLUSTER.replicas[0])
-                .map_or_else(Vec::new, |(_, output)| output),
+                .map_or_else(Vec::new, |(_, signed)| signed),
             1 => collector.collect(&subject, PLAN_TYPE, body),
             2 => collector.settle_plans(script.number()),
             3 => {
@@ -471,8 +471,8 @@ pub fn endorsements(bytes: &[u8]) {
                 collector.receive(replica_index(from), endorsement).unwrap_or_default()
             }
         };
-        for output in output {
-            match output {
+        for signed in signed {
+            match signed {
                 Certification::Certified { subject, envelope } => {
                     let keys = committee.iter().map(|(_, key)| key);
                     envelope

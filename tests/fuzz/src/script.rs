@@ -80,15 +80,15 @@ impl<'a> FuzzScript<'a> {
     /// bytes.
     pub fn mutate(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.pick(4) {
-            let place = usize::from(u16::from_le_bytes([self.byte(), self.byte()])) % bytes.len().max(1);
+            let index = usize::from(u16::from_le_bytes([self.byte(), self.byte()])) % bytes.len().max(1);
             match self.pick(6) {
-                0 => bytes.truncate(place),
+                0 => bytes.truncate(index),
                 1 => bytes.extend_from_slice(self.bytes()),
-                2 => bytes.splice(place..place, std::iter::once(self.byte())).for_each(drop),
-                3 if !bytes.is_empty() => drop(bytes.remove(place)),
+                2 => bytes.splice(index..index, std::iter::once(self.byte())).for_each(drop),
+                3 if !bytes.is_empty() => drop(bytes.remove(index)),
                 _ => {
                     let byte = self.byte();
-                    if let Some(changed) = bytes.get_mut(place) {
+                    if let Some(changed) = bytes.get_mut(index) {
                         *changed ^= byte.max(1);
                     }
                 }

@@ -371,7 +371,8 @@ fn telemetry() -> Vec<Seed> {
     seeds
 }
 
-/// Returns a remote write `WriteRequest` for one counter, with a sample at the current time and a staleness marker.
+/// Returns a remote write `WriteRequest` for one counter, with a sample at the current time and a staleness
+/// marker.
 fn remote_write_request() -> Vec<u8> {
     let field = |tag: u8, bytes: &[u8]| {
         let length = u8::try_from(bytes.len()).expect("a seed is small");
@@ -381,9 +382,9 @@ fn remote_write_request() -> Vec<u8> {
         field(0x0a, &[field(0x0a, name.as_bytes()), field(0x12, value.as_bytes())].concat())
     };
     let sample = |bits: u64| {
-        let time = (0..6).map(|place| {
-            let more = if place < 5 { 0x80 } else { 0 };
-            u8::try_from((NOW.as_millis() >> (7 * place)) & 0x7f).expect("the value has seven bits") | more
+        let time = (0..6).map(|index| {
+            let more = if index < 5 { 0x80 } else { 0 };
+            u8::try_from((NOW.as_millis() >> (7 * index)) & 0x7f).expect("the value has seven bits") | more
         });
         let time: Vec<u8> = time.collect();
         field(0x12, &[&[0x09], bits.to_le_bytes().as_slice(), &[0x10], &time].concat())

@@ -80,8 +80,8 @@ impl FuzzCluster {
     /// Returns the ID of the genesis target at this index. The index wraps around, and one value selects an
     /// unknown target.
     #[must_use]
-    pub fn target(&self, place: usize) -> TargetId {
-        let known = self.genesis.targets.get(place % (self.genesis.targets.len() + 1));
+    pub fn target(&self, index: usize) -> TargetId {
+        let known = self.genesis.targets.get(index % (self.genesis.targets.len() + 1));
         known.map_or_else(|| TargetId::new("unknown").expect("a valid name"), |target| target.id.clone())
     }
 }
@@ -114,17 +114,17 @@ fn genesis(agents: &[SecretKey]) -> Genesis {
 
 fn root(replicas: &[SecretKey], owners: &[SecretKey], operators: &[SecretKey], genesis: &Genesis) -> Root {
     let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
-    let owner = |place: usize| format!("owner-{place}");
-    let replica = |(place, key): (usize, &SecretKey)| RootReplica {
+    let owner = |index: usize| format!("owner-{index}");
+    let replica = |(index, key): (usize, &SecretKey)| RootReplica {
         keyid: key.public().id(),
         ed25519: raw(key),
-        owner: owner(place),
+        owner: owner(index),
         address: None,
     };
-    let operator = |(key, (name, place)): (&SecretKey, (&str, usize))| RootOperator {
+    let operator = |(key, (name, index)): (&SecretKey, (&str, usize))| RootOperator {
         name: name.to_owned(),
         ed25519: raw(key),
-        owner: owner(place),
+        owner: owner(index),
     };
     Root {
         v: 1,
@@ -134,7 +134,7 @@ fn root(replicas: &[SecretKey], owners: &[SecretKey], operators: &[SecretKey], g
         owners: owners
             .iter()
             .enumerate()
-            .map(|(place, key)| RootOwner { name: owner(place), ed25519: raw(key) })
+            .map(|(index, key)| RootOwner { name: owner(index), ed25519: raw(key) })
             .collect(),
         operators: operators.iter().zip([("ana", 0), ("bea", 1), ("bob", 1)]).map(operator).collect(),
         owner_threshold: 3,

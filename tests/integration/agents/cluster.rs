@@ -58,7 +58,7 @@ fn two_agents_apply_a_change_once_although_one_address_replays_an_old_head() {
     let key = read_secret_key(&layout.agent_key(&target)).expect("the cluster was created");
     let site = AgentSandbox::for_cluster(TARGET, &root, &key);
     let mut addresses = vec![start_replay_server(first)];
-    addresses.extend((0..3).map(|place| format!("http://{}", cluster.http(place))));
+    addresses.extend((0..3).map(|index| format!("http://{}", cluster.http(index))));
     let agents = ["one", "two"].map(|name| site.start_agent(name, &addresses));
     engine.set_backlog(30);
 

@@ -182,8 +182,8 @@ fn large_scalars() -> Vec<CraftedVector> {
 
 fn sum(a: [u8; 32], b: [u8; 32]) -> [u8; 32] {
     let mut carry = 0;
-    std::array::from_fn(|place| {
-        let digit = u16::from(a[place]) + u16::from(b[place]) + carry;
+    std::array::from_fn(|index| {
+        let digit = u16::from(a[index]) + u16::from(b[index]) + carry;
         carry = digit >> 8;
         digit.to_le_bytes()[0]
     })

@@ -132,13 +132,13 @@ fn no_byte_mutation_alters_an_accepted_operator_request() {
 #[test]
 fn the_python_verifier_agrees_with_the_library_on_mutated_bytes() {
     let good = VerifierInput::valid();
-    let places: [fn(&mut VerifierInput) -> &mut Vec<u8>; 3] = [
+    let indices: [fn(&mut VerifierInput) -> &mut Vec<u8>; 3] = [
         |documents| &mut documents.root,
         |documents| &mut documents.plan,
         |documents| documents.head.as_mut().expect("it has one"),
     ];
     let mut cases = Vec::new();
-    for place in places {
+    for place in indices {
         let whole = place(&mut good.clone()).clone();
         // Mutate every third offset. Three and ten are coprime, so all ten mutations are used.
         for at in (0..whole.len()).step_by(3) {

@@ -1,6 +1,7 @@
 //! Wrappers that invoke each of the three verifiers the way its users do.
 //!
-//! Invariant: a verifier that neither accepts nor rejects the documents, for example because it crashes, fails the test.
+//! Invariant: a verifier that neither accepts nor rejects the documents, for example because it crashes,
+//! fails the test.
 
 use std::{
     fs,

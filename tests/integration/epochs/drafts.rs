@@ -10,7 +10,7 @@ const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/air
 /// Creates a cluster whose replicas have DNS names.
 fn create_cluster(http: &str) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a temporary directory");
-    let replicas = (0..4).map(|place| format!(" --replica r{place}.example.invalid:7100={http}:8100"));
+    let replicas = (0..4).map(|index| format!(" --replica r{index}.example.invalid:7100={http}:8100"));
     run_in(home.path(), &[], &format!("init --dir c --policy {POLICY}{}", String::from_iter(replicas)));
     home
 }

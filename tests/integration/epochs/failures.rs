@@ -19,11 +19,11 @@ use quorate_replica::Membership;
 use quorate_types::{Digest, Epoch};
 
 /// Starts a replica that must refuse to run, and returns its log.
-fn start_expecting_refusal(cluster: &mut ManualCluster, place: usize) -> String {
-    fs::write(cluster.log(place, "log"), "").expect("the directory is writable");
-    cluster.start_without_waiting(place);
-    let ended = poll(|| cluster.exit_status(place)).expect("the replica exits by itself");
-    let log = fs::read_to_string(cluster.log(place, "log")).expect("it was written");
+fn start_expecting_refusal(cluster: &mut ManualCluster, index: usize) -> String {
+    fs::write(cluster.log(index, "log"), "").expect("the directory is writable");
+    cluster.start_without_waiting(index);
+    let ended = poll(|| cluster.exit_status(index)).expect("the replica exits by itself");
+    let log = fs::read_to_string(cluster.log(index, "log")).expect("it was written");
     assert_eq!(ended.code(), Some(4), "{log}");
     log
 }
@@ -93,7 +93,7 @@ fn a_removed_replica_serves_its_final_checkpoint_across_restarts_until_the_next_
     );
 
     // Simulate that r3 was killed before it finished leaving, and is the only replica that r2 can reach.
-    [0, 1].into_iter().for_each(|place| cluster.kill(place));
+    [0, 1].into_iter().for_each(|index| cluster.kill(index));
     fs::remove_file(cluster.layout.replica(3).join("left")).expect("it has finished once");
     cluster.start_without_waiting(3);
     cluster.start(2);
@@ -101,7 +101,7 @@ fn a_removed_replica_serves_its_final_checkpoint_across_restarts_until_the_next_
     assert_eq!(cluster.exit_status(3), None, "the other two are a quorum without it");
     cluster.start(0);
     assert_eq!(poll(|| cluster.exit_status(3)).expect("the replica exits").code(), Some(4));
-    [0, 2].into_iter().for_each(|place| cluster.kill(place));
+    [0, 2].into_iter().for_each(|index| cluster.kill(index));
     assert!(start_expecting_refusal(&mut cluster, 3).contains("it has left the cluster"));
 }
 
@@ -123,7 +123,7 @@ fn an_unneeded_recovery_root_raises_an_alarm_and_rolls_back_no_replica() {
     next.replicas.iter_mut().zip(config.peers).for_each(|(replica, peer)| replica.address = Some(peer));
     next.replicas.pop();
     let owners =
-        [0, 1, 2].map(|place| read_secret_key(&cluster.layout.owner_key(place)).expect("it is there"));
+        [0, 1, 2].map(|index| read_secret_key(&cluster.layout.owner_key(index)).expect("it is there"));
     let ending = EpochEndProof::Lost { next: sign_envelope(ROOT_TYPE, next.to_bytes(), &owners) };
     fs::write(
         config.data_dir.join("ended-1"),
@@ -132,12 +132,12 @@ fn an_unneeded_recovery_root_raises_an_alarm_and_rolls_back_no_replica() {
     .expect("the test has write access");
     cluster.start_without_waiting(3);
 
-    for place in 0..3 {
-        let alarm = cluster.eventually("an alarm", || cluster.status(place)?.recovery_alarm);
+    for index in 0..3 {
+        let alarm = cluster.eventually("an alarm", || cluster.status(index)?.recovery_alarm);
         assert!(alarm.contains("quorate cluster close"), "{alarm}");
     }
     cluster.wait_for_checkpoints(0, 2);
-    assert!((0..3).all(|place| cluster.status(place).is_some_and(|it| it.epoch == Epoch::new(1))));
+    assert!((0..3).all(|index| cluster.status(index).is_some_and(|it| it.epoch == Epoch::new(1))));
     assert_eq!(cluster.events(0, "alarm").len(), 1);
 }
 

@@ -203,8 +203,8 @@ impl DevTestCluster {
     }
 
     /// Returns the path of a replica's configuration file.
-    pub(crate) fn replica_file(&self, place: usize) -> PathBuf {
-        Layout::of(self.directory().to_owned()).replica_config(place)
+    pub(crate) fn replica_file(&self, index: usize) -> PathBuf {
+        Layout::of(self.directory().to_owned()).replica_config(index)
     }
 
     /// Returns the PID of `quorate dev`.
@@ -243,13 +243,13 @@ impl DevTestCluster {
     }
 
     /// Kills replicas with SIGKILL to simulate a machine crash.
-    pub(crate) fn kill(&mut self, places: &[usize]) {
-        let pids: Vec<u32> = places.iter().map(|place| self.replica_process(*place)).collect();
+    pub(crate) fn kill(&mut self, indices: &[usize]) {
+        let pids: Vec<u32> = indices.iter().map(|index| self.replica_process(*index)).collect();
         for pid in &pids {
             processes::signal(*pid, Signal::KILL);
         }
-        self.replacements.retain_mut(|(place, child)| {
-            let killed = places.contains(place);
+        self.replacements.retain_mut(|(index, child)| {
+            let killed = indices.contains(index);
             if killed {
                 child.wait().expect("the child process can be awaited");
             }
@@ -261,11 +261,11 @@ impl DevTestCluster {
     }
 
     /// Returns the PID of a replica.
-    pub(crate) fn replica_process(&self, place: usize) -> u32 {
-        let successor = self.replacements.iter().find(|(other, _)| *other == place);
+    pub(crate) fn replica_process(&self, index: usize) -> u32 {
+        let successor = self.replacements.iter().find(|(other, _)| *other == index);
         successor.map_or_else(
             || {
-                let pid = self.ready["processes"][format!("r{place}")].as_u64();
+                let pid = self.ready["processes"][format!("r{index}")].as_u64();
                 pid.and_then(|pid| u32::try_from(pid).ok()).expect("each replica has a process")
             },
             |(_, child)| child.id(),
@@ -273,35 +273,35 @@ impl DevTestCluster {
     }
 
     /// Starts a killed replica again with `quorate run`, as an operator would.
-    pub(crate) fn restart(&mut self, place: usize) {
-        self.restart_without_waiting(place);
-        self.eventually("a restarted replica to answer", || self.status(place));
+    pub(crate) fn restart(&mut self, index: usize) {
+        self.restart_without_waiting(index);
+        self.eventually("a restarted replica to answer", || self.status(index));
     }
 
     /// Restarts a killed replica without waiting for it to respond.
-    pub(crate) fn restart_without_waiting(&mut self, place: usize) {
+    pub(crate) fn restart_without_waiting(&mut self, index: usize) {
         let mut command = quorate();
-        command.args(["-o", "jsonl", "run", "--config"]).arg(self.replica_file(place));
-        self.replace_replica(place, command);
+        command.args(["-o", "jsonl", "run", "--config"]).arg(self.replica_file(index));
+        self.replace_replica(index, command);
     }
 
     /// Starts `command` as the replacement for a killed replica.
-    pub(crate) fn replace_replica(&mut self, place: usize, mut command: Command) {
+    pub(crate) fn replace_replica(&mut self, index: usize, mut command: Command) {
         let log = |kind: &str| {
-            let path = self.directory().join(format!("successor-r{place}.{kind}"));
+            let path = self.directory().join(format!("successor-r{index}.{kind}"));
             File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
         command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
         let child = command.spawn().expect("the program starts");
-        self.replacements.push((place, child));
+        self.replacements.push((index, child));
     }
 
     /// Waits for a replica's replacement process to exit by itself.
-    pub(crate) fn wait_for_replacement_exit(&mut self, place: usize) -> ExitStatus {
+    pub(crate) fn wait_for_replacement_exit(&mut self, index: usize) -> ExitStatus {
         let at = self
             .replacements
             .iter()
-            .position(|(other, _)| *other == place)
+            .position(|(other, _)| *other == index)
             .expect("the replica has a replacement process");
         let (_, mut child) = self.replacements.remove(at);
         let status = poll(|| child.try_wait().expect("the child process can be awaited"));
@@ -310,7 +310,7 @@ impl DevTestCluster {
 
     /// Stops all replicas gracefully, so that their journals can be read.
     pub(crate) fn stop_replicas(&mut self) {
-        let pids: Vec<u32> = (0..self.replicas).map(|place| self.replica_process(place)).collect();
+        let pids: Vec<u32> = (0..self.replicas).map(|index| self.replica_process(index)).collect();
         for pid in &pids {
             processes::signal(*pid, Signal::TERM);
         }
@@ -323,8 +323,8 @@ impl DevTestCluster {
     }
 
     /// Returns the address of a replica's API and ingest endpoint, which is its second port.
-    pub(crate) fn http(&self, place: usize) -> SocketAddr {
-        let named = self.ready["replicas"][place].as_str().and_then(|url| url.strip_prefix("http://"));
+    pub(crate) fn http(&self, index: usize) -> SocketAddr {
+        let named = self.ready["replicas"][index].as_str().and_then(|url| url.strip_prefix("http://"));
         named.and_then(|address| address.parse().ok()).expect("each replica has an address")
     }
 
@@ -341,32 +341,32 @@ impl DevTestCluster {
         if let Some(operator) = operator {
             command.arg("--operator-key").arg(layout.operator_key(operator));
         }
-        for place in 0..self.replicas {
-            command.args(["--replica", &format!("http://{}", self.http(place))]);
+        for index in 0..self.replicas {
+            command.args(["--replica", &format!("http://{}", self.http(index))]);
         }
         command
     }
 
     /// Starts a mock engine that posts telemetry to all replicas.
     pub(crate) fn engine(&self) -> telemetry::MockTelemetryEngine {
-        telemetry::MockTelemetryEngine::start((0..self.replicas).map(|place| self.http(place)).collect())
+        telemetry::MockTelemetryEngine::start((0..self.replicas).map(|index| self.http(index)).collect())
     }
 
     /// Returns a replica's status, or `None` if it does not respond.
-    pub(crate) fn status(&self, place: usize) -> Option<StatusSnapshot> {
-        serde_json::from_slice(&http::get(self.http(place), "/v1/status")?).ok()
+    pub(crate) fn status(&self, index: usize) -> Option<StatusSnapshot> {
+        serde_json::from_slice(&http::get(self.http(index), "/v1/status")?).ok()
     }
 
     /// Returns whether a replica's ingest endpoint accepts a sample with the current time.
-    pub(crate) fn accepts_telemetry(&self, place: usize) -> bool {
+    pub(crate) fn accepts_telemetry(&self, index: usize) -> bool {
         let sample = serde_json::json!({"name": "probe", "at_ms": wall_clock(), "value": 1, "kind": "gauge"});
         let body = serde_json::json!({"source": "probe", "samples": [sample]}).to_string();
-        http::post_json(self.http(place), "/v1/samples", body.as_bytes()).is_some()
+        http::post_json(self.http(index), "/v1/samples", body.as_bytes()).is_some()
     }
 
     /// Returns the sequence numbers and digests of the target's logged plans, as served by a replica.
-    pub(crate) fn plans(&self, place: usize) -> Option<Vec<(u64, Digest)>> {
-        let body = http::get(self.http(place), &format!("/v1/plans?target={TARGET}"))?;
+    pub(crate) fn plans(&self, index: usize) -> Option<Vec<(u64, Digest)>> {
+        let body = http::get(self.http(index), &format!("/v1/plans?target={TARGET}"))?;
         let answer: Value = serde_json::from_slice(&body).ok()?;
         let plans = answer["plans"].as_array()?.iter();
         plans

@@ -53,12 +53,12 @@ pub(crate) fn sign_envelope(document_type: &str, body: Vec<u8>, signers: &[Secre
 }
 
 pub(crate) fn root() -> Root {
-    let owner = |place: usize| format!("owner-{place}");
+    let owner = |index: usize| format!("owner-{index}");
     let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
-    let replica = |(place, key): (usize, &SecretKey)| RootReplica {
+    let replica = |(index, key): (usize, &SecretKey)| RootReplica {
         keyid: key.public().id(),
         ed25519: raw(key),
-        owner: owner(place),
+        owner: owner(index),
         address: None,
     };
     Root {
@@ -69,7 +69,7 @@ pub(crate) fn root() -> Root {
         owners: owner_keys()
             .iter()
             .enumerate()
-            .map(|(place, key)| RootOwner { name: owner(place), ed25519: raw(key) })
+            .map(|(index, key)| RootOwner { name: owner(index), ed25519: raw(key) })
             .collect(),
         operators: vec![RootOperator {
             name: "ana".to_owned(),

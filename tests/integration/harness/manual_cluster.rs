@@ -67,8 +67,8 @@ impl ManualCluster {
         let (turn, directory) = (acquire_cluster_permit(), temp_directory());
         let first = free_ports(2 * 4);
         let address = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        let places = databases.iter().zip((first..).step_by(2));
-        let replicas: Vec<ReplicaLocation> = places
+        let indices = databases.iter().zip((first..).step_by(2));
+        let replicas: Vec<ReplicaLocation> = indices
             .map(|(database, port)| ReplicaLocation {
                 peer: address(port),
                 http: address(port + 1),
@@ -86,9 +86,9 @@ impl ManualCluster {
         let (layout, ..) = create_cluster(&bootstrap).expect("the directory is empty");
         let cluster =
             Self { directory, layout, http, running: (0..REPLICAS).map(|_| None).collect(), _permit: turn };
-        for (place, url) in databases.iter().enumerate() {
+        for (index, url) in databases.iter().enumerate() {
             if let Some(url) = url {
-                cluster.write_database_url(place, url);
+                cluster.write_database_url(index, url);
             }
         }
         cluster
@@ -101,11 +101,11 @@ impl ManualCluster {
         let layout = Layout::of(directory.path().join("cluster"));
         let [draft, root] = ["draft.toml", "root.json"].map(|name| directory.path().join(name));
         let first = free_ports(2 * 4);
-        let homes: Vec<PathBuf> = (0..REPLICAS).map(|place| layout.replica(place)).collect();
+        let homes: Vec<PathBuf> = (0..REPLICAS).map(|index| layout.replica(index)).collect();
         let ports = (first..).step_by(2);
-        for ((place, home), port) in homes.iter().enumerate().zip(ports.clone()) {
+        for ((index, home), port) in homes.iter().enumerate().zip(ports.clone()) {
             fs::create_dir_all(home).expect("the directory is writable");
-            let [party, operator] = ["p", "o"].map(|name| format!("{name}{place}"));
+            let [party, operator] = ["p", "o"].map(|name| format!("{name}{index}"));
             let own = [
                 ("acme", &*party),
                 ("ada=", &format!("{operator}=")),
@@ -146,95 +146,95 @@ impl ManualCluster {
         Self { directory, layout, http, running: (0..REPLICAS).map(|_| None).collect(), _permit: turn }
     }
 
-    pub(crate) fn write_database_url(&self, place: usize, url: &str) {
-        let path = self.layout.replica(place).join("database.url");
+    pub(crate) fn write_database_url(&self, index: usize, url: &str) {
+        let path = self.layout.replica(index).join("database.url");
         fs::write(&path, url).expect("the directory is writable");
         fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("the test has write access");
     }
 
-    pub(crate) fn start(&mut self, place: usize) {
-        self.start_without_waiting(place);
-        self.eventually(&format!("r{place} to answer"), || self.status(place));
+    pub(crate) fn start(&mut self, index: usize) {
+        self.start_without_waiting(index);
+        self.eventually(&format!("r{index} to answer"), || self.status(index));
     }
 
-    pub(crate) fn start_without_waiting(&mut self, place: usize) {
+    pub(crate) fn start_without_waiting(&mut self, index: usize) {
         let log = |kind: &str| {
-            let path = self.log(place, kind);
+            let path = self.log(index, kind);
             File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
         let child = quorate()
             .args(["-o", "jsonl", "run", "--config"])
-            .arg(self.layout.replica_config(place))
+            .arg(self.layout.replica_config(index))
             .env(END_WITH_PARENT, "1")
             .stdin(Stdio::piped())
             .stdout(log("jsonl"))
             .stderr(log("log"))
             .spawn()
             .expect("the binary starts");
-        self.running[place] = Some(child);
+        self.running[index] = Some(child);
     }
 
     /// Returns a replica's exit status, or `None` if it has not exited.
-    pub(crate) fn exit_status(&mut self, place: usize) -> Option<ExitStatus> {
-        self.running[place]
+    pub(crate) fn exit_status(&mut self, index: usize) -> Option<ExitStatus> {
+        self.running[index]
             .as_mut()
             .and_then(|child| child.try_wait().expect("the child process can be awaited"))
     }
 
     /// Kills a replica with SIGKILL to simulate a machine crash.
-    pub(crate) fn kill(&mut self, place: usize) {
-        let mut child = self.running[place].take().expect("the replica is running");
+    pub(crate) fn kill(&mut self, index: usize) {
+        let mut child = self.running[index].take().expect("the replica is running");
         child.kill().expect("the child process can be killed");
         child.wait().expect("the child process can be awaited");
     }
 
-    pub(crate) fn log(&self, place: usize, kind: &str) -> PathBuf {
-        self.directory.path().join(format!("r{place}.{kind}"))
+    pub(crate) fn log(&self, index: usize, kind: &str) -> PathBuf {
+        self.directory.path().join(format!("r{index}.{kind}"))
     }
 
-    pub(crate) fn status(&self, place: usize) -> Option<StatusSnapshot> {
-        serde_json::from_slice(&http::get(self.http[place], "/v1/status")?).ok()
+    pub(crate) fn status(&self, index: usize) -> Option<StatusSnapshot> {
+        serde_json::from_slice(&http::get(self.http[index], "/v1/status")?).ok()
     }
 
     /// Returns a replica's events of the given kind, across all its restarts.
-    pub(crate) fn events(&self, place: usize, kind: &str) -> Vec<Value> {
-        let text = fs::read_to_string(self.log(place, "jsonl")).unwrap_or_default();
+    pub(crate) fn events(&self, index: usize, kind: &str) -> Vec<Value> {
+        let text = fs::read_to_string(self.log(index, "jsonl")).unwrap_or_default();
         let all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         all.filter(|event| event["event"] == kind).collect()
     }
 
     /// Returns the envelope of the newest plan that a replica serves to agents.
-    pub(crate) fn newest_plan(&self, place: usize) -> Option<Value> {
-        let body = http::get(self.http[place], &format!("/v1/plans?target={TARGET}"))?;
+    pub(crate) fn newest_plan(&self, index: usize) -> Option<Value> {
+        let body = http::get(self.http[index], &format!("/v1/plans?target={TARGET}"))?;
         let answer: Value = serde_json::from_slice(&body).ok()?;
         answer["plans"].as_array()?.last().cloned()
     }
 
-    pub(crate) fn segments(&self, place: usize) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.layout.replica(place).join("journal")).expect("the replica has run");
+    pub(crate) fn segments(&self, index: usize) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.layout.replica(index).join("journal")).expect("the replica has run");
         let mut segments: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "journal"));
         segments.sort();
         segments
     }
 
-    pub(crate) fn checkpoint(&self, place: usize) -> Option<Height> {
-        Some(self.status(place)?.checkpoint?.height)
+    pub(crate) fn checkpoint(&self, index: usize) -> Option<Height> {
+        Some(self.status(index)?.checkpoint?.height)
     }
 
     /// Waits until a replica has made `count` more checkpoints, and returns the height.
-    pub(crate) fn wait_for_checkpoints(&self, place: usize, count: u64) -> Height {
-        let from = self.checkpoint(place).map_or(0, Height::number);
+    pub(crate) fn wait_for_checkpoints(&self, index: usize, count: u64) -> Height {
+        let from = self.checkpoint(index).map_or(0, Height::number);
         let wanted = Height::new(from + count * CHECKPOINT_INTERVAL);
-        self.eventually(&format!("a checkpoint at {wanted} of r{place}"), || {
-            self.checkpoint(place).filter(|height| *height >= wanted)
+        self.eventually(&format!("a checkpoint at {wanted} of r{index}"), || {
+            self.checkpoint(index).filter(|height| *height >= wanted)
         })
     }
 
     /// Waits until two replicas have certified the same state at a height greater than `above`.
     pub(crate) fn wait_for_agreement_above(&self, one: usize, other: usize, above: Height) {
-        let states = |place| {
-            let reported = self.events(place, "checkpoint").into_iter();
+        let states = |index| {
+            let reported = self.events(index, "checkpoint").into_iter();
             reported
                 .filter_map(|reported| {
                     Some((reported["height"].as_u64()?, reported["state"].as_str()?.to_owned()))
@@ -254,8 +254,8 @@ impl ManualCluster {
                 let text = fs::read_to_string(path).unwrap_or_default();
                 text.lines().rev().take(6).collect::<Vec<_>>().join("\n")
             };
-            let logs: Vec<String> = (0..self.http.len()).map(|place| tail(&self.log(place, "log"))).collect();
-            let output: Vec<_> = (0..self.http.len()).map(|place| self.status(place)).collect();
+            let logs: Vec<String> = (0..self.http.len()).map(|index| tail(&self.log(index, "log"))).collect();
+            let output: Vec<_> = (0..self.http.len()).map(|index| self.status(index)).collect();
             panic!("timed out waiting for {what}:\n{}\n{output:#?}", logs.join("\n"))
         })
     }

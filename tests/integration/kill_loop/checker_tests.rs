@@ -49,18 +49,18 @@ impl CheckerInput {
     }
 }
 
-fn key(place: u16) -> SecretKey {
-    SecretKey::from_seed(&[u8::try_from(place).expect("the value is within the limit") + 1; 32])
+fn key(index: u16) -> SecretKey {
+    SecretKey::from_seed(&[u8::try_from(index).expect("the value is within the limit") + 1; 32])
 }
 
 fn committee() -> Committee {
-    let keys = (0..4).map(|place| key(place).public()).collect();
+    let keys = (0..4).map(|index| key(index).public()).collect();
     Committee::new(Digest::of(b"judged"), Epoch::new(1), keys).expect("four distinct keys")
 }
 
-fn sign(place: u16, kind: StatementKind, protocol: u8, body: &impl BorshSerialize) -> Signature {
+fn sign(index: u16, kind: StatementKind, protocol: u8, body: &impl BorshSerialize) -> Signature {
     let body = borsh::to_vec(body).expect("writing to memory does not fail");
-    key(place).sign(&statement_bytes(kind, &committee().domain(protocol), &body))
+    key(index).sign(&statement_bytes(kind, &committee().domain(protocol), &body))
 }
 
 /// Builds a block on top of `justify`, which certifies the first block or genesis. `mark` distinguishes

@@ -46,7 +46,7 @@ impl OperatorLoop {
         let end = Arc::clone(&ended);
         let thread = std::thread::spawn(move || {
             let (mut acknowledged, mut stopped) = (Vec::new(), 0);
-            for (counter, place) in (1..).zip((0..replicas.len()).cycle()) {
+            for (counter, index) in (1..).zip((0..replicas.len()).cycle()) {
                 if end.load(Ordering::Relaxed) {
                     break;
                 }
@@ -57,7 +57,7 @@ impl OperatorLoop {
                     resume(&key, stopped)
                 };
                 let request = request(&root, counter, what);
-                acknowledged.extend(submit_and_wait(&request, &key, replicas[place]));
+                acknowledged.extend(submit_and_wait(&request, &key, replicas[index]));
             }
             acknowledged
         });

@@ -119,26 +119,26 @@ impl ClusterUnderLoad {
     }
 
     /// Waits until a replica's status satisfies `is_so`, and returns the elapsed time.
-    fn until(&self, place: usize, is_so: impl Fn(&StatusSnapshot) -> bool) -> Millis {
+    fn until(&self, index: usize, is_so: impl Fn(&StatusSnapshot) -> bool) -> Millis {
         let watch = Stopwatch::start();
-        while !self.cluster.status(place).is_some_and(|status| is_so(&status)) {
-            assert!(watch.elapsed() < Millis::from_secs(120), "r{place} does not recover");
+        while !self.cluster.status(index).is_some_and(|status| is_so(&status)) {
+            assert!(watch.elapsed() < Millis::from_secs(120), "r{index} does not recover");
             std::thread::sleep(POLL_INTERVAL);
         }
         watch.elapsed()
     }
 
-    fn until_above(&self, place: usize, height: u64) -> Millis {
-        self.until(place, |status| status.height.number() > height)
+    fn until_above(&self, index: usize, height: u64) -> Millis {
+        self.until(index, |status| status.height.number() > height)
     }
 
-    fn height(&self, place: usize) -> u64 {
-        height(&self.cluster, place).expect("the process is running")
+    fn height(&self, index: usize) -> u64 {
+        height(&self.cluster, index).expect("the process is running")
     }
 
     fn leaders_killed(&mut self) -> Vec<Millis> {
         // From here on there is always something to commit, often faster than the databases can store it.
-        let addresses = (0..REPLICAS).map(|place| self.cluster.http(place)).collect();
+        let addresses = (0..REPLICAS).map(|index| self.cluster.http(index)).collect();
         self.client = Some(OperatorLoop::start(self.cluster.directory(), addresses));
         let one = |_| {
             let view = self.cluster.status(0).expect("the process is running").view.number();
@@ -181,10 +181,10 @@ impl ClusterUnderLoad {
         let one = |_| {
             let before = self.height(0);
             self.cluster.kill(&[0, 1, 2, 3]);
-            (0..REPLICAS).for_each(|place| self.cluster.restart_without_waiting(place));
+            (0..REPLICAS).for_each(|index| self.cluster.restart_without_waiting(index));
             let taken = self.until_above(0, before);
-            for place in 1..REPLICAS {
-                self.until_above(place, before);
+            for index in 1..REPLICAS {
+                self.until_above(index, before);
             }
             taken
         };
@@ -194,7 +194,7 @@ impl ClusterUnderLoad {
     /// Measures recovery after two of four replicas were frozen, which resembles a partition into two halves.
     fn half_frozen(&mut self) -> Vec<Millis> {
         let one = |_| {
-            let still = [1, 2].map(|place| self.cluster.replica_process(place));
+            let still = [1, 2].map(|index| self.cluster.replica_process(index));
             still.iter().for_each(|process| processes::signal(*process, processes::Signal::STOP));
             std::thread::sleep(FREEZE_DURATION);
             let before = self.height(0);
@@ -240,9 +240,9 @@ impl ClusterWithHistory {
             (harness::cluster::acquire_cluster_permit(), harness::cluster::temp_directory());
         let port = harness::cluster::free_ports(2 * 4);
         let address = |offset: u16| SocketAddr::from(([127, 0, 0, 1], port + offset));
-        let replica = |place: u16| ReplicaLocation {
-            peer: address(2 * place),
-            http: address(2 * place + 1),
+        let replica = |index: u16| ReplicaLocation {
+            peer: address(2 * index),
+            http: address(2 * index + 1),
             database_url_file: None,
         };
         let policies = PolicyFile::parse("example", POLICY_EXAMPLE).expect("the example is correct");
@@ -254,24 +254,24 @@ impl ClusterWithHistory {
             now: wall_clock(),
         };
         let (layout, ..) = create_cluster(&bootstrap).expect("the directory is empty");
-        let files: Vec<PathBuf> = (0..REPLICAS).map(|place| layout.replica_config(place)).collect();
+        let files: Vec<PathBuf> = (0..REPLICAS).map(|index| layout.replica_config(index)).collect();
         let paths: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
         history::write(&paths, journals, HISTORY_BLOCKS);
-        let http = (0..4).map(|place| address(2 * place + 1)).collect();
+        let http = (0..4).map(|index| address(2 * index + 1)).collect();
         Self { _turn: turn, _directory: directory, files, http }
     }
 
-    fn start(&self, place: usize) -> KillOnDrop {
+    fn start(&self, index: usize) -> KillOnDrop {
         let mut replica = harness::cluster::quorate();
-        replica.args(["run", "--config"]).arg(&self.files[place]).stderr(Stdio::null());
+        replica.args(["run", "--config"]).arg(&self.files[index]).stderr(Stdio::null());
         KillOnDrop(replica.spawn().expect("the program starts"))
     }
 
     /// Waits until a replica has the whole history.
-    fn wait_for_full_history(&self, place: usize) {
+    fn wait_for_full_history(&self, index: usize) {
         let whole = harness::poll(|| {
             let status: StatusSnapshot =
-                serde_json::from_slice(&http::get(self.http[place], "/v1/status")?).ok()?;
+                serde_json::from_slice(&http::get(self.http[index], "/v1/status")?).ok()?;
             (status.height.number() >= HISTORY_BLOCKS).then_some(())
         });
         whole.expect("the replica gets all blocks");
@@ -308,8 +308,8 @@ fn joins_a_history() -> Vec<Millis> {
         // Each run needs a new cluster. Peers that had seen the replica before would prove that this is not
         // its first start.
         let created = ClusterWithHistory::new(LAST);
-        let peers: Vec<KillOnDrop> = (0..LAST).map(|place| created.start(place)).collect();
-        (0..LAST).for_each(|place| created.wait_for_full_history(place));
+        let peers: Vec<KillOnDrop> = (0..LAST).map(|index| created.start(index)).collect();
+        (0..LAST).for_each(|index| created.wait_for_full_history(index));
         let watch = Stopwatch::start();
         let replica = created.start(LAST);
         created.wait_for_full_history(LAST);

@@ -199,8 +199,8 @@ impl ScenarioReplica {
                 }
             }
             CycleOutput::Decided(decided) => {
-                for (place, line) in decided.report.policies.into_iter().enumerate() {
-                    self.observation(place).decision = Some(line.decision);
+                for (index, line) in decided.report.policies.into_iter().enumerate() {
+                    self.observation(index).decision = Some(line.decision);
                 }
             }
             CycleOutput::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
@@ -215,27 +215,27 @@ impl ScenarioReplica {
     fn record(&mut self, change: &FoldChange, now: UnixMillis) {
         assert!(!matches!(change, FoldChange::ReceiptRefused { .. }), "{change:?}");
         if let FoldChange::WindowClosed(closed) = change {
-            for place in 0..self.histories.len() {
-                let readings = self.genesis.readings_of(place, &closed.readings);
-                self.observation(place).readings = readings;
+            for index in 0..self.histories.len() {
+                let readings = self.genesis.readings_of(index, &closed.readings);
+                self.observation(index).readings = readings;
             }
         } else if let FoldChange::Found { finding, .. } = change {
             let name =
                 finding.policy.as_ref().unwrap_or_else(|| panic!("the loop itself failed: {finding:?}"));
-            let place = self.genesis.policy_index(name).expect("a finding names a policy");
-            self.observation(place).symptom = Some(finding.symptom);
+            let index = self.genesis.policy_index(name).expect("a finding names a policy");
+            self.observation(index).symptom = Some(finding.symptom);
         } else if let FoldChange::PlanLogged(certified) = change {
             let plan = certified.document();
-            let place =
+            let index =
                 self.genesis.policies.iter().position(|policy| Digest::of_value(policy) == plan.policy);
-            self.observation(place.expect("a plan names a policy")).plan =
+            self.observation(index.expect("a plan names a policy")).plan =
                 Some((plan.preconditions.state, plan.desired));
             self.apply(plan, now);
         }
     }
 
-    fn observation(&mut self, place: usize) -> &mut PolicyObservation {
-        self.histories[place].last_mut().expect("a window has started")
+    fn observation(&mut self, index: usize) -> &mut PolicyObservation {
+        self.histories[index].last_mut().expect("a window has started")
     }
 
     /// Submits the agent's receipt, so that the next plan starts from the new state.

@@ -141,9 +141,9 @@ impl ControlModel {
     /// Creates the model as it is before the first block, with these policies in force.
     #[must_use]
     pub fn new(policies: Vec<Policy>) -> Self {
-        let book = |place| {
-            let bound = BTreeSet::from([agent_key(place, 0).public().id()]);
-            (target(place), TargetModel { owner: owner(place), bound, ..TargetModel::default() })
+        let book = |index| {
+            let bound = BTreeSet::from([agent_key(index, 0).public().id()]);
+            (target(index), TargetModel { owner: owner(index), bound, ..TargetModel::default() })
         };
         Self {
             height: 0,
@@ -251,9 +251,9 @@ impl ControlModel {
             FoldChange::Gap { cycle, .. } => self.enter_cycle(cycle.number()),
             FoldChange::PlanLogged(certified) => {
                 let (plan, digest) = (certified.document().clone(), certified.digest());
-                let place = TARGETS.iter().position(|name| *name == plan.target.as_str());
+                let index = TARGETS.iter().position(|name| *name == plan.target.as_str());
                 self.log_plan(&plan, digest)?;
-                logged.extend(place.map(|place| NewlyLoggedPlan { place, plan, digest }));
+                logged.extend(index.map(|index| NewlyLoggedPlan { place: index, plan, digest }));
                 Ok(())
             }
             FoldChange::OperatorRequestLogged { request, .. } => {

@@ -133,13 +133,13 @@ impl SimDisk {
         if bytes == 0 {
             return;
         }
-        let mut place = stream.index(bytes);
+        let mut index = stream.index(bytes);
         for file in files.values_mut() {
-            if let Some(byte) = file.bytes.get_mut(place) {
+            if let Some(byte) = file.bytes.get_mut(index) {
                 *byte ^= 1 << stream.below(8);
                 return;
             }
-            place -= file.bytes.len();
+            index -= file.bytes.len();
         }
     }
 
@@ -239,18 +239,18 @@ impl SimFile {
         }
         let unsynced = self.bytes.len() - self.synced;
         if unsynced > 0 {
-            let place = |stream: &mut Stream| self.synced + stream.index(unsynced + 1);
+            let index = |stream: &mut Stream| self.synced + stream.index(unsynced + 1);
             let torn = stream.below(4);
             *met.entry(if torn == 0 { "unsynced write lost" } else { "unsynced write torn" }).or_default() +=
                 1;
             match torn {
                 0 => self.bytes.truncate(self.synced),
                 1 | 2 => {
-                    let kept = place(stream);
+                    let kept = index(stream);
                     self.bytes.truncate(kept);
                 }
                 _ => {
-                    let (one, other) = (place(stream), place(stream));
+                    let (one, other) = (index(stream), index(stream));
                     let filler = if stream.chance(500) { 0 } else { 0xa5 };
                     self.bytes[one.min(other)..one.max(other)].fill(filler);
                 }

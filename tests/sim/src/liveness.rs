@@ -165,16 +165,16 @@ pub fn cases() -> Vec<LivenessCase> {
     cases
 }
 
-const fn replica(place: usize) -> ReplicaIndex {
+const fn replica(index: usize) -> ReplicaIndex {
     #[expect(clippy::cast_possible_truncation, reason = "the cases have few replicas")]
-    ReplicaIndex::new(place as u16)
+    ReplicaIndex::new(index as u16)
 }
 
 /// Returns a baseline scenario: no faults, accurate clocks, and one command per replica just before
 /// `heal_ms`.
 pub(crate) fn baseline_scenario(replicas: usize, heal_ms: u64) -> Scenario {
-    let submission = |place| ClientSubmission { at_ms: heal_ms - 1, at: replica(place), body: Vec::new() };
-    let side = |place: usize| Some(if place.is_multiple_of(2) { TwinSide::Left } else { TwinSide::Right });
+    let submission = |index| ClientSubmission { at_ms: heal_ms - 1, at: replica(index), body: Vec::new() };
+    let side = |index: usize| Some(if index.is_multiple_of(2) { TwinSide::Left } else { TwinSide::Right });
     Scenario {
         seed: 1,
         replicas,
@@ -207,7 +207,7 @@ fn subsets(replicas: usize, size: usize) -> Vec<Vec<usize>> {
     let smaller = subsets(replicas, size - 1);
     let larger = smaller.into_iter().flat_map(|set: Vec<usize>| {
         let first = set.last().map_or(0, |last| last + 1);
-        (first..replicas).map(move |place| [set.as_slice(), &[place]].concat())
+        (first..replicas).map(move |index| [set.as_slice(), &[index]].concat())
     });
     larger.collect()
 }
@@ -217,7 +217,7 @@ fn dead_leaders(replicas: usize) -> LivenessCase {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |dead: Vec<usize>| {
         let mut scenario = baseline_scenario(replicas, 10);
-        scenario.adversaries = dead.iter().map(|place| (replica(*place), AdversaryKind::Silent)).collect();
+        scenario.adversaries = dead.iter().map(|index| (replica(*index), AdversaryKind::Silent)).collect();
         scenario.submissions.retain(|submission| !dead.contains(&submission.at.as_usize()));
         scenario
     };
@@ -232,8 +232,8 @@ fn partition(left: [usize; 2], for_ms: u64) -> ScenarioFault {
 /// Adds commands on both sides before and during the partition.
 fn with_client_load(mut scenario: Scenario) -> Scenario {
     for at_ms in (10..scenario.heal_ms).step_by(700) {
-        let place = usize::try_from(at_ms / 700).map_or(0, |number| number % scenario.replicas);
-        scenario.submissions.push(ClientSubmission { at_ms, at: replica(place), body: Vec::new() });
+        let index = usize::try_from(at_ms / 700).map_or(0, |number| number % scenario.replicas);
+        scenario.submissions.push(ClientSubmission { at_ms, at: replica(index), body: Vec::new() });
     }
     scenario
 }
@@ -273,8 +273,8 @@ fn hidden_locks(replicas: usize) -> LivenessCase {
         let mut scenario = with_client_load(baseline_scenario(replicas, 30_000));
         scenario.seed = seed;
         let first = usize::try_from(seed).map_or(0, |seed| seed % replicas);
-        let places = (0..faults).map(|number| (first + 2 * number) % replicas);
-        scenario.adversaries = places.map(|place| (replica(place), AdversaryKind::HiddenLock)).collect();
+        let indices = (0..faults).map(|number| (first + 2 * number) % replicas);
+        scenario.adversaries = indices.map(|index| (replica(index), AdversaryKind::HiddenLock)).collect();
         let liars: Vec<_> = scenario.adversaries.iter().map(|(liar, _)| *liar).collect();
         scenario.submissions.retain(|submission| !liars.contains(&submission.at));
         scenario
@@ -294,11 +294,12 @@ fn impatient(replicas: usize) -> LivenessCase {
     LivenessCase { name: "f replicas time out every view immediately", replicas, scenarios }
 }
 
-/// Builds the case of a burst of more commands than fit in a block, split between two replicas so that neither has a full block of its own.
+/// Builds the case of a burst of more commands than fit in a block, split between two replicas so that
+/// neither has a full block of its own.
 fn bursts() -> LivenessCase {
     let scenario = |first: usize| {
         let mut scenario = baseline_scenario(4, 1_000);
-        let submission = |place| ClientSubmission { at_ms: 999, at: replica(place), body: Vec::new() };
+        let submission = |index| ClientSubmission { at_ms: 999, at: replica(index), body: Vec::new() };
         scenario.submissions = (0..5_000).map(|number| submission(usize::from(number >= first))).collect();
         scenario
     };
@@ -314,13 +315,13 @@ fn all_lose_power(replicas: usize) -> LivenessCase {
     let scenario = |outputs: u64| {
         let mut scenario = with_client_load(baseline_scenario(replicas, 6_000));
         scenario.seed = outputs;
-        let crash = |place: usize| ScenarioFault::Crash {
-            replica: replica(place),
-            after_outputs: outputs + place as u64 * (outputs % 3),
+        let crash = |index: usize| ScenarioFault::Crash {
+            replica: replica(index),
+            after_outputs: outputs + index as u64 * (outputs % 3),
             crash: Crash::Power,
             away_ms: 60_000,
         };
-        scenario.faults = (0..replicas).map(|place| (4_000, crash(place))).collect();
+        scenario.faults = (0..replicas).map(|index| (4_000, crash(index))).collect();
         scenario
     };
     LivenessCase { name: "all lost power at once", replicas, scenarios: (0..24).map(scenario).collect() }
@@ -328,13 +329,13 @@ fn all_lose_power(replicas: usize) -> LivenessCase {
 
 /// Builds the case of one permanently slow replica, with delays both below and above the view timeout.
 fn one_slow(replicas: usize) -> LivenessCase {
-    let scenario = |(place, by_ms): (usize, u64)| {
+    let scenario = |(index, by_ms): (usize, u64)| {
         let mut scenario = with_client_load(baseline_scenario(replicas, 5_000));
-        let slow = |for_ms| ScenarioFault::Slow { replica: replica(place), by_ms, for_ms };
+        let slow = |for_ms| ScenarioFault::Slow { replica: replica(index), by_ms, for_ms };
         scenario.faults = vec![(0, slow(5_000)), (5_001, slow(Millis::from_secs(3_600).as_millis()))];
         scenario
     };
-    let variants = (0..replicas).flat_map(|place| [400, 900, 2_500].map(|by_ms| (place, by_ms)));
+    let variants = (0..replicas).flat_map(|index| [400, 900, 2_500].map(|by_ms| (index, by_ms)));
     LivenessCase {
         name: "one replica is permanently slow",
         replicas,
@@ -347,9 +348,9 @@ fn one_slow(replicas: usize) -> LivenessCase {
 #[must_use]
 pub fn late_join_with_adversaries(kind: AdversaryKind, liars: &[usize]) -> Scenario {
     let mut scenario = baseline_scenario(7, 60_000);
-    scenario.adversaries = liars.iter().map(|place| (replica(*place), kind)).collect();
+    scenario.adversaries = liars.iter().map(|index| (replica(*index), kind)).collect();
     scenario.sides.clear();
-    let honest: Vec<_> = (0..6).filter(|place| !liars.contains(place)).collect();
+    let honest: Vec<_> = (0..6).filter(|index| !liars.contains(index)).collect();
     let submission = |(number, at_ms): (usize, u64)| {
         let at = replica(honest[number % honest.len()]);
         ClientSubmission { at_ms, at, body: Vec::new() }
@@ -385,7 +386,7 @@ pub fn censoring_primary() -> Scenario {
 #[must_use]
 pub fn replicas_in_different_views() -> Scenario {
     let mut scenario = baseline_scenario(4, 7_500);
-    let submission = |place| ClientSubmission { at_ms: 10, at: replica(place), body: Vec::new() };
+    let submission = |index| ClientSubmission { at_ms: 10, at: replica(index), body: Vec::new() };
     scenario.submissions = (0..4).map(submission).collect();
     // All links are cut except during two periods. In the first, replicas 0, 1 and 3 are connected after
     // timing out view 1. It ends before they time out view 2, which replica 2 leads. In the second, only
@@ -412,12 +413,12 @@ pub fn replicas_in_different_views() -> Scenario {
     scenario
         .faults
         .push((7_300, ScenarioFault::Damage { replica: replica(3), damage: DiskDamage::Gone, away_ms: 0 }));
-    let crash = |place| ScenarioFault::Crash {
-        replica: replica(place),
+    let crash = |index| ScenarioFault::Crash {
+        replica: replica(index),
         after_outputs: 0,
         crash: Crash::Power,
         away_ms: 60_000,
     };
-    scenario.faults.extend((0..3).map(|place| (7_300, crash(place))));
+    scenario.faults.extend((0..3).map(|index| (7_300, crash(index))));
     scenario
 }

@@ -229,9 +229,9 @@ fn in_parallel<T: Send>(
         for _ in 0..jobs {
             let (sender, taken, run, is_violation) = (sender.clone(), &taken, &run, &is_violation);
             scope.spawn(move || {
-                let places = std::iter::repeat_with(|| taken.fetch_add(1, Ordering::Relaxed));
-                for place in places.take_while(|place| *place < seeds.seeds) {
-                    let outcome = run(seeds.first.wrapping_add(place));
+                let indices = std::iter::repeat_with(|| taken.fetch_add(1, Ordering::Relaxed));
+                for index in indices.take_while(|index| *index < seeds.seeds) {
+                    let outcome = run(seeds.first.wrapping_add(index));
                     if seeds.stop && is_violation(&outcome) {
                         taken.store(seeds.seeds, Ordering::Relaxed);
                     }

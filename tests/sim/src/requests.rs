@@ -67,20 +67,20 @@ pub enum RequestKind {
 
 /// Returns the key of the operator with this index.
 #[must_use]
-pub fn operator_key(place: u8) -> SecretKey {
-    SecretKey::from_seed(&[200 + place; 32])
+pub fn operator_key(index: u8) -> SecretKey {
+    SecretKey::from_seed(&[200 + index; 32])
 }
 
 /// Returns the owner for which an operator acts.
 #[must_use]
-pub fn acts_for(place: u8) -> String {
-    owner(usize::from(place.min(1)))
+pub fn acts_for(index: u8) -> String {
+    owner(usize::from(index.min(1)))
 }
 
 /// Returns the name of the operator with this index.
 #[must_use]
-pub fn operator_name(place: u8) -> String {
-    format!("operator-{place}")
+pub fn operator_name(index: u8) -> String {
+    format!("operator-{index}")
 }
 
 /// Curve points that are invalid as keys: points of order 1, 4 and 8, and non-canonical encodings of the
@@ -130,10 +130,10 @@ pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
 /// Returns the operators of the simulated root.
 #[must_use]
 pub fn operators() -> Operators {
-    let operator = |place| Operator {
-        name: operator_name(place),
-        key: operator_key(place).public(),
-        owner: acts_for(place),
+    let operator = |index| Operator {
+        name: operator_name(index),
+        key: operator_key(index).public(),
+        owner: acts_for(index),
     };
     Operators::new((0..OPERATORS).map(operator), &[], OWNERS_NEEDED)
 }
@@ -150,8 +150,8 @@ pub fn agent_key(target: usize, number: u8) -> SecretKey {
 /// # Panics
 /// Panics if the index is out of range.
 #[must_use]
-pub fn target(place: usize) -> TargetId {
-    TargetId::new(TARGETS[place]).expect("a valid name")
+pub fn target(index: usize) -> TargetId {
+    TargetId::new(TARGETS[index]).expect("a valid name")
 }
 
 /// Generates the operator requests of a run, in time order.
@@ -252,13 +252,13 @@ fn random_replicas(stream: &mut Stream, everybody: &[ReplicaIndex]) -> Vec<Repli
 }
 
 fn random_request(stream: &mut Stream) -> RequestKind {
-    let place = stream.index(TARGETS.len());
+    let index = stream.index(TARGETS.len());
     let targets = if stream.chance(300) {
         TargetSelection::All(AllTargets::All)
     } else {
-        TargetSelection::These([target(place)].into())
+        TargetSelection::These([target(index)].into())
     };
-    let key = |number| agent_key(place, number).public();
+    let key = |number| agent_key(index, number).public();
     let number = u8::try_from(stream.below(AGENT_KEYS.into())).expect("the index fits in a u8");
     let request = match stream.below(14) {
         0..=3 => {
@@ -271,12 +271,12 @@ fn random_request(stream: &mut Stream) -> RequestKind {
             let replaces = stream.chance(500).then(|| key(replaced).id());
             let good = Digest::from_bytes(key(number).to_bytes());
             let ed25519 = if stream.chance(250) { bad_key(stream) } else { good };
-            OperatorAction::BindAgent { target: target(place), ed25519, replaces }
+            OperatorAction::BindAgent { target: target(index), ed25519, replaces }
         }
-        9 => OperatorAction::UnbindAgent { target: target(place), keyid: key(number).id() },
+        9 => OperatorAction::UnbindAgent { target: target(index), keyid: key(number).id() },
         // The plan's digest is filled in when the request is signed.
-        10..=12 => OperatorAction::Approve { target: target(place), plan: Digest::ZERO },
-        _ => OperatorAction::Reject { target: target(place), plan: Digest::ZERO },
+        10..=12 => OperatorAction::Approve { target: target(index), plan: Digest::ZERO },
+        _ => OperatorAction::Reject { target: target(index), plan: Digest::ZERO },
     };
     let lasts = Millis::new(if stream.chance(200) { stream.below(3_000) } else { 3_600_000 });
     let operator =
@@ -363,7 +363,7 @@ impl CommandSigner {
     /// not respond.
     pub fn receipt(
         &mut self,
-        place: usize,
+        index: usize,
         plan: &Plan,
         digest: Digest,
         now: UnixMillis,
@@ -374,7 +374,7 @@ impl CommandSigner {
         }
         // Usually use the genesis key, and sometimes a random agent key, which may or may not be bound.
         let number = if self.stream.chance(700) { 0 } else { self.stream.below(AGENT_KEYS.into()) };
-        let key = agent_key(place, u8::try_from(number).expect("the index fits in a u8"));
+        let key = agent_key(index, u8::try_from(number).expect("the index fits in a u8"));
         let (outcome, after) = match self.stream.below(6) {
             0 => (ReceiptOutcome::Refused { why: Refusal::TargetFailed }, plan.preconditions.state),
             1 => (ReceiptOutcome::Reverted {}, plan.preconditions.state),

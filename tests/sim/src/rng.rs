@@ -54,10 +54,11 @@ pub enum Cause {
 pub struct Stream([u64; 4]);
 
 impl Stream {
-    /// Creates the stream for a seed and a purpose. `place` selects a substream, for example one per replica.
+    /// Creates the stream for a seed and a purpose. `position` selects a substream, for example one per
+    /// replica.
     #[must_use]
-    pub const fn new(seed: u64, cause: Cause, place: u64) -> Self {
-        let mut state = mix_bits(mix_bits(mix_bits(seed) ^ cause as u64) ^ place);
+    pub const fn new(seed: u64, cause: Cause, position: u64) -> Self {
+        let mut state = mix_bits(mix_bits(mix_bits(seed) ^ cause as u64) ^ position);
         let mut words = [0; 4];
         let mut index = 0;
         while index < words.len() {

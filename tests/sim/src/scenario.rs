@@ -200,7 +200,8 @@ pub struct Scenario {
     pub batches: Option<BatchAttack>,
     /// The replicas whose disks will be damaged. Together with the adversaries they number at most f.
     pub damaged: Vec<(ReplicaIndex, DiskDamage)>,
-    /// The schedule of which twin instance each replica is connected to, by replica index. The entry of an adversary is `None`.
+    /// The schedule of which twin instance each replica is connected to, by replica index. The entry of an
+    /// adversary is `None`.
     pub sides: TwinSchedule,
     /// The deliberate bugs to inject, each with its replica.
     pub plants: Vec<(ReplicaIndex, InjectedBug)>,

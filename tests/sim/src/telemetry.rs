@@ -96,8 +96,8 @@ impl SimulatedTelemetry {
     /// get the same summary.
     #[must_use]
     pub fn observed_window(&self, window: WindowIndex, by: ReplicaIndex) -> (WindowSummary, UnseenSources) {
-        let place = (window.index() % 1_000_000) * 64 + u64::from(by.as_u16());
-        let mut stream = Stream::new(self.seed, Cause::Telemetry, 1 + place);
+        let index = (window.index() % 1_000_000) * 64 + u64::from(by.as_u16());
+        let mut stream = Stream::new(self.seed, Cause::Telemetry, 1 + index);
         let healed = window.start(self.window) >= wall_clock(self.heal_ms, 0);
         let crowded = healed || self.transitions.range(..=window).count() % 2 == 1;
         let value = if crowded { LONG_QUEUE } else { SHORT_QUEUE };
@@ -107,7 +107,8 @@ impl SimulatedTelemetry {
         match stream.below(20) {
             0 => (WindowSummary::default(), UnseenSources::of_any()),
             1 => (WindowSummary::default(), UnseenSources::default()),
-            // The replica missed data from its engine, which no policy names. Which sources count as unnamed depends on the policies in force, so this case exercises policy changes.
+            // The replica missed data from its engine, which no policy names. Which sources count as unnamed
+            // depends on the policies in force, so this case exercises policy changes.
             2 => (summary(SHORT_QUEUE), UnseenSources { others: true, ..UnseenSources::default() }),
             3 => (summary(value + 1), UnseenSources::default()),
             _ => (summary(value), UnseenSources::default()),
@@ -151,8 +152,8 @@ pub fn genesis(window: Millis) -> Genesis {
         rules: Rules::NEWEST,
         parameters: Parameters::for_window(window),
         sources: Vec::new(),
-        targets: (0..TARGETS.len()).map(|place| pool(place, window)).collect(),
-        policies: (0..TARGETS.len()).map(|place| policy(place, window)).collect(),
+        targets: (0..TARGETS.len()).map(|index| pool(index, window)).collect(),
+        policies: (0..TARGETS.len()).map(|index| policy(index, window)).collect(),
         instances: Default::default(),
     }
 }
@@ -179,23 +180,23 @@ pub fn policies(window: Millis, choice: u8) -> Vec<Policy> {
 }
 
 /// Returns a pool whose bounds are so wide that no run reaches them.
-fn pool(place: usize, window: Millis) -> Target {
+fn pool(index: usize, window: Millis) -> Target {
     Target {
-        id: target(place),
+        id: target(index),
         kind: TargetKind::Pool { initial: 3, min: 1, max: 1_000_000, max_step: 4 },
         cooldown: cooldown(window),
         plans_per_hour: MAX_PLANS_PER_HOUR,
-        agent: agent_key(place, 0).public(),
+        agent: agent_key(index, 0).public(),
         seen: Vec::new(),
-        owner: owner(place),
+        owner: owner(index),
         labels: Default::default(),
         mode: PolicyMode::Act,
     }
 }
 
-fn policy(place: usize, window: Millis) -> Policy {
+fn policy(index: usize, window: Millis) -> Policy {
     Policy {
-        name: format!("long queue of {}", TARGETS[place]),
+        name: format!("long queue of {}", TARGETS[index]),
         indicator: Indicator {
             selector: Selector { source: None, name: SERIES.to_owned(), attributes: Default::default() },
             statistic: Statistic::Last,
@@ -208,14 +209,14 @@ fn policy(place: usize, window: Millis) -> Policy {
             hold: Millis::ZERO,
         },
         action: Some(PolicyAction {
-            target: target(place),
+            target: target(index),
             change: ActionKind::AddSlots(3),
             cooldown: cooldown(window),
             expiry: Millis::from_secs(900),
             risk: Risk::Low,
             on_stale: OnStale::Hold,
             verify_within: window.times(6),
-            controls: PolicyControls { approvals: approvals(place), ..PolicyControls::ACTING },
+            controls: PolicyControls { approvals: approvals(index), ..PolicyControls::ACTING },
             witnesses: Vec::new(),
         }),
         for_each: None,
@@ -226,8 +227,8 @@ fn policy(place: usize, window: Millis) -> Policy {
 /// Returns the approvals that a pool's plans need. Plans for the second pool wait for its owner's approval,
 /// for up to ten short or two long windows.
 #[must_use]
-pub const fn approvals(place: usize) -> Approvals {
-    match place {
+pub const fn approvals(index: usize) -> Approvals {
+    match index {
         0 => Approvals::NONE,
         _ => Approvals { needed: 1, within: Millis::from_secs(20), of_owner: OwnersApproval::Required },
     }

@@ -302,7 +302,7 @@ impl<'a> ConsensusWorld<'a> {
             WorldEvent::Mend { from, to } => self.restore_link(from, to),
             WorldEvent::Restart(replica) => self.restart(replica),
             WorldEvent::DiskFreed(replica) => self.free_disk_space(replica),
-            WorldEvent::Deadline(place) => self.invariant_committed_by_the_deadline(place),
+            WorldEvent::Deadline(position) => self.invariant_committed_by_the_deadline(position),
             WorldEvent::Overload => self.overload(),
             WorldEvent::Heal => self.heal(),
             WorldEvent::Judge => self.run_final_checks(),
@@ -608,15 +608,15 @@ fn number(replica: ReplicaIndex) -> u64 {
     u64::from(replica.as_u16())
 }
 
-fn key(place: u8) -> SecretKey {
-    SecretKey::from_seed(&[place; 32])
+fn key(index: u8) -> SecretKey {
+    SecretKey::from_seed(&[index; 32])
 }
 
 fn new_participant(scenario: &Scenario, config: Config) -> Participant {
     let (seed, me) = (scenario.seed, config.me);
-    let place = number(me);
+    let index = number(me);
     if let Some((_, kind)) = scenario.adversaries.iter().find(|(whose, _)| *whose == me) {
-        let stream = Stream::new(seed, Cause::Adversary, place);
+        let stream = Stream::new(seed, Cause::Adversary, index);
         let adversary = adversary(*kind, config.clone(), &scenario.sides, stream);
         return Participant::Adversary(if scenario.adversaries_report {
             reporting(adversary, config)
@@ -625,8 +625,8 @@ fn new_participant(scenario: &Scenario, config: Config) -> Participant {
         });
     }
     let plant = scenario.plants.iter().find(|(whose, _)| *whose == me).map(|(_, plant)| *plant);
-    let disk = SimDisk::new(Stream::new(seed, Cause::Disk, place));
-    let salts = Stream::new(seed, Cause::Disk, place + 1000);
+    let disk = SimDisk::new(Stream::new(seed, Cause::Disk, index));
+    let salts = Stream::new(seed, Cause::Disk, index + 1000);
     let clock = scenario.clocks[me.as_usize()];
     let telemetry = scenario.telemetry.clone();
     let mut node = SimNode::new(config, clock, disk, salts, scenario.segment_bytes, plant, telemetry);

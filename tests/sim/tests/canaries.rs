@@ -37,7 +37,7 @@ fn assert_detected(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) 
 
 fn plant(scenario: &mut Scenario, plant: InjectedBug) {
     scenario.adversaries.clear();
-    scenario.plants = (0..4).map(|place| (ReplicaIndex::new(place), plant)).collect();
+    scenario.plants = (0..4).map(|index| (ReplicaIndex::new(index), plant)).collect();
 }
 
 /// Makes the first replicas adversaries of these kinds, even if that exceeds f. Removes disk damage and the
@@ -79,11 +79,11 @@ fn a_double_vote_is_detected() {
 fn too_many_twins(scenario: &mut Scenario, twins: usize) {
     assign_adversaries(scenario, &vec![AdversaryKind::Twin; twins]);
     let honest =
-        || (twins..scenario.replicas).map(|place| u16::try_from(place).expect("the index fits in a u16"));
-    let side = |place: u16| if place.is_multiple_of(2) { TwinSide::Left } else { TwinSide::Right };
-    let sides = honest().map(|place| Some(side(place)));
+        || (twins..scenario.replicas).map(|index| u16::try_from(index).expect("the index fits in a u16"));
+    let side = |index: u16| if index.is_multiple_of(2) { TwinSide::Left } else { TwinSide::Right };
+    let sides = honest().map(|index| Some(side(index)));
     scenario.sides = vec![(0, [None].into_iter().cycle().take(twins).chain(sides).collect())];
-    let part = honest().filter(|place| side(*place) == TwinSide::Left).map(ReplicaIndex::new);
+    let part = honest().filter(|index| side(*index) == TwinSide::Left).map(ReplicaIndex::new);
     let part: Vec<_> = part.collect();
     let mut faults = Vec::new();
     for one in honest().map(ReplicaIndex::new) {

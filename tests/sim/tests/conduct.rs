@@ -57,7 +57,7 @@ fn the_docs_list_the_verdict_for_each_adversary() {
 /// its owner's objections.
 fn accused_by(accusers: u16) -> Scenario {
     let everybody: Vec<_> = (0..7).map(ReplicaIndex::new).collect();
-    let adversaries = (1..=accusers).map(|place| (ReplicaIndex::new(2 * place), AdversaryKind::FalseAccuser));
+    let adversaries = (1..=accusers).map(|index| (ReplicaIndex::new(2 * index), AdversaryKind::FalseAccuser));
     let mut scenario = Scenario { adversaries: adversaries.collect(), ..fault_free(7, Protocol::HotStuff2) };
     scenario.errands.extend(pass_motion(
         &Motion::Quarantine { replica: everybody[0] },
@@ -78,5 +78,8 @@ fn quarantining_an_honest_replica_takes_more_than_f_false_accusers() {
         outcome.chronicle
     );
     let violation = run(accused_by(3)).violation.expect("f + 1 accusers cause a violation").to_string();
-    assert!(violation.contains("a correct replica was penalized: response to r0 started: quarantine"), "{violation}");
+    assert!(
+        violation.contains("a correct replica was penalized: response to r0 started: quarantine"),
+        "{violation}"
+    );
 }

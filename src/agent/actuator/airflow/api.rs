@@ -137,18 +137,18 @@ fn parse_response<T: DeserializeOwned>(
     answer: &HttpResponse,
     secrets: &[&Secret],
 ) -> Result<T, ActuatorError> {
-    let output = || response_excerpt(answer, secrets.iter().copied());
+    let excerpt = || response_excerpt(answer, secrets.iter().copied());
     if !answer.status.is_success() {
         return Err(ActuatorError::EngineRefused {
             doing: doing.to_owned(),
             status: answer.status,
-            said: output(),
+            said: excerpt(),
             next: advice_for_status(answer.status),
             retry_after: answer.retry_after,
         });
     }
     serde_json::from_slice(&answer.body).map_err(|error| ActuatorError::WrongAnswer {
         doing: doing.to_owned(),
-        problem: format!("the response is not in the format of Airflow 3 ({error}): {}", output()),
+        problem: format!("the response is not in the format of Airflow 3 ({error}): {}", excerpt()),
     })
 }

@@ -261,9 +261,9 @@ impl HttpFileText {
         };
         let (mut secrets, mut contents) = (BTreeMap::new(), BTreeMap::new());
         for (name, secret) in self.secret {
-            let (place, content) = checking.secret(&name, secret)?;
+            let (index, content) = checking.secret(&name, secret)?;
             contents.insert(name.get_ref().clone(), content);
-            secrets.insert(name.into_inner(), place);
+            secrets.insert(name.into_inner(), index);
         }
         let checking = HttpFileValidator { secrets: &contents, ..checking };
         let names: Vec<&str> = secrets.keys().map(String::as_str).collect();
@@ -404,7 +404,7 @@ impl HttpFileValidator<'_> {
         text: Spanned<SecretText>,
     ) -> Result<(SecretSource, Secret), ConfigError> {
         let span = text.span();
-        let place = match text.into_inner() {
+        let index = match text.into_inner() {
             SecretText { file: Some(file), env: None } => SecretSource::File(self.base_dir.join(file)),
             SecretText { file: None, env: Some(variable) } => SecretSource::Environment(variable),
             SecretText { file: Some(_), env: Some(_) } | SecretText { file: None, env: None } => {
@@ -412,8 +412,8 @@ impl HttpFileValidator<'_> {
                 return Err(self.error(span, message));
             }
         };
-        match place.read() {
-            Ok(content) => Ok((place, content)),
+        match index.read() {
+            Ok(content) => Ok((index, content)),
             Err(error) => Err(self.error(span, with_causes(&error))),
         }
     }

@@ -71,10 +71,10 @@ impl CommitteeSummary {
     }
 
     pub(super) fn of(root: &Root, addresses: &[String]) -> Self {
-        let replica = |(place, replica): (usize, &RootReplica)| ReplicaListing {
-            name: format!("r{place}"),
+        let replica = |(index, replica): (usize, &RootReplica)| ReplicaListing {
+            name: format!("r{index}"),
             owner: replica.owner.clone(),
-            address: match (&replica.address, addresses.get(place)) {
+            address: match (&replica.address, addresses.get(index)) {
                 (Some(address), _) => address.clone(),
                 (None, Some(known)) if !known.is_empty() => known.clone(),
                 (None, _) => "an unknown address".to_owned(),

@@ -120,9 +120,9 @@ impl RootProposal {
         let fingerprint = format_fingerprint(&Digest::of(&next.to_bytes()).to_string());
         // A first root contains no addresses. If no replica has reported an address either, use the one in
         // the draft.
-        let address = |(place, old): (usize, &RootReplica)| {
+        let address = |(index, old): (usize, &RootReplica)| {
             let drafted = || next.replicas.iter().find(|new| new.ed25519 == old.ed25519)?.address.clone();
-            let known = known.get(place).filter(|it| !it.is_empty()).cloned();
+            let known = known.get(index).filter(|it| !it.is_empty()).cloned();
             old.address.clone().or(known).or_else(drafted).unwrap_or_default()
         };
         let addresses: Vec<String> = before.replicas.iter().enumerate().map(address).collect();

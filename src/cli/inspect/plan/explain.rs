@@ -41,7 +41,7 @@ pub(super) fn run(
     let planned = gathered.bundle.replay();
     output.event(&CycleExplanation::of(&snapshot, findings, gathered.bundle.digest()))?;
     let (policies, certified) = (&snapshot.genesis.policies, gathered.certified.as_deref());
-    let places: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
+    let indices: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
     let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
     let plans = planned.plans.iter().map(|plan| ("plan", plan)).chain(advised);
     let meant = plans.clone().find(|(_, plan)| match &gathered.name {
@@ -49,24 +49,24 @@ pub(super) fn run(
         Some(PlanName::Cycle(_)) => false,
         None => certified.is_some_and(|body| body == plan.to_bytes()),
     });
-    let meant = meant.map(|(_, plan)| &policies[places[&plan.policy]]);
+    let meant = meant.map(|(_, plan)| &policies[indices[&plan.policy]]);
     let (hidden, counted) = omitted_instances(snapshot.genesis, &planned.report, targets, meant);
     let mut found: BTreeMap<Option<&str>, Vec<Finding>> = BTreeMap::new();
     findings
         .iter()
         .for_each(|finding| found.entry(finding.policy.as_deref()).or_default().push(finding.clone()));
-    for (place, policy) in policies.iter().enumerate().filter(|(place, _)| !hidden.contains(place)) {
+    for (index, policy) in policies.iter().enumerate().filter(|(index, _)| !hidden.contains(index)) {
         let names: BTreeSet<&str> = policy.relies_on().chain([policy.name.as_str()]).collect();
         let findings: Vec<Finding> =
             names.into_iter().filter_map(|name| found.get(&Some(name))).flatten().cloned().collect();
-        let decision = &planned.report.policies[place].decision;
-        output.event(&PolicyExplanation::of(place, policy, decision, &snapshot, &findings))?;
+        let decision = &planned.report.policies[index].decision;
+        output.event(&PolicyExplanation::of(index, policy, decision, &snapshot, &findings))?;
     }
     counted.iter().try_for_each(|instances| output.event(instances))?;
     let (facts, mut passed_over) =
         (CheckContext::of(&snapshot, findings), overridden_policies(&planned.report));
-    for (event, plan) in plans.filter(|(_, plan)| !hidden.contains(&places[&plan.policy])) {
-        let over = passed_over.remove(&policies[places[&plan.policy]].name).unwrap_or_default();
+    for (event, plan) in plans.filter(|(_, plan)| !hidden.contains(&indices[&plan.policy])) {
+        let over = passed_over.remove(&policies[indices[&plan.policy]].name).unwrap_or_default();
         output.event(&PlanExplanation::of(event, plan, (&snapshot, &facts), over, certified))?;
     }
     Ok(ExitCode::Done)
@@ -99,10 +99,10 @@ impl CycleExplanation {
         let of_kind = |partial: bool| {
             let is_partial = |missed: &MissedSamples| *missed == MissedSamples::Anything;
             let of_kind = snapshot.reporters.iter().filter(move |(_, missed)| is_partial(missed) == partial);
-            of_kind.map(|(place, _)| place.to_string()).collect()
+            of_kind.map(|(index, _)| index.to_string()).collect()
         };
-        let missed = snapshot.reporters.iter().filter_map(|(place, missed)| match missed {
-            MissedSamples::Of(sources) => Some((place.to_string(), sources.names())),
+        let missed = snapshot.reporters.iter().filter_map(|(index, missed)| match missed {
+            MissedSamples::Of(sources) => Some((index.to_string(), sources.names())),
             MissedSamples::Nothing | MissedSamples::Anything => None,
         });
         Self {
@@ -162,14 +162,14 @@ struct PolicyExplanation {
 
 impl PolicyExplanation {
     fn of(
-        place: usize,
+        index: usize,
         policy: &Policy,
         decision: &PolicyDecision,
         snapshot: &Snapshot<'_>,
         findings: &[Finding],
     ) -> Self {
         let own = findings.iter().filter(|finding| finding.policy.as_deref() == Some(policy.name.as_str()));
-        let readings = snapshot.genesis.readings_of(place, &snapshot.readings);
+        let readings = snapshot.genesis.readings_of(index, &snapshot.readings);
         Self {
             policy: policy.name.clone(),
             reads: describe_inputs(policy, |_, indicator| describe_indicator(indicator))
@@ -336,7 +336,7 @@ fn describe_expression_parts(
     });
     let values = expression.evaluate(&ranges, found);
     let mut parts = Vec::new();
-    for (place, (step, value)) in expression.steps().iter().zip(values).enumerate() {
+    for (index, (step, value)) in expression.steps().iter().zip(values).enumerate() {
         let holds = match value {
             StepValue::Condition(Truth::Every) => "holds",
             StepValue::Condition(Truth::Some) => "holds for some of the possible values",
@@ -345,9 +345,9 @@ fn describe_expression_parts(
             StepValue::Number(_) => continue,
         };
         if matches!(step, ExpressionStep::Compare(_)) {
-            parts.push(format!("{} {holds}: {}", names[place], numbers[place]));
+            parts.push(format!("{} {holds}: {}", names[index], numbers[index]));
         } else if matches!(step, ExpressionStep::Found(_)) {
-            parts.push(format!("{} {holds}", names[place]));
+            parts.push(format!("{} {holds}", names[index]));
         }
     }
     parts

@@ -34,14 +34,14 @@ pub(super) fn omitted_instances(
 ) -> (BTreeSet<usize>, Vec<OmittedInstances>) {
     let own = meant.and_then(|policy| Some(split_instance_name(&policy.name)?.1));
     let pattern = pattern.or(own).or_else(|| Some(meant?.action.as_ref()?.target.as_str()));
-    let is_quiet = |place: &usize| matches!(report.policies[*place].decision, PolicyDecision::Quiet { .. });
+    let is_quiet = |index: &usize| matches!(report.policies[*index].decision, PolicyDecision::Quiet { .. });
     let (mut all, mut reported) = (BTreeSet::new(), Vec::new());
     for template in genesis.templates() {
-        let hidden = template.places.clone().zip(&template.targets).filter(|(place, target)| {
+        let hidden = template.places.clone().zip(&template.targets).filter(|(index, target)| {
             pattern
-                .map_or_else(|| is_quiet(place), |pattern| !matches(pattern, &genesis.targets[**target].id))
+                .map_or_else(|| is_quiet(index), |pattern| !matches(pattern, &genesis.targets[**target].id))
         });
-        let hidden: Vec<usize> = hidden.map(|(place, _)| place).collect();
+        let hidden: Vec<usize> = hidden.map(|(index, _)| index).collect();
         if !hidden.is_empty() {
             let quiet = hidden.iter().copied().filter(is_quiet).count();
             reported.push(OmittedInstances {

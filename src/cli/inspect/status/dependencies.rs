@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::responses::{ReplicaStatusResult, ServiceDependencies};
-use quorate_runtime::dependencies::DependencyStatus;
+use quorate_runtime::{circuit_breaker::DependencyState, dependencies::DependencyStatus};
 use quorate_types::Utc;
 
 /// Displays the dependencies of each queried replica, relay and agent.
@@ -17,36 +17,40 @@ pub(super) struct DependencyList<'a>(
 
 impl fmt::Display for DependencyList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, line) in self.0.iter().enumerate() {
-            if place > 0 {
+        for (index, line) in self.0.iter().enumerate() {
+            if index > 0 {
                 writeln!(f)?;
             }
-            let output = match &line.response {
-                Ok(output) => output,
+            let status = match &line.response {
+                Ok(status) => status,
                 Err(error) => {
                     write!(f, "{}: {error}", line.url)?;
                     continue;
                 }
             };
-            let peers = output.peers.iter().map(|peer| {
+            let peers = status.peers.iter().map(|peer| {
                 format!(
                     "{} -> {}: {}",
-                    output.replica,
+                    status.replica,
                     peer.replica,
                     if peer.connected { "up" } else { "down" }
                 )
             });
-            let edges =
-                output.edges.iter().map(|edge| format!("{} -> {}", output.replica, DependencyLine(edge)));
-            f.write_str(&peers.chain(edges).collect::<Vec<_>>().join("\n"))?;
+            let dependencies = status
+                .edges
+                .iter()
+                .map(|dependency| format!("{} -> {}", status.replica, DependencyLine(dependency)));
+            f.write_str(&peers.chain(dependencies).collect::<Vec<_>>().join("\n"))?;
         }
-        for (url, output) in self.1 {
-            match output {
-                Ok(ServiceDependencies { target, edges }) => {
+        for (url, status) in self.1 {
+            match status {
+                Ok(ServiceDependencies { target, edges: dependencies }) => {
                     let name = target
                         .as_ref()
                         .map_or_else(|| "relay".to_owned(), |target| format!("agent of {target}"));
-                    edges.iter().try_for_each(|edge| write!(f, "\n{name} -> {}", DependencyLine(edge)))?;
+                    dependencies
+                        .iter()
+                        .try_for_each(|dependency| write!(f, "\n{name} -> {}", DependencyLine(dependency)))?;
                 }
                 Err(error) => write!(f, "\n{url}: {error}")?,
             }
@@ -59,8 +63,11 @@ struct DependencyLine<'a>(&'a DependencyStatus);
 
 impl fmt::Display for DependencyLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let DependencyStatus { name, state, since_ms, trouble: failure, next_try_ms, attempts, failures } = self.0;
-        write!(f, "{name}: {}", <&str>::from(*state))?;
+        let DependencyStatus { name, state, since_ms, trouble: failure, next_try_ms, attempts, failures } =
+            self.0;
+        // The JSON value is `away`, but peers are shown as "down" in the same output.
+        let state = if *state == DependencyState::Away { "down" } else { state.into() };
+        write!(f, "{name}: {state}")?;
         if let Some(since) = since_ms {
             write!(f, " since {}", Utc(*since))?;
         }

@@ -49,8 +49,8 @@ pub(super) async fn fetch_all_statuses(
             None => asked.join_next().await,
         };
         let Some(next) = next else { return Ok(lines) };
-        let (nth, output) = next.map_err(Failure::failed)?;
-        lines[nth].response = output;
+        let (nth, status) = next.map_err(Failure::failed)?;
+        lines[nth].response = status;
         let answered = lines.iter().filter(|line| line.response.is_ok()).count();
         if answered > 0 {
             let grace = if answered * 2 > lines.len() { GRACE } else { MINORITY_GRACE };
@@ -89,17 +89,17 @@ impl ReplicaStatusResult {
     /// Returns whether the replica is ready and has seen a complete window since it started. If so, another
     /// replica can be restarted safely.
     pub(super) fn is_fully_ready(&self) -> bool {
-        self.response.as_ref().is_ok_and(|output| output.is_ready() && output.windows.whole.is_some())
+        self.response.as_ref().is_ok_and(|status| status.is_ready() && status.windows.whole.is_some())
     }
 }
 
 pub(super) fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {
     let well = |line: &ReplicaStatusResult| {
-        line.response.as_ref().is_ok_and(|output| {
-            output.is_ready()
-                && output.alarms.is_empty()
-                && output.recovery_alarm.is_none()
-                && output.evidence.is_empty()
+        line.response.as_ref().is_ok_and(|status| {
+            status.is_ready()
+                && status.alarms.is_empty()
+                && status.recovery_alarm.is_none()
+                && status.evidence.is_empty()
         })
     };
     if lines.iter().all(|line| line.response.is_err()) {
@@ -113,24 +113,24 @@ pub(super) fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {
 
 /// Returns the overall health according to these replicas, and the components that are unavailable.
 pub(super) fn overall_health(lines: &[ReplicaStatusResult]) -> (ServiceLevel, BTreeSet<String>) {
-    let output: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
+    let status: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
     let silent = lines.iter().filter(|line| line.response.is_err());
     let mut without: BTreeSet<String> = silent.map(|line| format!("the replica at {}", line.url)).collect();
-    for one in &output {
+    for one in &status {
         // If only one replica reports a component as unavailable, name that replica.
         let is_shared = |missing: &String| {
-            output.len() == 1 || output.iter().filter(|other| other.without.contains(missing)).count() > 1
+            status.len() == 1 || status.iter().filter(|other| other.without.contains(missing)).count() > 1
         };
         let named = |missing: &String| {
             if is_shared(missing) { missing.clone() } else { format!("{missing} at {}", one.replica) }
         };
         without.extend(one.without.iter().map(named));
     }
-    let quorum = output.first().map_or(0, |first| first.quorum);
-    let works = |word| output.iter().filter(|one| one.works == word).count();
+    let quorum = status.first().map_or(0, |first| first.quorum);
+    let works = |word| status.iter().filter(|one| one.works == word).count();
     let holding = works(ServiceLevel::Holding);
-    let lacks_quorum = output.len() >= quorum && output.len() - holding < quorum;
-    let word = if holding == output.len() || holding > 0 && lacks_quorum {
+    let lacks_quorum = status.len() >= quorum && status.len() - holding < quorum;
+    let word = if holding == status.len() || holding > 0 && lacks_quorum {
         ServiceLevel::Holding
     } else if works(ServiceLevel::Blind) > 0 && works(ServiceLevel::Full) + works(ServiceLevel::Degraded) == 0
     {

@@ -29,27 +29,27 @@ pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 const HEADING: [&str; 10] =
     ["REPLICA", "READY", "VIEW", "HEIGHT", "AGREED TIME", "CYCLE", "LAG", "PEERS", "STORE", "HEAD"];
 
-fn row(output: &StatusSnapshot) -> [String; 10] {
-    let connected = output.peers.iter().filter(|peer| peer.connected).count();
-    let store = match (output.store.state, output.store.lag_heights) {
+fn row(status: &StatusSnapshot) -> [String; 10] {
+    let connected = status.peers.iter().filter(|peer| peer.connected).count();
+    let store = match (status.store.state, status.store.lag_heights) {
         (state @ StoreState::Trouble(_), lag) => format!("{}, {lag} behind", state.as_str()),
         (StoreState::Absent, _) => "none".to_owned(),
         (StoreState::Connecting | StoreState::Storing, 0) => "in sync".to_owned(),
         (StoreState::Connecting | StoreState::Storing, 1) => "1 block behind".to_owned(),
         (StoreState::Connecting | StoreState::Storing, lag) => format!("{lag} blocks behind"),
     };
-    let agreed = output.agreed_time_ms;
+    let agreed = status.agreed_time_ms;
     [
-        output.replica.clone(),
-        if output.is_ready() { "yes".to_owned() } else { "no".to_owned() },
-        output.view.to_string(),
-        output.height.to_string(),
+        status.replica.clone(),
+        if status.is_ready() { "yes".to_owned() } else { "no".to_owned() },
+        status.view.to_string(),
+        status.height.to_string(),
         if agreed == UnixMillis::ZERO { "-".to_owned() } else { Utc(agreed).to_string() },
-        output.cycle.to_string(),
-        output.windows.lag_ms.to_string(),
-        format!("{connected}/{}", output.peers.len()),
+        status.cycle.to_string(),
+        status.windows.lag_ms.to_string(),
+        format!("{connected}/{}", status.peers.len()),
         store,
-        output.head.map_or_else(|| "-".to_owned(), |head| head.number.to_string()),
+        status.head.map_or_else(|| "-".to_owned(), |head| head.number.to_string()),
     ]
 }
 
@@ -70,7 +70,7 @@ impl fmt::Display for StatusTable<'_> {
         }
         for line in self.0 {
             match &line.response {
-                Ok(output) => write_problems(f, output)?,
+                Ok(status) => write_problems(f, status)?,
                 Err(error) => writeln!(f, "{}: {error}", line.url)?,
             }
         }
@@ -106,22 +106,22 @@ fn write_truncated(
     }
 }
 
-fn write_problems(f: &mut fmt::Formatter<'_>, output: &StatusSnapshot) -> fmt::Result {
-    for NotReady { reason: _, detail } in &output.not_ready {
-        writeln!(f, "{} is not ready: {detail}", output.replica)?;
+fn write_problems(f: &mut fmt::Formatter<'_>, status: &StatusSnapshot) -> fmt::Result {
+    for NotReady { reason: _, detail } in &status.not_ready {
+        writeln!(f, "{} is not ready: {detail}", status.replica)?;
     }
-    for warning in output.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
-        writeln!(f, "{} warns: {warning}", output.replica)?;
+    for warning in status.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
+        writeln!(f, "{} warns: {warning}", status.replica)?;
     }
-    if let Some(detail) = &output.recovery_alarm {
-        writeln!(f, "alarm at {}: {detail}", output.replica)?;
+    if let Some(detail) = &status.recovery_alarm {
+        writeln!(f, "alarm at {}: {detail}", status.replica)?;
     }
-    for alarm in &output.alarms {
+    for alarm in &status.alarms {
         let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
         writeln!(
             f,
             "alarm at {}: {kind} by {}, {} {times}, last at {}: {}",
-            output.replica,
+            status.replica,
             alarm.replica,
             alarm.count,
             Utc(alarm.last_ms),
@@ -133,13 +133,13 @@ fn write_problems(f: &mut fmt::Formatter<'_>, output: &StatusSnapshot) -> fmt::R
 
 /// Writes each replica's certificates, keys and other items that expire within three weeks.
 fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        for Expiry { what, at_ms } in &output.expires {
-            let left = at_ms.since(output.agreed_time_ms);
-            if output.agreed_time_ms == UnixMillis::ZERO || left > EXPIRES_SOON {
+    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for Expiry { what, at_ms } in &status.expires {
+            let left = at_ms.since(status.agreed_time_ms);
+            if status.agreed_time_ms == UnixMillis::ZERO || left > EXPIRES_SOON {
                 continue;
             }
-            let (replica, days) = (&output.replica, left.as_millis() / 86_400_000);
+            let (replica, days) = (&status.replica, left.as_millis() / 86_400_000);
             if left == Millis::ZERO {
                 writeln!(f, "{replica}: the {what} expired on {}", Utc(*at_ms))?;
             } else {
@@ -153,21 +153,21 @@ fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// Writes each distinct newest checkpoint with the replicas that have it, and any permanent gaps in their
 /// databases.
 fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let output = || lines.iter().filter_map(|line| line.response.as_ref().ok());
+    let statuses = || lines.iter().filter_map(|line| line.response.as_ref().ok());
     let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
-    for output in output() {
-        if let Some(checkpoint) = output.checkpoint {
+    for status in statuses() {
+        if let Some(checkpoint) = status.checkpoint {
             let key = (checkpoint.height.number(), checkpoint.state.to_string());
-            checkpoints.entry(key).or_default().push(&output.replica);
+            checkpoints.entry(key).or_default().push(&status.replica);
         }
     }
     for ((height, state), replicas) in checkpoints {
         let state = state.get(..16).unwrap_or(&state);
         writeln!(f, "checkpoint at height {height} (state {state}){}", only_suffix(&replicas, lines))?;
     }
-    for output in output() {
-        if let Some(GapStatus { first, last }) = output.store.gap {
-            writeln!(f, "{}'s database does not hold heights {first} to {last}", output.replica)?;
+    for status in statuses() {
+        if let Some(GapStatus { first, last }) = status.store.gap {
+            writeln!(f, "{}'s database does not hold heights {first} to {last}", status.replica)?;
         }
     }
     Ok(())
@@ -176,11 +176,11 @@ fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) 
 /// Writes each distinct finding from the newest windows, with the replicas that report it.
 fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut findings: BTreeMap<_, (&FindingStatus, Vec<&str>)> = BTreeMap::new();
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        for finding in &output.findings {
+    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for finding in &status.findings {
             let about = finding.policy.as_deref().or(finding.claim.as_deref());
             let key = (about, finding.symptom.as_str(), finding.since_ms);
-            findings.entry(key).or_insert((finding, Vec::new())).1.push(&output.replica);
+            findings.entry(key).or_insert((finding, Vec::new())).1.push(&status.replica);
         }
     }
     for ((about, symptom, since), (finding, replicas)) in findings {
@@ -195,9 +195,9 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// Writes each distinct piece of evidence, with the replicas that hold it.
 fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut proofs: BTreeMap<Digest, (&EvidenceStatus, Vec<&str>)> = BTreeMap::new();
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        for proof in &output.evidence {
-            proofs.entry(proof.digest).or_insert((proof, Vec::new())).1.push(&output.replica);
+    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for proof in &status.evidence {
+            proofs.entry(proof.digest).or_insert((proof, Vec::new())).1.push(&status.replica);
         }
     }
     for (digest, (proof, replicas)) in proofs {
@@ -212,9 +212,9 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// drill.
 fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reported_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        let mut facts = Vec::from_iter(output.margin.as_ref().map(|margin| format!("margin: {margin}")));
-        if let Some(conduct) = &output.conduct {
+    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        let mut facts = Vec::from_iter(status.margin.as_ref().map(|margin| format!("margin: {margin}")));
+        if let Some(conduct) = &status.conduct {
             let level = conduct.threat.level;
             facts.extend(
                 (level > ThreatLevel::Low)
@@ -228,7 +228,7 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
             facts.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
         }
-        facts.into_iter().for_each(|fact| reported_by.entry(fact).or_default().push(&output.replica));
+        facts.into_iter().for_each(|fact| reported_by.entry(fact).or_default().push(&status.replica));
     }
     reported_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only_suffix(replicas, lines)))
 }
@@ -241,10 +241,10 @@ const MAX_LISTED: usize = 40;
 /// target mean that a replica is lagging.
 fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut targets: BTreeMap<(&str, u64, Mode), (&TargetStatus, Vec<&str>)> = BTreeMap::new();
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        for target in &output.targets {
+    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for target in &status.targets {
             let key = (target.target.as_str(), target.seq.number(), target.mode);
-            targets.entry(key).or_insert((target, Vec::new())).1.push(&output.replica);
+            targets.entry(key).or_insert((target, Vec::new())).1.push(&status.replica);
         }
     }
     let all = targets.len();
@@ -279,10 +279,10 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
 /// Writes the active policies and the signatures for pending changes, grouping replicas that report the same.
 fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reported: Vec<(&PoliciesStatus, Vec<&str>)> = Vec::new();
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        match reported.iter_mut().find(|(policies, _)| **policies == output.policies) {
-            Some((_, replicas)) => replicas.push(&output.replica),
-            None => reported.push((&output.policies, vec![&output.replica])),
+    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        match reported.iter_mut().find(|(policies, _)| **policies == status.policies) {
+            Some((_, replicas)) => replicas.push(&status.replica),
+            None => reported.push((&status.policies, vec![&status.replica])),
         }
     }
     for (PoliciesStatus { in_force, count, since_ms, signed_by, waiting, .. }, replicas) in reported {
@@ -321,20 +321,20 @@ fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResu
 /// confirmed, as each replica reports them.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut unknown: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+    for reported in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
         for (source, over) in
-            output.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
+            reported.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
         {
-            writeln!(f, "{}: source {source} {over}", output.replica)?;
+            writeln!(f, "{}: source {source} {over}", reported.replica)?;
         }
-        for above in output.sources.iter().filter_map(SourceStatus::quota_loss) {
-            writeln!(f, "{}: {above}", output.replica)?;
+        for above in reported.sources.iter().filter_map(SourceStatus::quota_loss) {
+            writeln!(f, "{}: {above}", reported.replica)?;
         }
-        for refused in output.sources.iter().filter_map(SourceStatus::mostly_refused) {
-            writeln!(f, "{}: {refused}", output.replica)?;
+        for refused in reported.sources.iter().filter_map(SourceStatus::mostly_refused) {
+            writeln!(f, "{}: {refused}", reported.replica)?;
         }
-        for stopped in output.sources.iter().filter_map(SourceStatus::unknown_silence_message) {
-            unknown.entry(stopped).or_default().push(output.replica.as_str());
+        for stopped in reported.sources.iter().filter_map(SourceStatus::unknown_silence_message) {
+            unknown.entry(stopped).or_default().push(reported.replica.as_str());
         }
     }
     for (stopped, replicas) in unknown.iter().take(MAX_LISTED) {
@@ -356,7 +356,7 @@ fn only_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]) -> String {
 /// Returns the status with the highest cycle number. All up-to-date replicas report the same policies and
 /// targets.
 fn newest(lines: &[ReplicaStatusResult]) -> Option<&StatusSnapshot> {
-    lines.iter().filter_map(|line| line.response.as_ref().ok()).max_by_key(|output| output.cycle)
+    lines.iter().filter_map(|line| line.response.as_ref().ok()).max_by_key(|status| status.cycle)
 }
 
 /// Describes a target's mode and the operators who stopped it.
@@ -451,20 +451,20 @@ fn write_records(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
 }
 
 fn write_refused(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    for output in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        for RefusedStatus { document, stage, reason, count } in &output.refused {
+    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+        for RefusedStatus { document, stage, reason, count } in &status.refused {
             let (document, plural) = (document.replace('_', " "), if *count == 1 { "" } else { "s" });
             let where_ = if stage == "api" { "at its API" } else { "after consensus" };
-            writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", output.replica)?;
+            writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", status.replica)?;
         }
     }
     Ok(())
 }
 
 fn write_summary(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let output: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
-    let ready = output.iter().filter(|output| output.is_ready()).count();
-    match output.first() {
+    let statuses: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
+    let ready = statuses.iter().filter(|status| status.is_ready()).count();
+    match statuses.first() {
         Some(first) => write!(
             f,
             "{ready} of {} queried replicas are ready; the quorum is {} of {}",

@@ -62,8 +62,8 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
         let known = ReportedSeriesIndex::new(rules, &posted);
         warnings.extend(Genesis { rules, ..genesis.clone() }.check().err().map(|error| error.to_string()));
-        for (policy, places) in genesis.declarations() {
-            let policies = &genesis.policies[places];
+        for (policy, indices) in genesis.declarations() {
+            let policies = &genesis.policies[indices];
             warnings.extend(policy_warnings(&policy.name, policies, &known));
             warnings.extend(
                 policies

@@ -27,9 +27,9 @@ pub(super) struct Ranking {
 }
 
 impl Ranking {
-    pub(super) fn of(mut overview: ConductOverview, output: &[StatusSnapshot]) -> Self {
+    pub(super) fn of(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
         let row = |replica: ReplicaIndex| {
-            let own = output.iter().find(|output| output.replica == replica.to_string())?;
+            let own = status.iter().find(|status| status.replica == replica.to_string())?;
             Some(
                 own.peers
                     .iter()

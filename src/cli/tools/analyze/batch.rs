@@ -61,8 +61,8 @@ pub(super) fn run(
     // Report the results in file order.
     let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
     let mut wrong = 0;
-    for place in 0..jobs.len() {
-        match parts[place % threads].next().expect("each was scored") {
+    for index in 0..jobs.len() {
+        match parts[index % threads].next().expect("each was scored") {
             Ok(done) => output.event(&done)?,
             Err(error) => {
                 wrong += 1;

@@ -122,7 +122,7 @@ fn an_offset_in_a_string_accounts_for_quotes_and_escapes() {
         ("'a\\b'", 2, 3),
         ("'ab'", 9, 4),
     ];
-    for (raw, at, place) in rows {
-        assert_eq!(offset_in_raw_string(raw, at), place, "{raw}");
+    for (raw, at, index) in rows {
+        assert_eq!(offset_in_raw_string(raw, at), index, "{raw}");
     }
 }

@@ -77,8 +77,8 @@ fn a_fleet_round_trips_through_text_and_bytes_and_is_rejected_under_rules_1() {
         assert_eq!(file.genesis(&GenesisDefaults::default()).as_ref(), Ok(&genesis));
         let bytes = borsh::to_vec(&genesis).expect("in memory");
         assert_eq!(borsh::from_slice::<Genesis>(&bytes).expect("it was written"), genesis);
-        for (place, policy) in genesis.policies.iter().enumerate() {
-            assert_eq!(genesis.policy_index(&policy.name), Some(place));
+        for (index, policy) in genesis.policies.iter().enumerate() {
+            assert_eq!(genesis.policy_index(&policy.name), Some(index));
         }
         let refused =
             Genesis { rules: Rules::One, ..genesis }.check().expect_err("rules 1 do not support fleets");
@@ -197,9 +197,9 @@ fn each_instance_finds_the_readings_of_its_own_series() {
         IndicatorReading::NoSamples { since: None, learned_interval_ms: first as u64 }
     };
     let readings: Vec<IndicatorReading> = genesis.indicators().map(of).collect();
-    for (place, policy) in genesis.policies.iter().enumerate() {
+    for (index, policy) in genesis.policies.iter().enumerate() {
         let own = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
-        assert_eq!(genesis.readings_of(place, &readings), own.map(of).collect::<Vec<_>>());
+        assert_eq!(genesis.readings_of(index, &readings), own.map(of).collect::<Vec<_>>());
     }
     assert_eq!(genesis.policies[1].selectors()[1].name, "d1");
 }

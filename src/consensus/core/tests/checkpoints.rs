@@ -37,11 +37,11 @@ fn cluster() -> InMemoryCoreCluster {
     cluster
 }
 
-fn report_state(cluster: &mut InMemoryCoreCluster, place: u16, text: &str) {
-    cluster.handle_input(place, state_at(HEIGHT, text)).expect("the input is accepted");
+fn report_state(cluster: &mut InMemoryCoreCluster, index: u16, text: &str) {
+    cluster.handle_input(index, state_at(HEIGHT, text)).expect("the input is accepted");
 }
 
-fn checkpoint_votes<'a>(cluster: &'a InMemoryCoreCluster, place: usize) -> Vec<&'a CheckpointVote> {
+fn checkpoint_votes<'a>(cluster: &'a InMemoryCoreCluster, index: usize) -> Vec<&'a CheckpointVote> {
     let own = |record: &'a ConsensusRecord| match record {
         ConsensusRecord::CheckpointVote(vote) => Some(vote),
         ConsensusRecord::Block(_)
@@ -52,21 +52,21 @@ fn checkpoint_votes<'a>(cluster: &'a InMemoryCoreCluster, place: usize) -> Vec<&
         | ConsensusRecord::Committed { .. }
         | ConsensusRecord::Pbft(_) => None,
     };
-    cluster.journals[place].iter().filter_map(own).collect()
+    cluster.journals[index].iter().filter_map(own).collect()
 }
 
 #[test]
 fn a_state_reported_by_a_quorum_becomes_a_stable_checkpoint_at_each_signer() {
     let mut cluster = cluster();
-    for place in 0..3 {
+    for index in 0..3 {
         assert!(cluster.stable.iter().all(Vec::is_empty), "no quorum has reported the state yet");
-        report_state(&mut cluster, place, "state");
+        report_state(&mut cluster, index, "state");
         cluster.deliver_all();
     }
-    for place in 0..3 {
-        let [stable] = cluster.stable[place].as_slice() else { panic!("replica {place}") };
+    for index in 0..3 {
+        let [stable] = cluster.stable[index].as_slice() else { panic!("replica {index}") };
         assert_eq!((stable.height(), stable.checkpoint().state), (HEIGHT, state("state")));
-        assert_eq!(stable.checkpoint().block, cluster.commits[place][1]);
+        assert_eq!(stable.checkpoint().block, cluster.commits[index][1]);
         assert!(stable.clone().verify(&committee(4)).is_ok());
     }
     assert!(cluster.stable[3].is_empty(), "replica 3 has not reported its state yet");
@@ -77,14 +77,14 @@ fn a_state_reported_by_a_quorum_becomes_a_stable_checkpoint_at_each_signer() {
 #[test]
 fn a_replica_whose_state_differs_from_the_certified_one_has_diverged() {
     let mut cluster = cluster();
-    for place in 0..4 {
-        report_state(&mut cluster, place, if place == 2 { "other" } else { "state" });
+    for index in 0..4 {
+        report_state(&mut cluster, index, if index == 2 { "other" } else { "state" });
     }
     cluster.deliver_all();
     assert!(cluster.stable[2].is_empty());
     let [certified] = cluster.diverged[2].as_slice() else { panic!("{:?}", cluster.diverged) };
     assert_eq!(certified.checkpoint().state, state("state"));
-    assert!([0, 1, 3].iter().all(|place| cluster.diverged[*place].is_empty()));
+    assert!([0, 1, 3].iter().all(|index| cluster.diverged[*index].is_empty()));
     cluster.handle_input(2, Input::Submit(command("after"))).expect("the command queue has capacity");
     cluster.deliver_all();
     assert!(
@@ -96,8 +96,8 @@ fn a_replica_whose_state_differs_from_the_certified_one_has_diverged() {
 #[test]
 fn no_state_is_certified_when_the_replicas_split_evenly() {
     let mut cluster = cluster();
-    for (place, text) in [(0, "state"), (1, "state"), (2, "other"), (3, "other")] {
-        report_state(&mut cluster, place, text);
+    for (index, text) in [(0, "state"), (1, "state"), (2, "other"), (3, "other")] {
+        report_state(&mut cluster, index, text);
     }
     cluster.deliver_all();
     assert!(cluster.stable.iter().chain(&cluster.diverged).all(Vec::is_empty));
@@ -136,8 +136,8 @@ fn a_state_at_a_height_without_a_checkpoint_is_not_signed() {
 fn a_peer_that_connects_later_is_sent_the_newest_checkpoint_and_checkpoint_votes() {
     let mut cluster = cluster();
     cluster.disconnected = vec![3];
-    for place in 0..3 {
-        report_state(&mut cluster, place, "state");
+    for index in 0..3 {
+        report_state(&mut cluster, index, "state");
     }
     cluster.deliver_all();
     cluster.restart(1);
@@ -152,11 +152,11 @@ fn a_peer_that_connects_later_is_sent_the_newest_checkpoint_and_checkpoint_votes
     assert_eq!(cluster.stable[3].len(), 1);
 }
 
-fn vote_of(place: u16, text: &str) -> CheckpointVote {
+fn vote_of(index: u16, text: &str) -> CheckpointVote {
     let checkpoint =
         Checkpoint { height: HEIGHT, view: View::new(2), block: Digest::of(b"block"), state: state(text) };
-    let signature = key(place).sign(&checkpoint_statement(&committee(4), &checkpoint));
-    CheckpointVote { checkpoint, voter: ReplicaIndex::new(place), signature }
+    let signature = key(index).sign(&checkpoint_statement(&committee(4), &checkpoint));
+    CheckpointVote { checkpoint, voter: ReplicaIndex::new(index), signature }
 }
 
 #[test]
@@ -200,8 +200,8 @@ fn pending_checkpoint_votes_and_certificates_are_bounded() {
     };
     let mut checkpoints = CheckpointTracker::new(committee(4).size(), 2);
     for number in 1..1_000 {
-        for place in 0..4 {
-            let mut vote = vote_of(place, "state");
+        for index in 0..4 {
+            let mut vote = vote_of(index, "state");
             vote.checkpoint.height = Height::new(2 * number);
             if checkpoints.wants(&vote) {
                 checkpoints.count(Verified::new_unchecked(vote));
@@ -215,8 +215,8 @@ fn pending_checkpoint_votes_and_certificates_are_bounded() {
 /// Advances the clock by the checkpoint resend interval, and delivers the resulting messages.
 fn advance_by_resend_interval(cluster: &mut InMemoryCoreCluster) {
     cluster.now = cluster.now.plus(CHECKPOINT_RESEND_INTERVAL);
-    for place in 0..4 {
-        cluster.handle_input(place, Input::Timer).expect("a timer input never fails");
+    for index in 0..4 {
+        cluster.handle_input(index, Input::Timer).expect("a timer input never fails");
     }
     cluster.deliver_all();
 }
@@ -228,8 +228,8 @@ fn lost_checkpoint_votes_are_resent_until_there_is_a_certificate() {
     for everybody in [true, false] {
         let mut cluster = cluster();
         cluster.disconnected = if everybody { vec![0, 1, 2, 3] } else { vec![3] };
-        for place in 0..4 {
-            report_state(&mut cluster, place, "state");
+        for index in 0..4 {
+            report_state(&mut cluster, index, "state");
         }
         cluster.deliver_all();
         cluster.disconnected.clear();
@@ -238,15 +238,15 @@ fn lost_checkpoint_votes_are_resent_until_there_is_a_certificate() {
         for _ in 0..2 {
             advance_by_resend_interval(&mut cluster);
         }
-        for (place, stable) in cluster.stable.iter().enumerate() {
-            assert_eq!(stable.len(), 1, "replica {place}");
+        for (index, stable) in cluster.stable.iter().enumerate() {
+            assert_eq!(stable.len(), 1, "replica {index}");
         }
         assert!(
             cluster.cores.iter().all(|core| core.next_timeout().is_none()),
             "all replicas are idle afterwards"
         );
         assert!(
-            (0..4).all(|place| checkpoint_votes(&cluster, place).len() == 1),
+            (0..4).all(|index| checkpoint_votes(&cluster, index).len() == 1),
             "each replica resent the same vote"
         );
     }
@@ -287,8 +287,8 @@ fn a_checkpoint_vote_is_resent_a_limited_number_of_times() {
 #[test]
 fn a_late_vote_for_a_stable_checkpoint_is_answered_only_when_repeated() {
     let mut cluster = cluster();
-    for place in 0..3 {
-        report_state(&mut cluster, place, "state");
+    for index in 0..3 {
+        report_state(&mut cluster, index, "state");
     }
     cluster.deliver_all();
     report_state(&mut cluster, 3, "state");
@@ -328,15 +328,15 @@ fn a_diverged_replica_whose_state_matches_again_must_reload_that_checkpoint() {
                 height: u64,
                 text: &dyn Fn(u16) -> &'static str,
                 installed: u64| {
-        for place in 0..4 {
-            let installed = Height::new(if place == 2 { installed } else { 0 });
-            let snapshot = state(text(place));
+        for index in 0..4 {
+            let installed = Height::new(if index == 2 { installed } else { 0 });
+            let snapshot = state(text(index));
             let input = Input::StateAt { height: Height::new(height), snapshot, installed };
-            cluster.handle_input(place, input).expect("the input is accepted");
+            cluster.handle_input(index, input).expect("the input is accepted");
         }
         cluster.deliver_all();
     };
-    name(&mut cluster, 2, &|place| if place == 2 { "other" } else { "state" }, 0);
+    name(&mut cluster, 2, &|index| if index == 2 { "other" } else { "state" }, 0);
     assert_eq!((cluster.diverged[2].len(), cluster.reloads[2].len()), (1, 0));
     name(&mut cluster, 4, &|_| "later", 0);
     assert_eq!(cluster.reloads[2], [Height::new(4)]);
@@ -352,7 +352,7 @@ fn a_diverged_replica_whose_state_matches_again_must_reload_that_checkpoint() {
     name(&mut cluster, 8, &|_| "newest", 6);
     assert_eq!(cluster.reloads[2].len(), 2, "no more reloads are requested after one succeeds");
     assert_eq!(cluster.stable[2].len(), 3);
-    assert!([0, 1, 3].iter().all(|place| cluster.reloads[*place].is_empty()));
+    assert!([0, 1, 3].iter().all(|index| cluster.reloads[*index].is_empty()));
 }
 
 /// Returns how many of ten checkpoints three replicas certify when the third one's application always lags by
@@ -402,7 +402,7 @@ fn two_checkpoint_intervals_must_exceed_the_lag_of_a_slow_application() {
 #[test]
 fn a_block_missing_from_the_newest_checkpoint_record_is_persisted_again() {
     let mut cluster = cluster();
-    (0..4).for_each(|place| report_state(&mut cluster, place, "state"));
+    (0..4).for_each(|index| report_state(&mut cluster, index, "state"));
     cluster.deliver_all();
     let mut recovery = crate::CoreRecovery::new(super::config(4, 0));
     recovery

@@ -10,15 +10,15 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, Epoch, EpochOrigin, Height, ReplicaIndex};
 
-fn core_of(committee: &Arc<Committee>, place: u16) -> Core {
-    let (committee, me) = (Arc::clone(committee), ReplicaIndex::new(place));
+fn core_of(committee: &Arc<Committee>, index: u16) -> Core {
+    let (committee, me) = (Arc::clone(committee), ReplicaIndex::new(index));
     let config =
-        Config { committee, me, key: key(place), times: ViewTimes::default(), checkpoint_interval: 2 };
+        Config { committee, me, key: key(index), times: ViewTimes::default(), checkpoint_interval: 2 };
     CoreRecovery::new(config).finish()
 }
 
 fn next_committee(replicas: u16, origin: EpochOrigin) -> Arc<Committee> {
-    let members = (0..replicas).map(|place| key(place).public()).collect();
+    let members = (0..replicas).map(|index| key(index).public()).collect();
     let committee =
         Committee::new(Digest::of(b"test"), Epoch::new(2), members).expect("the keys are distinct");
     Arc::new(committee.with_origin(origin))
@@ -35,12 +35,12 @@ fn cluster_at_epoch_end(state: &StateSnapshot) -> (InMemoryCoreCluster, EpochOri
         cluster.deliver_all();
     }
     let last = Height::new(3);
-    for place in 0..4 {
-        let block = cluster.committed[usize::from(place)][2].clone();
+    for index in 0..4 {
+        let block = cluster.committed[usize::from(index)][2].clone();
         assert_eq!(block.block.height(), last);
         let (snapshot, installed) = (state.id(), Height::ZERO);
         let end = EpochEnd { last: block, heirs: ContinuingMembers::of(&committee(4), &committee(4)) };
-        cluster.handle_input(place, Input::Ends { end, snapshot, installed }).expect("the input is accepted");
+        cluster.handle_input(index, Input::Ends { end, snapshot, installed }).expect("the input is accepted");
         cluster.deliver_all();
     }
     for stable in &cluster.stable {
@@ -56,10 +56,10 @@ fn the_application_ends_an_epoch_and_heights_continue_with_the_next_committee() 
     let (_, origin) = cluster_at_epoch_end(&state);
     let committee = next_committee(5, origin);
     let mut cluster =
-        InMemoryCoreCluster::from_cores((0..5).map(|place| core_of(&committee, place)).collect());
+        InMemoryCoreCluster::from_cores((0..5).map(|index| core_of(&committee, index)).collect());
     cluster.served_snapshot = Some(state.clone());
-    for place in 0..4 {
-        cluster.handle_input(place, Input::Begin(state.clone())).expect("the input is accepted");
+    for index in 0..4 {
+        cluster.handle_input(index, Input::Begin(state.clone())).expect("the input is accepted");
     }
     cluster.deliver_all();
     assert!(cluster.installed[4].is_empty(), "the new replica has no state yet");
@@ -173,17 +173,17 @@ fn an_epoch_ends_only_after_a_remaining_replica_has_the_state() {
     cluster.handle_input(0, Input::Submit(command("last"))).expect("the command queue has capacity");
     cluster.deliver_all();
     // Only r3 remains in the next committee, and it signs last.
-    let members = [3, 7, 8].map(|place| key(place).public()).to_vec();
+    let members = [3, 7, 8].map(|index| key(index).public()).to_vec();
     let next = Committee::new(Digest::of(b"test"), Epoch::new(2), members).expect("the keys are distinct");
     let (state, last) = (
         StateSnapshot::of(b"state").expect("the size is within the limit").id(),
         cluster.committed[0][0].clone(),
     );
-    for place in 0..4 {
-        assert!(cluster.stable.iter().all(Vec::is_empty), "r{place} has not signed yet");
+    for index in 0..4 {
+        assert!(cluster.stable.iter().all(Vec::is_empty), "r{index} has not signed yet");
         let end = EpochEnd { last: last.clone(), heirs: ContinuingMembers::of(&committee(4), &next) };
         cluster
-            .handle_input(place, Input::Ends { end, snapshot: state, installed: Height::ZERO })
+            .handle_input(index, Input::Ends { end, snapshot: state, installed: Height::ZERO })
             .expect("the input is accepted");
         cluster.deliver_all();
     }

@@ -165,8 +165,8 @@ impl ClusterWithLatency {
             // A message that arrives too late or too early may be rejected.
             let _ = cluster.handle_input(to.as_u16(), Input::Message { from, message });
         } else {
-            (0..4).for_each(|place| {
-                cluster.handle_input(place, Input::Timer).expect("a timer input never fails");
+            (0..4).for_each(|index| {
+                cluster.handle_input(index, Input::Timer).expect("a timer input never fails");
             });
         }
     }

@@ -42,8 +42,8 @@ fn blocks_that_do_not_fit_in_one_response_are_fetched_in_several() {
     cluster.deliver_all();
     for _ in 0..20 {
         cluster.now = cluster.now.plus(Millis::from_secs(1));
-        for place in 0..4 {
-            cluster.handle_input(place, Input::Timer).expect("a timer input never fails");
+        for index in 0..4 {
+            cluster.handle_input(index, Input::Timer).expect("a timer input never fails");
         }
         cluster.deliver_all();
     }

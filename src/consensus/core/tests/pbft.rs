@@ -79,9 +79,9 @@ fn a_block_decided_at_one_replica_is_also_decided_in_the_next_view() {
     assert!(heights(&cluster)[2..].iter().all(|height| *height > 1), "{:?}", heights(&cluster));
     assert_eq!(cluster.commits[0][0], cluster.commits[2][0], "the new primary proposed the same block again");
     cluster.disconnected.clear();
-    for place in [0, PRIMARY] {
+    for index in [0, PRIMARY] {
         cluster
-            .handle_input(2, Input::PeerConnected(ReplicaIndex::new(place)))
+            .handle_input(2, Input::PeerConnected(ReplicaIndex::new(index)))
             .expect("the input is accepted");
     }
     cluster.deliver_all();
@@ -126,15 +126,15 @@ fn a_restarted_replica_resends_its_vote_instead_of_signing_another() {
     cluster.handle_input(PRIMARY, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.deliver_all();
     let prepared = |record: &ConsensusRecord| matches!(record, ConsensusRecord::Pbft(PbftRecord::Prepare(_)));
-    for place in [0, PRIMARY] {
-        assert_eq!(cluster.journals[usize::from(place)].iter().filter(|record| prepared(record)).count(), 1);
-        cluster.restart(place);
+    for index in [0, PRIMARY] {
+        assert_eq!(cluster.journals[usize::from(index)].iter().filter(|record| prepared(record)).count(), 1);
+        cluster.restart(index);
     }
     cluster.disconnected.clear();
     cluster.deliver_all();
     assert!(cluster.commits.iter().all(|commits| commits.len() == 1), "{:?}", cluster.commits);
-    for place in [0, PRIMARY] {
-        let own = cluster.journals[usize::from(place)].iter().filter(|record| prepared(record)).count();
+    for index in [0, PRIMARY] {
+        let own = cluster.journals[usize::from(index)].iter().filter(|record| prepared(record)).count();
         assert_eq!(own, 1, "the stored vote was reused");
     }
 }
@@ -182,7 +182,7 @@ fn a_new_view_omits_a_view_change_whose_block_is_unavailable() {
     let block = Block::new(View::new(1), ReplicaIndex::new(PRIMARY), link, payload);
     let (view, height, id) = (View::new(1), block.height(), block.id());
     let output = statement(&committee, StatementKind::Prepare, &(view, height, id));
-    let signatures = [0, 1, 3].map(|place| (ReplicaIndex::new(place), key(place).sign(&output))).to_vec();
+    let signatures = [0, 1, 3].map(|index| (ReplicaIndex::new(index), key(index).sign(&output))).to_vec();
     let certificate = QuorumCertificate { view, height, block: id, signatures };
     let prepared = PreparedBlock { header: block.header(), certificate };
     let mut cluster = cluster();

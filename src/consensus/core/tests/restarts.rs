@@ -155,19 +155,19 @@ fn a_restarted_replica_signs_nothing_new_for_views_it_has_already_signed_in() {
     cluster.deliver_all();
     cluster.run_timers();
     let before = cluster.journals.clone();
-    for place in [0, 1] {
-        cluster.restart(place);
+    for index in [0, 1] {
+        cluster.restart(index);
         cluster.run_timers();
     }
     // No replica can have left the view, because two of four are not a quorum.
-    for place in [0, 1] {
+    for index in [0, 1] {
         let votes = |records: &[ConsensusRecord]| {
             records
                 .iter()
                 .filter(|record| matches!(record, ConsensusRecord::Vote { .. } | ConsensusRecord::Timeout(_)))
                 .count()
         };
-        assert_eq!(votes(&cluster.journals[place]), votes(&before[place]), "replica {place}");
+        assert_eq!(votes(&cluster.journals[index]), votes(&before[index]), "replica {index}");
     }
     cluster.disconnected.clear();
     cluster.run_timers();
@@ -187,8 +187,8 @@ fn all_replicas_restart_from_their_journals_and_continue() {
         cluster.deliver_all();
     }
     let before = cluster.commits.clone();
-    for place in 0..4 {
-        cluster.restart(place);
+    for index in 0..4 {
+        cluster.restart(index);
     }
     assert_eq!(cluster.commits, before, "replaying the journal returns every commit again");
     cluster.handle_input(0, Input::Submit(command("after"))).expect("the command queue has capacity");

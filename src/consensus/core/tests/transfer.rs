@@ -30,9 +30,9 @@ fn cluster_with_late_replica() -> (InMemoryCoreCluster, Height) {
         .min()
         .expect("three replicas are connected");
     let height = Height::new(newest / 2 * 2);
-    for place in 0..3 {
+    for index in 0..3 {
         let state = Input::StateAt { height, snapshot: snapshot().id(), installed: Height::ZERO };
-        cluster.handle_input(place, state).expect("the input is accepted");
+        cluster.handle_input(index, state).expect("the input is accepted");
     }
     cluster.deliver_all();
     cluster.served_snapshot = Some(snapshot());
@@ -42,11 +42,11 @@ fn cluster_with_late_replica() -> (InMemoryCoreCluster, Height) {
 /// Returns the input that reports a state from an application that has loaded every installed checkpoint.
 fn state_report(
     cluster: &InMemoryCoreCluster,
-    place: u16,
+    index: u16,
     height: Height,
     snapshot: &StateSnapshot,
 ) -> Input {
-    let installed = cluster.cores[usize::from(place)].installed();
+    let installed = cluster.cores[usize::from(index)].installed();
     Input::StateAt { height, snapshot: snapshot.id(), installed }
 }
 
@@ -62,16 +62,16 @@ fn commit(cluster: &mut InMemoryCoreCluster, number: u64) {
 
 fn connect_and_wait(cluster: &mut InMemoryCoreCluster) {
     cluster.disconnected.clear();
-    for place in 0..3 {
+    for index in 0..3 {
         cluster
-            .handle_input(place, Input::PeerConnected(ReplicaIndex::new(LATE_REPLICA)))
+            .handle_input(index, Input::PeerConnected(ReplicaIndex::new(LATE_REPLICA)))
             .expect("the input is accepted");
     }
     cluster.deliver_all();
     for _ in 0..40 {
         cluster.now = cluster.now.plus(Millis::new(500));
-        for place in 0..4 {
-            cluster.handle_input(place, Input::Timer).expect("a timer input never fails");
+        for index in 0..4 {
+            cluster.handle_input(index, Input::Timer).expect("a timer input never fails");
         }
         cluster.deliver_all();
     }
@@ -223,9 +223,9 @@ fn an_uncertified_newer_checkpoint_does_not_replace_the_transfer_target() {
     forged.certificate.checkpoint.height = Height::new(height.number() + 2);
     forged.qc.height = forged.certificate.checkpoint.height;
     cluster.disconnected.clear();
-    for place in 0..3 {
+    for index in 0..3 {
         cluster
-            .handle_input(place, Input::PeerConnected(ReplicaIndex::new(LATE_REPLICA)))
+            .handle_input(index, Input::PeerConnected(ReplicaIndex::new(LATE_REPLICA)))
             .expect("the input is accepted");
     }
     let mut refused = 0;
@@ -265,10 +265,10 @@ fn a_diverged_replica_downloads_the_certified_state_and_keeps_its_block_tree() {
     let (before, commits) = (cluster.cores[2].committed_height(), cluster.commits[2].len());
     let right = StateSnapshot::cut(b"a later state of all", 5).expect("the size is within the limit");
     cluster.served_snapshot = Some(right.clone());
-    for place in [0, 1, 2, LATE_REPLICA] {
-        let state = if place == 2 { &snapshot() } else { &right };
-        let state = state_report(&cluster, place, next, state);
-        cluster.handle_input(place, state).expect("the input is accepted");
+    for index in [0, 1, 2, LATE_REPLICA] {
+        let state = if index == 2 { &snapshot() } else { &right };
+        let state = state_report(&cluster, index, next, state);
+        cluster.handle_input(index, state).expect("the input is accepted");
         cluster.deliver_all();
     }
     connect_and_wait(&mut cluster);

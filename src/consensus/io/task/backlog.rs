@@ -131,8 +131,8 @@ mod tests {
             .iter()
             .enumerate()
             .filter(|(_, event)| matches!(event, ConsensusEvent::PeerConnected(_)));
-        let places: Vec<_> = events.map(|(place, _)| place).collect();
-        assert_eq!(places, [1, 2, 3].map(|turn| turn * (MAX_OVERTAKING_ENDORSEMENTS + 1) - 1));
+        let indices: Vec<_> = events.map(|(index, _)| index).collect();
+        assert_eq!(indices, [1, 2, 3].map(|turn| turn * (MAX_OVERTAKING_ENDORSEMENTS + 1) - 1));
         assert_eq!(reported.len(), MAX_WAITING_ENDORSEMENTS + 4);
         assert!(
             backlog.is_empty() && backlog.push_endorsement(one, endorsement(0)),

@@ -25,9 +25,9 @@ impl Overflow {
     }
 
     /// Resubmits the commands, oldest first, until one is rejected again.
-    pub(crate) fn retry(&mut self, mut found_capacity: impl FnMut(Command) -> bool) {
+    pub(crate) fn retry(&mut self, mut had_capacity: impl FnMut(Command) -> bool) {
         while let Some(command) = self.0.front().cloned()
-            && found_capacity(command)
+            && had_capacity(command)
         {
             self.0.pop_front();
         }

@@ -68,7 +68,7 @@ pub(super) async fn accept_all(
         handshakes.retain(|handshake| !handshake.done.load(Ordering::Relaxed));
         if handshakes.len() >= MAX_PENDING_HANDSHAKES
             && let Some(oldest) = eviction_index(handshakes.iter().map(|handshake| handshake.from))
-                .and_then(|place| handshakes.remove(place))
+                .and_then(|index| handshakes.remove(index))
         {
             oldest.task.abort();
             shared.record_refusal(&LinkError::HandshakeTimeout);
@@ -83,8 +83,8 @@ pub(super) async fn accept_all(
 /// address that connected first is chosen.
 fn eviction_index(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
     let mut seen: BTreeMap<IpAddr, (usize, Reverse<usize>)> = BTreeMap::new();
-    for (place, address) in from.enumerate() {
-        seen.entry(address).or_insert((0, Reverse(place))).0 += 1;
+    for (index, address) in from.enumerate() {
+        seen.entry(address).or_insert((0, Reverse(index))).0 += 1;
     }
     seen.into_values().max().map(|(_, Reverse(first))| first)
 }
@@ -218,9 +218,9 @@ mod tests {
 
     #[test]
     fn the_oldest_connection_of_the_busiest_address_is_evicted() {
-        let place = |last: &[u8]| eviction_index(last.iter().map(|last| IpAddr::from([127, 0, 0, *last])));
-        assert_eq!(place(&[]), None);
-        assert_eq!(place(&[1, 2, 3]), Some(0), "on a tie the oldest connection is evicted");
-        assert_eq!(place(&[1, 2, 2, 3, 2]), Some(1), "an older connection from another address is kept");
+        let index = |last: &[u8]| eviction_index(last.iter().map(|last| IpAddr::from([127, 0, 0, *last])));
+        assert_eq!(index(&[]), None);
+        assert_eq!(index(&[1, 2, 3]), Some(0), "on a tie the oldest connection is evicted");
+        assert_eq!(index(&[1, 2, 2, 3, 2]), Some(1), "an older connection from another address is kept");
     }
 }

@@ -195,14 +195,14 @@ impl InboxSender {
 
 impl InboxState {
     fn take(&mut self) -> Option<Inbound> {
-        let places = (self.next_peer..self.peers.len()).chain(0..self.next_peer);
-        for place in places {
-            let queue = &mut self.peers[place];
+        let indices = (self.next_peer..self.peers.len()).chain(0..self.next_peer);
+        for index in indices {
+            let queue = &mut self.peers[index];
             if queue.paused_until.is_some_and(|end| Instant::now() < end) {
                 continue;
             }
             if let Some(inbound) = queue.take() {
-                self.next_peer = (place + 1) % self.peers.len();
+                self.next_peer = (index + 1) % self.peers.len();
                 return Some(inbound);
             }
         }

@@ -117,7 +117,7 @@ impl PeerLinks {
             return Err(LinksError::Addresses { replicas: size.replicas(), got: addresses.len() });
         }
         let others: Vec<_> =
-            committee.iter().filter(|(place, _)| *place != me).map(|(place, key)| (place, *key)).collect();
+            committee.iter().filter(|(index, _)| *index != me).map(|(index, key)| (index, *key)).collect();
         let admitted = others.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
         let acceptor = tls::acceptor(&secret, admitted.collect())?;
         let (inbox, inbox_sender) = LinkInbox::new(size);
@@ -129,7 +129,7 @@ impl PeerLinks {
             inbox_sender,
             peers: others
                 .iter()
-                .map(|(place, _)| (*place, PeerLinkState::new(*place, &addresses[place.as_usize()])))
+                .map(|(index, _)| (*index, PeerLinkState::new(*index, &addresses[index.as_usize()])))
                 .collect(),
             refused: Mutex::default(),
             past,
@@ -138,10 +138,10 @@ impl PeerLinks {
         });
         let (closing, closed) = watch::channel(false);
         let mut dialling = JoinSet::new();
-        for (place, key) in others {
+        for (index, key) in others {
             let target = dial::DialTarget {
-                place,
-                address: addresses[place.as_usize()].clone(),
+                place: index,
+                address: addresses[index.as_usize()].clone(),
                 connector: tls::connector(&secret, key)?,
             };
             dialling.spawn(dial::keep_connected(Arc::clone(&shared), target, closed.clone()));

@@ -71,8 +71,8 @@ pub(super) struct PeerLinkState {
 const MAX_SEEN_PROCESSES: usize = 4;
 
 impl SharedLinkState {
-    pub(super) fn peer(&self, place: ReplicaIndex) -> Option<&PeerLinkState> {
-        self.peers.get(&place)
+    pub(super) fn peer(&self, index: ReplicaIndex) -> Option<&PeerLinkState> {
+        self.peers.get(&index)
     }
 
     /// Returns this process's greeting. In a response, `met` is the previous process that connected with the
@@ -89,11 +89,11 @@ impl SharedLinkState {
 }
 
 impl PeerLinkState {
-    pub(super) fn new(place: ReplicaIndex, address: &str) -> Self {
+    pub(super) fn new(index: ReplicaIndex, address: &str) -> Self {
         Self {
             outbox: Mutex::default(),
             waiting: Notify::new(),
-            status: Mutex::new(LinkStatus::new(place, address)),
+            status: Mutex::new(LinkStatus::new(index, address)),
             receiving: watch::Sender::new(0),
             last_logged_error: Mutex::default(),
             seen_processes: Mutex::default(),

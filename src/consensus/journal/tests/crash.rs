@@ -59,11 +59,11 @@ fn the_fast_hash_is_opt_in_and_both_checksum_modes_detect_corruption() {
         let whole = disk.bytes(FIRST);
         assert!(whole[begins..].starts_with(&[b'Q', b'r', b'J', sealing]));
         assert_eq!(open(disk.copy(), config(SEGMENT_BYTES)).expect("the journal is intact").1, [(1, large)]);
-        for place in (begins..whole.len()).step_by(97) {
+        for index in (begins..whole.len()).step_by(97) {
             let mut damaged = whole.clone();
-            damaged[place] ^= 1;
+            damaged[index] ^= 1;
             disk.put(FIRST, damaged);
-            assert!(journal.read(location).is_err(), "byte {place}");
+            assert!(journal.read(location).is_err(), "byte {index}");
         }
     }
 }

@@ -88,10 +88,10 @@ impl DagFleetFixture {
     }
 
     fn restart(&mut self, created: &Genesis) {
-        for place in 0..4 {
-            let mut restarted = cycle_of(created, &self.cluster.committee, place);
+        for index in 0..4 {
+            let mut restarted = cycle_of(created, &self.cluster.committee, index);
             restarted.install(&self.cluster.cycles[3].snapshot()).expect("it is this cluster's");
-            self.cluster.cycles[usize::from(place)] = restarted;
+            self.cluster.cycles[usize::from(index)] = restarted;
         }
     }
 }
@@ -235,9 +235,9 @@ fn an_unanswered_plan_keeps_its_slot_until_a_head_has_put_it_on_hold() {
     for _ in 0..30 {
         planned.extend(fleet.keep_failing(&["a", "b", "c"], 1));
         let state = fleet.state();
-        let is_valid = |place: &usize| {
-            state.unreported(*place).is_some()
-                && state.operations().target(*place).is_some_and(|it| it.mode() == Mode::Act)
+        let is_valid = |index: &usize| {
+            state.unreported(*index).is_some()
+                && state.operations().target(*index).is_some_and(|it| it.mode() == Mode::Act)
         };
         assert!((0..3).filter(is_valid).count() <= 1);
     }

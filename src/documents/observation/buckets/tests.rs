@@ -49,8 +49,8 @@ fn out_of_range_buckets_are_rejected_without_overflow() {
         (Buckets::of_bounds(&[1.0, 1.0], &[1, 1, 1]), BucketsError::Bounds),
         (Buckets::of_bounds(&[1.0, f64::NAN], &[1, 1, 1]), BucketsError::Bounds),
     ];
-    for (place, (buckets, error)) in table.into_iter().enumerate() {
-        assert_eq!(buckets, Err(error), "{place}");
+    for (index, (buckets, error)) in table.into_iter().enumerate() {
+        assert_eq!(buckets, Err(error), "{index}");
     }
     // The index of an empty bucket is ignored, even if it is out of range.
     assert_eq!(positive(20, i64::MAX, &[0, 0]), Ok(Buckets::default()));

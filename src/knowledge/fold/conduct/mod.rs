@@ -564,15 +564,15 @@ impl ConductState {
 
     /// Carries the conduct state over to the next epoch (COND-G5).
     pub(super) fn start_next_epoch(&mut self, before: EpochContext<'_>, after: EpochContext<'_>) {
-        let retires = |(place, key): &(ReplicaIndex, &PublicKey)| {
-            after.committee.index_of(key).is_none() && before.operators.owner_of(*place).is_some()
+        let retires = |(index, key): &(ReplicaIndex, &PublicKey)| {
+            after.committee.index_of(key).is_none() && before.operators.owner_of(*index).is_some()
         };
-        let mut retired: Vec<_> = before.committee.iter().filter(retires).map(|(place, _)| place).collect();
-        retired.sort_by_key(|place| self.records[place.as_usize()].standing());
-        let record = |(place, key)| match before.committee.index_of(key) {
+        let mut retired: Vec<_> = before.committee.iter().filter(retires).map(|(index, _)| index).collect();
+        retired.sort_by_key(|index| self.records[index.as_usize()].standing());
+        let record = |(index, key)| match before.committee.index_of(key) {
             Some(former) => self.records[former.as_usize()].for_next_epoch(),
             None => {
-                let owner = after.operators.owner_of(place);
+                let owner = after.operators.owner_of(index);
                 let at = retired.iter().position(|former| before.operators.owner_of(*former) == owner);
                 at.map_or_else(ReplicaRecord::default, |at| {
                     self.records[retired.remove(at).as_usize()].for_replacement_key()

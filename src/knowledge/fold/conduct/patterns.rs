@@ -102,7 +102,7 @@ impl<'a> FreshObservers<'a> {
     ) -> Patterns {
         let (needed, sensitivity) = (self.settings.witnesses_in(self.size), self.settings.sensitivity);
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
-        let mut output: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
+        let mut accusations: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
         let hearers = peers().filter(|(_, testimony, _)| testimony.receives_steadily_from(replica)).count();
         // COND-P3: f receivers include an honest one, because the replica itself is one of the f faulty
         // replicas.
@@ -113,21 +113,21 @@ impl<'a> FreshObservers<'a> {
         };
         for (observer, testimony, median) in peers() {
             if testimony.silent_peers().any(|peer| peer == replica) {
-                output.entry(unheard).or_default().push((100, *observer));
+                accusations.entry(unheard).or_default().push((100, *observer));
             }
             for (pattern, showing) in observed_incidents(testimony, replica, *median) {
                 let percent = showing.percent(sensitivity, before.contains_key(&pattern));
-                output.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
+                accusations.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
             }
         }
         let noted = |pattern, percent, witnesses| {
             let since_ms = before.get(&pattern).map_or(now, |noted| noted.since_ms);
             (pattern, ActivePattern { pattern, since_ms, witnesses, percent })
         };
-        let witnessed = output.into_iter().filter_map(|(pattern, mut output)| {
-            output.sort_unstable_by(|one, other| other.cmp(one));
-            let (percent, _) = *output.get(needed - 1)?; // COND-P2
-            Some(noted(pattern, percent, output.into_iter().map(|(_, observer)| observer).collect()))
+        let witnessed = accusations.into_iter().filter_map(|(pattern, mut accusations)| {
+            accusations.sort_unstable_by(|one, other| other.cmp(one));
+            let (percent, _) = *accusations.get(needed - 1)?; // COND-P2
+            Some(noted(pattern, percent, accusations.into_iter().map(|(_, observer)| observer).collect()))
         });
         let shown = logged_incidents(logged).into_iter().filter_map(|(pattern, showing)| {
             // COND-P4

@@ -25,25 +25,25 @@ impl ReplicatedState {
         self.operations.add_targets(&self.genesis); // FOLD-F5
         self.targets.add_targets(&self.genesis); // FOLD-F5
         let now = self.genesis.targets.iter().enumerate();
-        let differing: Vec<_> = now.filter(|(place, target)| before.get(*place) != Some(target)).collect();
-        let is_limited = |(place, target): &&(usize, &Target)| {
-            before.get(*place).is_some_and(|before| {
+        let differing: Vec<_> = now.filter(|(index, target)| before.get(*index) != Some(target)).collect();
+        let is_limited = |(index, target): &&(usize, &Target)| {
+            before.get(*index).is_some_and(|before| {
                 before.kind.limits() != target.kind.limits() || before.mode != target.mode
             })
         };
-        let limited: Vec<usize> = differing.iter().filter(is_limited).map(|(place, _)| *place).collect();
+        let limited: Vec<usize> = differing.iter().filter(is_limited).map(|(index, _)| *index).collect();
         let names = differing.into_iter().map(|(_, target)| target.id.clone()).collect();
-        limited.iter().for_each(|place| self.targets.forget_failure(*place)); // FOLD-F6
-        for (place, (before, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
+        limited.iter().for_each(|index| self.targets.forget_failure(*index)); // FOLD-F6
+        for (index, (before, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
             let is_gone = target.kind == TargetKind::Removed;
             if is_gone && before.kind != TargetKind::Removed {
-                self.operations.remove_target(place, self.cycle); // FOLD-F7
+                self.operations.remove_target(index, self.cycle); // FOLD-F7
             } else if before.kind == TargetKind::Removed
                 && !is_gone
                 && !self.genesis.rules.reuses_target_slots()
             {
-                let has_plan = self.targets.reinstate(place, target);
-                self.operations.readd_target(place, target, has_plan); // FOLD-F7
+                let has_plan = self.targets.reinstate(index, target);
+                self.operations.readd_target(index, target, has_plan); // FOLD-F7
             }
         }
         if self.genesis.rules.reuses_target_slots() {
@@ -54,12 +54,12 @@ impl ReplicatedState {
 
     /// Resets the slot of every target that was just added (FOLD-F9).
     fn init_added_targets(&mut self, before: &[Target]) {
-        for (place, target) in self.genesis.present_targets() {
-            let former = before.get(place);
+        for (index, target) in self.genesis.present_targets() {
+            let former = before.get(index);
             if former.is_none_or(|former| former.kind == TargetKind::Removed) {
                 let is_returning = former.is_some_and(|former| former.id == target.id);
-                self.targets.reset(place, target);
-                self.operations.init_added_target(place, target, self.cycle, is_returning);
+                self.targets.reset(index, target);
+                self.operations.init_added_target(index, target, self.cycle, is_returning);
             }
         }
     }
@@ -85,9 +85,9 @@ impl ReplicatedState {
         let settled = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4
         for change in &settled {
             if let FoldChange::EffectSettled { target, .. } = change
-                && let Some(place) = self.genesis.target_index(target)
+                && let Some(index) = self.genesis.target_index(target)
             {
-                self.operations.mark_plan_outdated(place); // FOLD-G7
+                self.operations.mark_plan_outdated(index); // FOLD-G7
             }
         }
         let signer =
@@ -101,10 +101,10 @@ impl ReplicatedState {
             signed_by,
         })));
         changes.extend(settled);
-        for place in limited {
-            self.operations.mark_plan_outdated(place); // FOLD-F6
-            if self.operations.target(place).is_some_and(TargetControls::is_denied) {
-                changes.extend(self.targets.abandon_plan(place, self.agreed.now(), &self.genesis)); // FOLD-F6
+        for index in limited {
+            self.operations.mark_plan_outdated(index); // FOLD-F6
+            if self.operations.target(index).is_some_and(TargetControls::is_denied) {
+                changes.extend(self.targets.abandon_plan(index, self.agreed.now(), &self.genesis)); // FOLD-F6
             }
         }
     }

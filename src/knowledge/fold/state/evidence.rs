@@ -11,10 +11,10 @@ use crate::{
 use quorate_types::Evidence;
 
 impl ReplicatedState {
-    pub(super) fn apply_evidence(&mut self, evidence: Evidence, place: u16, changes: &mut Vec<FoldChange>) {
+    pub(super) fn apply_evidence(&mut self, evidence: Evidence, index: u16, changes: &mut Vec<FoldChange>) {
         let offender = evidence.offender();
-        let place = self.genesis.rules.evidence_names_the_false_signature().then_some(place); // FOLD-V5
-        match self.verify_evidence_at(evidence, place) {
+        let index = self.genesis.rules.evidence_names_the_false_signature().then_some(index); // FOLD-V5
+        match self.verify_evidence_at(evidence, index) {
             Ok(verified) => {
                 self.evidence.log(&verified, self.agreed.now());
                 let facts =
@@ -46,7 +46,7 @@ impl ReplicatedState {
     fn verify_evidence_at(
         &self,
         evidence: Evidence,
-        place: Option<u16>,
+        index: Option<u16>,
     ) -> Result<VerifiedEvidence, EvidenceRefusal> {
         let not_verified = |error: EvidenceError| EvidenceRefusal::NotVerified(error.to_string());
         if !is_known_to(&evidence, self.genesis.rules) {
@@ -67,7 +67,7 @@ impl ReplicatedState {
             return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
         }
         // FOLD-V5
-        let verified = VerifiedEvidence::verify_at(evidence, place, &self.committee).map_err(not_verified)?;
+        let verified = VerifiedEvidence::verify_at(evidence, index, &self.committee).map_err(not_verified)?;
         let (evidence, committee) = (verified.evidence(), &self.committee);
         if !self.has_conduct()
             && !is_entitled(evidence, committee)

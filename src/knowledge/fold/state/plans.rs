@@ -37,11 +37,11 @@ impl ReplicatedState {
         };
         let digest = certified.digest();
         match self.log_plan(&certified) {
-            Ok((place, now, superseded)) => {
+            Ok((index, now, superseded)) => {
                 changes.push(FoldChange::PlanLogged(Box::new(certified))); // FOLD-P4
                 changes.extend(superseded); // FOLD-E1
-                self.targets.update_changing(place, &self.genesis, &self.operations, now);
-                self.renew_head(place / SHARD_TARGETS, changes); // FOLD-H1, FOLD-H2
+                self.targets.update_changing(index, &self.genesis, &self.operations, now);
+                self.renew_head(index / SHARD_TARGETS, changes); // FOLD-H1, FOLD-H2
             }
             Err(why) => changes.push(FoldChange::PlanRefused { plan: Some(digest), why }),
         }
@@ -63,16 +63,16 @@ impl ReplicatedState {
         certified: &Certified<Plan>,
     ) -> Result<(usize, UnixMillis, Option<FoldChange>), PlanRefusal> {
         let plan = certified.document();
-        let place = self.genesis.target_index(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
+        let index = self.genesis.target_index(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
         let policy = *self.policies.get(&plan.policy).ok_or(PlanRefusal::UnknownPolicy)?;
         let now = self.agreed.now().ok_or(PlanRefusal::Late)?; // FOLD-P3
-        let target = self.genesis.targets.get(place).ok_or(PlanRefusal::UnknownTarget)?;
+        let target = self.genesis.targets.get(index).ok_or(PlanRefusal::UnknownTarget)?;
         if self.genesis.rules.checks_plan_limits()
             && (plan.limits != target.kind.limits() || target.mode == TargetMode::Shadow)
         {
             return Err(PlanRefusal::OtherLimits); // FOLD-F6
         }
-        let permit = self.operations.target(place).ok_or(PlanRefusal::UnknownTarget)?;
+        let permit = self.operations.target(index).ok_or(PlanRefusal::UnknownTarget)?;
         if permit.is_stopped() {
             return Err(PlanRefusal::Stopped); // FOLD-O7
         }
@@ -81,12 +81,12 @@ impl ReplicatedState {
         }
         let seen = newest_values(&self.histories)(policy); // FOLD-E3
         let (genesis, operations) = (&self.genesis, &self.operations);
-        let superseded = self.targets.log_plan(place, (policy, seen), certified, genesis, operations, now)?;
+        let superseded = self.targets.log_plan(index, (policy, seen), certified, genesis, operations, now)?;
         let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
         // FOLD-O6, FOLD-G1
-        self.operations.plan_logged(place, PlanApprovals::for_plan(plan, certified.digest(), policy));
-        self.update_resumable(place);
-        Ok((place, now, superseded))
+        self.operations.plan_logged(index, PlanApprovals::for_plan(plan, certified.digest(), policy));
+        self.update_resumable(index);
+        Ok((index, now, superseded))
     }
 
     pub(super) fn apply_receipt(&mut self, envelope: Vec<u8>, changes: &mut Vec<FoldChange>) {
@@ -98,14 +98,14 @@ impl ReplicatedState {
                 return;
             }
         };
-        let withdrawn = self.genesis.target_index(&target).filter(|place| self.targets.is_withdrawn(*place));
+        let withdrawn = self.genesis.target_index(&target).filter(|index| self.targets.is_withdrawn(*index));
         match self.log_receipt(&target, &envelope) {
             Ok((verified, turn, fact)) => {
                 let receipt = Box::new(verified.receipt().clone());
                 changes.push(FoldChange::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
                 changes.extend(fact);
-                if let Some(place) = withdrawn {
-                    self.reinstate(place, verified.receipt(), changes);
+                if let Some(index) = withdrawn {
+                    self.reinstate(index, verified.receipt(), changes);
                 }
             }
             Err(why) => changes.push(FoldChange::ReceiptRefused { target: Some(target), why }),
@@ -117,9 +117,9 @@ impl ReplicatedState {
         id: &TargetId,
         envelope: &[u8],
     ) -> Result<(VerifiedReceipt, ReceiptOrder, Option<FoldChange>), ReceiptRefusal> {
-        let place = self.genesis.target_index(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
-        let target = self.genesis.targets.get(place).ok_or(ReceiptRefusal::UnknownTarget)?;
-        let permit = self.operations.target(place).ok_or(ReceiptRefusal::UnknownTarget)?;
+        let index = self.genesis.target_index(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
+        let target = self.genesis.targets.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
+        let permit = self.operations.target(index).ok_or(ReceiptRefusal::UnknownTarget)?;
         let verified = VerifiedReceipt::verify_of_any(envelope, permit.agents(), self.committee.cluster())
             .map_err(|error| match error {
                 ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => ReceiptRefusal::UnboundKey(key),
@@ -129,21 +129,21 @@ impl ReplicatedState {
                 | ReceiptError::WrongCluster { .. }) => ReceiptRefusal::NotVerified(other.to_string()),
             })?; // FOLD-A1
         let receipt = verified.receipt();
-        self.targets.check_receipt(place, target, receipt)?; // FOLD-A1, FOLD-A2
+        self.targets.check_receipt(index, target, receipt)?; // FOLD-A1, FOLD-A2
         let digest = verified.digest();
-        if self.targets.has_recent_receipt(place, digest) {
+        if self.targets.has_recent_receipt(index, digest) {
             return Err(ReceiptRefusal::Replayed); // FOLD-A3
         }
-        let taken = self.operations.take_receipt_counter(place, verified.signer(), receipt.counter);
+        let taken = self.operations.take_receipt_counter(index, verified.signer(), receipt.counter);
         let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
-        let fact = (turn == ReceiptOrder::Newest).then(|| self.observe_receipt(place, receipt)).flatten();
-        let is_applied = self.targets.log_receipt(place, receipt, digest, turn); // FOLD-A4
+        let fact = (turn == ReceiptOrder::Newest).then(|| self.observe_receipt(index, receipt)).flatten();
+        let is_applied = self.targets.log_receipt(index, receipt, digest, turn); // FOLD-A4
         if let Some(now) = self.agreed.now() {
             if is_applied {
                 // FOLD-E10
-                self.targets.postpone_evaluation(place, now, &self.genesis, newest_values(&self.histories));
+                self.targets.postpone_evaluation(index, now, &self.genesis, newest_values(&self.histories));
             }
-            self.targets.update_changing(place, &self.genesis, &self.operations, now);
+            self.targets.update_changing(index, &self.genesis, &self.operations, now);
         }
         Ok((verified, turn, fact))
     }

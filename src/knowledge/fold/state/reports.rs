@@ -144,15 +144,15 @@ impl ReplicatedState {
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
         let indicators = self.genesis.indicators().zip(increase_modes(&self.genesis.policies));
         let readings =
-            indicators.zip(&mut self.histories).enumerate().map(|(place, ((indicator, rises), memory))| {
+            indicators.zip(&mut self.histories).enumerate().map(|(index, ((indicator, rises), memory))| {
                 let mut merged = counted.merge_indicator(indicator, rises);
                 if let Some(Policy { condition: Condition::Inactivity { .. }, .. }) =
-                    self.genesis.policies.get(place)
+                    self.genesis.policies.get(index)
                 {
                     merged = require_progress(merged); // FOLD-R8
                 }
                 let merged =
-                    self.sliding_counts.count(&self.genesis, place, (closing.window, finality), merged);
+                    self.sliding_counts.count(&self.genesis, index, (closing.window, finality), merged);
                 memory.read(
                     closing.window,
                     finality,
@@ -187,10 +187,10 @@ impl ReplicatedState {
     /// (MERGE-8).
     fn per_report_values(&self, counted: &CountedReports<'_>) -> BTreeMap<usize, PerReportValues> {
         let policies = self.genesis.policies.iter().enumerate();
-        let compared = policies.filter_map(|(place, policy)| match &policy.condition {
+        let compared = policies.filter_map(|(index, policy)| match &policy.condition {
             Condition::Expression { others, .. } if !others.is_empty() => {
                 let compared: Vec<_> = std::iter::once(&policy.indicator).chain(others).collect();
-                Some((place, counted.by_report(&compared)?))
+                Some((index, counted.by_report(&compared)?))
             }
             Condition::Expression { .. }
             | Condition::Threshold { .. }

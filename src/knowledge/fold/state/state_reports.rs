@@ -19,8 +19,8 @@ use quorate_types::{Digest, TargetId, UnixMillis};
 impl ReplicatedState {
     /// Returns the cluster's current view of the target at this index.
     #[must_use]
-    pub fn belief(&self, place: usize) -> Option<Belief> {
-        self.targets.belief(place)
+    pub fn belief(&self, index: usize) -> Option<Belief> {
+        self.targets.belief(index)
     }
 
     /// Returns the halted templates, by name.
@@ -45,30 +45,30 @@ impl ReplicatedState {
         }
         let digest = Digest::of(verified.envelope().unverified_body());
         for (target, observation) in &verified.report().targets {
-            let is_bound = |place: &usize| {
-                self.operations.target(*place).is_some_and(|it| it.is_bound(verified.signer()))
+            let is_bound = |index: &usize| {
+                self.operations.target(*index).is_some_and(|it| it.is_bound(verified.signer()))
             };
-            if let Some(place) = self.genesis.target_index(target).filter(is_bound) {
-                changes.extend(self.targets.observe(place, (observation, digest), &self.genesis, now));
-                self.update_resumable(place);
+            if let Some(index) = self.genesis.target_index(target).filter(is_bound) {
+                changes.extend(self.targets.observe(index, (observation, digest), &self.genesis, now));
+                self.update_resumable(index);
             }
         }
     }
 
     /// Applies the state that a receipt reports as an observation of the target (FOLD-S2).
-    pub(super) fn observe_receipt(&mut self, place: usize, receipt: &Receipt) -> Option<FoldChange> {
+    pub(super) fn observe_receipt(&mut self, index: usize, receipt: &Receipt) -> Option<FoldChange> {
         let now = self.agreed.now().filter(|_| self.genesis.rules.observes_targets())?;
-        let fact = self.targets.observe_receipt(place, receipt, &self.genesis, now);
-        self.update_resumable(place);
+        let fact = self.targets.observe_receipt(index, receipt, &self.genesis, now);
+        self.update_resumable(index);
         fact
     }
 
     /// Handles a receipt for a target whose newest plan was withdrawn. If the plan was applied, makes it
     /// valid again and starts a new head (FOLD-S7).
-    pub(super) fn reinstate(&mut self, place: usize, receipt: &Receipt, changes: &mut Vec<FoldChange>) {
-        let is_applied = !self.targets.is_withdrawn(place) && receipt.outcome == (ReceiptOutcome::Applied {});
-        if is_applied && self.operations.reinstate(place, receipt.seq) {
-            self.renew_head(place / SHARD_TARGETS, changes);
+    pub(super) fn reinstate(&mut self, index: usize, receipt: &Receipt, changes: &mut Vec<FoldChange>) {
+        let is_applied = !self.targets.is_withdrawn(index) && receipt.outcome == (ReceiptOutcome::Applied {});
+        if is_applied && self.operations.reinstate(index, receipt.seq) {
+            self.renew_head(index / SHARD_TARGETS, changes);
         }
     }
 
@@ -78,7 +78,7 @@ impl ReplicatedState {
             return;
         }
         let withdrawn = self.targets.withdraw_unanswered(&self.genesis, &mut self.operations, now);
-        let shards: BTreeSet<usize> = withdrawn.iter().map(|(place, _)| place / SHARD_TARGETS).collect();
+        let shards: BTreeSet<usize> = withdrawn.iter().map(|(index, _)| index / SHARD_TARGETS).collect();
         changes.extend(withdrawn.into_iter().map(|(_, change)| change));
         for shard in shards {
             self.renew_head(shard, changes);
@@ -89,22 +89,22 @@ impl ReplicatedState {
 
     /// Clears the failures and halts of the targets at these indexes after an operator has resumed them
     /// (FOLD-E6, FOLD-S10).
-    pub(super) fn resume(&mut self, places: &BTreeSet<usize>) {
-        for place in places {
-            self.targets.clear_on_resume(*place);
-            self.targets.clear_halts(&self.genesis.targets[*place].id);
+    pub(super) fn resume(&mut self, indices: &BTreeSet<usize>) {
+        for index in indices {
+            self.targets.clear_on_resume(*index);
+            self.targets.clear_halts(&self.genesis.targets[*index].id);
         }
         self.operations.resumable = self.targets.resumable(&self.genesis);
     }
 
     /// Updates whether the target at this index is in the set of targets that need a resume (FOLD-S10).
-    pub(super) fn update_resumable(&mut self, place: usize) {
+    pub(super) fn update_resumable(&mut self, index: usize) {
         let is_named =
-            || self.halts().values().any(|halt| halt.targets.contains(&self.genesis.targets[place].id));
-        if self.targets.needs_resume(place) || is_named() {
-            self.operations.resumable.insert(place);
+            || self.halts().values().any(|halt| halt.targets.contains(&self.genesis.targets[index].id));
+        if self.targets.needs_resume(index) || is_named() {
+            self.operations.resumable.insert(index);
         } else {
-            self.operations.resumable.remove(&place);
+            self.operations.resumable.remove(&index);
         }
     }
 

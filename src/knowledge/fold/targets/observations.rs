@@ -43,12 +43,12 @@ impl TargetTable {
         Ok(())
     }
 
-    pub(in crate::fold) fn belief(&self, place: usize) -> Option<Belief> {
-        self.records.get(place).map(super::TargetRecord::belief)
+    pub(in crate::fold) fn belief(&self, index: usize) -> Option<Belief> {
+        self.records.get(index).map(super::TargetRecord::belief)
     }
 
-    pub(in crate::fold) fn is_withdrawn(&self, place: usize) -> bool {
-        self.records.get(place).is_some_and(|record| record.tracking.withdrawal.is_some())
+    pub(in crate::fold) fn is_withdrawn(&self, index: usize) -> bool {
+        self.records.get(index).is_some_and(|record| record.tracking.withdrawal.is_some())
     }
 
     pub(in crate::fold) const fn halts(&self) -> &BTreeMap<String, TemplateHalt> {
@@ -58,12 +58,12 @@ impl TargetTable {
     /// Applies one observation from the state report whose digest is `report` (FOLD-S2).
     pub(in crate::fold) fn observe(
         &mut self,
-        place: usize,
+        index: usize,
         (observation, report): (&TargetObservation, Digest),
         genesis: &Genesis,
         now: UnixMillis,
     ) -> Option<FoldChange> {
-        let (record, target) = self.records.get_mut(place).zip(genesis.targets.get(place))?;
+        let (record, target) = self.records.get_mut(index).zip(genesis.targets.get(index))?;
         if !record.belief().is_news(&target.kind, observation) {
             return None;
         }
@@ -86,12 +86,12 @@ impl TargetTable {
     /// receipt with the newest counter of its key.
     pub(in crate::fold) fn observe_receipt(
         &mut self,
-        place: usize,
+        index: usize,
         receipt: &Receipt,
         genesis: &Genesis,
         now: UnixMillis,
     ) -> Option<FoldChange> {
-        let record = self.records.get_mut(place).filter(|record| receipt.seq >= record.reported)?;
+        let record = self.records.get_mut(index).filter(|record| receipt.seq >= record.reported)?;
         let ManualChange { fact, setback_for } =
             record.track_receipt(receipt, ObservationTime::new(now, receipt.at, genesis), genesis)?;
         if let Some(policy) = setback_for {
@@ -109,12 +109,12 @@ impl TargetTable {
         now: UnixMillis,
     ) -> Vec<(usize, FoldChange)> {
         let mut withdrawn = Vec::new();
-        for (place, target) in genesis.present_targets() {
-            let Some(record) = self.records.get_mut(place) else { continue };
-            if record.track_unanswered(operations.target(place), now, genesis) {
-                operations.withdraw(place);
+        for (index, target) in genesis.present_targets() {
+            let Some(record) = self.records.get_mut(index) else { continue };
+            if record.track_unanswered(operations.target(index), now, genesis) {
+                operations.withdraw(index);
                 withdrawn
-                    .push((place, change(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq))));
+                    .push((index, change(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq))));
             }
         }
         withdrawn
@@ -124,8 +124,8 @@ impl TargetTable {
     pub(in crate::fold) fn halt_templates(&mut self, genesis: &Genesis, now: UnixMillis) -> Vec<FoldChange> {
         let changed = |template: &Template| {
             let instances = genesis.policies[template.places.clone()].iter().zip(&template.targets);
-            let has_changed = |(policy, place): &(&Policy, &usize)| {
-                let mut plans = self.records[**place].state.recent_plans.iter();
+            let has_changed = |(policy, index): &(&Policy, &usize)| {
+                let mut plans = self.records[**index].state.recent_plans.iter();
                 plans.any(|plan| {
                     plan.applied && plan.policy == policy.name && now.since(plan.at) < PLAN_HISTORY_RETENTION
                 })
@@ -151,13 +151,13 @@ impl TargetTable {
     pub(in crate::fold) fn resumable(&self, genesis: &Genesis) -> BTreeSet<usize> {
         let own = self.records.iter().enumerate().filter(|(_, record)| record.tracking.needs_resume());
         let named = self.setbacks.halts.values().flat_map(|halt| &halt.targets);
-        own.map(|(place, _)| place).chain(named.filter_map(|target| genesis.target_index(target))).collect()
+        own.map(|(index, _)| index).chain(named.filter_map(|target| genesis.target_index(target))).collect()
     }
 
-    /// Returns whether the target at index `place` is in backoff or contested by repeated manual changes
+    /// Returns whether the target at index `index` is in backoff or contested by repeated manual changes
     /// (FOLD-S10).
-    pub(in crate::fold) fn needs_resume(&self, place: usize) -> bool {
-        self.records.get(place).is_some_and(|record| record.tracking.needs_resume())
+    pub(in crate::fold) fn needs_resume(&self, index: usize) -> bool {
+        self.records.get(index).is_some_and(|record| record.tracking.needs_resume())
     }
 
     /// Returns the conditions that restrict planning: per-target restraints, halted templates, and events
@@ -166,8 +166,8 @@ impl TargetTable {
         if !genesis.rules.observes_targets() {
             return Restraints::default();
         }
-        let tracked = genesis.present_targets().filter_map(|(place, target)| {
-            let restraints = self.records.get(place)?.restraints();
+        let tracked = genesis.present_targets().filter_map(|(index, target)| {
+            let restraints = self.records.get(index)?.restraints();
             (restraints != TargetRestraints::default()).then(|| (target.id.clone(), restraints))
         });
         let answered_until = |policy: &Policy| {

@@ -67,8 +67,8 @@ impl FoldHarness {
 
     /// Returns the digest of a target's newest plan.
     fn newest_digest(&self, target: &str) -> Digest {
-        let place = self.state.genesis().target_index(&target_id(target)).expect("the target exists");
-        self.state.target(place).expect("the target exists").newest_plan
+        let index = self.state.genesis().target_index(&target_id(target)).expect("the target exists");
+        self.state.target(index).expect("the target exists").newest_plan
     }
 
     fn pool(&mut self, window: u64) -> TargetState {

@@ -101,7 +101,7 @@ impl FoldHarness {
 
     pub(super) fn modes(&self) -> [Mode; 2] {
         [0, 1]
-            .map(|place| self.state.operations().target(place).expect("the target is in the genesis").mode())
+            .map(|index| self.state.operations().target(index).expect("the target is in the genesis").mode())
     }
 
     /// Closes windows until the cycle number reaches `cycle`.
@@ -483,8 +483,8 @@ fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
         unbind: unbind.map(|key| key.public().id()),
     };
     let bound = |replicas: &FoldHarness, key: &SecretKey| {
-        [0, 1].map(|place| {
-            replicas.state.operations().target(place).is_some_and(|permit| permit.is_bound(key.public().id()))
+        [0, 1].map(|index| {
+            replicas.state.operations().target(index).is_some_and(|permit| permit.is_bound(key.public().id()))
         })
     };
     let mut two_owners = FoldHarness::started(4);

@@ -157,7 +157,7 @@ proptest! {
 
     #[test]
     fn a_flipped_bit_in_a_command_never_panics_and_closes_nothing(
-        place in any::<proptest::sample::Index>(), bit in 0..8_u32, which in 0..3_usize,
+        index in any::<proptest::sample::Index>(), bit in 0..8_u32, which in 0..3_usize,
     ) {
         let mut replicas = FoldHarness::started(1);
         let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
@@ -168,10 +168,10 @@ proptest! {
             _ => ControlCommand::Certified { envelope: replicas.certify(&plan, 1) },
         };
         let mut encoded = command.encode();
-        let place = place.index(encoded.head.len() + encoded.body.len());
-        let byte = match place.checked_sub(encoded.head.len()) {
-            None => &mut encoded.head[place],
-            Some(place) => &mut encoded.body[place],
+        let index = index.index(encoded.head.len() + encoded.body.len());
+        let byte = match index.checked_sub(encoded.head.len()) {
+            None => &mut encoded.head[index],
+            Some(index) => &mut encoded.body[index],
         };
         *byte ^= 1 << bit;
         let applied = replicas.state.apply(&encoded.head, &SharedBody::of(&encoded.body));

@@ -187,11 +187,11 @@ proptest! {
 
     #[test]
     fn corrupted_bytes_are_refused_or_are_the_canonical_encoding_of_a_state(
-        place in any::<proptest::sample::Index>(), byte in any::<u8>(),
+        index in any::<proptest::sample::Index>(), byte in any::<u8>(),
     ) {
         let mut bytes = encode_state(&populated().state);
-        let place = place.index(bytes.len());
-        bytes[place] = byte;
+        let index = index.index(bytes.len());
+        bytes[index] = byte;
         if let Ok(state) = restore(&bytes) {
             prop_assert_eq!(encode_state(&state), bytes);
         }

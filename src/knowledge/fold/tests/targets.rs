@@ -162,8 +162,8 @@ fn a_removed_target_leaves_its_slot_empty_and_regains_it_when_added_again() {
     let back = change_targets(&replicas.state, |targets| targets[1] = genesis().targets[1].clone());
     replicas.submit_request(ANA, 5, back.clone());
     replicas.submit_request(BEA, 2, back);
-    let place = replicas.state.genesis().target_index(&target_id("pool"));
-    assert_eq!(place, Some(1), "the target regains its slot");
+    let index = replicas.state.genesis().target_index(&target_id("pool"));
+    assert_eq!(index, Some(1), "the target regains its slot");
     assert_eq!(
         replicas.state.newest_seq(&target_id("pool")),
         Some(first.seq),

@@ -125,7 +125,7 @@ fn pooled_statistic(statistic: Statistic, seen: &[RawSamples]) -> Option<(Quanti
         // Find the bucket that contains the value. The first bucket has no lower bound.
         let bucket =
             BOUNDS.iter().position(|bound| f64::from(value) <= *bound).expect("values lie below the last");
-        let bound = |place: usize| Quantity::from_f64(BOUNDS[place]).expect("it is small");
+        let bound = |index: usize| Quantity::from_f64(BOUNDS[index]).expect("it is small");
         Some((
             bucket.checked_sub(1).map_or(Quantity::ZERO.minus(quorate_documents::finding::UNBOUNDED), bound),
             bound(bucket),
@@ -241,8 +241,8 @@ impl MergeScenario {
 
 fn cases() -> impl Strategy<Value = MergeScenario> {
     (0..SIZES.len())
-        .prop_flat_map(|place| {
-            let (n, faults, quorum) = SIZES[place];
+        .prop_flat_map(|index| {
+            let (n, faults, quorum) = SIZES[index];
             (Just((n, faults)), quorum..=n, 0..=faults)
         })
         .prop_flat_map(|((n, faults), counted, wrong)| {
@@ -369,12 +369,12 @@ proptest! {
     #[test]
     fn neither_the_order_of_reports_nor_how_they_are_grouped_matters(
         (case, order) in cases().prop_flat_map(|case| {
-            let places: Vec<usize> = (0..case.honest.len() + case.wrong.len()).collect();
-            (Just(case), Just(places).prop_shuffle())
+            let indices: Vec<usize> = (0..case.honest.len() + case.wrong.len()).collect();
+            (Just(case), Just(indices).prop_shuffle())
         }),
     ) {
         let reports = case.reports();
-        let shuffled: Vec<WindowSummary> = order.iter().map(|place| reports[*place].clone()).collect();
+        let shuffled: Vec<WindowSummary> = order.iter().map(|index| reports[*index].clone()).collect();
         let mut grouped: Vec<ReportGroup<'_>> = Vec::new();
         for summary in &shuffled {
             match grouped.iter_mut().find(|weighted| weighted.summary == summary) {

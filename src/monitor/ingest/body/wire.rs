@@ -169,14 +169,14 @@ impl<'a> FieldReader<'a> {
     #[inline(never)]
     fn long_varint(&mut self) -> Result<u64, ProtobufError> {
         let mut number = 0;
-        for (place, byte) in self.0.iter().enumerate().take(10) {
+        for (index, byte) in self.0.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7f);
-            if place == 9 && bits > 1 {
+            if index == 9 && bits > 1 {
                 return Err(ProtobufError::LongVarint);
             }
-            number |= bits << (7 * place);
+            number |= bits << (7 * index);
             if byte & 0x80 == 0 {
-                self.0 = &self.0[place + 1..];
+                self.0 = &self.0[index + 1..];
                 return Ok(number);
             }
         }

@@ -86,8 +86,8 @@ struct DecodeQueue {
 }
 
 impl DecodeQueue {
-    fn new(places: usize, workers: usize) -> Self {
-        Self { permits: PermitPool::new(places), workers: Arc::new(Semaphore::new(workers)) }
+    fn new(indices: usize, workers: usize) -> Self {
+        Self { permits: PermitPool::new(indices), workers: Arc::new(Semaphore::new(workers)) }
     }
 
     /// Acquires a queue permit or fails immediately, then waits for a worker.
@@ -95,9 +95,9 @@ impl DecodeQueue {
         &self,
         by: Option<&AllowedSources>,
     ) -> Result<(QuotaPermit, OwnedSemaphorePermit), DecodeFailure> {
-        let place = self.permits.of(by).try_acquire(1).ok_or(DecodeFailure::Overloaded)?;
+        let index = self.permits.of(by).try_acquire(1).ok_or(DecodeFailure::Overloaded)?;
         let worker = Arc::clone(&self.workers).acquire_owned().await;
-        Ok((place, worker.map_err(|_| DecodeFailure::Overloaded)?))
+        Ok((index, worker.map_err(|_| DecodeFailure::Overloaded)?))
     }
 }
 

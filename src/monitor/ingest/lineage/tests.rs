@@ -74,8 +74,8 @@ async fn events_count_ten_seconds_after_their_time_and_give_the_same_bytes_in_an
     let arrivals: [(u64, &[usize], _); 4] =
         [(10, &[3], None), (20, &[2, 0, 3], Some(0)), (30, &[1, 0], Some(2)), (40, &[1], Some(0))];
     for (second, arriving, expected) in arrivals {
-        for place in arriving {
-            post(&other, &events[*place], None).await;
+        for index in arriving {
+            post(&other, &events[*index], None).await;
         }
         let closed = one.close(ending_at(second)).await.expect("it is open");
         assert_eq!(writers(&closed), expected, "at {second} s");

@@ -412,8 +412,8 @@ fn labels_are_validated_as_in_prometheus() {
     let taken = flawed(&[("b", "2"), ("empty", ""), ("job", "etl"), ("__name__", "m"), ("a", "1")]);
     assert_eq!(points(&decoded(&taken).expect("it is well-formed"))[0].0, own);
     let mut not_text = flawed(&[("__name__", "m"), ("a", "12")]);
-    let place = not_text.windows(2).position(|two| two == b"12").expect("it is there");
-    not_text[place] = 0xff;
+    let index = not_text.windows(2).position(|two| two == b"12").expect("it is there");
+    not_text[index] = 0xff;
     for refused in [
         flawed(&[("__name__", "m"), ("a", "1"), ("a", "2")]),
         flawed(&[("__name__", "m"), ("", "1")]),

@@ -40,13 +40,13 @@ fn no_more_targets_change_at_once_than_policy_and_cluster_allow() {
     for (what, own, cluster, changing, expected) in rows {
         let genesis = pools(own, cluster);
         let mut snapshot = snapshot(&genesis);
-        for (place, state) in snapshot.targets.values_mut().enumerate() {
-            state.changing_until = changing.contains(&place).then_some(NOW);
+        for (index, state) in snapshot.targets.values_mut().enumerate() {
+            state.changing_until = changing.contains(&index).then_some(NOW);
         }
         let findings = ["p0", "p1", "p2", "p3"].map(|name| finding(name, Symptom::Threshold));
         let planned = plan(&snapshot, &findings);
         let reached: Vec<&str> = planned.plans.iter().map(|plan| plan.target.as_str()).collect();
-        let expected: Vec<String> = expected.iter().map(|place| format!("p{place}")).collect();
+        let expected: Vec<String> = expected.iter().map(|index| format!("p{index}")).collect();
         assert_eq!(reached, expected, "{what}");
         for decision in decisions(planned) {
             let held = matches!(decision, PolicyDecision::Held { why: HoldReason::TooManyChanging { .. } });

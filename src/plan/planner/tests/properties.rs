@@ -241,16 +241,16 @@ fn make_valid(mut genesis: Genesis) -> Genesis {
             TargetKind::Switch { .. } | TargetKind::Notice | TargetKind::Removed => {}
         }
     }
-    for place in 0..genesis.policies.len() {
-        let policy = &mut genesis.policies[place];
+    for index in 0..genesis.policies.len() {
+        let policy = &mut genesis.policies[index];
         if let Some(action) = &mut policy.action {
             action.cooldown = action.cooldown.min(PLAN_HISTORY_RETENTION);
             action.expiry = action.expiry.clamp(Millis::new(1), LONGEST_EXPIRY);
             action.verify_within = action.verify_within.max(Millis::new(1));
         }
-        let alone = Genesis { policies: vec![genesis.policies[place].clone()], ..genesis.clone() };
+        let alone = Genesis { policies: vec![genesis.policies[index].clone()], ..genesis.clone() };
         if alone.check().is_err() {
-            genesis.policies[place].action = None;
+            genesis.policies[index].action = None;
         }
     }
     genesis.check().expect("the genesis is now valid");

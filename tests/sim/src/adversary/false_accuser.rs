@@ -141,10 +141,10 @@ impl ByzantineBehaviour for FalseAccuser {
         };
         if let Some(evidence) = evidence {
             self.remaining_accusations -= 1;
-            let place = u16::try_from(self.stream.below(MAX_SIGNATURE_INDEX)).unwrap_or(0);
+            let index = u16::try_from(self.stream.below(MAX_SIGNATURE_INDEX)).unwrap_or(0);
             let command = match evidence {
                 Evidence::Contradiction { .. } => ControlCommand::Evidence(evidence),
-                Evidence::InvalidCertificate { .. } => ControlCommand::EvidenceAt { evidence, place },
+                Evidence::InvalidCertificate { .. } => ControlCommand::EvidenceAt { evidence, place: index },
             };
             let encoded = command.encode();
             let command = Command::new(encoded.head, encoded.body).expect("it is small");

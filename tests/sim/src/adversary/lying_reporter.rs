@@ -83,8 +83,8 @@ impl LyingReporter {
             Envelope::new(document_type, body, vec![(key.public().id(), signature)]).to_json()
         } else {
             let mut bytes = envelope.to_vec();
-            let place = self.stream.index(bytes.len());
-            bytes[place] ^= 1 << self.stream.below(8);
+            let index = self.stream.index(bytes.len());
+            bytes[index] ^= 1 << self.stream.below(8);
             bytes
         };
         let command = if self.stream.chance(500) {

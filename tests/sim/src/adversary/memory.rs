@@ -77,7 +77,7 @@ impl MessageHistory {
     /// Returns a random vote from the history.
     pub(super) fn any_vote(&self, stream: &mut Stream) -> Option<Vote> {
         let votes = self.votes().count();
-        (votes > 0).then(|| stream.index(votes)).and_then(|place| self.votes().nth(place)).cloned()
+        (votes > 0).then(|| stream.index(votes)).and_then(|index| self.votes().nth(index)).cloned()
     }
 
     /// Collects the received votes for the same block and view as `like`, one per voter, sorted by voter.

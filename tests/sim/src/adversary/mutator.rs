@@ -49,8 +49,8 @@ impl Mutator {
         let bytes = borsh::to_vec(message).expect("writing to memory does not fail");
         (0..TRIES).find_map(|_| {
             let mut changed = bytes.clone();
-            let place = self.stream.index(changed.len());
-            changed[place] ^= 1 << self.stream.below(8);
+            let index = self.stream.index(changed.len());
+            changed[index] ^= 1 << self.stream.below(8);
             borsh::from_slice(&changed).ok().filter(|mutated| mutated != message)
         })
     }

@@ -50,8 +50,8 @@ impl Replayer {
             if self.commands.len() < MAX_STORED_COMMANDS {
                 self.commands.push(command.clone());
             } else {
-                let place = self.stream.index(MAX_STORED_COMMANDS);
-                self.commands[place] = command.clone();
+                let index = self.stream.index(MAX_STORED_COMMANDS);
+                self.commands[index] = command.clone();
             }
         }
     }
@@ -129,13 +129,13 @@ impl Replayer {
     }
 
     fn sign_with_wrong_domain(&mut self, mut bytes: Vec<u8>) -> Signature {
-        let place = match self.stream.below(4) {
+        let index = match self.stream.below(4) {
             0 => statements::KIND_AT,
             1 => statements::CLUSTER_AT,
             2 => statements::EPOCH_AT,
             _ => statements::PROTOCOL_AT,
         };
-        bytes[place] ^= 1;
+        bytes[index] ^= 1;
         self.signer.config.key.sign(&bytes)
     }
 

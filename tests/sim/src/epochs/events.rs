@@ -90,18 +90,18 @@ impl EpochSimulation {
 
     fn connect(&mut self, epoch: u64, at: u8, peer: u8) -> Result<(), String> {
         let root = self.actual_roots.of(Epoch::new(epoch)).cloned();
-        let place = root.and_then(|root| root.committee().index_of(public(peer)));
-        let (place, now_ms) =
-            (place.ok_or("a connection came from a replica outside the committee")?, self.now_ms);
+        let index = root.and_then(|root| root.committee().index_of(public(peer)));
+        let (index, now_ms) =
+            (index.ok_or("a connection came from a replica outside the committee")?, self.now_ms);
         if self.is_byzantine(at) {
             let part = self.traitor.as_mut().and_then(|traitor| traitor.adversary_in(epoch));
-            part.into_iter().for_each(|part| part.connected(now_ms, place));
+            part.into_iter().for_each(|part| part.connected(now_ms, index));
         } else if self.members.get(&at).is_some_and(|member| member.epoch() > epoch) {
             self.push(5, EpochEvent::SendEndProof { by: at, to: peer });
         } else if self.members.get(&at).is_some_and(|member| member.epoch() == epoch)
             && let Some(node) = self.node(at)
         {
-            node.connected(now_ms, place).map_err(|error| error.to_string())?;
+            node.connected(now_ms, index).map_err(|error| error.to_string())?;
         }
         self.drain_outputs(at)
     }
@@ -112,14 +112,14 @@ impl EpochSimulation {
             .of(Epoch::new(epoch))
             .cloned()
             .ok_or("a message belongs to an unknown epoch")?;
-        let place = |who: u8| {
+        let index = |who: u8| {
             root.committee()
                 .index_of(public(who))
                 .ok_or("a message's sender or recipient is not in the committee")
         };
-        let (places, now_ms) = ((place(from)?, place(to)?), self.now_ms);
+        let (indices, now_ms) = ((index(from)?, index(to)?), self.now_ms);
         if self.is_byzantine(to) {
-            let letter = SimMessage { from: places.0, to: places.1, words, mark: None };
+            let letter = SimMessage { from: indices.0, to: indices.1, words, mark: None };
             let part = self.traitor.as_mut().and_then(|traitor| traitor.adversary_in(epoch));
             part.into_iter().for_each(|part| part.receive(now_ms, letter.clone()));
             return self.drain_outputs(to);
@@ -142,7 +142,7 @@ impl EpochSimulation {
         };
         let is_traitor = self.is_byzantine(from);
         let Some(node) = self.node(to) else { return Ok(()) };
-        if let Err(refused) = node.handle(now_ms, Input::Message { from: places.0, message })
+        if let Err(refused) = node.handle(now_ms, Input::Message { from: indices.0, message })
             && refused.is_unsound()
             && !is_traitor
         {

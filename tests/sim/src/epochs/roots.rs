@@ -27,14 +27,14 @@ pub(super) fn public(member: u8) -> &'static PublicKey {
 }
 
 /// Returns the ID of the member at a replica index of a root.
-pub(super) fn member_at(root: &VerifiedRoot, place: ReplicaIndex) -> Option<u8> {
-    let there = root.committee().key(place)?;
+pub(super) fn member_at(root: &VerifiedRoot, index: ReplicaIndex) -> Option<u8> {
+    let there = root.committee().key(index)?;
     (0..).zip(&*PUBLIC_KEYS).find(|(_, key)| *key == there).map(|(member, _)| member)
 }
 
 /// Returns the member IDs in the order of the root.
 pub(super) fn members_of(root: &VerifiedRoot) -> Vec<u8> {
-    root.committee().replicas().filter_map(|place| member_at(root, place)).collect()
+    root.committee().replicas().filter_map(|index| member_at(root, index)).collect()
 }
 
 /// Builds the root of the first epoch with the given members.

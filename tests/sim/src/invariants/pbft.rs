@@ -45,7 +45,7 @@ impl Invariants {
                     replica,
                     prepare,
                     "prepare",
-                    |output| &mut output.pbft.prepares,
+                    |sent| &mut sent.pbft.prepares,
                     disk,
                 );
             }
@@ -55,14 +55,14 @@ impl Invariants {
                     replica,
                     vote,
                     "prepare",
-                    |output| &mut output.pbft.prepares,
+                    |sent| &mut sent.pbft.prepares,
                     disk,
                 );
             }
             PbftMessage::Commit(vote) => {
                 let slot = (vote.view, vote.height);
                 let prepared =
-                    self.is_sent_by_quorum(|output| output.pbft.prepares.get(&slot) == Some(&vote.block));
+                    self.is_sent_by_quorum(|sent| sent.pbft.prepares.get(&slot) == Some(&vote.block));
                 self.require(prepared, || {
                     format!("{replica} sent a commit vote for {slot:?}, which no quorum has prepared")
                 });
@@ -70,10 +70,10 @@ impl Invariants {
                     replica,
                     vote,
                     "commit",
-                    |output| &mut output.pbft.commits,
+                    |sent| &mut sent.pbft.commits,
                     disk,
                 );
-                if self.is_sent_by_quorum(|output| output.pbft.commits.get(&slot) == Some(&vote.block))
+                if self.is_sent_by_quorum(|sent| sent.pbft.commits.get(&slot) == Some(&vote.block))
                     && let Some(block) = self.blocks.get(&vote.block).cloned()
                 {
                     self.mark_committable(&block);
@@ -97,7 +97,7 @@ impl Invariants {
     /// does not conflict with a block decided in an earlier view.
     fn invariant_view_requested_by_quorum(&mut self, replica: ReplicaIndex, prepare: &Vote) {
         let Vote { view, height, block, .. } = prepare;
-        let asked = |output: &SentMessages| output.pbft.changes.contains_key(view);
+        let asked = |sent: &SentMessages| sent.pbft.changes.contains_key(view);
         let begun = *view == View::new(1) || self.is_sent_by_quorum(asked);
         self.require(begun, || format!("{replica} voted in view {view}, which no quorum requested"));
         let decided =
@@ -116,9 +116,9 @@ impl Invariants {
         disk: &SimDisk,
     ) {
         let slot = (vote.view, vote.height);
-        let output = self.sent.entry(replica).or_default();
-        let left = output.pbft.latest_view_change();
-        let votes = of(output);
+        let sent = self.sent.entry(replica).or_default();
+        let left = sent.pbft.latest_view_change();
+        let votes = of(sent);
         let before = votes.insert(slot, vote.block);
         let newest = votes.last_key_value().map(|(slot, _)| *slot);
         self.require(before.is_none_or(|before| before == vote.block), || {
@@ -153,9 +153,9 @@ impl Invariants {
     ) {
         let ViewChange { view, decided, prepared, sender, signature } = change;
         let digest = Digest::of_value(&(decided, prepared));
-        let output = self.sent.entry(replica).or_default();
-        let before = output.pbft.changes.insert(*view, digest);
-        let hidden = output.pbft.commits.keys().find(|(voted, height)| {
+        let sent = self.sent.entry(replica).or_default();
+        let before = sent.pbft.changes.insert(*view, digest);
+        let hidden = sent.pbft.commits.keys().find(|(voted, height)| {
             let is_named = prepared
                 .iter()
                 .any(|prepared| prepared.header.height == *height && prepared.certificate.view >= *voted);

@@ -81,9 +81,9 @@ impl Invariants {
         disk: &SimDisk,
     ) {
         let height = vote.checkpoint.height;
-        let output = self.sent.entry(replica).or_default();
-        let before = output.checkpoints.insert(height, vote.checkpoint);
-        let newest = output.checkpoints.last_key_value().map(|(newest, _)| *newest);
+        let sent = self.sent.entry(replica).or_default();
+        let before = sent.checkpoints.insert(height, vote.checkpoint);
+        let newest = sent.checkpoints.last_key_value().map(|(newest, _)| *newest);
         self.require(before.is_none_or(|before| before == vote.checkpoint), || {
             format!("{replica} signed two checkpoints for height {height}")
         });
@@ -160,8 +160,8 @@ impl Invariants {
         disk: &SimDisk,
     ) {
         let block = &proposal.block;
-        let output = self.sent.entry(replica).or_default();
-        let before = output.proposals.insert(block.view(), block.id());
+        let sent = self.sent.entry(replica).or_default();
+        let before = sent.proposals.insert(block.view(), block.id());
         self.blocks.entry(block.id()).or_insert_with(|| Arc::clone(block));
         self.require(before.is_none_or(|before| before == block.id()), || {
             format!("{replica} signed two proposals for view {}", block.view())
@@ -178,10 +178,10 @@ impl Invariants {
     fn invariant_one_durable_vote_per_view(&mut self, replica: ReplicaIndex, vote: &Vote, disk: &SimDisk) {
         let view = vote.view;
         let statement = (vote.height, vote.block);
-        let output = self.sent.entry(replica).or_default();
-        let before = output.votes.insert(view, statement);
-        let newest_vote = output.votes.last_key_value().map(|(newest, _)| *newest);
-        let newest_timeout = output.timeouts.last_key_value().map(|(newest, _)| *newest);
+        let sent = self.sent.entry(replica).or_default();
+        let before = sent.votes.insert(view, statement);
+        let newest_vote = sent.votes.last_key_value().map(|(newest, _)| *newest);
+        let newest_timeout = sent.timeouts.last_key_value().map(|(newest, _)| *newest);
         self.require(before.is_none_or(|before| before == statement), || {
             format!("{replica} signed two votes for view {view}")
         });
@@ -200,7 +200,7 @@ impl Invariants {
             format!("{replica} voted in view {view} for a block that was never proposed")
         });
         if let Some(block) = &block {
-            if self.is_sent_by_quorum(|output| output.votes.get(&view) == Some(&statement)) {
+            if self.is_sent_by_quorum(|sent| sent.votes.get(&view) == Some(&statement)) {
                 self.mark_committable(block);
             }
             self.invariant_vote_justified_by_quorum(replica, view, block);
@@ -239,9 +239,9 @@ impl Invariants {
     fn invariant_vote_respects_lock(&mut self, replica: ReplicaIndex, block: &Block) {
         let justified = block.justify().view;
         let locks = self.blocks.get(&block.parent()).map_or(View::ZERO, |parent| parent.justify().view);
-        let output = self.sent.entry(replica).or_default();
-        let lock = output.lock;
-        output.lock = lock.max(locks);
+        let sent = self.sent.entry(replica).or_default();
+        let lock = sent.lock;
+        sent.lock = lock.max(locks);
         self.require(justified >= lock, || {
             format!(
                 "{replica} voted for a block whose parent certificate is from view {justified}, \
@@ -259,8 +259,8 @@ impl Invariants {
         self.invariant_certified(replica, justify);
         let before = View::new(view.number().saturating_sub(1));
         let needs_no_proof = self.committee.protocol() == Protocol::ChainedHotStuff;
-        let gave_up = |output: &SentMessages| {
-            output.timeouts.get(&before).is_some_and(|highest| needs_no_proof || *highest <= justify.view)
+        let gave_up = |sent: &SentMessages| {
+            sent.timeouts.get(&before).is_some_and(|highest| needs_no_proof || *highest <= justify.view)
         };
         let enters = justify.view == before || self.is_sent_by_quorum(gave_up);
         self.require(enters, || {
@@ -280,7 +280,7 @@ impl Invariants {
             let genesis = QuorumCertificate::genesis(&self.committee);
             (*height, *block) == (genesis.height, genesis.block)
         } else {
-            self.is_sent_by_quorum(|output| output.votes.get(view) == Some(&(*height, *block)))
+            self.is_sent_by_quorum(|sent| sent.votes.get(view) == Some(&(*height, *block)))
         };
         self.require(is_certified, || {
             format!(

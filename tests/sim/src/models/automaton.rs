@@ -339,8 +339,8 @@ impl Automaton {
         Digest::of(text.as_bytes())
     }
 
-    fn config(&self, place: u8) -> Config {
-        config(&self.committee, place)
+    fn config(&self, index: u8) -> Config {
+        config(&self.committee, index)
     }
 
     /// Returns the ID of a message, assigning one if the message is new.

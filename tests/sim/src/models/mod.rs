@@ -22,22 +22,22 @@ pub const REPLICAS: u8 = 4;
 const QUORUM: usize = 3;
 
 /// Returns the secret key of the replica at an index.
-fn key(place: u8) -> SecretKey {
-    SecretKey::from_seed(&[place + 1; 32])
+fn key(index: u8) -> SecretKey {
+    SecretKey::from_seed(&[index + 1; 32])
 }
 
 fn committee(protocol: Protocol) -> Arc<Committee> {
-    let members = (0..REPLICAS).map(|place| key(place).public()).collect();
+    let members = (0..REPLICAS).map(|index| key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"model"), Epoch::new(1), members);
     Arc::new(committee.expect("the keys are distinct").with_protocol(protocol))
 }
 
-fn config(committee: &Arc<Committee>, place: u8) -> Config {
-    Config::new(Arc::clone(committee), replica(place), key(place))
+fn config(committee: &Arc<Committee>, index: u8) -> Config {
+    Config::new(Arc::clone(committee), replica(index), key(index))
 }
 
-fn replica(place: u8) -> ReplicaIndex {
-    ReplicaIndex::new(u16::from(place))
+fn replica(index: u8) -> ReplicaIndex {
+    ReplicaIndex::new(u16::from(index))
 }
 
 fn index_of(replica: ReplicaIndex) -> u8 {

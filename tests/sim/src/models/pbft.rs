@@ -157,7 +157,7 @@ impl<'a> PbftSearch<'a> {
                 .iter()
                 .enumerate()
                 .filter(|(_, it)| statements.contains(it))
-                .map(|(place, _)| 1 << place)
+                .map(|(index, _)| 1 << index)
                 .sum()
         };
         let all = (1 << output.len()) - 1;
@@ -167,7 +167,7 @@ impl<'a> PbftSearch<'a> {
             self.check_replica(at, state, received)?;
             for delivery in &asked.0 {
                 let Some(Reaction { to, statements }) = self.react(state, *delivery) else { continue };
-                let earlier = output.iter().enumerate().filter(|(place, _)| made >> place & 1 == 1);
+                let earlier = output.iter().enumerate().filter(|(index, _)| made >> index & 1 == 1);
                 statement::check(earlier.map(|(_, it)| it).collect(), &statements)
                     .map_err(|what| format!("{at} {what}"))?;
                 let next = (to, made | bits(&statements));

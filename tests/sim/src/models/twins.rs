@@ -366,8 +366,8 @@ const fn stage(slot: Slot) -> u64 {
 
 /// Returns whether a message of this stage is delivered between two processes.
 fn passes(world: &TwinsState, stage: u64, from: usize, to: usize) -> bool {
-    let place = usize::try_from(stage).ok().and_then(|stage| stage.checked_sub(1));
-    match place.and_then(|place| world.script.get(place)) {
+    let index = usize::try_from(stage).ok().and_then(|stage| stage.checked_sub(1));
+    match index.and_then(|index| world.script.get(index)) {
         Some(partition) if stage > world.healed => partition >> from & 1 == partition >> to & 1,
         Some(_) | None => true,
     }

@@ -76,8 +76,8 @@ impl SimulatedOperator {
         now: Seconds,
     ) -> Option<(OperatorAction, &'static SecretKey)> {
         let (genesis, targets) = (state.genesis(), TargetSelection::All(AllTargets::All));
-        let is_stopped = |place| state.operations().target(place).is_some_and(TargetControls::is_stopped);
-        let has_stops = genesis.present_targets().any(|(place, _)| is_stopped(place));
+        let is_stopped = |index| state.operations().target(index).is_some_and(TargetControls::is_stopped);
+        let has_stops = genesis.present_targets().any(|(index, _)| is_stopped(index));
         let wants_stop = scenario.is_active(LoopFaultKind::Stop, now);
         if wants_stop && !has_stops {
             return Some((OperatorAction::Stop { targets, mode: StopMode::Hold }, operator_key()));
@@ -94,7 +94,7 @@ impl SimulatedOperator {
         // A target gets another owner or key only after its removal, and only its owner's operator can add
         // it.
         let is_own_step =
-            |target: &&Target| match genesis.target_index(&target.id).map(|place| &genesis.targets[place]) {
+            |target: &&Target| match genesis.target_index(&target.id).map(|index| &genesis.targets[index]) {
                 Some(known) => (&known.owner, known.agent) == (&target.owner, target.agent),
                 None => target.owner == OWNER,
             };
@@ -120,7 +120,7 @@ impl SimulatedOperator {
 /// Returns whether the status calls for a resume, whatever undid the plans has stopped, and enough of the run
 /// remains for the request to take effect.
 fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
-    let is_contested = |place| state.belief(place).is_some_and(|belief| belief.restraints.is_contested());
+    let is_contested = |index| state.belief(index).is_some_and(|belief| belief.restraints.is_contested());
     let waits_for = [
         LoopFaultKind::Controller,
         LoopFaultKind::MassUndo,
@@ -130,5 +130,5 @@ fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) 
     now + 3 * WINDOW <= RUN
         && scenario.active(now).all(|fault| !waits_for.contains(&fault.kind))
         && (!state.halts().is_empty()
-            || state.genesis().present_targets().any(|(place, _)| is_contested(place)))
+            || state.genesis().present_targets().any(|(index, _)| is_contested(index)))
 }

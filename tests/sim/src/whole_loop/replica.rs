@@ -306,13 +306,13 @@ impl ReplicaProcess {
         let genesis = state.genesis();
         for (target, observation) in &report.targets {
             let is_bound =
-                |place: &usize| state.operations().target(*place).is_some_and(|it| it.is_bound(key));
-            let Some(place) = genesis.target_index(target).filter(is_bound) else { continue };
+                |index: &usize| state.operations().target(*index).is_some_and(|it| it.is_bound(key));
+            let Some(index) = genesis.target_index(target).filter(is_bound) else { continue };
             if observation.found != TargetReadResult::Unreadable {
                 self.status.agent_seen.insert(target.clone(), now);
             }
             let is_news =
-                state.belief(place).is_some_and(|it| it.is_news(&genesis.targets[place].kind, observation));
+                state.belief(index).is_some_and(|it| it.is_news(&genesis.targets[index].kind, observation));
             if is_news && genesis.rules.observes_targets() {
                 news.push(target.clone());
             }

@@ -93,8 +93,8 @@ impl StatusBuilder {
     /// Starts the timeout within which each new target's agent must report.
     pub(super) fn expect_agents(&mut self, state: &ReplicatedState, now: Seconds) {
         let genesis = state.genesis();
-        for (place, target) in genesis.present_targets().filter(|_| genesis.rules.observes_targets()) {
-            if !self.agent_seen.contains_key(&target.id) && needs_agent(state, place) {
+        for (index, target) in genesis.present_targets().filter(|_| genesis.rules.observes_targets()) {
+            if !self.agent_seen.contains_key(&target.id) && needs_agent(state, index) {
                 self.agent_seen.insert(target.id.clone(), now);
             }
         }
@@ -104,18 +104,18 @@ impl StatusBuilder {
     fn unserved<'a>(
         &self,
         state: &'a ReplicatedState,
-        place: usize,
+        index: usize,
         now: Seconds,
     ) -> Option<UnservedTarget<'a>> {
-        let (target, agreed) = (&state.genesis().targets[place].id, state.now().unwrap_or_default());
-        let belief = state.belief(place)?;
+        let (target, agreed) = (&state.genesis().targets[index].id, state.now().unwrap_or_default());
+        let belief = state.belief(index)?;
         let fault = TargetFault::of(
             belief.unreadable_since.is_some(),
             belief.restraints.is_contested(),
             belief.restraints.backoff_until.is_some_and(|until| agreed < until),
         );
-        let may_act = state.operations().target(place)?.mode() == Mode::Act;
-        let unreported = state.unreported(place).filter(|_| may_act).map(Certified::document);
+        let may_act = state.operations().target(index)?.mode() == Mode::Act;
+        let unreported = state.unreported(index).filter(|_| may_act).map(Certified::document);
         let overdue = unreported.filter(|plan| agreed.since(plan.issued_at) > Millis::from_secs(OVERDUE));
         let unapplied = overdue.map(|plan| (plan.seq, plan.issued_at));
         let is_agent_silent = self.agent_seen.get(target).is_some_and(|seen| now >= seen + OVERDUE);
@@ -146,7 +146,7 @@ pub(super) fn read(
         (!cluster.has_quorum()).then_some(("a quorum", true)),
         replica.is_clock_off.then_some(("a correct clock", false)),
     ];
-    let unserved = genesis.present_targets().filter_map(|(place, _)| builder.unserved(state, place, now));
+    let unserved = genesis.present_targets().filter_map(|(index, _)| builder.unserved(state, index, now));
     let sources = process.monitor.sources().by_source.iter();
     let facts = HealthInputs {
         not_ready: not_ready.into_iter().flatten().collect(),
@@ -176,8 +176,8 @@ pub(super) fn read(
         .iter()
         .filter(|it| !blocked_policies::is_blind(it.by) && it.by != blocked_policies::HALTED);
     obstacles.extend(unprepared.map(|it| Obstacle::Unprepared { policy: it.policy.clone(), by: it.by }));
-    let is_stopped = |place| state.operations().target(place).is_some_and(TargetControls::is_stopped);
-    let stopped = genesis.present_targets().filter(|(place, _)| is_stopped(*place));
+    let is_stopped = |index| state.operations().target(index).is_some_and(TargetControls::is_stopped);
+    let stopped = genesis.present_targets().filter(|(index, _)| is_stopped(*index));
     obstacles.extend(stopped.map(|(_, target)| Obstacle::Stopped(target.id.clone())));
     LoopStatus {
         replica: replica.index,

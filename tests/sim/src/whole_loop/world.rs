@@ -160,12 +160,15 @@ impl LoopWorld<'_, '_> {
             let (state, key) = (process.cycle.state(), agent_key().public());
             let genesis = state.genesis();
             for (listing, target) in self.listings.iter_mut().zip(&self.targets) {
-                *listing = genesis.target_index(&target.id).map_or_else(TargetListing::default, |place| {
+                *listing = genesis.target_index(&target.id).map_or_else(TargetListing::default, |position| {
                     TargetListing {
                         is_tracked: genesis.rules == Rules::Three,
-                        is_assigned_to_agent: genesis.targets[place].owner == OWNER
-                            && genesis.targets[place].agent == key,
-                        is_stopped: state.operations().target(place).is_some_and(TargetControls::is_stopped),
+                        is_assigned_to_agent: genesis.targets[position].owner == OWNER
+                            && genesis.targets[position].agent == key,
+                        is_stopped: state
+                            .operations()
+                            .target(position)
+                            .is_some_and(TargetControls::is_stopped),
                     }
                 });
             }

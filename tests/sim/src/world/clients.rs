@@ -27,8 +27,8 @@ impl ConsensusWorld<'_> {
     }
 
     /// Submits a client's command to its replica, if that replica is up.
-    pub(super) fn submit_to_replica(&mut self, place: usize) {
-        let submitted = &mut self.submitted[place];
+    pub(super) fn submit_to_replica(&mut self, index: usize) {
+        let submitted = &mut self.submitted[index];
         let at = submitted.at;
         if let Some(Participant::Honest(node)) = self.participants.get_mut(&at)
             && node.core().is_some()

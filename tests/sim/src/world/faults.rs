@@ -226,19 +226,19 @@ impl ConsensusWorld<'_> {
             self.restart(replica);
         }
         self.note_healing();
-        for (place, one) in self.all_replicas.clone().into_iter().enumerate() {
-            for other in self.all_replicas.clone().into_iter().skip(place + 1) {
+        for (index, one) in self.all_replicas.clone().into_iter().enumerate() {
+            for other in self.all_replicas.clone().into_iter().skip(index + 1) {
                 self.link(one, other);
             }
         }
-        for place in 0..self.submitted.len() {
-            let TrackedCommand { at, incarnation, .. } = &self.submitted[place];
+        for index in 0..self.submitted.len() {
+            let TrackedCommand { at, incarnation, .. } = &self.submitted[index];
             let alive = match self.participants.get(at) {
                 Some(Participant::Honest(node)) => Some(node.incarnation()),
                 Some(Participant::Adversary(_)) | None => None,
             };
             if *incarnation != alive {
-                self.submit_to_replica(place);
+                self.submit_to_replica(index);
             }
         }
         // A command that only a replica with a damaged disk received may be lost with that disk.

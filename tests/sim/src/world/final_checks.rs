@@ -127,8 +127,8 @@ impl ConsensusWorld<'_> {
             *self.faults.entry("log not read to its end").or_default() += 1;
             return;
         }
-        for place in 0..TARGETS.len() {
-            let target = target(place);
+        for index in 0..TARGETS.len() {
+            let target = target(index);
             let (newest, planned) = self.invariants.newest_plan(&target);
             self.invariants.require(planned, || format!("{target} is not stopped and has no new plan"));
             for (replica, seat) in &self.participants {

@@ -48,8 +48,8 @@ impl ConsensusWorld<'_> {
         }
     }
 
-    pub(super) fn invariant_committed_by_the_deadline(&mut self, place: usize) {
-        let TrackedCommand { command, at, .. } = &self.submitted[place];
+    pub(super) fn invariant_committed_by_the_deadline(&mut self, index: usize) {
+        let TrackedCommand { command, at, .. } = &self.submitted[index];
         let lacking =
             self.sound_replicas().find(|replica| !self.invariants.has_committed(*replica, command.digest()));
         self.invariants.require(lacking.is_none(), || format!("a command of {at} has missed its deadline"));

@@ -161,11 +161,11 @@ fn uneven_telemetry_is_reported_but_only_a_contradiction_reduces_standing() {
         let reports = [(others, &MissedSamples::Nothing, 3), (own, &MissedSamples::Nothing, 1)];
         let blamed = |rules| counted_reports(rules, &reports).outliers([&indicator].into_iter()).len();
         assert_eq!((blamed(Rules::Three), blamed(Rules::Two)), (usize::from(is_blamed), 1), "{case}");
-        let places: Vec<ReplicaIndex> = size(4).indices().collect();
-        let summaries: Vec<_> = places.iter().copied().zip([others, others, others, own]).collect();
+        let indices: Vec<ReplicaIndex> = size(4).indices().collect();
+        let summaries: Vec<_> = indices.iter().copied().zip([others, others, others, own]).collect();
         let named = uneven_telemetry::compare(&summaries, |_| true, size(4));
         let named: Vec<_> = named.iter().map(|uneven| (uneven.replica, uneven.difference)).collect();
-        assert_eq!(named, Vec::from_iter(difference.map(|difference| (places[3], difference))), "{case}");
+        assert_eq!(named, Vec::from_iter(difference.map(|difference| (indices[3], difference))), "{case}");
     }
 }
 

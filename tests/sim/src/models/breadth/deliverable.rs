@@ -21,12 +21,12 @@ use quorate_types::{Protocol, ReplicaIndex, Signature, View};
 impl HotStuffSearch {
     /// Returns the messages that can be delivered in a global state.
     pub(super) fn deliverable(&mut self, whole: &GlobalState) -> Rc<DeliverableMessages> {
-        let output = whole.replicas.map(|seat| seat.sent);
-        if let Some(received) = self.deliverable_cache.get(&(whole.view, whole.past, output)) {
+        let sent = whole.replicas.map(|seat| seat.sent);
+        if let Some(received) = self.deliverable_cache.get(&(whole.view, whole.past, sent)) {
             return Rc::clone(received);
         }
         let past = self.pasts[whole.past as usize].clone();
-        let (newly_certified, broken) = self.certified(output);
+        let (newly_certified, broken) = self.certified(sent);
         let mut certified = past.certified;
         certified.extend(newly_certified);
         let mut messages = Vec::new();
@@ -38,14 +38,14 @@ impl HotStuffSearch {
             messages.push((loudest, self.automaton.message(Message::Certificates(certificates))));
         }
         let mut timed_out = past.timed_out;
-        timed_out.extend(self.timeout_certificates(whole.view, output, &certified));
+        timed_out.extend(self.timeout_certificates(whole.view, sent, &certified));
         messages.extend(past.proposals);
         for tc in timed_out.iter().filter(|tc| tc.view < whole.view) {
             let certificates = Certificates { high_qc: genesis.clone(), high_tc: Some(tc.clone()) };
             messages.push((loudest, self.automaton.message(Message::Certificates(certificates))));
         }
         for at in self.honest() {
-            let proposals = self.sent_sets[output[usize::from(at)] as usize].proposals.values();
+            let proposals = self.sent_sets[sent[usize::from(at)] as usize].proposals.values();
             messages.extend(proposals.map(|proposal| (at, *proposal)));
         }
         for proposal in self.byzantine_proposals(whole.view, &genesis, &certified, &timed_out) {
@@ -57,7 +57,7 @@ impl HotStuffSearch {
         let committed = self.committed(&certified);
         let received =
             Rc::new(DeliverableMessages { number, messages, certified, timed_out, committed, broken });
-        self.deliverable_cache.insert((whole.view, whole.past, output), Rc::clone(&received));
+        self.deliverable_cache.insert((whole.view, whole.past, sent), Rc::clone(&received));
         received
     }
 
@@ -65,11 +65,11 @@ impl HotStuffSearch {
     /// than one.
     fn certified(
         &self,
-        output: [u32; REPLICAS as usize],
+        sent: [u32; REPLICAS as usize],
     ) -> (BTreeMap<View, QuorumCertificate>, Option<String>) {
         let mut votes: BTreeMap<(View, BlockId), Vec<(ReplicaIndex, Signature)>> = BTreeMap::new();
         for at in self.honest() {
-            for (view, (block, message)) in &self.sent_sets[output[usize::from(at)] as usize].votes {
+            for (view, (block, message)) in &self.sent_sets[sent[usize::from(at)] as usize].votes {
                 if let ViewStatement::Vote(vote) = self.automaton.statement(*message) {
                     votes.entry((*view, *block)).or_default().push((vote.voter, vote.signature));
                 }
@@ -122,13 +122,13 @@ impl HotStuffSearch {
     fn timeout_certificates(
         &self,
         view: View,
-        output: [u32; REPLICAS as usize],
+        sent: [u32; REPLICAS as usize],
         certified: &BTreeMap<View, QuorumCertificate>,
     ) -> Vec<TimeoutCertificate> {
         let honest: Vec<SignedTimeoutView> = self
             .honest()
             .into_iter()
-            .filter_map(|at| self.sent_sets[output[usize::from(at)] as usize].timeouts.get(&view))
+            .filter_map(|at| self.sent_sets[sent[usize::from(at)] as usize].timeouts.get(&view))
             .filter_map(|message| match self.automaton.statement(*message) {
                 ViewStatement::Timeout(timeout) => Some(SignedTimeoutView {
                     signer: timeout.sender,
@@ -196,8 +196,8 @@ impl HotStuffSearch {
                     let payload = Payload::new(vec![command]);
                     let block = Arc::new(Block::new(view, replica(at), justify.clone(), payload));
                     proposals.extend(entries.iter().map(|entry| {
-                        let output = statements::proposal(&self.committee, view, block.id(), justify, *entry);
-                        let signature = self.sign(at, output);
+                        let sent = statements::proposal(&self.committee, view, block.id(), justify, *entry);
+                        let signature = self.sign(at, sent);
                         Proposal { block: Arc::clone(&block), entry: entry.cloned(), signature }
                     }));
                 }

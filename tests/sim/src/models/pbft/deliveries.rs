@@ -58,9 +58,9 @@ pub(super) struct StatementTally<'a> {
 impl<'a> StatementTally<'a> {
     pub(super) fn of(whole: &'a [StatementSet], bound: &'a PbftBound) -> Self {
         let (mut voters, mut claims, mut new_views) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-        for (at, output) in (0..).zip(whole) {
+        for (at, signed) in (0..).zip(whole) {
             let mut count = |vote| voters.entry(vote).or_insert_with(|| bound.byzantine.clone()).push(at);
-            for statement in output.iter() {
+            for statement in signed.iter() {
                 match statement {
                     PbftStatement::Prepare(ballot) => count((VotePhase::Prepare, *ballot)),
                     PbftStatement::Commit(ballot) => count((VotePhase::Commit, *ballot)),
@@ -275,13 +275,13 @@ impl PeerSigner<'_> {
         PbftBallot { view, height, block }: PbftBallot,
     ) -> impl Iterator<Item = Vote> {
         let statement = if phase == VotePhase::Prepare { statements::prepare } else { statements::vote };
-        let output = statement(self.committee, view, height, block);
+        let signed = statement(self.committee, view, height, block);
         peers(self.to, view).map(move |at| Vote {
             view,
             height,
             block,
             voter: replica(at),
-            signature: key(at).sign(&output),
+            signature: key(at).sign(&signed),
         })
     }
 
@@ -299,13 +299,13 @@ impl PeerSigner<'_> {
             header: self.block(it.block).header(),
             certificate: self.certificate(VotePhase::Prepare, it),
         });
-        let output = statements::view_change(self.committee, view, &decided, prepared.as_ref());
+        let signed = statements::view_change(self.committee, view, &decided, prepared.as_ref());
         ViewChange {
             view,
             decided,
             prepared,
             sender: replica(claim.sender),
-            signature: key(claim.sender).sign(&output),
+            signature: key(claim.sender).sign(&signed),
         }
     }
 }
