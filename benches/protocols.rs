@@ -39,9 +39,9 @@ const fn command_count(replicas: u16) -> u16 {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FaultResponse {
     None,
-    /// The view timer is halved, as at threat level `high`.
+    /// The view timeout is halved, as when the cluster-wide threat level is `high`.
     HalfTimer,
-    /// The view timer is halved, and cut to a quarter for the faulty replicas.
+    /// The view timeout is halved for honest replicas, and cut to a quarter for the faulty ones.
     LessInfluence,
 }
 
@@ -143,8 +143,9 @@ fn compare_protocols() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Prints the benefit of the response that each threat level recommends. Late replicas choose, for the given
-/// timer, the delay that is worst for the median.
+/// Prints the commit latency with faulty replicas, both with the usual view timeout and with the shorter
+/// timeouts that a raised cluster-wide threat level recommends. For replicas that delay their messages, it
+/// tries several delays and prints the one with the worst median latency.
 #[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 fn compare_under_attack() -> Result<(), Box<dyn Error>> {
     let late =

@@ -34,7 +34,8 @@ const WINDOW: Millis = Millis::from_secs(10);
 
 const AIRFLOW: &str = include_str!("determinism/airflow.csv");
 
-/// A plant that replays a recording several times. Each step returns the samples of the next window.
+/// A simulated engine (a backtest plant) that replays a recording several times. Each step returns the
+/// samples of the next window.
 struct ReplayPlant {
     columns: Vec<PlantSample>,
     rows: Vec<Vec<Option<f64>>>,

@@ -1,7 +1,8 @@
-//! State shared by an agent's follower and workers: the signing key, the replica client, the latest heads and
-//! the halt signal.
+//! State shared by an agent's tasks: the signing key, the replica client, the latest heads and the halt
+//! signal.
 //!
-//! Invariant: only the follower and the roster task modify the [`AgentView`].
+//! Invariant: the [`AgentView`] is modified only by the follower, which polls for heads, and by the task that
+//! fetches rosters (each shard's targets with their owners and agent keys).
 
 use std::{
     collections::BTreeMap,
@@ -48,15 +49,16 @@ const MAX_CONCURRENT_WRITES: usize = 16;
 /// Whether an agent serves one target or many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AgentScope {
-    /// One target. The head's high-water mark and any contradiction are stored in the target's state file.
+    /// One target. Its state file also stores the head's high-water mark and any proof that the quorum signed
+    /// conflicting documents.
     One,
-    /// Many targets. High-water marks and contradictions are stored in separate files, so that a head costs
-    /// one write instead of 256.
+    /// Many targets. The heads' high-water marks and any proof that the quorum signed conflicting documents
+    /// have their own files, so that a new head costs one write instead of one for each of its 256 targets.
     Many,
 }
 
-/// The roots, heads and rosters that the agent has accepted. Watchers are notified after every polling round,
-/// even if nothing changed.
+/// The roots, heads and rosters (each shard's targets with their owners and agent keys) that the agent has
+/// accepted. Watchers are notified after every polling round, even if nothing changed.
 #[derive(Debug)]
 pub(crate) struct AgentView {
     pub(crate) roots: Roots,
@@ -64,7 +66,8 @@ pub(crate) struct AgentView {
     /// The shard of every target in the latest heads. A single-target agent also keeps the last shard of a
     /// removed target.
     pub(crate) target_shards: BTreeMap<TargetId, Shard>,
-    /// A counter that is incremented whenever `target_shards` or a roster changes.
+    /// A counter that is incremented whenever `target_shards` or a shard's roster (its targets' owners and
+    /// agent keys) changes.
     pub(crate) revision: u64,
     /// The cluster's `stale_after`, once it is known.
     pub(crate) stale_after: Option<Millis>,
@@ -81,7 +84,8 @@ pub(crate) struct ShardView {
 }
 
 impl ShardView {
-    /// Returns whether the roster is confirmed to match the latest head.
+    /// Returns whether the shard's roster (its targets with their owners and agent keys) is confirmed to
+    /// match the latest head.
     pub(crate) fn is_confirmed(&self) -> bool {
         match self.head.as_ref().and_then(|head| head.document().roster) {
             Some(digest) => self.roster.digest == Some(digest),
@@ -119,7 +123,7 @@ pub(crate) struct AgentContextSettings {
     pub(crate) envelopes_dir: Option<PathBuf>,
     pub(crate) event_sink: AgentEventSink,
     pub(crate) status: AgentStatusHandle,
-    /// The contradiction that stopped an earlier run, if any.
+    /// The proof that the quorum signed conflicting documents, if that stopped an earlier run.
     pub(crate) contradiction: Option<Equivocation>,
 }
 
@@ -142,7 +146,7 @@ pub(crate) struct AgentContext {
     pub(crate) view: watch::Sender<AgentView>,
     pub(crate) halt: watch::Sender<AgentHalt>,
     /// The number of heads rejected as signs of an attack since this process started. Each target's next
-    /// receipt includes them in its count.
+    /// receipt adds them to the number of rejected documents that it reports.
     refused_heads: AtomicU64,
     event_sink: AgentEventSink,
     fault_counts: Mutex<ResponseFaultCounts>,
@@ -246,8 +250,8 @@ impl AgentContext {
         Ok(written.expect("writing a file does not panic")?)
     }
 
-    /// Saves both conflicting documents and halts every target. A quorum that equivocates about one target
-    /// cannot be trusted for any other.
+    /// Saves the two conflicting documents in `proof` and halts every target. A quorum that equivocates about
+    /// one target cannot be trusted for any other.
     pub(crate) fn halt_on_contradiction(&self, proof: Equivocation) -> Result<(), AgentError> {
         let mut kept = Ok(());
         self.halt.send_if_modified(|halt| {

@@ -1,5 +1,6 @@
-//! Limits how many targets of one engine are read or changed concurrently, and the rate of routine reads. A
-//! target sends one request at a time, so this also bounds concurrent requests.
+//! Limits how many targets of one engine are read or changed concurrently, and the rate of routine reads
+//! (periodic reads of a target's state). A target sends one request at a time, so this also bounds concurrent
+//! requests.
 //!
 //! Invariant: routine reads and targets whose last attempt failed together hold at most half of the permits,
 //! so they cannot delay a plan for a healthy target.
@@ -21,7 +22,8 @@ use crate::actuator::ActuatorError;
 /// The longest `Retry-After` delay that is honored.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// The default rate of routine reads. At this rate, 500 targets are all read within 25 s.
+/// The default number of periodic target state reads per second. At this rate, 500 targets are all read
+/// within 25 s.
 const READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(20).expect("not zero");
 
 /// The concurrency and rate limiter for one engine. Clones share the same limits.
@@ -31,9 +33,9 @@ pub struct EngineLimiter {
     permits: Arc<Semaphore>,
     low_priority_permits: Arc<Semaphore>,
     paused_until: Arc<Mutex<Option<Instant>>>,
-    /// The minimum interval between two routine reads.
+    /// The minimum interval between two periodic reads of target state.
     read_interval: Duration,
-    /// The earliest start time of the next routine read. Readers queue on this lock.
+    /// The earliest start time of the next periodic read of a target's state. Readers queue on this lock.
     next_read: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
@@ -66,13 +68,14 @@ impl EngineLimiter {
         }
     }
 
-    /// Sets the maximum number of routine reads started per second. The limit does not apply to plans.
+    /// Sets the maximum number of periodic target state reads started per second. The limit does not apply to
+    /// requests that apply a plan.
     #[must_use]
     pub fn with_reads_per_second(self, reads: NonZeroU16) -> Self {
         Self { read_interval: Duration::from_secs(1) / u32::from(reads.get()), ..self }
     }
 
-    /// Waits until the rate limit allows the next routine read, then acquires a permit.
+    /// Waits until the rate limit allows the next periodic read of a target's state, then acquires a permit.
     pub(crate) async fn acquire_for_routine_read(&self) -> EnginePermit {
         let mut next_read = self.next_read.lock().await;
         if let Some(at) = *next_read {

@@ -29,9 +29,9 @@ pub enum AgentError {
         folder.display()
     )]
     Equivocation {
-        /// The digest that identifies the contradiction.
+        /// The digest that identifies the pair of conflicting documents.
         contradiction: Digest,
-        /// The directory where both documents are saved.
+        /// The directory where the two conflicting documents are saved.
         folder: PathBuf,
     },
     /// The receiver of the agent's events was dropped.

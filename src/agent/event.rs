@@ -22,7 +22,7 @@ pub enum AgentEvent {
         /// The number of replicas that must respond before the agent acts.
         needed: usize,
     },
-    /// A fleet agent has started, or the number of targets in the heads has changed.
+    /// An agent with many targets has started, or the number of targets that the heads list has changed.
     Serving {
         /// The number of targets that the agent serves.
         targets: usize,
@@ -131,7 +131,7 @@ pub enum AgentEvent {
     },
     /// The target could not be read or changed.
     TargetFailed {
-        /// The plan's sequence number, or 0 for a routine read.
+        /// The plan's sequence number, or 0 if a periodic read of the target's state failed.
         seq: CycleNumber,
         /// The error message.
         error: String,
@@ -155,7 +155,8 @@ pub enum AgentEvent {
         /// The plan's sequence number.
         seq: CycleNumber,
     },
-    /// The outbox was full, so the oldest unsent receipt was dropped. Later receipts also report the loss.
+    /// The queue of unsent receipts was full, so the oldest unsent receipt was dropped. Later receipts also
+    /// report the loss.
     ReceiptLost {
         /// The total number of receipts that this agent has ever dropped.
         lost: u64,
@@ -167,10 +168,10 @@ pub enum AgentEvent {
     },
     /// The agent is stopping because two certified documents contradict each other.
     Equivocation {
-        /// The digest that identifies the contradiction. After investigating, an operator passes it to
-        /// `quorate agent clear`.
+        /// The digest that identifies the pair of conflicting documents. After investigating, an operator
+        /// passes it to `quorate agent clear`.
         contradiction: Digest,
-        /// The directory where both documents are saved.
+        /// The directory where the two conflicting documents are saved.
         folder: PathBuf,
     },
 }
@@ -215,7 +216,8 @@ impl fmt::Display for AgentEvent {
             Self::Started { target, replicas, needed } => {
                 write!(
                     f,
-                    "agent of {target}: polling {replicas} replicas, acting once {needed} have responded"
+                    "agent of {target}: polling {replicas} replicas, of which {needed} must respond \
+                         before the agent acts"
                 )
             }
             Self::Serving { targets, others, unmatched } => {
@@ -245,7 +247,7 @@ impl fmt::Display for AgentEvent {
             }
             Self::ReadBack { seq: _, state } => write!(f, "read back {}", state),
             Self::AlreadyThere { seq, state } => {
-                write!(f, "plan {seq} changes nothing: the target already has {}", state)
+                write!(f, "plan {seq} changes nothing: the target's state is already {}", state)
             }
             Self::PlanRefused { seq, why } => write!(f, "refused plan {seq}: {}", describe_refusal(*why)),
             Self::TakenBack { seq, why, state } => {

@@ -13,7 +13,7 @@ use quorate_runtime::http::client::HttpError;
 /// The maximum number of characters to quote from a replica's response.
 const QUOTED_CHARS: usize = 200;
 
-/// The kinds of faulty replica response, ranging from no response to a signed contradiction.
+/// The kinds of faulty replica response, ranging from no response to conflicting certified documents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResponseFaultKind {

@@ -1,4 +1,4 @@
-//! The fleet agent, which serves many targets. One follower polls for heads. A target gets a worker if a head
+//! The fleet agent, which serves many targets. One task polls for heads. A target gets a worker if a head
 //! lists it, the agent's settings match it, and the agent is authorized for it.
 //!
 //! Invariant: only a certified head can add a target, and a target that cannot be served does not block any
@@ -140,8 +140,8 @@ impl FleetAgent {
     /// Runs until `stop` completes. Changes that are in progress are finished first.
     ///
     /// # Errors
-    /// Returns [`AgentError`] on a fatal error. An agent that has recorded a contradiction fails this way at
-    /// every start.
+    /// Returns [`AgentError`] on a fatal error. An agent that has saved a proof that the quorum signed
+    /// conflicting documents fails this way at every start.
     pub async fn run(
         self,
         targets: impl TargetProvider,

@@ -26,11 +26,12 @@ use quorate_execute::agent::{
 };
 use quorate_types::{Envelope, HeadNumber, Shard, TargetId};
 
-/// The number of shards requested is rounded up to a multiple of this (8,192 targets). The response size
-/// limit then depends on certified heads, and a single replica cannot raise it.
+/// The granularity of head requests: the number of shards requested is rounded up to a multiple of this (32
+/// shards hold 8,192 targets). The response size limit then depends on certified heads, and a single replica
+/// cannot raise it.
 const SHARDS_STEP: usize = 32;
 
-/// The shards whose heads the follower requests.
+/// The shards whose heads the agent polls for.
 #[derive(Clone, Debug)]
 pub(crate) enum HeadSubscription {
     /// The shard of one target.
@@ -53,7 +54,8 @@ pub(crate) struct HeadFollower {
     next_round_at: Option<Instant>,
 }
 
-/// The conclusions drawn from the heads rejected in one round.
+/// What the heads rejected in one polling round indicate, such as a newer epoch or conflicting certified
+/// heads.
 #[derive(Default)]
 struct RejectedHeadSignals {
     contradiction: Option<Box<Equivocation>>,
@@ -64,7 +66,7 @@ struct RejectedHeadSignals {
 type CertifiedHeads = Vec<Certified<Head>>;
 
 impl HeadFollower {
-    /// Creates a follower that starts from the high-water marks saved by earlier runs.
+    /// Creates the task that polls for heads. It starts from the high-water marks that earlier runs saved.
     pub(crate) fn new(
         context: Arc<AgentContext>,
         state_dir: AgentStateDir,
@@ -92,8 +94,8 @@ impl HeadFollower {
         &self.context
     }
 
-    /// Uses the shard in which an earlier run found the single target. If there is none, marks the configured
-    /// shard as a guess.
+    /// For a single-target agent, switches to the shard in which an earlier run found the target. If no run
+    /// has found it, marks the configured shard as a guess.
     pub(crate) fn treat_shard_as_guess(&mut self) {
         if let HeadSubscription::Target { target, shard, is_guess } = &mut self.subscription {
             let known = self.context.view.borrow().target_shards.get(target).copied();
@@ -351,8 +353,8 @@ impl HeadResponseValidator<'_> {
         if got > asked { HeadAdmission::NoNews } else { outdated_head(got, asked) }
     }
 
-    /// Validates a response for all shards. One invalid head invalidates the whole response, which would
-    /// otherwise count for a shard that it has no valid head for.
+    /// Validates a response with the heads of all shards. One invalid head invalidates the whole response.
+    /// Otherwise the replica would count as having responded for a shard for which it sent no valid head.
     fn validate_for_all_shards(&mut self, envelopes: &[Envelope]) -> HeadAdmission<CertifiedHeads> {
         let (mut news, mut without_news, mut last) = (Vec::new(), HeadAdmission::NoNews, None);
         for envelope in envelopes {
@@ -395,7 +397,7 @@ impl HeadResponseValidator<'_> {
 }
 
 fn outdated_head(got: HeadNumber, asked: HeadNumber) -> HeadAdmission<CertifiedHeads> {
-    let why = format_args!("got head {got}, but asked for one above {asked}");
+    let why = format_args!("the replica sent head {got}, but the agent asked for a head newer than {asked}");
     HeadAdmission::Old(ResponseFault::new(ResponseFaultKind::OldHead, why))
 }
 

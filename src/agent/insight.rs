@@ -181,8 +181,8 @@ fn error_if_down(dependency: &DependencyStatus) -> Option<String> {
         .then(|| dependency.trouble.clone().unwrap_or_default())
 }
 
-/// Merges a target's circuit breaker status into its engine's. The engine gets the best state of any target
-/// that was tried.
+/// Merges a target's circuit breaker status into the status of its engine. The engine gets the best state
+/// among the targets that the agent has tried to access.
 fn merge_into_engine(engine: &mut DependencyStatus, target: &DependencyStatus) {
     let (attempts, failures) = (engine.attempts + target.attempts, engine.failures + target.failures);
     if engine.state != DependencyState::Up && target.state != DependencyState::Untried {

@@ -1,9 +1,9 @@
 //! The agent runtime. It pulls heads and plans from the replicas, calls the pure decision logic in
 //! [`quorate_execute::agent`], persists its state, applies plans through an actuator and sends receipts.
 //!
-//! One task (the follower) polls for heads, one fetches rosters, one sends state reports, and each target has
-//! a worker task. [`Agent`] and [`FleetAgent`] differ only in how they create workers and where they store
-//! high-water marks.
+//! One task (the follower) polls for heads, one fetches rosters (each shard's targets with their owners and
+//! agent keys), one sends state reports, and each target has a worker task. [`Agent`] and [`FleetAgent`]
+//! differ only in how they create workers and where they store high-water marks.
 //!
 //! This crate never inspects a plan to make a decision. Invariant: every action is written to disk before it
 //! is performed, and every receipt before it is sent.

@@ -50,9 +50,9 @@ const MAX_PLANS_RESPONSE_BYTES: usize = quorate_execute::feed::PLANS_PER_ANSWER 
 /// The size limit for a replica's response to a receipt, which is a single line.
 const MAX_RECEIPT_RESPONSE_BYTES: usize = 4 * 1024;
 
-/// Returns the circuit breaker limits for a replica. Its recovery is noticed within 5 s. Unreachable replicas
-/// together are retried at most once per second, so larger committees back off for longer. When one replica
-/// recovers, the others are retried immediately.
+/// Returns the circuit breaker limits for each of `replicas` replicas. A replica's recovery is noticed within
+/// 5 s. All unreachable replicas together get at most one retry per second, so the backoff is longer in
+/// larger committees. When one replica recovers, the others are retried immediately.
 fn breaker_limits(replicas: usize) -> CircuitBreakerLimits {
     let longest = Millis::from_secs(5).max(Millis::new(1_250 * replicas as u64));
     // Allow concurrent requests for heads, a plan and receipts.
@@ -66,8 +66,8 @@ pub struct AgentReplicaClient {
     peers: Vec<ReplicaEndpoint>,
     plans: DocumentRequestQueue,
     receipts: DocumentRequestQueue,
-    /// The same replicas with separate circuit breakers for rosters and state reports, whose failures must
-    /// not delay heads, plans or receipts.
+    /// The same replicas with separate circuit breakers, for fetching target owners and agent keys and for
+    /// sending state reports. Failures of those requests must not delay heads, plans or receipts.
     background_peers: Vec<ReplicaEndpoint>,
     needed: AtomicUsize,
 }
@@ -352,8 +352,9 @@ impl AgentReplicaClient {
         None
     }
 
-    /// Long-polls the replicas for heads until enough have responded, or until all that are not in backoff
-    /// have. `admit` validates the heads in a response against the request that it belongs to.
+    /// Long-polls the replicas for heads. Returns once f + 1 replicas have responded, or once every replica
+    /// that is not in backoff has. `admit` validates the heads in a response against the request that it
+    /// belongs to.
     pub(crate) async fn poll_heads<T>(
         &self,
         questions: &mut PendingHeadRequests,

@@ -1,4 +1,4 @@
-//! Sends the workers' observations to the replicas as state reports.
+//! Sends the target states that the workers observe to the replicas as state reports.
 //!
 //! A change is sent immediately, and all observations are sent periodically. The periodic report shows which
 //! targets have a live agent and makes up for any report that the cluster missed, so reports need not be

@@ -1,5 +1,6 @@
-//! Keeps each shard's roster up to date (rule AGENT-11). This task runs concurrently with the follower, so a
-//! missing roster never delays a stop.
+//! Keeps each shard's roster up to date (rule AGENT-11). A roster lists a shard's targets with their owners
+//! and agent keys. This task runs concurrently with the task that polls for heads, so a missing roster never
+//! delays an operator's stop.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,19 +15,20 @@ use crate::{
 use quorate_documents::roster::{Roster, RosterEntry};
 use quorate_types::{Digest, Millis, Shard, TargetId};
 
-/// The number of consecutive failures after which the agent warns. A few are normal, because a roster changes
-/// shortly before its head does.
+/// The number of consecutive failures to fetch a shard's roster (its targets' owners and agent keys) after
+/// which the agent warns. A few failures are normal, because a roster changes shortly before the shard's head
+/// does.
 const FAILURES_BEFORE_WARNING: u32 = 10;
 
-/// The agent's copy of one shard's roster.
+/// The agent's copy of one shard's roster, which lists the shard's targets with their owners and agent keys.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShardRoster {
     roster: Option<Arc<Roster>>,
     pub(crate) digest: Option<Digest>,
-    /// Whether the replicas are too old to support rosters.
+    /// Whether the replicas are too old to serve rosters (the owners and agent keys of targets).
     pub(crate) is_unsupported: bool,
-    /// Whether the roster was fetched after the head's targets last changed. Used only for heads without a
-    /// roster digest.
+    /// Whether this copy of the shard's roster (its targets' owners and agent keys) was fetched after the
+    /// head's targets last changed. Used only for heads without a roster digest.
     pub(crate) is_current: bool,
 }
 
@@ -36,8 +38,8 @@ impl ShardRoster {
         Self { is_unsupported: roster.is_none(), roster: roster.map(Arc::new), digest, is_current }
     }
 
-    /// Loads the roster saved by an earlier run, so that an agent restarted during an outage still has its
-    /// targets.
+    /// Loads the shard's roster (its targets' owners and agent keys) that an earlier run saved, so that an
+    /// agent restarted during an outage still has its targets.
     pub(crate) fn load_saved(common: &AgentContext, shard: Shard) -> Self {
         common.paths.roster(shard).map_or_else(Self::default, |mut saved| Self::new(saved.pop(), false))
     }
@@ -51,7 +53,8 @@ impl ShardRoster {
     }
 }
 
-/// Fetches rosters until the future is dropped or saving a roster fails.
+/// Fetches each shard's roster (its targets' owners and agent keys) until the future is dropped or saving a
+/// roster fails.
 pub(crate) async fn refresh_rosters(context: &AgentContext) -> Result<(), AgentError> {
     let mut rounds = context.view.subscribe();
     let mut task = RosterTask {
@@ -82,17 +85,19 @@ pub(crate) async fn refresh_rosters(context: &AgentContext) -> Result<(), AgentE
 
 struct RosterTask<'a> {
     context: &'a AgentContext,
-    /// When each shard's roster was last fetched.
+    /// When each shard's roster (its targets' owners and agent keys) was last fetched.
     fetched: BTreeMap<Shard, Instant>,
     failures: u32,
-    /// Whether the replicas have stopped serving rosters, as after a downgrade.
+    /// Whether the replicas have stopped serving rosters (the owners and agent keys of targets), as after a
+    /// downgrade.
     is_downgraded: bool,
     /// The active warnings that have already been emitted.
     active_warnings: Vec<String>,
 }
 
 impl RosterTask<'_> {
-    /// Returns the shards whose rosters need fetching, each with the roster digest and targets from its head.
+    /// Returns the shards whose roster (the targets' owners and agent keys) needs fetching. Each comes with
+    /// the roster digest and the targets that its head lists.
     fn shards_to_fetch(&self, view: &AgentView) -> Vec<(Shard, Option<Digest>, Vec<TargetId>)> {
         let heads = || {
             view.shards
@@ -113,7 +118,8 @@ impl RosterTask<'_> {
         .collect()
     }
 
-    /// Fetches one roster for a head with these targets, and returns whether that succeeded.
+    /// Fetches the roster (the targets' owners and agent keys) of a shard whose head lists these targets.
+    /// Returns whether that succeeded.
     async fn fetch(
         &mut self,
         shard: Shard,
@@ -163,7 +169,8 @@ impl RosterTask<'_> {
             {
                 let [own, cluster] = [own, cluster].map(|span| span.as_millis().div_ceil(1_000));
                 warnings.push(format!(
-                    "`stale_after` is {own} s, but the cluster's is {cluster} s; using the cluster's"
+                    "the agent's `stale_after` ({own} s) is shorter than the cluster's ({cluster} s); \
+                         using the cluster's value"
                 ));
             }
             if common.scope == AgentScope::Many

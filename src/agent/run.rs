@@ -1,4 +1,4 @@
-//! The single-target agent, which runs one follower to poll for heads and one worker.
+//! The single-target agent, which runs one task that polls for heads and one worker task that applies plans.
 //!
 //! Invariant: all of its persistent state about heads and plans is in one file.
 
@@ -120,8 +120,8 @@ impl<A: Actuator + 'static> Agent<A> {
     /// Runs until `stop` completes. A change to the target that is in progress is finished first.
     ///
     /// # Errors
-    /// Returns [`AgentError`] on a fatal error. An agent that has recorded a contradiction fails this way at
-    /// every start.
+    /// Returns [`AgentError`] on a fatal error. An agent that has saved a proof that the quorum signed
+    /// conflicting documents fails this way at every start.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
         let Self { target, follower, worker } = self;
         let common = follower.context();

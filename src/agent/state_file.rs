@@ -2,8 +2,8 @@
 //! agent from using the directory.
 //!
 //! A single-target agent uses the file `state`. A fleet agent has one such file per target in `targets/`,
-//! each shard's high-water mark and roster in `heads/`, and the file `stopped` after a contradiction. Both
-//! store the pinned owners in `owners`.
+//! each shard's high-water mark and roster (its targets' owners and agent keys) in `heads/`, and the file
+//! `stopped` once the quorum has signed conflicting documents. Both store the pinned owners in `owners`.
 //!
 //! Invariant: a corrupt file is an error. Starting with an empty state instead would lose the high-water
 //! marks, which are the agent's only defense against replayed documents.
@@ -218,7 +218,7 @@ impl AgentStateDir {
         Ok(marks)
     }
 
-    /// Returns the contradiction that stopped the agent, if any.
+    /// Returns the saved proof that the quorum signed conflicting documents, if that has stopped the agent.
     ///
     /// # Errors
     /// Returns [`StateFileError`] if its file cannot be read.
@@ -226,7 +226,8 @@ impl AgentStateDir {
         read_json(&self.paths.0.join(STOPPED))
     }
 
-    /// Clears the contradiction so that the agent can run again. All high-water marks are kept.
+    /// Deletes the saved proof that the quorum signed conflicting documents, so that the agent can run again.
+    /// All high-water marks are kept.
     ///
     /// # Errors
     /// Returns [`StateFileError::Folder`] if the file cannot be removed.
@@ -261,13 +262,14 @@ impl StatePaths {
         self.0.join(HEADS).join(format!("{shard}.roster"))
     }
 
-    /// Saves a shard's roster. `None` records that the replicas are too old to support rosters.
+    /// Saves a shard's roster, which lists its targets with their owners and agent keys. `None` records that
+    /// the replicas are too old to serve rosters.
     pub(crate) fn save_roster(&self, shard: Shard, roster: Option<&Roster>) -> Result<(), StateFileError> {
         write_json(&self.roster_path(shard), &Vec::from_iter(roster))
     }
 
-    /// Reads the file that [`Self::save_roster`] wrote. A corrupt file is treated as missing, because the
-    /// roster can be fetched again.
+    /// Reads the shard's roster (its targets' owners and agent keys) that [`Self::save_roster`] wrote. A
+    /// corrupt file is treated as missing, because the roster can be fetched again.
     pub(crate) fn roster(&self, shard: Shard) -> Option<Vec<Roster>> {
         read_json(&self.roster_path(shard)).ok().flatten()
     }

@@ -19,15 +19,15 @@ use crate::{
 };
 use quorate_types::TargetId;
 
-/// Workers to start, and the events about them.
+/// The worker tasks to start, and the events to emit about which targets are served.
 pub(crate) type NewWorkers<A> = (Vec<Box<TargetWorker<A>>>, Vec<TargetEvent>);
 
 /// The running worker tasks. Each returns its target when it exits.
 type Workers = JoinSet<Result<TargetId, AgentError>>;
 
 /// Runs the agent until `stop` completes or a fatal error occurs. `workers_for` is called at startup,
-/// whenever targets or rosters change, and whenever workers exit. It receives the targets of the exited
-/// workers.
+/// whenever the targets or their owners or agent keys change, and whenever workers exit. It receives the
+/// targets of the exited workers.
 pub(crate) async fn supervise<A: Actuator + 'static>(
     mut follower: HeadFollower,
     workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,

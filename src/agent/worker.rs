@@ -52,14 +52,14 @@ const ENGINE_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     longest: Millis::from_secs(5),
     longest_asked: Millis::from_secs(60),
 };
-/// The number of attempts to send the final receipt before the agent exits because of a contradiction. The
-/// next start resumes sending.
+/// The number of attempts to send the final receipt before the agent exits because the quorum signed
+/// conflicting documents. The next start resumes sending.
 const FINAL_RECEIPT_ATTEMPTS: usize = 5;
 
 #[derive(Debug)]
 pub(crate) struct TargetWorker<A> {
     context: Arc<AgentContext>,
-    /// The agent's view of the cluster. It is marked as changed after each of the follower's rounds.
+    /// The agent's view of the cluster. It is marked as changed after each round of polling for heads.
     rounds: watch::Receiver<AgentView>,
     trust: TrustConfig,
     state: AgentState,
@@ -74,20 +74,21 @@ pub(crate) struct TargetWorker<A> {
     breaker: SharedCircuitBreaker,
     envelopes_dir: Option<PathBuf>,
     grant: Grant,
-    /// Whether the target no longer qualifies, in which case the worker exits.
+    /// Whether the target no longer qualifies to be served by this agent, in which case the worker exits.
     should_exit: bool,
-    /// The time when the next routine read is due. `None` means immediately.
+    /// The time when the next periodic read of the target's state is due. `None` means immediately.
     next_routine_read: Option<Instant>,
     /// The time when the latest receipt was created. A target list read before then is out of date.
     changed_at: UnixMillis,
-    /// The number of heads rejected by the follower that have already been added to this target's count.
+    /// The number of rejected heads that this worker has already added to its target's count of rejected
+    /// documents.
     refused_heads: u64,
-    /// The time to retry without waiting for the follower's next round.
+    /// The time at which to retry, without waiting for the next round of polling for heads.
     retry_at: Option<Instant>,
     fetch_backoff: Backoff,
     receipt_backoff: Backoff,
-    /// Whether the contradiction was already recorded at startup, in which case an earlier run has reported
-    /// it.
+    /// Whether a proof that the quorum signed conflicting documents was already saved at startup. If so, an
+    /// earlier run has reported it.
     was_stopped_at_start: bool,
     last_emitted: LastEmittedEvents,
 }
@@ -145,8 +146,8 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(Box::new(worker))
     }
 
-    /// Runs until the agent halts or the target no longer qualifies, and returns the target. The worker and
-    /// its steps are boxed so that an idle target uses little memory.
+    /// Runs until the agent halts or the target no longer qualifies to be served, and returns the target. The
+    /// worker and its steps are boxed so that an idle target uses little memory.
     pub(crate) async fn run(mut self: Box<Self>) -> Result<TargetId, AgentError> {
         while !self.context.halt.borrow().is_halted() {
             Box::pin(self.read_back_and_finish(ChangeTiming::Earlier)).await?;
@@ -185,8 +186,8 @@ impl<A: Actuator> TargetWorker<A> {
         self.context.save(&self.trust.target, &self.state).await
     }
 
-    /// Copies the follower's latest roots and head into the worker. Returns whether the head's high-water
-    /// mark advanced.
+    /// Copies the agent's latest accepted roots and head into the worker. Returns whether the head's
+    /// high-water mark advanced.
     async fn catch_up(&mut self) -> Result<bool, AgentError> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
@@ -302,7 +303,7 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(())
     }
 
-    /// Drops the target's last observation, and cancels its next routine read.
+    /// Drops the target's last observation, and cancels its next periodic read.
     fn stop_observing(&mut self) {
         self.context.observations.forget(&self.trust.target);
         self.next_routine_read = None;
@@ -401,7 +402,8 @@ impl<A: Actuator> TargetWorker<A> {
         self.emit(AgentEvent::TargetFailed { seq, error }).await
     }
 
-    /// Records a contradiction and sends the pending receipts to the replicas.
+    /// Saves `proof`, which shows that the quorum signed conflicting documents, and sends the pending
+    /// receipts to the replicas.
     async fn stop_on_contradiction(&mut self, proof: &Equivocation) -> Result<(), AgentError> {
         if self.context.scope == AgentScope::One {
             self.state.stop(proof.clone());
@@ -423,8 +425,8 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(())
     }
 
-    /// Creates the receipt that reports the contradiction to the quorum. The recorded progress of the current
-    /// plan is unchanged.
+    /// Creates a receipt that refuses the current plan because the quorum signed conflicting documents. The
+    /// recorded progress of that plan is unchanged.
     async fn create_contradiction_receipt(&mut self) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan().cloned() else { return Ok(()) };
         if let PlanProgress::Applying { .. } = mark.progress {

@@ -11,7 +11,8 @@ use quorate_types::Quantity;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct AbsenceDetector {
     after_milli_intervals: u32,
-    /// The active absence, if any. Windows with unknown content do not end it (ANA-W5).
+    /// The active absence symptom, if any. A window for which it is unknown whether the series had samples
+    /// does not end it (ANA-W5).
     active: Option<DetectedSymptom>,
 }
 
@@ -45,8 +46,9 @@ impl AbsenceDetector {
         self.active
     }
 
-    /// Returns false while an earlier absence is being confirmed again (ANA-A5). During that time, the lack
-    /// of a finding does not mean that the series has recovered.
+    /// Returns whether the detector's result is conclusive. It is not while an earlier absence must be
+    /// observed again after a window with uncertain data (ANA-A5). During that time, the lack of a finding
+    /// does not mean that the series has recovered.
     pub(crate) fn is_decided(&self, moment: WindowContext, reading: IndicatorReading) -> bool {
         let is_pending = self.active.is_some() && matches!(reading, IndicatorReading::NoSamples { .. });
         !(is_pending

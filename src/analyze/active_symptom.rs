@@ -1,5 +1,5 @@
-//! Tracks when an active symptom started and whether it has reached its hold time (rule ANA-T2). The
-//! detectors decide whether the symptom is present.
+//! Tracks when an active symptom started and whether it has reached its hold time, the minimum duration
+//! before it is reported (rule ANA-T2). The detectors decide whether the symptom is present.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -9,11 +9,11 @@ use quorate_types::{Millis, UnixMillis, WindowIndex};
 /// A symptom that has started and not yet ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ActiveSymptom {
-    /// The agreed time at which the symptom started.
+    /// The cluster's agreed time at which the symptom started.
     pub(crate) since: UnixMillis,
     /// The window in which the symptom started.
     start_window: WindowIndex,
-    /// Whether the symptom has lasted for the hold time.
+    /// Whether the symptom has lasted for the hold time, the minimum duration before it is reported.
     pub(crate) is_past_hold: bool,
 }
 

@@ -39,7 +39,8 @@ pub struct Analyzer {
     budgets: FindingBudgets,
 }
 
-/// The rules version is encoded first, as in a genesis. This is unambiguous because a window length is never
+/// Encodes the rules version first, as a genesis does. Version 1 is omitted, and later versions follow a
+/// prefix of zero bytes. The prefix cannot be mistaken for the next field, the window length, which is never
 /// zero.
 impl BorshSerialize for Analyzer {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
@@ -65,7 +66,7 @@ struct PolicyAnalyzer {
     /// The number of readings that the detector uses in addition to the policy's own.
     extra_readings: u8,
     events: EventMemory,
-    /// Tracks how long the policy has been blind. Set only for a policy with a fallback.
+    /// Tracks how long the policy has had no usable readings. Set only for a policy with a fallback.
     blindness: Option<BlindnessTimer>,
 }
 
@@ -364,7 +365,7 @@ impl PolicyAnalyzer {
     }
 
     /// Processes a confirmed window. Returns the detector's finding, or a `Blind` finding if the policy has
-    /// been blind for too long (ANA-F2).
+    /// had no usable readings for too long (ANA-F2).
     fn observe(
         &mut self,
         moment: WindowContext,
@@ -375,8 +376,8 @@ impl PolicyAnalyzer {
         self.check_blindness(moment, sight, finding.as_ref()).or(finding)
     }
 
-    /// Updates how long the policy has been blind, and returns a `Blind` finding once that is too long
-    /// (ANA-F1, ANA-F2).
+    /// Updates how long the policy has had no usable readings, and returns a `Blind` finding once that is too
+    /// long (ANA-F1, ANA-F2).
     fn check_blindness(
         &mut self,
         moment: WindowContext,

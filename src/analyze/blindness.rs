@@ -18,8 +18,8 @@ impl BlindnessTimer {
         Self { after, active: None }
     }
 
-    /// Records whether the policy is blind in this window. Once it has been blind for `after`, returns the
-    /// time at which it became blind and `after` in seconds.
+    /// Records whether the policy lacks usable readings in this window. Once that has lasted for the timer's
+    /// `after` duration, returns the time at which it began and `after` in seconds.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,

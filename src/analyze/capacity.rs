@@ -20,12 +20,13 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The longest export interval that the control loop learns by default, unless nine windows are longer.
+/// The longest interval between metric exports that the control loop expects by default. If nine windows are
+/// longer than this, their length is the limit instead.
 const MAX_EXPORT_INTERVAL: Millis = Millis::from_secs(90);
 /// The fixed-point scale. Calculations use millionths, so that the product of two values of up to 10^12 fits
 /// in 128 bits.
 const MICROS: i128 = 1_000_000;
-/// The cap on values: 10^12.
+/// The cap on values in the capacity model: 10^12, expressed in millionths.
 const MAX_VALUE: i128 = 1_000_000_000_000 * MICROS;
 /// The fixed-point scale for rates, which are in billionths of a job per second. Jobs that take an hour have
 /// very low arrival rates.
@@ -40,9 +41,11 @@ const MAX_SLOTS: i128 = 1_000_000;
 /// The weight that older jobs keep with each window: 15/16, so the job duration is averaged over about
 /// sixteen windows.
 const DURATION_DECAY: (i128, i128) = (15, 16);
-/// The trend absorbs 1/4 of each change, or less if jobs last longer than four windows.
+/// The smoothing divisor for the arrival rate's trend. The trend absorbs 1/4 of each change, or less if jobs
+/// last longer than four windows.
 const TREND_DIVISOR: i128 = 4;
-/// The rate drops to zero after this many smoothing periods without an arrival (ANA-C9).
+/// The number of smoothing periods without a job arrival after which the estimated arrival rate drops to zero
+/// (ANA-C9).
 const IDLE_PERIODS: i128 = 2;
 
 /// The lower bound, median and upper bound of a value.
@@ -71,15 +74,15 @@ struct CapacityState {
     work: LowMedianHigh,
     /// The number of finished jobs, with older jobs weighted less.
     completions: LowMedianHigh,
-    /// The time and upper bound of each recommendation within the last `keep`.
+    /// The time and upper bound of each recommendation made within the model's `keep` period.
     recommended: VecDeque<(UnixMillis, i128)>,
 }
 
-/// The last window with arrival samples. Rules 1 do not track the last arrival and encode this type as an
-/// `Option`.
+/// The last window that had samples of job arrivals. Under rules version 1, the time of the last arrival is
+/// not tracked, and this type is encoded like an `Option`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum LastSampledWindow {
-    /// There was no such window, or there has been a gap since.
+    /// No window has had arrival samples, or windows have been missed since the last one that did.
     #[default]
     Unknown,
     /// The time at which the window closed.
@@ -222,8 +225,9 @@ impl CapacityDetector {
         wanted.map(|[low, median, _]| [low, median, highest])
     }
 
-    /// Returns whether the first rate would be measured over a long silence. Before the export interval is
-    /// known, that may mean either a slow exporter or an engine that was down (ANA-C10).
+    /// Returns whether the model has no arrival rate yet and the last arrival samples are older than the
+    /// longest expected export interval. Such a silence may mean either a slow exporter or an engine that was
+    /// down (ANA-C10).
     fn is_first_rate_after_long_silence(&self, moment: WindowContext) -> bool {
         let is_long = |since| moment.close().since(since) > MAX_EXPORT_INTERVAL.max(moment.length.times(9));
         self.state.rate.is_none() && self.state.last_samples.closed_at().is_some_and(is_long)
@@ -306,8 +310,8 @@ impl CapacityDetector {
     }
 }
 
-/// Recommends at least one slot, with no upper bound, if jobs are waiting and the slots needed are not known
-/// yet (ANA-C8).
+/// Returns a recommendation of at least one slot, with no upper bound, if jobs are waiting. It is used while
+/// the number of slots needed is not known yet (ANA-C8).
 fn initial_recommendation(
     moment: WindowContext,
     arrivals: IndicatorReading,
@@ -341,8 +345,8 @@ fn fresh_bounds(rules: Rules, reading: IndicatorReading) -> Option<LowMedianHigh
     }
 }
 
-/// Converts an interval to millionths. A missing upper bound is replaced by the median, because it would
-/// distort the learned state for hours (ANA-C10).
+/// Converts an interval's bounds and median to millionths. If the interval has no upper bound, the median is
+/// used instead, because an unbounded value would distort the learned state for hours (ANA-C10).
 fn interval_bounds(rules: Rules, value: Interval) -> LowMedianHigh {
     let Interval { low, median, high } = value;
     let high = if rules.partial_values_are_bounds() && value.is_open_above() { median } else { high };

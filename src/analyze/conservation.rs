@@ -29,20 +29,21 @@ pub(crate) struct BalanceSettings {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ConservationDetector {
     settings: BalanceSettings,
-    /// The windows in the period, oldest first. Only the stock of the first window counts.
+    /// The windows in the checked period, oldest first. The first window contributes only its stock level,
+    /// not its flows.
     windows: Vec<WindowBalance>,
     /// The agreed time at which the current imbalance started.
     since: Option<UnixMillis>,
 }
 
-/// The net flow and the stock in one window.
+/// The net flow and the stock (the amount held, such as a backlog) in one window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct WindowBalance {
     window: WindowIndex,
     /// Inflow minus outflow.
     net: Interval,
     stock: Interval,
-    /// The number of series in each of the three terms.
+    /// The number of series summed for the inflow, the outflow and the stock.
     series: [u32; 3],
 }
 
@@ -82,8 +83,8 @@ impl ConservationDetector {
         self.since = None;
     }
 
-    /// Drops the windows before the period. The period starts at the newest window that is old enough, or
-    /// else at the oldest stored one (ANA-B4).
+    /// Drops the stored windows that precede the checked period. The period starts at the newest window that
+    /// is at least `over` old. If no window is that old, all are kept (ANA-B4).
     fn drop_old_windows(&mut self, moment: WindowContext) {
         let now = moment.close();
         let over = self.settings.over;
@@ -116,7 +117,7 @@ impl ConservationDetector {
 const ZERO_INTERVAL: Interval =
     Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
-/// One term of the balance: the number of its series and their sum.
+/// One term of the balance equation (inflow, outflow or stock): the number of its series and their sum.
 #[derive(Clone, Copy)]
 struct BalanceTerm {
     series: u32,

@@ -30,7 +30,8 @@ pub(crate) struct AnomalyDetector {
     hold: Millis,
     detector: SeriesDetector,
     current: Option<CurrentAnomaly>,
-    /// The errors that arrived since the last total number of events (ANA-U8).
+    /// The errors that have been reported since the series with the total event count last had a new value
+    /// (ANA-U8).
     pending_errors: Option<Interval>,
 }
 
@@ -38,7 +39,8 @@ pub(crate) struct AnomalyDetector {
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct CurrentAnomaly {
     symptom: DetectedSymptom,
-    /// Whether the finding fit into the budget for its kind (ANA-U7).
+    /// Whether the finding was within the hourly limit for findings of its kind, and so was not withheld
+    /// (ANA-U7).
     raised: bool,
 }
 
@@ -146,8 +148,8 @@ impl AnomalyDetector {
         });
     }
 
-    /// Defers new errors until the next total number of events, because the two may be sent at different
-    /// times (ANA-U8). Returns whether it deferred them.
+    /// For a burn rate detector, saves a new error count until the total event count has a new value too,
+    /// because the two series may be sent at different times (ANA-U8). Returns whether the errors were saved.
     fn defer_errors(&mut self, own: IndicatorReading, beside: IndicatorReading) -> bool {
         match (&self.detector, own, beside) {
             (SeriesDetector::BurnRate(_), IndicatorReading::Fresh(errors), IndicatorReading::Held { .. }) => {
@@ -209,9 +211,9 @@ impl AnomalyDetector {
         self.detector.is_valid()
     }
 
-    /// Returns three choices of points: one extreme, the medians and the other extreme. For a detector with
-    /// two series, they run from least to most likely to produce a finding. Returns `None` if a value is
-    /// missing.
+    /// Returns three sets of input values for the detector, taken from the readings' intervals: one extreme,
+    /// the medians and the other extreme. For a detector with two series, they are ordered from least to most
+    /// likely to produce a finding. Returns `None` if the second series lacks a usable value.
     fn choices(&self, own: Interval, beside: IndicatorReading) -> Option<[PointChoice; 3]> {
         let choices = |own: [Quantity; 3], beside: [Quantity; 3]| {
             [0, 1, 2].map(|end| PointChoice { primary: own[end], secondary: beside[end] })
@@ -250,7 +252,8 @@ impl AnomalyDetector {
         }
     }
 
-    /// Advances the detector on the median and tests both bounds against its previous state (ANA-U1, ANA-U2).
+    /// Updates the detector with the interval's median, and tests the lower and upper bounds against the
+    /// detector's state from before that update (ANA-U1, ANA-U2).
     fn evaluate(&mut self, moment: WindowContext, value: Interval, choices: [PointChoice; 3]) {
         let at = moment.close();
         let [least, middle, most] = choices;
@@ -282,8 +285,8 @@ impl AnomalyDetector {
         });
     }
 
-    /// Returns the symptom to report for this window, after applying the hold time (ANA-U4) and the budget
-    /// (ANA-U7). `measured` is the event time at which the newest value was measured.
+    /// Returns the symptom to report for this window, after applying the hold time (ANA-U4) and the hourly
+    /// limit on findings (ANA-U7). `measured` is the event time at which the newest value was measured.
     fn report(
         &mut self,
         moment: WindowContext,
@@ -336,12 +339,13 @@ fn run_detector(detector: &mut SeriesDetector, at: UnixMillis, choice: PointChoi
     verdict.finding
 }
 
-/// Returns whether all three choices are anomalous and no completely normal value lies between them (ANA-U2).
-/// Each choice is at least `apart` from the nearest normal value. So no normal value fits between two
-/// neighbours that are closer together than the sum of their distances.
+/// Returns whether an interval is anomalous throughout: its three test points in `choices` are anomalous, and
+/// no completely normal value lies between them (ANA-U2). Each point's explanation gives its distance to the
+/// nearest normal value. No normal value fits between two neighbouring points that are closer together than
+/// the sum of those distances.
 fn is_anomalous_throughout(choices: [PointChoice; 3], found: [Option<Explanation>; 3]) -> bool {
-    /// A safety margin. If a normal value lies exactly between two choices, their distances add up to exactly
-    /// the gap, and rounding must not hide that.
+    /// A safety margin for rounding. If a normal value lies exactly between two test points, their distances
+    /// to it add up to exactly the gap between them, and rounding must not hide that.
     const ROUNDING: f64 = 1.0 - 1e-9;
     let [Some(low), Some(middle), Some(high)] = found else { return false };
     let near = |one: usize, other: usize, apart: f64| {
@@ -352,8 +356,8 @@ fn is_anomalous_throughout(choices: [PointChoice; 3], found: [Option<Explanation
         && near(1, 2, middle.seen.distance_from_normal() + high.seen.distance_from_normal())
 }
 
-/// Returns the interval to report as observed (ANA-U6): the value itself, or the rates or times that the
-/// detector measured for the anomalous choices.
+/// Returns the interval to report as a finding's observed value (ANA-U6). If the detector measures burn rates
+/// or times, the interval spans those measurements for the anomalous test points. Otherwise it is `value`.
 fn observed_interval(value: Interval, found: [Option<Explanation>; 3]) -> Interval {
     let mut measured = found.into_iter().flatten().filter_map(|explanation| explanation.seen.measured());
     let Some(first) = measured.next() else { return value };

@@ -29,8 +29,8 @@ pub(crate) struct DetectorInput<'a> {
     /// The readings that the detector uses in addition to the policy's own. Empty if the window lacks them.
     pub(crate) extra: &'a [IndicatorReading],
     pub(crate) merged: &'a MergedWindowSeries,
-    /// The values of these series in each report. Set only if the reports differ and the policy compares
-    /// several series.
+    /// The values of the policy's series in each replica's report. Set only if the reports differ and the
+    /// policy compares several series.
     pub(crate) by_report: Option<&'a PerReportValues>,
     /// The findings of the detectors that have already run on this window, by policy name.
     pub(crate) findings: &'a BTreeMap<String, Finding>,
@@ -46,8 +46,9 @@ impl DetectorInput<'_> {
         index.checked_sub(1).map_or(Some(self.own), further).unwrap_or(IndicatorReading::Unknown)
     }
 
-    /// Returns whether a condition holds in enough reports to include an honest one (ANA-X6). Each report is
-    /// evaluated with its own values where those are new.
+    /// Returns whether the condition `holds` is true in enough replica reports to include an honest one
+    /// (ANA-X6). A series with new samples is evaluated with the report's own value, and any other series
+    /// with the merged reading.
     pub(crate) fn holds_in_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
         let own = |(index, values): (usize, &Option<Quantity>)| match self.reading(index) {
@@ -97,8 +98,8 @@ impl WindowContext {
         self.window.close(self.length)
     }
 
-    /// Returns the event time up to which a reading has been measured. Under rules 1, a held value counts as
-    /// a new measurement.
+    /// Returns the event time up to which a reading has been measured. Under rules version 1, a value
+    /// repeated from an earlier window counts as a new measurement.
     pub(crate) fn measured_until(self, reading: IndicatorReading) -> UnixMillis {
         match reading {
             IndicatorReading::Held { since, .. } if self.rules.holds_by_measured_time() => since,

@@ -83,8 +83,9 @@ impl ExpressionDetector {
         })
     }
 
-    /// Returns the event time up to which the symptom has been measured (ANA-X3). A value that was new when
-    /// the symptom started may have caused it, so that series must be measured again.
+    /// Returns the event time up to which the symptom has been measured (ANA-X3). A series that had a new
+    /// value when the symptom started may have caused it. Until that series is measured again, the result
+    /// stays at the symptom's start time.
     fn measured_until(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
         let began = self.active.map(|lasting| lasting.started_at(moment));
         let is_new =
@@ -116,7 +117,8 @@ impl ExpressionDetector {
         self.expression.value(&ranges, |policy| self.symptom_truth(policy, sight))
     }
 
-    /// Returns the index of the step whose missing value leaves the expression undecided, if any.
+    /// Returns the index of the expression's evaluation step whose missing value leaves the expression
+    /// undecided, if any.
     fn unknown_step(&self, sight: DetectorInput<'_>) -> Option<usize> {
         match self.evaluate(sight) {
             StepValue::Unknown(step) => Some(step),
@@ -137,8 +139,8 @@ impl ExpressionDetector {
         (0..self.expression.names().len()).map(|input| sight.reading(input)).collect()
     }
 
-    /// Returns whether the step is unknown because reports are missing. Missing samples or a failed
-    /// computation do not indicate a problem with the control loop.
+    /// Returns whether the value of this evaluation step of the expression is unknown because replica reports
+    /// are missing. Missing samples or a failed computation do not indicate a problem with the control loop.
     fn lacks_reports(&self, step: usize, readings: &[IndicatorReading], sight: DetectorInput<'_>) -> bool {
         match self.expression.steps().get(step) {
             Some(ExpressionStep::Input(input)) => {

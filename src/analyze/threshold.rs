@@ -106,8 +106,8 @@ impl ThresholdDetector {
         })
     }
 
-    /// Returns whether the interval has values on both sides of `enter`. A bucket that ends at `enter` does
-    /// not.
+    /// Returns whether the interval has values on both sides of the `enter` threshold. A histogram bucket
+    /// that ends at `enter` does not.
     pub(crate) fn straddles(&self, value: Interval) -> bool {
         value.low < self.enter && self.enter < value.high
     }

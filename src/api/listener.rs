@@ -73,7 +73,7 @@ impl ListenerConfig {
     /// other address needs both TLS and tokens.
     ///
     /// # Errors
-    /// Returns [`Unprotected`], which names what is missing.
+    /// Returns [`UnprotectedAddress`], which names what is missing.
     pub fn allows(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
         let missing = match (&self.tls, &self.tokens) {
             _ if address.ip().to_canonical().is_loopback() => return Ok(()),

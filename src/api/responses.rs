@@ -56,7 +56,7 @@ pub struct ProvenOffences {
     pub evidence: Vec<EvidenceStatus>,
 }
 
-/// The response to a state report.
+/// A replica's response to an agent's report of observed target states.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StateReportResponse {

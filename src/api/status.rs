@@ -100,8 +100,9 @@ pub struct StatusSnapshot {
     pub not_ready: Vec<NotReady>,
     /// The alarms that need an operator's attention.
     pub alarms: Vec<Alarm>,
-    /// An alarm raised when a peer has followed a recovery root that this replica rejects. It is separate
-    /// from `alarms`, because clients of earlier releases cannot parse a new alarm kind there.
+    /// An alarm raised when a peer has switched to a recovery root (a root that starts a new epoch after the
+    /// quorum was lost) that this replica rejects. It is separate from `alarms`, because clients of earlier
+    /// releases cannot parse a new alarm kind there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_alarm: Option<String>,
     /// The overall service level.
@@ -116,16 +117,16 @@ pub struct StatusSnapshot {
     /// The expiry times of the certificate, the tokens and the root.
     #[serde(default)]
     pub expires: Vec<Expiry>,
-    /// The committee's agreed assessment of each replica's conduct. Absent under rules 1.
+    /// The committee's agreed assessment of each replica's conduct. Absent under rules version 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conduct: Option<ConductOverview>,
     /// How many more faults the committee can tolerate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub margin: Option<Margin>,
-    /// The health of consensus, links and replicas.
+    /// The health measurements of consensus, links, clocks and disks.
     #[serde(default)]
     pub vitals: Vec<Vital>,
-    /// This replica's measurements of the newest drill.
+    /// This replica's measurements of the newest drill (a planned fault injection).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillReport>,
 }
@@ -154,8 +155,9 @@ pub struct TransferStatus {
     pub from: Option<String>,
 }
 
-/// Returns the default for `whole`. A release that omits the field will never report it, so clients must not
-/// wait for it.
+/// Returns the default for [`WindowStatus::whole`], the newest window for which the replica has complete
+/// data. The default is window 0 rather than `None`, so that clients do not wait for a release that never
+/// reports this field.
 const fn first_window() -> Option<WindowIndex> {
     Some(WindowIndex::new(0))
 }
@@ -166,14 +168,14 @@ const fn first_window() -> Option<WindowIndex> {
 pub struct WindowStatus {
     /// The newest window that this replica reported.
     pub reported: Option<WindowIndex>,
-    /// The newest window of which this replica missed nothing. Null after a start, until there is such a
-    /// window.
+    /// The newest window for which this replica missed no telemetry. Null after a start, until there is such
+    /// a window.
     #[serde(default = "first_window")]
     pub whole: Option<WindowIndex>,
     /// The newest window that closed.
     pub closed: Option<WindowIndex>,
-    /// The time from the end of the newest closed window to the agreed time at which it closed. Once the next
-    /// window is overdue, the time since that window ended.
+    /// The time from the end of the newest closed window until the cluster closed it, in agreed time. If the
+    /// next window is overdue, this is instead the time since the end of that next window.
     pub lag_ms: Millis,
     /// The agreed time since which windows have closed without any series. Absent while windows contain
     /// series.
@@ -195,10 +197,12 @@ pub struct FindingStatus {
     pub since_ms: UnixMillis,
     /// The observed value. Absent if the symptom is the absence of data.
     pub observed: Option<String>,
-    /// The threshold that the value was compared with: the one that starts the symptom in its first window,
-    /// and the one that ends it afterwards. For an absence, the longest allowed silence in seconds.
+    /// The threshold that the value was compared with. In the symptom's first window, this is the threshold
+    /// that starts the symptom. In later windows, it is the threshold that ends it. For missing data, it is
+    /// the longest allowed silence in seconds.
     pub against: Option<String>,
-    /// The agent's claim that the series contradict. Absent for all other symptoms.
+    /// The result that an agent reported for a target, if the symptom is that the target's series contradict
+    /// that report. Absent for all other symptoms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
 }
@@ -350,7 +354,8 @@ pub struct HeadStatus {
 pub struct RefusedStatus {
     /// The kind of document: `receipt` or `operator_request`.
     pub document: String,
-    /// Where it was rejected: `api` if it was never queued, or `fold` if it was ordered and changed nothing.
+    /// Where the documents were rejected: `api` if they were never queued for consensus, or `fold` if they
+    /// were committed but the replicated state machine rejected them.
     pub stage: String,
     /// The machine-readable reason.
     pub reason: String,
@@ -417,8 +422,8 @@ pub enum NotReadyReason {
     EpochClosed,
     /// Another process is using the replica's key. The replica does not vote until it is restarted.
     KeyInUse,
-    /// A quorum certified a state that differs from the replica's own. It endorses nothing and fetches the
-    /// certified state.
+    /// A quorum certified a state that differs from the replica's own. The replica signs no plans or heads,
+    /// and fetches the certified state.
     Diverged,
     /// The store is failing. `store.state` has the details.
     StoreFailing,
@@ -474,7 +479,8 @@ pub struct Alarm {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum AlarmKind {
-    /// The named replica signed a plan or advice that differs from the one that this replica derived.
+    /// The named replica signed a plan, possibly in shadow mode, that differs from the one that this replica
+    /// derived.
     OtherPlan,
     /// The named replica signed a head that differs from the one that this replica derived.
     OtherHead,

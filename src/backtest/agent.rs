@@ -1,5 +1,6 @@
-//! The agent in a backtest. It runs the production logic of [`quorate_execute::agent`] against the
-//! committee's feeds, with the plant as its target (rules BACKTEST-L5 and BACKTEST-L6).
+//! The agent in a backtest. It runs the production logic of [`quorate_execute::agent`] against the heads and
+//! plans that the committee serves, with the plant (the simulated system) as its target (rules BACKTEST-L5
+//! and BACKTEST-L6).
 //!
 //! It uses no network and no state file. Invariant: the target's state changes only through a step that the
 //! production logic returned.
@@ -142,7 +143,8 @@ impl BacktestAgent {
         })
     }
 
-    /// Applies a plan. The plant accepts every order, so the target reaches the new state immediately.
+    /// Applies a plan. The simulated system accepts every change, so the target reaches the new state
+    /// immediately.
     fn apply(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal, now: UnixMillis) {
         self.memory.start_applying(plan.clone(), before, aim);
         self.state = aim.of(plan.document());
@@ -172,8 +174,8 @@ impl BacktestAgent {
         self.memory.conclude(plan, PlanProgress::Done { outcome }, account, &self.key);
     }
 
-    /// Drains the outbox into commands to be ordered (BACKTEST-L6). The replicas are always reachable in a
-    /// backtest.
+    /// Removes the unsent receipts and returns them as commands for the log (BACKTEST-L6). The replicas are
+    /// always reachable in a backtest.
     fn drain_receipts(&mut self) -> Vec<EncodedCommand> {
         let mut receipts = Vec::new();
         while let Some(envelope) = self.memory.outbox().first() {

@@ -114,7 +114,8 @@ impl ArrivalColumns {
     }
 }
 
-/// Parses a cell as an integer. Accepts a fraction of zeros, which some programs write.
+/// Parses a cell as an integer. Accepts a fractional part that is all zeros, as in `3.0`, because some
+/// programs write integers that way.
 fn parse_integer(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
     let number = cells.number(column)?.unwrap_or_default();
     let digits = number.split_once('.').map_or(number.as_str(), |(whole, fraction)| {

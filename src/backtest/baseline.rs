@@ -123,9 +123,10 @@ impl BaselineScenario {
         self.jobs.iter().map(|job| job.work_ms).sum()
     }
 
-    /// Runs the foresight baseline against the queue (BACKTEST-B3). The candidates are greedy schedules that
-    /// start with 0 to `most` ready workers, and a constant pool of `most` workers. Returns the cheapest
-    /// result after trimming, or `None` if no candidate meets the service level.
+    /// Runs the foresight baseline, which has all arrivals in advance, against the queue (BACKTEST-B3). The
+    /// candidates are greedy schedules that start with 0 to `most` ready workers, and a constant pool of
+    /// `most` workers. Returns the cheapest result after unneeded workers are removed, or `None` if no
+    /// candidate meets the service level.
     #[must_use]
     pub fn foresight(&self, most: u32) -> Option<BaselineResult> {
         let stride = most.div_ceil(FORESIGHT_INITIAL_SIZES).max(1) as usize;
@@ -176,8 +177,9 @@ impl BaselineScenario {
         (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
     }
 
-    /// Builds a greedy schedule that starts with `workers` ready workers. If the queue's own assignment of
-    /// jobs causes a violation, retries with a shorter planned wait until there is none.
+    /// Builds a greedy schedule that starts with `workers` ready workers, and runs it. The queue may assign
+    /// jobs differently than the schedule assumed. If that violates the service level, retries with a shorter
+    /// allowed wait per job. Returns `None` if every attempt fails.
     fn greedy_schedule(&self, workers: u32, thrift: WorkerPreference) -> Option<(Schedule, BaselineResult)> {
         (1..=FORESIGHT_TRIES).rev().find_map(|tenths| {
             let bound = self.settings.wait_bound.as_millis() * tenths / FORESIGHT_TRIES;
@@ -188,14 +190,15 @@ impl BaselineScenario {
     }
 }
 
-/// The shortest part of a schedule that is trimmed. A shorter break barely gives a worker time to stop and
-/// start again.
+/// The shortest period for which a worker is removed from a schedule to save cost. A shorter period barely
+/// gives a worker time to stop and start again.
 const SHORTEST_TRIM_MS: u64 = 30_000;
 
-/// The number of steps in which foresight shortens its planned wait.
+/// The number of greedy schedules that the foresight baseline tries, each with a shorter allowed wait per
+/// job.
 const FORESIGHT_TRIES: u64 = 10;
 
-/// The number of initial pool sizes that foresight tries.
+/// The number of initial pool sizes that the foresight baseline, which has all arrivals in advance, tries.
 const FORESIGHT_INITIAL_SIZES: u32 = 16;
 
 struct FixedPool(u32);
@@ -210,9 +213,11 @@ impl ScalingRule for FixedPool {
 const SYNC_MS: u64 = 15_000;
 /// The stabilization window for scaling down: how long the highest recommendation stays in effect.
 const SCALE_DOWN_MS: u64 = 300_000;
-/// Target tracking ignores a deviation from the target of up to the target divided by this number.
+/// The tolerance of the target tracking autoscaler. It changes nothing while the utilisation differs from the
+/// target utilisation by at most the target divided by this number.
 const TOLERANCE_DIVISOR: u64 = 10;
-/// One step may add this many workers or double the pool, whichever is more.
+/// The number of workers that one scale-up may add. If doubling the pool adds more, that is the limit
+/// instead.
 const SCALE_UP_WORKERS: u32 = 4;
 
 /// The target tracking baseline, modelled on the Kubernetes horizontal pod autoscaler (BACKTEST-B2).
@@ -293,8 +298,8 @@ enum WorkerPreference {
     Idle,
 }
 
-/// The number of workers in each step of a foresight run (BACKTEST-B3). After the last step there is one
-/// worker.
+/// The number of workers in each time step, computed with all arrivals known in advance (BACKTEST-B3). After
+/// the last step there is one worker.
 #[derive(Clone, Debug)]
 struct Schedule {
     step_ms: u64,

@@ -22,15 +22,16 @@ use quorate_knowledge::log::{change::FoldChange, command::EncodedCommand};
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View};
 
-/// The time that an endorsement takes between two replicas, typical for a link within one region.
+/// The time that one replica's signature on a plan or head takes to reach another replica, typical for a link
+/// within one region.
 const LINK_DELAY: Millis = Millis::new(20);
 
 /// The time from submitting a command to committing it: two consensus views, each with a few regional round
 /// trips and disk flushes.
 const COMMIT_DELAY: Millis = Millis::new(100);
 
-/// The maximum number of heads for which the certifying replicas are tracked. A few per shard are needed,
-/// until all replicas have certified them.
+/// The maximum number of heads for which the backtest tracks which replicas have certified them. A head is
+/// tracked only until all replicas have certified it, so a few per shard are enough.
 const MAX_TRACKED_HEADS: usize = 1_024;
 
 /// An event that is scheduled for the committee.
@@ -38,7 +39,7 @@ const MAX_TRACKED_HEADS: usize = 1_024;
 enum BacktestCommitteeEvent {
     /// All replicas check their timers.
     Tick,
-    /// An endorsement reaches every replica except its sender.
+    /// One replica's signature on a plan or head reaches every other replica.
     Endorsed(ReplicaIndex, Box<Endorsement>),
     /// All submitted commands are committed as one block.
     Commit,
@@ -169,7 +170,7 @@ impl BacktestCommittee {
         std::mem::take(&mut self.notifications)
     }
 
-    /// Returns the replicas' feeds, which agents poll.
+    /// Returns each replica's feed: the heads and plans that it serves to agents.
     pub(crate) fn feeds(&self) -> impl Iterator<Item = &Feed> + Clone {
         self.replicas.iter().map(|replica| &replica.feed)
     }

@@ -9,11 +9,11 @@
 //! # The loop
 //!
 //! - **BACKTEST-L1** Time advances in steps. At the end of each step, the plant receives an
-//!   [`Order`](protocol::Order) with the current time and the states that the agents have set so far. It
+//!   [order](protocol::PlantOrder) with the current time and the states that the agents have set so far. It
 //!   answers with the samples of the step, which all replicas ingest at that time. An order takes effect at
 //!   its timestamp; everything earlier ran under the previous orders.
 //! - **BACKTEST-L2** Each replica checks its clock twenty times per window. A window is reported once its
-//!   grace period is over. The control cycle generates its own ticks and submissions.
+//!   grace period is over. The control cycle generates its own timer events and submissions.
 //! - **BACKTEST-L3** A submitted command is committed 100 ms later, together with all commands submitted in
 //!   the meantime, in submission order. No consensus protocol runs: with honest replicas it would produce the
 //!   same log, only with different timing.

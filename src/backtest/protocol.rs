@@ -20,7 +20,8 @@ use quorate_types::{Millis, Quantity, SourceId, TargetId, UnixMillis};
 /// The protocol version.
 pub const VERSION: u32 = 1;
 
-/// The maximum length of a line from a plant. It equals the body size limit of the ingest endpoint.
+/// The maximum length of a line from a plant (the simulated system). It equals the body size limit of the
+/// ingest endpoint.
 pub const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
 
 /// The maximum length of a metric or attribute name. It equals OpenTelemetry's limit for instrument names.
@@ -29,7 +30,8 @@ const MAX_NAME_BYTES: usize = 255;
 /// The maximum number of attributes per sample. It equals the limit of the ingest endpoint.
 const MAX_ATTRIBUTES: usize = 64;
 
-/// The message that quorate sends to the plant: the desired state of each target from this time on.
+/// The message that quorate sends to the plant (the simulated system): the desired state of each target from
+/// this time on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlantOrder {
@@ -41,7 +43,7 @@ pub struct PlantOrder {
     pub desired: Vec<OrderedTargetState>,
 }
 
-/// The desired state of one target in an order.
+/// The desired state of one target in a [`PlantOrder`], the message to the simulated system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OrderedTargetState {
@@ -64,36 +66,37 @@ impl PlantOrder {
     }
 }
 
-/// A plant's answer to an order: its measurements since the previous order.
+/// The response of the plant (the simulated system) to a [`PlantOrder`]: its measurements since the previous
+/// order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlantAnswer {
     /// The protocol version, which is 1.
     pub v: u32,
-    /// The time of the order that this answers.
+    /// The `now_ms` of the [`PlantOrder`] that this answers.
     pub now_ms: UnixMillis,
-    /// The samples measured since the previous order.
+    /// The samples measured since the previous [`PlantOrder`].
     pub samples: Vec<PlantSample>,
-    /// Whether the plant has finished, which ends the backtest.
+    /// Whether the simulated system has finished, which ends the backtest.
     #[serde(default)]
     pub done: bool,
-    /// The cost and service level so far, if the plant tracks them.
+    /// The cost and service level violations so far, if the simulated system tracks them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<CostAndViolations>,
 }
 
-/// A plant's cumulative cost and service level violations.
+/// The cumulative cost and service level violations of the simulated system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CostAndViolations {
-    /// The number of minutes, counted from the first order, in which the service level was violated at any
-    /// point.
+    /// The number of minutes, counted from the start of the backtest, in which the service level was violated
+    /// at any point.
     pub violation_minutes: u64,
     /// The total worker time in milliseconds. Each worker counts from its request until it has stopped.
     pub worker_ms: u64,
 }
 
-/// One value measured by a plant.
+/// One value measured by the plant (the simulated system).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlantSample {
@@ -108,22 +111,23 @@ pub struct PlantSample {
     /// The series' attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, PlantAttribute>,
-    /// The time of the measurement. Defaults to one millisecond before the order's time.
+    /// The time of the measurement. Defaults to one millisecond before the time of the [`PlantOrder`] that is
+    /// being answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<UnixMillis>,
 }
 
-/// The kind of metric that a plant's sample belongs to.
+/// The kind of metric that a sample from the simulated system belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PlantSampleKind {
     /// A value at a point in time.
     Gauge,
-    /// A cumulative sum that starts from zero at the first order and never decreases.
+    /// A cumulative sum that starts from zero at the start of the backtest and never decreases.
     Counter,
 }
 
-/// The value of an attribute of a plant's sample.
+/// The value of an attribute of a sample from the simulated system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "an attribute must be a string, an integer or a boolean")]
 pub enum PlantAttribute {
@@ -135,11 +139,11 @@ pub enum PlantAttribute {
     Text(String),
 }
 
-/// An error in a plant's answer, with its location.
+/// An error in a response from the plant (the simulated system), with its location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the plant's line {line}, {place}: {why}")]
 pub struct AnswerError {
-    /// The line number in the plant's output, starting at 1.
+    /// The line number in the simulated system's output, starting at 1.
     pub line: u64,
     /// The location of the error: a column number or a field path.
     pub place: String,
@@ -147,18 +151,19 @@ pub struct AnswerError {
     pub why: String,
 }
 
-/// The time range of one step, in which an answer's samples must lie.
+/// The time range of one backtest step. The samples that the simulated system returns for the step must lie
+/// in this range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StepRange {
-    /// The time of the previous order (inclusive).
+    /// The start of the step (inclusive), which is the time of the previous [`PlantOrder`].
     pub from: UnixMillis,
-    /// The time of the current order (exclusive).
+    /// The end of the step (exclusive), which is the time of the current [`PlantOrder`].
     pub now: UnixMillis,
 }
 
 impl PlantAnswer {
-    /// Parses one line of the plant's output, without its newline, and validates every field. `line` is the
-    /// line number for error messages.
+    /// Parses one line of the simulated system's output, without its newline, and validates every field.
+    /// `line` is the line number for error messages.
     ///
     /// # Errors
     /// Returns an [`AnswerError`] for the first problem, with its line, its column or field, and the allowed
@@ -324,7 +329,7 @@ mod tests {
         assert_eq!(point.series_key().attributes.len(), 2);
     }
 
-    /// Each row has a line from the plant and the expected start of the error message.
+    /// Each row has a line from the simulated system and the expected start of the error message.
     #[test]
     fn errors_name_the_problem_its_location_and_the_allowed_values() {
         let rows = [

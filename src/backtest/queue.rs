@@ -1,5 +1,5 @@
-//! The built-in plant: a job queue with a fixed list of arrivals and a pool of workers that take time to
-//! start.
+//! The built-in plant (simulated system): a job queue with a fixed list of arrivals and a pool of workers
+//! that take time to start.
 //!
 //! It is independent of policies and only receives the desired number of workers. Its rules are:
 //!

@@ -1,5 +1,5 @@
-//! The backtest loop. It advances virtual time in steps and alternates between the plant and the committee
-//! (rules BACKTEST-L1, BACKTEST-L5 and BACKTEST-L7).
+//! The backtest loop. It advances virtual time in steps and alternates between the plant (the simulated
+//! system) and the committee (rules BACKTEST-L1, BACKTEST-L5 and BACKTEST-L7).
 //!
 //! It does no I/O and starts no process; a [`BacktestPlant`] is a single function. Invariant: the committee
 //! never receives a sample before the end of the step in which it was measured.
@@ -29,14 +29,15 @@ const POLL_INTERVAL: Millis = Millis::new(500);
 
 /// The system that a backtest controls: the built-in queue or an external process.
 pub trait BacktestPlant {
-    /// Advances to the order's time under the previous orders, then applies this order.
+    /// Advances the simulation to `order.now_ms` with the previous target states, then applies the target
+    /// states in `order`.
     ///
     /// # Errors
     /// Returns [`PlantFailure`] if the plant cannot continue, which ends the backtest.
     fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure>;
 }
 
-/// The reason why a plant cannot continue.
+/// The reason why the plant (the simulated system) cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PlantFailure(pub String);
@@ -46,7 +47,7 @@ pub struct PlantFailure(pub String);
 pub struct BacktestSettings {
     /// The number of replicas.
     pub replicas: usize,
-    /// The virtual time between two orders.
+    /// The virtual time by which the simulation advances in each step.
     pub step: Millis,
     /// The maximum duration of the backtest, in virtual time.
     pub at_most: Millis,
@@ -74,8 +75,8 @@ pub enum SettingsError {
     },
     /// The grace period is zero, so a window would be reported before its last samples arrive.
     #[error(
-        "the cycle's `grace` is zero, so a window would be reported before the plant's last samples \
-         arrive; set it to at least 1ms"
+        "the cycle's `grace` is zero, so a window would be reported before its last simulated samples \
+             arrive; set it to at least 1ms"
     )]
     NoGrace,
 }
@@ -87,18 +88,18 @@ pub enum BacktestEvent<'a> {
     Decided(Millis, &'a CycleResult),
     /// A plan was logged at this time since the start.
     Logged(Millis, &'a Plan),
-    /// The plant answered at this time since the start.
+    /// The simulated system returned its samples at this time since the start.
     Answered(Millis, &'a PlantAnswer),
 }
 
 /// The reason why a backtest ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BacktestEndReason {
-    /// The plant reported that it is done.
+    /// The simulated system reported that it is done.
     Done,
     /// The time limit was reached.
     TimeOver,
-    /// The plant failed.
+    /// The simulated system failed.
     Failed(PlantFailure),
 }
 
@@ -107,25 +108,26 @@ pub enum BacktestEndReason {
 pub struct BacktestResult {
     /// The reason why the backtest ended.
     pub ended: BacktestEndReason,
-    /// The time from the start to the plant's last answer.
+    /// The time from the start to the simulated system's last response.
     pub after: Millis,
-    /// The plant's last answer, or `None` if it never answered.
+    /// The simulated system's last response, or `None` if it never responded.
     pub last: Option<PlantAnswer>,
-    /// The latest cost and service level that the plant reported.
+    /// The latest cost and service level that the simulated system reported.
     pub account: Option<CostAndViolations>,
     /// The states that the agents had set when the backtest ended.
     pub desired: Vec<OrderedTargetState>,
     /// The number of logged plans.
     pub plans: u64,
-    /// A digest of the whole run: every order, answer and logged plan, and the final state root.
+    /// A digest of the whole run: every message to and from the simulated system, every logged plan, and the
+    /// final state root.
     pub digest: Digest,
 }
 
 /// Runs a backtest to its end.
 ///
 /// # Errors
-/// Returns [`SettingsError`] if the backtest cannot start. A plant failure is not an error; the result
-/// reports it as the reason for the end.
+/// Returns [`SettingsError`] if the backtest cannot start. A failure of the simulated system is not an error;
+/// the result reports it as the reason for the end.
 pub fn run(
     genesis: &Genesis,
     settings: BacktestSettings,
@@ -279,8 +281,8 @@ impl BacktestCluster {
     }
 }
 
-/// Returns a pool's slot count in an order, or `None` if the order lacks the target or has a different kind
-/// of state for it.
+/// Returns the slot count that `order` sets for the pool `target`. Returns `None` if `order` lacks that
+/// target or sets another kind of state for it.
 #[must_use]
 pub(crate) fn ordered_slots(order: &PlantOrder, target: &TargetId) -> Option<u32> {
     use quorate_documents::plan::DesiredState;

@@ -1,5 +1,5 @@
-//! Tests of the backtest loop against the built-in queue and against failing plants, and worked examples for
-//! the baselines.
+//! Tests of the backtest loop against the built-in queue and against simulated systems that fail, and worked
+//! examples for the baselines.
 
 use std::{collections::BTreeMap, sync::Arc};
 

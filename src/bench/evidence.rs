@@ -24,7 +24,8 @@ pub struct EvidenceBenchResults {
 #[derive(Debug, Serialize)]
 struct InvalidCertificateTimes {
     signatures: usize,
-    /// The time in the fold, which is given the index of the invalid signature.
+    /// The verification time in the replicated state machine, which is given the index of the invalid
+    /// signature.
     fold_us: u64,
     /// The time in `quorate evidence verify`, which checks every signature.
     offline_us: u64,
@@ -32,13 +33,13 @@ struct InvalidCertificateTimes {
 
 impl fmt::Display for EvidenceBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "two statements: {} us", self.two_statements_us)?;
+        write!(f, "verifying two conflicting statements: {} us", self.two_statements_us)?;
         self.false_certificates.iter().try_for_each(
             |InvalidCertificateTimes { signatures, fold_us, offline_us }| {
                 write!(
                     f,
-                    "\na proposal with {signatures} signatures: {fold_us} us in the fold, {offline_us} us \
-                 offline"
+                    "\nverifying a proposal with {signatures} signatures: {fold_us} us in the \
+                         replicated state machine, {offline_us} us offline"
                 )
             },
         )

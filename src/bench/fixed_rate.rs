@@ -33,7 +33,7 @@ const MAX_CONNECTIONS: usize = 200;
 /// The results at one request rate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct FixedRateBenchResults {
-    /// Always `paced`.
+    /// The name of this benchmark in JSON output. Always `paced`.
     pub what: &'static str,
     /// The number of points per request.
     pub points_per_request: usize,
@@ -60,7 +60,7 @@ impl fmt::Display for FixedRateBenchResults {
         let millis = |micros: u32| f64::from(micros) / 1e3;
         write!(
             f,
-            "{} points per request, {} requests/s scheduled, {:.0} sent:",
+            "{} points per request, {} requests/s scheduled, {:.0} requests/s sent:",
             self.points_per_request, self.due_per_second, self.sent_per_second
         )?;
         for (status, quantiles) in [("200", &self.taken), ("429", &self.turned_away)] {
@@ -70,7 +70,7 @@ impl fmt::Display for FixedRateBenchResults {
                 write!(f, " {share:.1} % {status} (p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.1} ms),")?;
             }
         }
-        write!(f, " {} without a response, peak {} MB", self.failed, self.peak_bytes / 1_000_000)
+        write!(f, " {} requests without a response, peak memory {} MB", self.failed, self.peak_bytes / 1_000_000)
     }
 }
 

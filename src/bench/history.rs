@@ -63,8 +63,8 @@ longest_hold = "500ms"
 /// The simulated time between rounds. It is the fastest pace that the targets' `plans_per_hour = 4` allows.
 const ROUND_INTERVAL: Millis = Millis::from_secs(15 * 60);
 
-/// How long before the start of a window a clock skip ends. The monitor treats a skip as a process
-/// suspension, which must not overlap the window.
+/// The margin between the time to which the wall clock is skipped ahead and the start of the next window. The
+/// replica treats the skip as a process suspension, which must not overlap that window.
 const SKIP_MARGIN: Millis = Millis::new(150);
 
 /// How long the driver waits for plans before it posts the backlog again.
@@ -221,7 +221,7 @@ struct RoundProgress {
 }
 
 impl RoundProgress {
-    /// Counts an event, and returns whether it completes a stage.
+    /// Counts a replica event, and returns whether it completes a stage of the round for all `targets`.
     fn record(&mut self, event: ReplicaEvent, targets: usize) -> bool {
         if let ReplicaEvent::PlanDerived { .. } = event {
             self.derived += 1;
@@ -252,7 +252,8 @@ impl Driver {
             timeout(ROUND_TIMEOUT, self.run_round(setting, &mut bodies, plans)).await.map_err(|_| {
                 let RoundProgress { logged, receipts, .. } = &*self.round.borrow();
                 HistoryBenchError::Incomplete(format!(
-                    "round {plans} timed out with {} plans and {receipts} receipts of {targets}; use a release build or fewer --targets",
+                    "round {plans} timed out with only {} plans and {receipts} receipts for {targets} \
+                         targets; use a release build or fewer --targets",
                     logged.len()
                 ))
             })??;
@@ -395,7 +396,8 @@ impl fmt::Display for HistoryBenchResults {
         let (resident, peak) = (resident_bytes / 1_000_000, peak_bytes / 1_000_000);
         write!(
             f,
-            "{targets} targets, {plans} plans each: {resident} MB resident, peak {peak} MB, after {} s",
+            "{targets} targets, {plans} plans each: {resident} MB resident, peak {peak} MB, {} s \
+                 elapsed",
             elapsed_ms / 1000
         )
     }

@@ -56,7 +56,8 @@ const EXPORT_INTERVAL: Millis = Millis::from_secs(1);
 /// A placeholder for a point's timestamp in the encoded bodies. No other field has this value.
 pub(crate) const TIME_PLACEHOLDER: u64 = 0x0123_4567_89ab_cdef;
 
-/// A start time far in the past, so that the cumulative streams count as old.
+/// The start time of every cumulative stream. It is far in the past, so that no stream is treated as newly
+/// started.
 const STREAM_START_NANOS: u64 = 1_000_000_000_000_000_000;
 
 pub(crate) const PROTOBUF: &str = "application/x-protobuf";
@@ -67,7 +68,7 @@ pub(crate) const BOUNDS: ResponseLimits =
 /// The results of decoding and counting on one thread, without HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct DecodeBenchResults {
-    /// Always `decode_and_count`.
+    /// The benchmark's name in JSON output. Always `decode_and_count`.
     pub what: &'static str,
     /// Points counted per second of wall-clock time.
     pub points_per_second: f64,
@@ -78,7 +79,7 @@ pub struct DecodeBenchResults {
 /// The results of posting to the HTTP ingest endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct EndpointBenchResults {
-    /// Always `door`.
+    /// The benchmark's name in JSON output. Always `door`, which stands for the ingest endpoint.
     pub what: &'static str,
     /// The number of connections that posted.
     pub connections: usize,
@@ -96,8 +97,8 @@ impl fmt::Display for DecodeBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "decode, identify, count on one thread: {:.2} M points/s, {:.2} CPU s per M points ({:.2} \
-             M points/s per core)",
+            "decoding and aggregation on one thread: {:.2} M points/s, {:.2} CPU s per M points ({:.2} \
+                 M points/s per core)",
             self.points_per_second / 1e6,
             self.processor_seconds_per_million,
             1.0 / self.processor_seconds_per_million

@@ -19,10 +19,11 @@ use quorate_runtime::{
 
 const RECORDING: &[u8] = include_bytes!("../../examples/lineage/airflow-races.jsonl.gz");
 
-/// The number of databases across which the recording is repeated. The recording writes five tables.
+/// The number of database names under which the recorded events are replayed. The recorded events write to
+/// five tables.
 const DATABASES: usize = 200;
 
-/// The common prefix of all run IDs in the recording. `TIME` is the placeholder for an event's time.
+/// The prefix that all run IDs in the recorded OpenLineage events share.
 const RUN_PREFIX: &str = "01a2940";
 const TIME: &str = "@time";
 

@@ -134,8 +134,10 @@ pub(crate) fn time_of_day() -> String {
     now.get(11..19).unwrap_or_default().to_owned()
 }
 
-/// Returns whether `path` refers to standard output: `-`, `/dev/stdout`, or the file that it is redirected
-/// to. Two handles would overwrite each other there, so the caller must write its result with
+/// Returns whether `path` refers to standard output: `-`, `/dev/stdout`, or the file that standard output is
+/// redirected to.
+///
+/// If so, opening `path` separately would overwrite other output. The caller must then write its result with
 /// [`CliOutput::document`] and print nothing after it.
 pub(crate) fn is_stdout(path: &Path) -> bool {
     let index = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);

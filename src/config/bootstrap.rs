@@ -187,7 +187,7 @@ pub enum BootstrapError {
     Root(#[from] RootError),
 }
 
-/// Rejects parameters that replicas can run with but that are unsuitable for a new cluster.
+/// Rejects a checkpoint interval that replicas can run with but that is too small for a new cluster.
 /// [`create_cluster`] does not call this function, because tests and experiments need checkpoints after a few
 /// blocks.
 ///

@@ -1,5 +1,6 @@
 //! Validates a policy file or a replica file. The kind of file is inferred from its keys, and the files that
-//! it refers to are not opened. Invariant: a file is validated only as the kind that it would be used as.
+//! it refers to are not opened. Invariant: a policy file is never validated as a replica file, or the
+//! reverse.
 
 use std::path::Path;
 

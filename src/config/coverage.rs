@@ -16,8 +16,8 @@ use quorate_documents::{
 };
 use quorate_types::TargetId;
 
-/// The minimum number of new targets that triggers a warning if a template's coverage also at least doubles.
-/// Operators can review fewer targets one by one.
+/// The minimum number of newly covered targets for a warning that a policy template has grown. The template
+/// must also cover at least twice as many targets as before. Operators can review fewer targets one by one.
 const GROWTH_WARNING_MIN_TARGETS: usize = 10;
 
 /// A report of the targets that the policy templates of a genesis cover.

@@ -56,8 +56,8 @@ pub struct Draft {
     rules: Option<u32>,
     /// The consensus protocol of the next epoch. Omit it to keep the current protocol.
     protocol: Option<Protocol>,
-    /// Whether the root is a standby root, which takes effect only when the threat level recommends its
-    /// protocol.
+    /// Whether the root is a standby root: one that is signed in advance, and takes effect only when the
+    /// cluster-wide threat level recommends its consensus protocol.
     #[serde(default)]
     standby: bool,
     /// The window length of the next epoch. Omit it to keep the current value.
@@ -68,7 +68,8 @@ pub struct Draft {
     checkpoint_interval: Option<u64>,
     #[serde(default, rename = "party")]
     parties: Vec<DraftParty>,
-    /// The replicas that have closed the previous epoch because it lost its quorum.
+    /// The signed final statements of the replicas that have closed the previous epoch because it lost its
+    /// quorum.
     #[serde(default)]
     closed: Vec<ClosingEntry>,
     genesis: Option<GenesisText>,
@@ -173,8 +174,8 @@ impl Draft {
         Self { parties, rules, protocol, owners_needed, ..Self::new(until) }
     }
 
-    /// Returns the rules that a next root gets unless others are requested: those in force, or newer ones
-    /// that need no upgrade of agents.
+    /// Returns the default rules version for a next root: the higher of `in_force` and the newest version
+    /// that needs no agent upgrade.
     ///
     /// A first root does not state its rules, so [`Self::of`] and [`Self::next`] assume the oldest. In the
     /// first epoch, pass the rules of the genesis to this function and the result to [`Self::set_rules`].
@@ -196,7 +197,8 @@ impl Draft {
         self.rules = Some(number);
     }
 
-    /// Sets the consensus protocol of the next epoch, and whether its root is a standby root.
+    /// Sets the consensus protocol of the next epoch. If `standby` is set, the root takes effect only when
+    /// the cluster-wide threat level recommends that protocol.
     pub const fn set_protocol(&mut self, protocol: Protocol, standby: bool) {
         (self.protocol, self.standby) = (Some(protocol), standby);
     }
@@ -283,8 +285,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Records that a replica has closed the epoch of this root, and removes the closing statements of other
-    /// epochs.
+    /// Adds a replica's signed statement that it has closed `epoch` after a loss of quorum, and removes any
+    /// such statements about other epochs.
     pub fn close(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
         self.closed.retain(|known| known.can_coexist_with(closing, epoch));
         self.closed.push(ClosingEntry::of(closing));

@@ -94,8 +94,8 @@ impl PolicyDiff {
 }
 
 impl PolicyDiffEntry {
-    /// Splits the difference into a part that other targets may share and a line with the rest. This lets a
-    /// fleet be shown with one line per target.
+    /// Splits the difference into a part that may be identical for many targets, and a line with the values
+    /// that are specific to this entry. This lets the diff show many targets with one line each.
     fn split(&self) -> (Self, String) {
         let mut common = self.clone();
         let mut line = format!("  {} {}", self.kind.sign(), self.name);

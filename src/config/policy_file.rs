@@ -120,7 +120,8 @@ impl PolicyFile {
         self.targets.iter().map(|target| &target.id)
     }
 
-    /// Returns each target that has `seen` series, with those series. They report the target's actual state.
+    /// Returns each target that has a `seen` key, with the selectors in that key. They select the series that
+    /// report the target's actual state.
     pub fn seen(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
         let targets = self.targets.iter().filter(|target| !target.seen.is_empty());
         targets.map(|target| (&target.id, target.seen.as_slice()))
@@ -159,14 +160,15 @@ impl PolicyFile {
             Some(action) => match self.check_required_witnesses(indices) {
                 Ok(()) => advice::note_for(policy, action, &declared),
                 Err(why) => {
-                    Some(format!("policy {} is above low risk and stays in shadow: {why}", policy.name))
+                    Some(format!("policy {} has medium or high risk and stays in shadow mode: {why}", policy.name))
                 }
             },
         })
     }
 
-    /// Checks that the policies at these indexes have the witnesses that their risk level requires. All
-    /// instances of a template have the same result, so only the first is checked.
+    /// Checks that the policies at these indexes have the witnesses (other policies that must confirm the
+    /// symptom) that their risk level requires. All instances of a template have the same result, so only the
+    /// first is checked.
     fn check_required_witnesses(&self, indices: Range<usize>) -> Result<(), WitnessError> {
         let Some(policy @ Policy { action: Some(action), .. }) = self.policies()[indices].first() else {
             return Ok(());
@@ -198,9 +200,9 @@ impl PolicyFile {
         })
     }
 
-    /// Builds the genesis, taking omitted timing parameters, owners and agent keys from `known`. A new row in
-    /// a table with `each` inherits the owner and the key of the table's existing rows, if they all have the
-    /// same one.
+    /// Builds the genesis, taking omitted timing parameters, owners and agent keys from `known`. A new target
+    /// in a table with `each` inherits the owner of the table's existing targets if they all share one, and
+    /// likewise their agent key.
     ///
     /// # Errors
     /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key in either the file
@@ -502,8 +504,8 @@ fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Conditi
             if let Some(until) = &text.until {
                 return Err(source.error(
                     until.span(),
-                    "a missing series recovers with its next sample, so no end value is needed; remove \
-                     `until`",
+                    "a symptom about a missing series ends with the next sample, so it needs no \
+                         recovery threshold; remove `until`",
                 ));
             }
             if let Some(hold) = &text.hold {

@@ -1,10 +1,10 @@
 //! The configuration of one replica. Flags take precedence over environment variables, then the file, then
 //! the defaults.
 //!
-//! It has no settings that must be identical on all replicas. The limits of the ingest endpoint are excluded
-//! for that reason: replicas that reject different samples would report different windows. Invariant: a
-//! [`ReplicaConfig`] is complete. Paths in a file are relative to the file's directory, and paths in flags
-//! and environment variables are relative to the working directory.
+//! It has no settings that must be identical on all replicas. For example, the limits of the ingest endpoint
+//! cannot be set here, because replicas that reject different samples would report different windows.
+//! Invariant: a [`ReplicaConfig`] is complete. Paths in a file are relative to the file's directory, and
+//! paths in flags and environment variables are relative to the working directory.
 
 use serde::Deserialize;
 use std::{
@@ -217,8 +217,8 @@ impl ReplicaConfig {
         Self::merge(flags, file, path.parent().unwrap_or(Path::new("")), source)
     }
 
-    /// Returns the root file and the peers from the file of a replica that is in the first root. The other
-    /// settings may still be incomplete.
+    /// Reads the root file path and the peer addresses from a replica configuration file. Applies only to a
+    /// replica that is in the cluster's first root. The file's other settings may still be incomplete.
     #[must_use]
     pub fn bootstrap_peers(path: &Path) -> Option<(PathBuf, Vec<String>)> {
         let (_, file) = read_file(path, "").ok().filter(|(_, file)| file.next_root_file.is_none())?;

@@ -10,12 +10,14 @@ use quorate_types::Millis;
 /// The minimum scaled grace period, unless the window is shorter. Real exporters, relays and disks do not
 /// speed up with the replay.
 const MIN_GRACE: Millis = Millis::new(500);
-/// The minimum scaled settle time. Reports from a busy machine do not arrive sooner in a replay.
+/// The lower bound on the `settle` time (a wait for more reports) when a replay scales it down. Reports from
+/// a busy machine do not arrive sooner in a replay.
 const MIN_SETTLE: Millis = Millis::new(300);
-/// The minimum scaled deadline. Consensus does not order reports faster in a replay. The deadline adds no
-/// delay while a quorum reports.
+/// The lower bound on the deadline for a window's reports when a replay scales it down. Consensus does not
+/// order reports faster in a replay. The deadline adds no delay while a quorum reports.
 const MIN_DEADLINE: Millis = Millis::new(3000);
-/// The minimum scaled activation limit. Certificates do not form faster in a replay.
+/// The lower bound on `activation_limit` when a replay scales it down. Certificates do not form faster in a
+/// replay.
 const MIN_ACTIVATION_LIMIT: Millis = Millis::new(5000);
 /// The minimum scaled `stale_after`. Agents still poll over real networks.
 const MIN_STALE_AFTER: Millis = Millis::new(5000);

@@ -15,10 +15,10 @@
 //! - **CERT-4** A quorum of matching endorsements forms the certificate, which is created once.
 //! - **CERT-5** If a verified member endorses a different digest, this is reported once per peer and subject,
 //!   and collection continues.
-//! - **CERT-6** This replica has no record of what it derived for old plans and advice, or for those that
-//!   precede the checkpoint from which its state was restored. Endorsements of these are neither stored nor
-//!   reported. A restore discards the documents derived before it, and buffers the peers' endorsements until
-//!   the documents are derived again.
+//! - **CERT-6** This replica has no record of what it derived for old plans and advice (shadow-mode plans),
+//!   or for those that precede the checkpoint from which its state was restored. Endorsements of these are
+//!   neither stored nor reported. A restore discards the documents derived before it, and buffers the peers'
+//!   endorsements until the documents are derived again.
 //! - **CERT-7** An endorsement also carries a *pledge*: a signature over only the subject and digest. An
 //!   endorsement without a valid pledge does not count. Third parties cannot verify the document signature
 //!   because they lack the document. But two pledges from one replica with different digests for one subject
@@ -35,23 +35,26 @@ use quorate_types::{
     SignedStatement, StatementKind, pae, statement_bytes,
 };
 
-/// The minimum capacity, both for open subjects per kind and for buffered early endorsements per peer and
-/// kind. Large clusters use a higher capacity, see [`EndorsementCollector::expect`].
+/// The minimum capacity per document kind. It limits both the documents that are collecting endorsements and
+/// each peer's buffered early endorsements. Large clusters use a higher capacity, see
+/// [`EndorsementCollector::expect`].
 const MIN_CAPACITY: usize = 512;
 
-/// The maximum number of open subjects per target, shard or policy. Few are needed, because a plan expires
-/// within two or three cycles and each head supersedes the previous one.
+/// The maximum number of documents per target, shard or policy for which endorsements are collected at once.
+/// Few are needed, because a plan expires within two or three cycles and each head supersedes the previous
+/// one.
 const MAX_OPEN_PER_NAME: usize = 16;
 
 /// How many endorsements with no matching local document are remembered per peer, so that each is reported
 /// only once.
 pub const MAX_UNMATCHED_PER_PEER: usize = 256;
 
-/// The maximum number of subjects per peer for which conflicting pledges are reported. The first report
-/// already proves the misbehaviour.
+/// The maximum number of documents per peer for which equivocation (endorsing two different digests) is
+/// reported. The first report already proves the misbehaviour.
 const MAX_PROVEN_PER_PEER: usize = 16;
 
-/// The maximum length of a subject's name, which equals the maximum length of a target's name.
+/// The maximum length of the name in an [`EndorsementSubject`], which equals the maximum length of a target's
+/// name.
 pub const MAX_SUBJECT_NAME_BYTES: usize = 128;
 
 /// Identifies the document that is endorsed, by kind, sequence number and name.
@@ -59,7 +62,8 @@ pub const MAX_SUBJECT_NAME_BYTES: usize = 128;
 pub struct EndorsementSubject {
     /// The document's kind.
     pub kind: SubjectKind,
-    /// The sequence number: the control cycle of a plan or advice, or the number of a head. Larger is newer.
+    /// The sequence number. For a plan, including a shadow-mode plan, it is the control cycle. For a head, it
+    /// is the head's number. Larger is newer.
     pub number: u64,
     /// The name of the target, shard or policy that the document applies to.
     pub of: String,
@@ -97,7 +101,8 @@ pub struct Endorsement {
     pub signer: ReplicaIndex,
     /// The signature over the pre-authentication encoding of the document's body.
     pub signature: Signature,
-    /// The signature over only the subject and digest (rule CERT-7).
+    /// A second signature, over only the subject and digest, which anyone can verify without the document
+    /// (rule CERT-7).
     pub pledge: Signature,
 }
 
@@ -117,15 +122,15 @@ impl Endorsement {
         Self { subject, digest, signer, signature, pledge }
     }
 
-    /// Returns the pledge together with the bytes that it signs.
+    /// Returns the endorsement's signature over only its subject and digest, together with the signed bytes.
     fn signed_pledge(&self, committee: &Committee) -> SignedStatement {
         let bytes = pledge_bytes(committee, &self.subject, self.digest);
         SignedStatement { bytes, signature: self.pledge }
     }
 }
 
-/// Returns the bytes that a pledge signs: the subject and digest, in a signing domain that is independent of
-/// the consensus protocol.
+/// Returns the bytes that [`Endorsement::pledge`] signs: the document's subject and digest, in a signing
+/// domain that is independent of the consensus protocol.
 #[must_use]
 pub fn pledge_bytes(committee: &Committee, subject: &EndorsementSubject, digest: Digest) -> Vec<u8> {
     let body = borsh::to_vec(&(subject, digest)).expect("writing to memory does not fail");
@@ -174,8 +179,8 @@ pub enum EndorsementError {
     /// The subject refers to a target or shard that does not exist in the cluster.
     #[error("{0} sent an endorsement of a target or shard that this cluster does not have")]
     UnknownSubject(ReplicaIndex),
-    /// The pledge is invalid, or the digest matches but the signature does not verify over the local
-    /// document.
+    /// A signature is invalid: either the one over the subject and digest, or the one over a document whose
+    /// digest matches the local document.
     #[error("the endorsement from {0} has an invalid signature")]
     BadSignature(ReplicaIndex),
 }
@@ -187,8 +192,8 @@ struct OpenSubject {
     digest: Digest,
     signatures: BTreeMap<ReplicaIndex, Signature>,
     contradicted_by: BTreeMap<ReplicaIndex, Digest>,
-    /// The first endorsement of each peer, with its valid pledge. Boxed, because a map node reserves space
-    /// for eleven values.
+    /// The first endorsement from each peer, whose signature over the subject and digest has been verified.
+    /// Boxed, because a map node reserves space for eleven values.
     first_endorsements: BTreeMap<ReplicaIndex, Box<Endorsement>>,
     certified: bool,
 }
@@ -207,20 +212,23 @@ pub struct EndorsementCollector {
     committee: Arc<Committee>,
     me: ReplicaIndex,
     open: BTreeMap<EndorsementSubject, OpenSubject>,
-    /// The numbers of the open subjects, by kind and name.
+    /// The sequence numbers of the documents for which endorsements are being collected, by kind and name.
     numbers: BTreeMap<(SubjectKind, String), BTreeSet<u64>>,
-    /// The number of open subjects of each kind.
+    /// The number of documents of each kind for which endorsements are being collected.
     open_of_kind: [usize; 3],
-    /// The limit on open subjects per kind, and on buffered early endorsements per peer and kind.
+    /// The limit, per document kind, on the documents that are collecting endorsements and on each peer's
+    /// buffered early endorsements.
     capacity: usize,
     early: BTreeMap<(ReplicaIndex, SubjectKind), BTreeMap<EndorsementSubject, Endorsement>>,
     /// The last control cycle for which this replica has derived all its plans.
     settled_cycle: u64,
-    /// The last control cycle for which there is no record of what was derived (rule CERT-6).
+    /// The last control cycle for which this replica has no record of which documents it derived (rule
+    /// CERT-6).
     forgotten_cycle: u64,
     /// Endorsements that match no local document and have already been reported.
     reported_unmatched: BTreeMap<ReplicaIndex, BTreeMap<EndorsementSubject, Endorsement>>,
-    /// For each peer, the subjects for which conflicting pledges have been reported.
+    /// For each peer, the documents for which it has already been reported to have endorsed two different
+    /// digests.
     proven: BTreeMap<ReplicaIndex, BTreeSet<EndorsementSubject>>,
 }
 
@@ -248,7 +256,7 @@ impl EndorsementCollector {
         self.capacity = MIN_CAPACITY.max(2 * documents);
     }
 
-    /// Returns the maximum number of open subjects per kind.
+    /// Returns the maximum number of documents of one kind for which endorsements are collected at once.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.capacity
@@ -396,8 +404,9 @@ impl EndorsementCollector {
         }
     }
 
-    /// Records that all plans and advice up to `cycle` have been derived. Reports buffered endorsements for
-    /// those cycles as contradictions, because their signers must have derived something else.
+    /// Records that this replica has derived all plans up to `cycle`, including shadow-mode plans.
+    /// Endorsements for those cycles that are still buffered match no local document, so they are reported as
+    /// [`Certification::Contradicted`].
     pub fn settle_plans(&mut self, cycle: u64) -> Vec<Certification> {
         self.settled_cycle = self.settled_cycle.max(cycle);
         self.shrink(SubjectKind::Plan);
@@ -467,7 +476,8 @@ impl EndorsementCollector {
         self.open.range(first..).next().filter(|(subject, _)| subject.kind == kind)
     }
 
-    /// Closes the oldest subject with the same name or kind if a new subject would exceed a limit.
+    /// Stops collecting endorsements for the oldest document with the same name or kind, if adding `subject`
+    /// would exceed a limit.
     fn evict_if_full(&mut self, subject: &EndorsementSubject) {
         let numbers = self.numbers.get(&(subject.kind, subject.of.clone()));
         if let Some(&number) =
@@ -492,8 +502,8 @@ impl EndorsementCollector {
         }
     }
 
-    /// Removes an open subject. A closed plan is indistinguishable from one that was never derived, so its
-    /// cycle is forgotten (rule CERT-6).
+    /// Stops collecting endorsements for a document. A removed plan cannot be distinguished from one that was
+    /// never derived, so later endorsements of plans up to its cycle are ignored (rule CERT-6).
     fn close(&mut self, subject: EndorsementSubject) {
         self.open.remove(&subject);
         let EndorsementSubject { kind, number, of } = subject;
@@ -547,8 +557,8 @@ impl EndorsementCollector {
         waiting.max(self.reported_unmatched.values().map(BTreeMap::len).max().unwrap_or(0))
     }
 
-    /// Returns this replica's endorsements that a reconnecting peer may have missed: those of the newest
-    /// subjects, and all of the newest control cycle.
+    /// Returns this replica's endorsements that a reconnecting peer may have missed: those for the newest
+    /// documents of each kind, and all those from the newest control cycle.
     #[must_use]
     pub fn own(&self) -> Vec<Endorsement> {
         const NEWEST_PER_KIND: usize = 32;

@@ -82,12 +82,13 @@
 //!   verified and applied.
 //! - **CONS-K3** A stable checkpoint whose state is available locally is written as a *checkpoint record*: a
 //!   run of journal entries at the start of a new segment. It contains the checkpoint with its block's
-//!   certificate, the state, the application's notes, the blocks above the checkpoint, and the safety state.
-//!   The safety state is the newest vote, timeout, own proposal and checkpoint votes, the highest QC and TC,
-//!   and the CONS-R2 marker. The record is valid once its last entry is written. It is then synced, and
-//!   anything older than the previous checkpoint record may be deleted. Recovery replays it like any other
-//!   record: values only advance, and an incomplete checkpoint record is ignored. A journal without its first
-//!   segment must contain a complete checkpoint record, and entries before that record are not read.
+//!   certificate, the state, the application's own journal records (*notes*), the blocks above the
+//!   checkpoint, and the safety state. The safety state is the newest vote, timeout, own proposal and
+//!   checkpoint votes, the highest QC and TC, and the CONS-R2 marker. The record is valid once its last entry
+//!   is written. It is then synced, and anything older than the previous checkpoint record may be deleted.
+//!   Recovery replays it like any other record: values only advance, and an incomplete checkpoint record is
+//!   ignored. A journal without its first segment must contain a complete checkpoint record, and entries
+//!   before that record are not read.
 //! - **CONS-K4** A request for blocks below the oldest checkpoint record gets a "gone" response, which holds
 //!   the request and the newest checkpoint. The response counts only for the request that is outstanding at
 //!   that peer, and remains in effect until the same peer delivers some of the blocks. If f + 1 of the peers

@@ -16,12 +16,12 @@ pub const MIN_BLOCK_SIZE_LIMIT: usize = 64 * 1024;
 /// The maximum number of commands in one block. Beyond it, latency grows faster than throughput.
 pub const MAX_BLOCK_COMMANDS: usize = 4_096;
 
-/// The maximum number of pending commands that a submitter created itself, and that one peer may forward in
-/// total. It is about four full blocks.
+/// The maximum number of pending commands that a replica has created itself. The same limit applies to all
+/// the commands that one peer forwards. It is about four full blocks.
 pub const MAX_PENDING_COMMANDS: usize = 16_384;
 
-/// The maximum bytes of pending commands that a submitter created itself, and that one peer may forward in
-/// total.
+/// The maximum total size of the pending commands that a replica has created itself. The same limit applies
+/// to all the commands that one peer forwards.
 pub const MAX_PENDING_BYTES: usize = 32 * 1024 * 1024;
 
 /// The maximum number of pending ordinary commands per submitter. It is one full block, so the submitter's
@@ -32,8 +32,8 @@ pub const MAX_ORDINARY_COMMANDS: usize = MAX_BLOCK_COMMANDS;
 /// later commands wait behind at most one block.
 pub const MAX_ORDINARY_BYTES: usize = MAX_BLOCK_BYTES;
 
-/// The maximum number of pending urgent commands per submitter. It is small because people send them one at a
-/// time.
+/// The maximum number of pending urgent commands per submitter. It is small because urgent commands come from
+/// people, who send them one at a time.
 pub const MAX_URGENT_COMMANDS: usize = 256;
 
 /// The maximum bytes of pending urgent commands per submitter.
@@ -46,7 +46,7 @@ pub const MAX_URGENT_BYTES: usize = 1024 * 1024;
 pub const REMEMBERED_COMMANDS: usize = 100_000;
 
 /// The number of blocks for which a committed command is remembered for deduplication. That is about 15
-/// minutes in an idle cluster, so its memory does not keep growing for hours.
+/// minutes in an idle cluster, so that an idle replica's memory use does not keep growing for hours.
 pub const REMEMBERED_BLOCKS: u64 = 1_024;
 
 /// The maximum number of committed blocks queued for the application before the replica stops reading peer
@@ -129,8 +129,9 @@ pub const MAX_SNAPSHOT_BYTES: u64 = 1024 * 1024 * 1024;
 /// The maximum number of chunks in a snapshot: the maximum snapshot size divided by the chunk size.
 pub const MAX_SNAPSHOT_CHUNKS: u32 = 4_096;
 
-/// The maximum number of checkpoint heights waiting for the application's state, and of certificates waiting
-/// to be compared with it. An application that lags further catches up without checkpoints.
+/// The maximum number of checkpoint heights that wait for the application to report its state. The same limit
+/// applies to checkpoint certificates that wait to be compared with that state. An application that lags
+/// further catches up without checkpoints.
 pub const MAX_OPEN_CHECKPOINTS: usize = 64;
 
 /// The maximum number of snapshots held in memory while they wait for a certificate: the newest checkpoint's
@@ -140,19 +141,21 @@ pub const MAX_UNCERTIFIED_SNAPSHOTS: usize = 2;
 /// The maximum number of checkpoints that the journal retains while the application still needs the blocks
 /// below them.
 ///
-/// At the default interval this covers more blocks than the database lag at which plans are held, so that
-/// condition is reported first. Older checkpoints are deleted, which leaves a gap for readers of the journal.
+/// A replica stops endorsing plans when its database lags too far. At the default checkpoint interval, that
+/// happens and is reported before this limit is reached. Older checkpoints are deleted, which leaves a gap
+/// for readers of the journal.
 pub const MAX_KEPT_CHECKPOINTS: usize = 42;
 
 /// The maximum journal size in bytes while it retains checkpoints for a lagging application. On some
-/// machines, 42 intervals of maximum-size blocks would not fit on the disk.
+/// machines, [`MAX_KEPT_CHECKPOINTS`] checkpoint intervals of maximum-size blocks would not fit on the disk.
 pub const MAX_KEPT_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
 /// The maximum number of checkpoints that the journal retains while peers download the oldest one's state.
 ///
-/// The oldest is kept for up to four extra checkpoints, provided that it was requested after each of them. At
-/// the default interval, that is longer than the largest state takes to transfer. A peer that is still
-/// downloading then restarts from a newer checkpoint, so no peer can make the journal grow without bound.
+/// The oldest checkpoint is kept for up to four extra checkpoint intervals, provided that a peer requests its
+/// state in each interval. At the default interval, that is longer than the largest state takes to transfer.
+/// A peer that is still downloading then restarts from a newer checkpoint, so no peer can make the journal
+/// grow without bound.
 pub const MAX_CHECKPOINTS_WHILE_SENT: usize = 6;
 
 /// The maximum number of chunks in one state transfer response.

@@ -34,7 +34,7 @@ pub enum Message {
     Proposal(Proposal),
     /// A vote for a block.
     Vote(Vote),
-    /// A replica's notice that a view timed out without a certificate.
+    /// A replica's signed statement that a view timed out without a certificate.
     Timeout(Timeout),
     /// The newest certificates, for a peer that is behind.
     Certificates(Certificates),
@@ -90,7 +90,8 @@ impl Proposal {
         Digest::of(&self.certificates_bytes())
     }
 
-    /// Returns the canonical encoding of the proposal's certificates: the justification and the entry TC.
+    /// Returns the canonical encoding of the proposal's certificates: the parent's quorum certificate and, if
+    /// present, the previous view's timeout certificate.
     ///
     /// # Panics
     /// Never panics, because writing to memory cannot fail.
@@ -105,7 +106,7 @@ pub(crate) fn certificates_bytes(justify: &QuorumCertificate, entry: Option<&Tim
     borsh::to_vec(&(justify, entry)).expect("writing to memory does not fail")
 }
 
-/// A replica's signed notice that it timed out in a view (rule HS-P3).
+/// A replica's signed statement that it timed out in a view (rule HS-P3).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Timeout {
     /// The view that timed out.

@@ -13,16 +13,19 @@ use quorate_knowledge::fold::ReplicatedState;
 use quorate_monitor::{Arrival, Catalog};
 use quorate_plan::{HoldReason, MAX_CONSECUTIVE_FAILURES, PlanningReport, PolicyReport};
 
-/// The value of `by` for a policy that has never read a value.
+/// The reason label ([`BlockedPolicy::by`]) for a policy that has never read a value.
 pub const NEVER_SEEN: &str = "never_seen";
-/// The value of `by` for a policy whose metric arrives in a form that it can never read.
+/// The reason label ([`BlockedPolicy::by`]) for a policy whose metric arrives in a form that it can never
+/// read.
 pub const UNUSABLE: &str = "unusable_series";
-/// The value of `by` for a policy whose reading is unknown, or a range that is too wide.
+/// The reason label ([`BlockedPolicy::by`]) for a policy whose input value is unknown, or is known only as a
+/// range that is too wide to evaluate.
 pub const UNDECIDED: &str = "undecided";
-/// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
+/// The reason label ([`BlockedPolicy::by`]) for a policy whose threshold lies inside a histogram's bucket.
 pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
 
-/// The value of `by` for a template that has halted.
+/// The reason label ([`BlockedPolicy::by`]) for a policy template (a policy with `for_each`) that has halted
+/// and issues no plans until an operator resumes it.
 pub const HALTED: &str = "halted";
 
 /// A policy that currently cannot detect its symptom or act on it.
@@ -71,8 +74,9 @@ pub fn all(
         .collect()
 }
 
-/// Lists the policies that had no data to evaluate in a control cycle. A template is listed only if none of
-/// its instances had data. For example, most DAGs have never failed, and that should not raise an alert.
+/// Lists the policies that had no data to evaluate in a control cycle. A policy with `for_each` is listed
+/// only if it had no data for any of its targets. For example, most Airflow DAGs have never failed and so
+/// have no failure series, which should not raise an alert.
 pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = BlockedPolicy> {
     fn declared_name(line: &PolicyReport) -> &str {
         split_instance_name(&line.policy).map_or(line.policy.as_str(), |(template, _)| template)
@@ -99,8 +103,8 @@ pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = BlockedPolicy> {
     )
 }
 
-/// Replaces the generic "never seen" detail with a description of what did arrive. `readings` are those of
-/// the newest closed window.
+/// For a policy that has never read a value, replaces the generic description with one of the samples that
+/// did arrive. `readings` are the indicator values of the newest closed window.
 fn explain_unseen(
     mut status: BlockedPolicy,
     genesis: &Genesis,

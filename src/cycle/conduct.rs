@@ -15,7 +15,8 @@ use quorate_types::{ConductCounts, WindowIndex};
 /// The conduct counts that the control cycle adds to those from consensus.
 #[derive(Debug, Default)]
 pub(crate) struct LocalConductCounts {
-    /// The last totals signed before this process started. `None` until they are first looked up.
+    /// The last conduct totals that this replica signed before this process started. `None` until they are
+    /// first looked up.
     before_start: Option<ConductCounts>,
     /// The counts for peers' endorsements since this process started.
     pub(crate) endorsements: ConductCounts,

@@ -71,9 +71,10 @@ pub enum EndingError {
     },
     /// A recovery root would undo blocks of an epoch that this replica has not closed.
     #[error(
-        "refused a recovery root that would roll epoch {epoch} back from height {committed} to {to}. If the owners want that, stop this \
-         replica, run `quorate cluster close` and start it again. Otherwise replace the replicas that `quorate status` \
-         shows in the next epoch (docs/recovery.md)"
+        "refused a recovery root that would roll epoch {epoch} back from height {committed} to {to}. \
+             If the owners want that, stop this replica, run `quorate cluster close` and start it again. \
+             Otherwise replace the replicas that have moved to the next epoch, which `quorate status` shows \
+             (docs/recovery.md)"
     )]
     WouldRollBack {
         /// The epoch that the root would end.
@@ -95,8 +96,8 @@ impl Cycle {
 }
 
 impl EpochEndProof {
-    /// Extracts the proof from a checkpoint record. Returns `None` if the epoch continues after the
-    /// checkpoint or starts with it.
+    /// Extracts the proof from a checkpoint record. Returns `None` unless that checkpoint ends its epoch. The
+    /// checkpoint that an epoch starts from also gives `None`.
     #[must_use]
     pub fn of(base: &CheckpointRecord) -> Option<Self> {
         if base.checkpoint.checkpoint().view == View::ZERO {

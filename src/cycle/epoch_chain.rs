@@ -124,8 +124,8 @@ impl EpochChain {
         size.replicas() - size.quorum() + 1
     }
 
-    /// Returns how many peers must have seen a replica in the newest epoch to prove that its missing journal
-    /// was lost.
+    /// Returns how many peers must have seen a replica in the newest epoch (f + 1) to prove that it has run
+    /// before. If such a replica has no journal, the journal was lost.
     #[must_use]
     pub fn peers_needed_to_prove_journal_loss(&self) -> usize {
         self.roots.newest().committee().size().one_honest()

@@ -11,8 +11,8 @@ use quorate_documents::{genesis::Parameters, policy::PolicyMode};
 use quorate_knowledge::{fold::ReplicatedState, log::change::MergedWindow};
 use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowIndex};
 
-/// The window lag that is allowed on top of three window lengths. Beyond that, the loop is considered to
-/// certify nothing new.
+/// How far the newest closed window may lag, in addition to three window lengths. With a larger lag, the
+/// health level is [`HealthLevel::Holding`].
 const MAX_LAG: Millis = Millis::from_secs(30);
 
 /// The number of windows after startup during which telemetry is not assessed. The sources that relays
@@ -32,15 +32,15 @@ pub enum HealthLevel {
     Degraded,
     /// The loop runs, but no series arrive, or too few replicas receive a source.
     Blind,
-    /// Nothing new is certified.
+    /// The control loop certifies no new plans or heads.
     Holding,
 }
 
 /// A replica's observations, before any threshold is applied.
 #[derive(Clone, Debug, Default)]
 pub struct HealthInputs<'a> {
-    /// The reasons why the replica is not ready. Each entry has what is missing, and whether that prevents
-    /// certification.
+    /// The reasons why the replica is not ready. Each entry names an unmet requirement, and states whether it
+    /// prevents certification.
     pub not_ready: Vec<(&'a str, bool)>,
     /// The agreed time.
     pub now: UnixMillis,
@@ -56,7 +56,8 @@ pub struct HealthInputs<'a> {
     pub peers_not_voting: Vec<&'a str>,
     /// The targets with a silent agent or an overdue receipt.
     pub unserved_targets: Vec<UnservedTarget<'a>>,
-    /// The sources for which a lack of samples may be caused by data loss, each with the cause.
+    /// The sources whose samples may have been lost, each with the reason. For them, a lack of samples does
+    /// not prove that the source is silent.
     pub unknown_sources: Vec<(&'a SourceId, &'a str)>,
     /// The replicas that lack a source which the others receive.
     pub replicas_without_telemetry: Vec<&'a str>,
@@ -68,7 +69,7 @@ pub struct HealthInputs<'a> {
     pub failing_collectors: Vec<&'a str>,
 }
 
-/// A target that its agent does not serve.
+/// A target whose agent is silent, cannot change it, or has an overdue receipt.
 #[derive(Clone, Copy, Debug)]
 pub struct UnservedTarget<'a> {
     /// The target's name.
@@ -105,8 +106,8 @@ impl TargetFault {
     }
 }
 
-/// Returns whether the target at index `index` needs an agent, so that never having had one is a problem. A
-/// target that is stopped or in shadow mode needs none.
+/// Returns whether the target at index `index` needs an agent. If it does, it is a health problem that no
+/// agent has ever served it. A target that is stopped or in shadow mode needs none.
 #[must_use]
 pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
     state.operations().target(index).is_some_and(|permit| !permit.is_stopped())
@@ -116,7 +117,7 @@ pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
 /// A reason why the level is not [`HealthLevel::Full`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealthProblem<'a> {
-    /// The replica is not ready. Carries what is missing.
+    /// The replica is not ready. Carries the unmet requirement.
     NotReady(&'a str),
     /// Closed windows lag too far behind. Carries the age of the newest one.
     StaleWindows(Millis),
@@ -132,9 +133,11 @@ pub enum HealthProblem<'a> {
     MissingReceipt(&'a TargetId, CycleNumber, UnixMillis),
     /// Plans cannot change this target.
     FaultyTarget(&'a TargetId, TargetFault),
-    /// The number of additional targets that have a silent agent, a missing receipt or a fault.
+    /// This many more targets have a silent agent, a missing receipt or a fault, but are not listed
+    /// individually.
     MoreTargets(usize),
-    /// These templates have halted.
+    /// These policy templates (policies with `for_each`) have halted and issue no plans until an operator
+    /// resumes them.
     HaltedPolicies(Vec<&'a str>),
     /// Samples from these sources may be missing. The first field is the cause.
     UnknownSources(&'a str, Vec<&'a SourceId>),

@@ -9,18 +9,20 @@ use quorate_types::{Epoch, Height};
 pub struct JournalMark {
     /// The epoch that the journal belongs to.
     pub epoch: Epoch,
-    /// The newest slot for which the journal holds a signature. The height is zero if the record does not
-    /// include it, and a zero height proves nothing.
+    /// The newest consensus slot (view and height) for which the journal holds a signature. The height is
+    /// zero if it was not recorded, so a zero height is no evidence that a journal is stale.
     pub signed: Slot,
     /// The height of the journal's newest committed block.
     pub height: Height,
 }
 
 impl JournalMark {
-    /// Returns whether `recorded` proves that a journal with more signatures than this one existed.
+    /// Returns whether this journal is stale: `recorded`, the position stored in the database, has a later
+    /// epoch or a later signature.
     ///
-    /// Committed heights prove nothing, because a crash can lose the newest blocks but never a signature. The
-    /// exception is a completely empty journal, because the oldest databases did not record signatures.
+    /// A lower committed height does not make a journal stale, because a crash can lose the newest blocks but
+    /// never a signature. The exception is a completely empty journal, because databases from the oldest
+    /// releases did not record signatures.
     #[must_use]
     pub fn is_older_than(self, recorded: Self) -> bool {
         let is_empty = self.signed == Slot::default() && self.height == Height::ZERO;

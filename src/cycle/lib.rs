@@ -106,11 +106,12 @@ pub enum CycleOutput {
     Decided(CycleResult),
     /// A quorum certified a plan. The plan is not logged yet.
     PlanCertified(Box<Certified<Plan>>),
-    /// A quorum certified the advice of a policy in shadow mode. No action follows from it.
+    /// A quorum certified the plan that a policy in shadow mode would have issued. That plan is never
+    /// applied.
     AdviceCertified {
         /// The name of the policy.
         policy: String,
-        /// The certified advice.
+        /// The certified shadow-mode plan.
         advice: Box<Certified<Advice>>,
     },
     /// A quorum certified a head.
@@ -124,8 +125,8 @@ pub enum CycleOutput {
 pub enum WithheldEndorsements {
     /// The replica endorses everything that it derives.
     Nothing,
-    /// The replica endorses no plans or advice. Its knowledge base is too far behind, so it leaves the
-    /// decision to its peers.
+    /// The replica endorses no plans, including shadow-mode plans. Its database is too far behind, so it
+    /// leaves the decision to its peers.
     Plans,
     /// The replica endorses nothing, because it has no record of what it signed before.
     Everything,
@@ -139,7 +140,7 @@ pub struct FoldedBlock {
     /// The changes that the block's commands made, in command order. A window's findings come before its
     /// [`FoldChange::WindowClosed`].
     pub changes: Vec<FoldChange>,
-    /// The evidence bundles of the control cycles that this block triggered. See [`Decided::bundle`].
+    /// The evidence bundles of the control cycles that this block triggered. See [`CycleResult::bundle`].
     pub bundles: Vec<Arc<[u8]>>,
 }
 
@@ -166,18 +167,19 @@ pub struct CycleResult {
 pub enum CycleAlarm {
     /// A peer endorsed a different document from the one that this replica derived.
     Disagreement {
-        /// The subject of the endorsement.
+        /// The kind, sequence number and name of the endorsed document.
         subject: EndorsementSubject,
         /// The peer that sent the endorsement.
         by: ReplicaIndex,
         /// The digest that the peer endorsed.
         theirs: Digest,
-        /// The digest that this replica derived, or `None` if it derived nothing for the subject.
+        /// The digest that this replica derived, or `None` if it derived no such document.
         ours: Option<Digest>,
     },
-    /// This replica previously endorsed a different digest for the subject, so it does not sign the new one.
+    /// This replica derived a document that differs from the one it endorsed earlier under the same kind,
+    /// number and name. It does not sign the new one.
     OwnContradiction {
-        /// The subject of the earlier endorsement.
+        /// The kind, sequence number and name of the document that was endorsed earlier.
         subject: EndorsementSubject,
         /// The digest that this replica endorsed earlier.
         endorsed: Digest,
@@ -208,7 +210,8 @@ pub struct Cycle {
     planned_count: usize,
     /// The cycle number of the most recently certified plan, and the time of its certification.
     last_certified: (CycleNumber, UnixMillis),
-    /// The latest time passed in by the driver. Used only to stagger submissions.
+    /// The latest time passed in by the driver. Used only to stagger the replicas' submissions of certified
+    /// plans.
     clock: UnixMillis,
     /// The latest timestamp that this replica has signed and submitted since it started.
     last_signed_time: UnixMillis,
@@ -381,8 +384,8 @@ impl Cycle {
         self.outputs.extend(commands.into_iter().map(CycleOutput::Submit));
     }
 
-    /// Runs the work that is due on this replica's clock: submits a signed tick if one is needed, and the
-    /// certificates whose turn has come.
+    /// Runs the periodic work that is due at local time `now`. Submits a signed clock reading if agreed time
+    /// needs one to advance, and submits the certified plans that it is this replica's turn to submit.
     pub fn tick(&mut self, now: UnixMillis) {
         if self.state.wants_tick(self.me, self.last_signed_time, now) {
             self.last_signed_time = now;
@@ -393,8 +396,8 @@ impl Cycle {
         self.pass(now);
     }
 
-    /// Runs the work that is due without signing anything. Use it when the replica's clock is skewed or its
-    /// journal was lost.
+    /// Runs the periodic work like [`Self::tick`], but signs nothing. Use it when the replica's clock is
+    /// skewed or its journal was lost.
     pub fn pass(&mut self, now: UnixMillis) {
         self.clock = self.clock.max(now);
         self.submit_due();
@@ -483,8 +486,8 @@ impl Cycle {
         }
     }
 
-    /// Processes one state change: analyzes closed windows and gaps in order, and endorses heads. Returns the
-    /// findings of the newest window.
+    /// Processes one change of the replicated state: analyzes a closed window or a gap between windows, or
+    /// endorses a new head. Returns the findings of the newest window.
     fn process_change(
         &mut self,
         change: &FoldChange,
@@ -549,7 +552,7 @@ impl Cycle {
         }
     }
 
-    /// Derives the plans and advice for the newest closed window, and endorses them.
+    /// Derives the plans, including shadow-mode plans, for the newest closed window, and endorses them.
     fn decide(&mut self, closed: &MergedWindow, findings: Vec<Finding>, folded: &mut FoldedBlock) {
         let earlier = self.analyzer.remembered().filter(|finding| finding.window != closed.window);
         let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();

@@ -12,7 +12,8 @@ use quorate_knowledge::log::{change::FoldChange, command::ControlCommand, refusa
 use quorate_types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIndex};
 
 /// The number of windows before the newest closed one that are always retained. This is twice the number that
-/// can be open, so a report that is committed late is still compared with the first one.
+/// can be open, so a report that is committed late is still compared with the same replica's earlier report
+/// for that window.
 const PAST_WINDOWS: u64 = 16;
 
 /// The number of windows retained per replica: `PAST_WINDOWS`, the newest closed window, and as many future

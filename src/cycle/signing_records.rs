@@ -1,7 +1,8 @@
 //! Signing records: what this replica has signed outside consensus, stored so that it never signs a
 //! conflicting message.
 //!
-//! Invariant: the replica signs one report per window and one digest per subject, even across restarts.
+//! Invariant: the replica signs one report per window and one digest per subject (a document's kind, name and
+//! number), even across restarts.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -10,13 +11,13 @@ use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
 use quorate_knowledge::log::command::EncodedCommand;
 use quorate_types::{ConductCounts, Digest, WindowIndex};
 
-/// The number of subjects remembered per target, shard and policy. A plan lapses within two or three cycles,
-/// and each head supersedes the previous one. Older subjects are never signed again, regardless of their
-/// content.
+/// The number of endorsed documents remembered per target, shard and policy. A plan lapses within two or
+/// three cycles, and each head supersedes the previous one. Documents older than those remembered are never
+/// signed again, regardless of their content.
 const MAX_SUBJECTS_PER_NAME: usize = 16;
 
-/// The placeholder name that stores the highest number among all dropped names of one kind. No target or
-/// policy has an empty name.
+/// The placeholder name under which one high-water mark per document kind is stored: the highest sequence
+/// number signed for any removed target or policy. No real target or policy has an empty name.
 const DROPPED_NAMES: &str = "";
 
 /// A durable record of one message that this replica signed.
@@ -26,20 +27,20 @@ pub enum SigningRecord {
     Report {
         /// The window that the report covers.
         window: WindowIndex,
-        /// The command's head, with the signature.
+        /// The first part of the encoded report command, which contains the signature.
         head: Vec<u8>,
         /// The command's body.
         body: Vec<u8>,
     },
     /// An endorsement.
     Endorsed {
-        /// The subject of the endorsement.
+        /// The kind, sequence number and name of the endorsed document.
         subject: EndorsementSubject,
         /// SHA-256 of the document's body.
         digest: Digest,
     },
-    /// A high-water mark. Any subject of this kind and name up to this number may have been signed, so none
-    /// of them is signed again.
+    /// A high-water mark for discarded records. Any document of this kind and name, up to this sequence
+    /// number, may have been signed, so none of them is signed again.
     Forgotten(EndorsementSubject),
     /// A conduct statement.
     Conduct {
@@ -50,27 +51,27 @@ pub enum SigningRecord {
     },
 }
 
-/// Whether this replica has already signed a subject.
+/// Whether this replica has already signed a document with a given kind, name and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SigningStatus {
-    /// The subject was never signed.
+    /// No such document was ever signed.
     New,
-    /// This digest was signed for the subject.
+    /// A document with this digest was signed.
     Endorsed(Digest),
-    /// The subject is so old that its record was discarded, so nothing may be signed for it.
+    /// The sequence number is so old that its record was discarded, so nothing may be signed for it.
     Forgotten,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct SigningRecords {
-    /// The endorsed digests, keyed by subject kind and by target, shard or policy name. The names come from
+    /// The endorsed digests, keyed by document kind and by target, shard or policy name. The names come from
     /// the genesis.
     endorsed: BTreeMap<(SubjectKind, String), EndorsementHistory>,
     newest_report: Option<(WindowIndex, EncodedCommand)>,
     newest_conduct: Option<(WindowIndex, ConductCounts)>,
 }
 
-/// The digests signed for one target, shard or policy, by subject number.
+/// The digests signed for one target, shard or policy, by the document's sequence number.
 #[derive(Debug, Default)]
 struct EndorsementHistory {
     endorsed: BTreeMap<u64, Digest>,
@@ -133,9 +134,9 @@ impl SigningRecords {
         }
     }
 
-    /// Drops the signing records of removed targets and policies whose numbers are all below `below`. One
-    /// high-water mark per kind replaces them, so nothing up to their newest number is signed again, even if
-    /// a name is reused.
+    /// Drops the signing records of each removed target or policy whose sequence numbers are all less than
+    /// `below`. One high-water mark per document kind replaces them, so none of those numbers is signed
+    /// again, even if a name is reused.
     pub(crate) fn drop_removed(&mut self, below: u64, is_removed: impl Fn(SubjectKind, &str) -> bool) {
         let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut EndorsementHistory| {
             name != DROPPED_NAMES && numbers.newest() < Some(below) && is_removed(*kind, name)

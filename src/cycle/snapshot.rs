@@ -87,8 +87,8 @@ impl Cycle {
     }
 
     /// Installs another replica's [`Self::snapshot`], which a quorum has signed, as if this replica had
-    /// applied all blocks up to it. This replica's signing records are kept. Documents derived in the
-    /// meantime are not.
+    /// applied all blocks up to it. This replica's signing records are kept. The documents that it derived
+    /// before the install are discarded.
     ///
     /// # Errors
     /// Returns [`RestoreError`] if the bytes are not a snapshot of this cluster's state. The state is then

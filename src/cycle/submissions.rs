@@ -9,24 +9,25 @@ use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, TargetId, UnixMillis};
 
-/// The base delay between the turns of consecutive replicas, so that usually only one replica submits.
+/// The base delay between one replica's turn to submit a certified plan and the next replica's turn, so that
+/// usually only one replica submits it.
 const STAGGER: Millis = Millis::new(400);
 
-/// The extra delay between turns for each additional plan in the cycle. It is the time that logging one plan
-/// takes.
+/// The extra delay between two replicas' turns to submit, for each additional plan in the cycle. It is the
+/// time that logging one plan takes.
 const STAGGER_PER_PLAN: Millis = Millis::new(1);
 
-/// The maximum number of waiting certificates that are submitted one by one. Above it, they are batched on
-/// the next tick, because each block requires a new head.
+/// The maximum number of waiting certified plans that are submitted one by one. Above it, they are batched at
+/// the next call of [`Cycle::tick`], because each block requires a new head.
 const MAX_SUBMITTED_SINGLY: usize = 16;
 
 /// The quiet period for a cycle with more than `MAX_SUBMITTED_SINGLY` plans: its certificates are submitted
-/// once no new one has formed for this long, which is longer than a tick. Logging earlier would take CPU time
-/// from certification and need more blocks.
+/// once no new one has formed for this long, which is longer than the interval between calls of
+/// [`Cycle::tick`]. Logging earlier would take CPU time from certification and need more blocks.
 const BATCH_QUIET_PERIOD: Millis = Millis::new(300);
 
-/// The maximum time that a certificate waits for the quiet period, so that a cycle too large to finish still
-/// logs as many plans as it can.
+/// The maximum time that a certificate waits to be batched (see `BATCH_QUIET_PERIOD`), so that a cycle too
+/// large to finish still logs as many plans as it can.
 const MAX_BATCH_DELAY: Millis = Millis::from_secs(2);
 
 #[derive(Debug)]

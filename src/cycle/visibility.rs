@@ -40,8 +40,8 @@ pub enum UndecidedReason {
 pub struct TelemetryProblemTracker {
     /// The differences between replicas' telemetry, each with its window count and the time it was last seen.
     uneven: BTreeMap<UnevenTelemetry, (u32, UnixMillis)>,
-    /// The undecided policies by declared name, each with its window count. A template represents all of its
-    /// instances.
+    /// The policies that cannot evaluate their condition, by declared name, each with the number of
+    /// consecutive windows affected. A policy with `for_each` has one entry for all of its targets.
     undecided: BTreeMap<String, (u32, UndecidedReason)>,
     /// The readings of the newest closed window.
     readings: Vec<IndicatorReading>,

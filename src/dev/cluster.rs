@@ -46,7 +46,7 @@ const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml"
 /// journal.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns a notice if the policy file has changed since the cluster was created from it.
+/// Returns a warning if the policy file has changed since the cluster was created from it.
 fn policy_change_notice(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
     let file = path.display();
     let policies = PolicyFile::read(path).map(|file| file.genesis_with_defaults_from(created));
@@ -254,7 +254,8 @@ impl DevCluster {
                         |error| DevError::NotAsFounded {
                             path,
                             why: format!(
-                                "{error}; this file stored the database URL: pass --database-url again"
+                                "{error}; this file should contain the saved database URL, so pass \
+                                     --database-url again"
                             ),
                         },
                     )?
@@ -381,7 +382,7 @@ impl DevCluster {
                 more => format!("and {more} more targets have external agents"),
             };
             show(DevClusterUpdate::Step(format!(
-                "{first} {have} in the policy file, which `quorate dev` does not start"
+                "{first} {have} in the policy file; `quorate dev` does not start external agents"
             )));
         }
         self.await_output(&event_marker(ready), names, interrupted, show).await?;
@@ -444,8 +445,8 @@ impl DevCluster {
                 // Report the exit only once. Dropping the handle stops any remaining processes.
                 self.postgres = None;
                 return DevClusterUpdate::Step(format!(
-                    "Postgres exited ({how}): the replicas keep running and retain the data that it \
-                     misses; to restart it, restart `quorate dev`"
+                    "Postgres exited ({how}): the replicas keep running and retain the data that they \
+                         cannot write to it; to restart Postgres, restart `quorate dev`"
                 ));
             }
             let received = tokio::time::timeout(POSTGRES_POLL, self.event_receiver.recv()).await;

@@ -1,5 +1,5 @@
-//! Runs a user-written plant (the simulated system in a backtest) as a child process. It writes orders to the
-//! plant's standard input and reads answers from its standard output.
+//! Runs a user-written plant (the simulated system in a backtest) as a child process. It writes one request
+//! (an order) per step to the plant's standard input, and reads the answer from its standard output.
 //!
 //! [`quorate_backtest::protocol`] defines the meaning of the lines. Invariant: the wait for an answer never
 //! exceeds the timeout, regardless of what the plant reads or writes, and none of the plant's processes are
@@ -26,11 +26,13 @@ use quorate_backtest::{
 };
 use quorate_types::Millis;
 
-/// How long a plant may take to exit after its standard input is closed.
+/// How long the plant (the simulated system in a backtest) may take to exit after its standard input is
+/// closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often to check whether the plant has exited.
+/// How often to check whether the plant (the simulated system in a backtest) has exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The maximum number of orders that are queued for a plant that answers without reading them.
+/// The maximum number of requests queued for a plant (the simulated system in a backtest) that answers
+/// without reading them.
 const MAX_UNREAD_ORDERS: usize = 1_024;
 
 /// A plant (the simulated system in a backtest) that runs as a child process.
@@ -46,7 +48,7 @@ pub struct ProcessPlant {
     is_reaped: bool,
 }
 
-/// A handle for killing a plant from another thread.
+/// A handle for killing a plant (the simulated system in a backtest) from another thread.
 #[derive(Clone, Debug)]
 pub struct PlantStopHandle {
     group: Option<Pid>,
@@ -54,7 +56,7 @@ pub struct PlantStopHandle {
 }
 
 impl PlantStopHandle {
-    /// Kills the plant and all its processes immediately.
+    /// Kills the simulated system's process and all its child processes immediately.
     pub fn stop(&self) {
         self.stopped.store(true, Relaxed);
         kill(self.group);
@@ -114,8 +116,8 @@ impl ProcessPlant {
         })
     }
 
-    /// Returns a handle that kills the plant from another thread. The backtest loop then reports that the
-    /// plant has stopped.
+    /// Returns a handle that kills the simulated system's processes from another thread. The backtest loop
+    /// then reports that the simulated system has stopped.
     #[must_use]
     pub fn stopper(&self) -> PlantStopHandle {
         PlantStopHandle { group: self.group(), stopped: Arc::clone(&self.stopped) }
@@ -163,7 +165,7 @@ fn kill(group: Option<Pid>) {
     let _ = group.map(|group| kill_process_group(group, Signal::KILL));
 }
 
-/// The reason why no answer was received from the plant.
+/// The reason why no answer was received from the plant (the simulated system in a backtest).
 enum PlantReadError {
     Closed,
     TimedOut,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::Plan;
 
-/// The DSSE type of an advice document.
+/// The DSSE type of an advice document: the plan that a policy in shadow mode would have issued.
 pub const ADVICE_TYPE: &str = "application/vnd.quorate.advice.v1+json";
 
 /// The plan that a policy in shadow mode would have issued.
@@ -18,7 +18,7 @@ pub const ADVICE_TYPE: &str = "application/vnd.quorate.advice.v1+json";
 pub struct Advice(Plan);
 
 impl Advice {
-    /// Wraps a plan as advice.
+    /// Marks a plan as a shadow-mode plan, which is never applied.
     #[must_use]
     pub const fn new(plan: Plan) -> Self {
         Self(plan)

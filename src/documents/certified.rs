@@ -176,8 +176,8 @@ impl<T: QuorumDocument> Certified<T> {
     }
 }
 
-/// Wraps this replica's own document without checking its signatures, which the collector has verified one by
-/// one (CERT-2, CERT-4).
+/// Wraps this replica's own document without checking its signatures, which the endorsement collector has
+/// verified one by one (CERT-2, CERT-4).
 ///
 /// Verifying them again would cost a quarter of an idle replica's CPU time. A plan is verified again when it
 /// is logged. This is a free function so that the public library, which exports [`Certified`], has no way

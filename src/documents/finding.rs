@@ -30,8 +30,8 @@ impl Interval {
         Self { low: value, median: value, high: value }
     }
 
-    /// Returns the interval between two ends. Its median is the middle, or the closed end if the other is
-    /// open.
+    /// Returns the interval between two ends. Its median is the midpoint. If one end is unbounded, the median
+    /// is the other end.
     #[must_use]
     pub fn between(low: Quantity, high: Quantity) -> Self {
         let ends = Self { low, median: low, high };
@@ -130,7 +130,7 @@ pub enum Symptom {
     Threshold,
     /// An indicator has had no samples for longer than the policy allows.
     Absence,
-    /// The reading is a range, and the symptom holds for only part of it.
+    /// The merged value is a range, and the policy's condition holds for only part of that range.
     Disputed,
     /// The window closed without a quorum of reports.
     Unconfirmed,
@@ -157,7 +157,8 @@ pub enum Symptom {
     Withheld,
     /// An expression is true for all values in the intervals of its series.
     Expression,
-    /// The policy's input has been disputed, unconfirmed or missing for so long that its fallback is due.
+    /// The policy's input has been inconclusive, unconfirmed by a quorum, or missing for so long that the
+    /// policy's fallback action is due.
     Blind,
     /// A target's metrics contradict the state that its agent reported.
     Contradicted,
@@ -174,8 +175,8 @@ pub enum Certainty {
     Disputed,
     /// The data needed to decide is missing.
     Unseen,
-    /// The symptom was observed, but its detector has raised too many findings, or an agent reports
-    /// otherwise.
+    /// The symptom was observed, but is in doubt: either its detector has raised too many findings, or it
+    /// conflicts with an agent's receipt.
     Doubtful,
 }
 
@@ -222,11 +223,11 @@ pub struct ContradictedClaim {
     pub seq: CycleNumber,
     /// SHA-256 of the receipt's body.
     pub receipt: Digest,
-    /// The names of the series, joined by ` + `.
+    /// The names of the series that contradict the receipt, joined by ` + `.
     pub series: String,
 }
 
-/// A symptom with its interval of evidence.
+/// A detected symptom, with the range of observed values that supports it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Finding {
     /// The policy whose condition was met, or `None` for a finding about the control loop itself or about an
@@ -240,7 +241,7 @@ pub struct Finding {
     pub window: WindowIndex,
     /// The start of the symptom, in agreed time.
     pub since: UnixMillis,
-    /// The observed value, or `None` if the symptom is missing data.
+    /// The observed value, or `None` if the symptom is a lack of data.
     pub observed: Option<Interval>,
     /// The reference value: the threshold, the longest allowed silence in seconds, or the slots that an agent
     /// reported.

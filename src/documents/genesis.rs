@@ -24,7 +24,8 @@ pub use policies::{
 
 /// The maximum number of targets in a genesis. It fills every shard that a 16-bit shard number can address.
 pub const MAX_TARGETS: usize = SHARD_TARGETS << 16;
-/// The maximum number of policies in a genesis. A template counts once, however many instances it has.
+/// The maximum number of policies in a genesis. A policy with `for_each` counts once, however many targets it
+/// covers.
 pub const MAX_POLICIES: usize = 256;
 /// The maximum encoded size of all policies together: 1 KiB per policy. The replicated state and every
 /// evidence bundle contain them.
@@ -32,13 +33,14 @@ pub const MAX_POLICIES_BYTES: usize = MAX_POLICIES * 1024;
 /// The maximum length of a policy name, which appears in findings, logs and metric labels.
 pub const MAX_POLICY_NAME_BYTES: usize = 64;
 /// The maximum number of operators in a root. It allows several per owner in a large committee, and is small
-/// enough to store a stop from each operator for every target.
+/// enough to store a stop request from each operator for every target.
 pub const MAX_OPERATORS: usize = 64;
 /// The maximum number of sources that are bound to owners. It equals the policy limit, because only policies
 /// use a source's owner.
 pub const MAX_SOURCES: usize = MAX_POLICIES;
-/// The maximum number of windows that a conservation check sums over. The replicated state stores each of
-/// them. One hour is 360 windows, and rounding in a replay can add a few more.
+/// The maximum number of windows that a conservation check (inflow minus outflow equals the change in stock)
+/// sums over. The replicated state stores each of them. One hour is 360 windows, and rounding in a replay can
+/// add a few more.
 pub const MAX_CONSERVATION_WINDOWS: u64 = 512;
 /// The upper limit of a target's `plans_per_hour`. One plan per second is more than any window length
 /// produces.
@@ -46,8 +48,8 @@ pub const MAX_PLANS_PER_HOUR: u32 = 3600;
 /// The maximum number of tasks that one plan may retry. It is one page of an engine's API, which the agent
 /// reads before and after the retry. More simultaneous failures have a cause that a retry does not fix.
 pub const MAX_RETRIED_TASKS: u32 = 100;
-/// The maximum number of series in a target's `seen` list. An engine reports a pool's slots in about four
-/// series, one per state.
+/// The maximum number of series in a target's `seen` list, which names the series that measure the target's
+/// value. An engine reports a pool's slots in about four series, one per state.
 pub const MAX_SEEN_SERIES: usize = 8;
 /// The maximum number of labels on a target. A few attributes are enough to identify a series.
 const MAX_LABELS: usize = 8;
@@ -62,7 +64,8 @@ const HEAD_OVERHEAD_BYTES: usize = 512;
 pub const CHECKPOINT_INTERVAL: u64 = 256;
 /// The maximum checkpoint interval: about one day of blocks in a cluster with 10 s windows.
 const MAX_CHECKPOINT_INTERVAL: u64 = 65_536;
-/// The maximum number of values of a choice target. Every plan for the target lists all of them.
+/// The maximum number of values of a choice target (one that is set to one of several named values). Every
+/// plan for the target lists all of them.
 pub const MAX_CHOICES: usize = 32;
 /// The maximum length of a number target's unit, in bytes. It fits a few words.
 pub const MAX_UNIT_BYTES: usize = 64;
@@ -225,7 +228,7 @@ pub enum GenesisError {
     /// The list of sources and their owners is invalid.
     #[error("sources: {0}")]
     Sources(&'static str),
-    /// A policy names a witness that does not exist.
+    /// A policy names a witness (another policy that must also have a finding) that does not exist.
     #[error("policy {policy:?}: its witness {witness:?} is not a known policy")]
     UnknownWitness {
         /// The name of the invalid policy.
@@ -277,8 +280,8 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         if bytes + HEAD_OVERHEAD_BYTES > MAX_DOCUMENT_BYTES
             && let Some(first) = shard.first()
         {
-            let why = "the target names in the shard that starts here are too long for one head of 64 KiB; \
-                 shorten them";
+            let why = "the target names in the shard that starts with this target are too long for one head \
+                 document of 64 KiB; shorten them";
             return Err(GenesisError::Target { target: first.id.clone(), why });
         }
     }
@@ -401,7 +404,8 @@ pub struct Parameters {
     pub window: Millis,
     /// How long a replica waits for late samples after a window closes, before it reports.
     pub grace: Millis,
-    /// How long after close + grace the cluster waits for the remaining reports once it has a quorum of them.
+    /// How long the cluster waits for the remaining reports once it has a quorum of them, measured from the
+    /// end of the window plus `grace`.
     pub settle: Millis,
     /// The maximum time from the close of a window until it is final.
     pub deadline: Millis,

@@ -76,7 +76,8 @@ pub struct Head {
     pub log_size: u64,
     /// RFC 9162 tree head over the logged plans' bodies.
     pub log_root: Digest,
-    /// SHA-256 of the shard's [`Roster`](crate::roster::Roster) (rules 3).
+    /// SHA-256 of the shard's [`Roster`](crate::roster::Roster), which lists its targets' owners, agent keys
+    /// and labels (rules 3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[borsh(skip)]
     pub roster: Option<Digest>,

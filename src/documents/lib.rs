@@ -1,4 +1,5 @@
-//! The signed documents (root, plan, head, receipt, advice) and the certificates that authorize them.
+//! The signed documents (root, plan, head, receipt, shadow-mode plan) and the certificates that authorize
+//! them.
 //!
 //! A root commits to a genesis, so this crate also defines the genesis and the policies, findings and
 //! observations that it refers to. This crate and `quorate-execute` are enough to verify a plan. Neither

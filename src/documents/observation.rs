@@ -280,8 +280,8 @@ impl SeriesSummary {
         matches!(self, Self::Awaited(_))
     }
 
-    /// Returns whether a data point only set a cumulative stream's baseline, so that part of the rise is
-    /// unknown (rules 3).
+    /// Returns whether part of the series' increase is unknown, because a data point only set the baseline of
+    /// a cumulative stream (rules 3).
     #[must_use]
     pub const fn is_partial(&self) -> bool {
         matches!(self, Self::Increase { samples: 0, .. } | Self::Distribution { samples: 0, .. })
@@ -291,7 +291,8 @@ impl SeriesSummary {
 /// The body of a report. It is byte-identical on all replicas that received the same samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct WindowSummary {
-    /// Every selected series with a sample in the window, and those that are [`Awaited`].
+    /// Every selected series with a sample in the window, and the series that are still exported but have no
+    /// sample in it ([`Awaited`]).
     pub series: BTreeMap<SeriesKey, SeriesSummary>,
 }
 
@@ -313,33 +314,34 @@ pub enum MissedSamples {
     /// No samples were missed.
     #[default]
     Nothing,
-    /// Samples of any source may be missing, so the report counts for no source.
+    /// Samples of any source may be missing, so the report is ignored for every source.
     Anything,
     /// Samples of only the listed sources may be missing (rules 2).
     Of(MissedSources),
 }
 
-/// The sources whose samples a replica may have missed. Its report counts for all other sources.
+/// The sources whose samples a replica may have missed. Its report is still used for all other sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct MissedSources {
     /// The affected sources among those that the genesis or its policies name.
     pub named: BTreeSet<SourceId>,
-    /// Set if sources that the genesis does not name are affected too. It holds the digest of the named
-    /// sources, because that set can change.
+    /// The digest of the set of sources that the genesis names, present only if sources outside that set are
+    /// affected too. The digest is needed because the set can change.
     pub unnamed: Option<Digest>,
-    /// Sources whose samples may still be in flight. The report counts for the samples that arrived, but does
-    /// not show that these sources are silent (MERGE-11).
+    /// Sources whose samples may still be in flight. The samples that did arrive are used, but a lack of
+    /// samples does not show that these sources are silent (MERGE-11).
     pub unheard: UnconfirmedSources,
 }
 
-/// The sources whose delivery is unconfirmed. A report may lack some of their samples, but counts for the
-/// samples that it has.
+/// The sources whose delivery is unconfirmed. A report may lack some of their samples, but the samples that
+/// it has are still used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum UnconfirmedSources {
     /// No source is unconfirmed.
     #[default]
     Nobody,
-    /// The listed sources, which the genesis or its policies name, and possibly some unnamed sources.
+    /// The listed sources are unconfirmed. They are among those that the genesis or its policies name.
+    /// Sources that are not named there may be unconfirmed too.
     Of(BTreeSet<SourceId>),
     /// Any source may be unconfirmed.
     Anybody,
@@ -353,7 +355,8 @@ pub enum UnconfirmedSources {
 }
 
 impl UnconfirmedSources {
-    /// Encodes a subset of the named sources in a form that fits into a report header.
+    /// Encodes `sources` in a form that fits into a report header. `named` holds all sources that the genesis
+    /// and its policies name.
     #[must_use]
     pub fn of(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
         if fits_in_header(&sources) {
@@ -369,8 +372,8 @@ impl UnconfirmedSources {
         Self::Marked { named: Digest::of_value(named), bits }
     }
 
-    /// Converts a bitmap back to source names. A bitmap that was built for a different set of named sources
-    /// resolves to any source.
+    /// Converts a bitmap of sources back to source names. If the bitmap was built for a set other than
+    /// `named`, the result is [`Self::Anybody`].
     #[must_use]
     pub fn resolved(&self, named: &BTreeSet<&SourceId>) -> Self {
         match self {
@@ -397,9 +400,9 @@ impl UnconfirmedSources {
 }
 
 impl MissedSources {
-    /// Returns a human-readable description of each thing that the report does not count for. Keep the
-    /// wording: it is stored in `merged_windows.missed_sources` and printed as `missed` by
-    /// `quorate plan explain -o jsonl`.
+    /// Returns a human-readable description of each source, or group of sources, for which the report may be
+    /// incomplete. Keep the wording: it is stored in `merged_windows.missed_sources` and printed as `missed`
+    /// by `quorate plan explain -o jsonl`.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let unnamed = self.unnamed.map(|_| "sources that no policy names".to_owned());
@@ -425,7 +428,8 @@ impl MissedSources {
 /// larger, the report marks all sources as missed or unconfirmed.
 const MAX_MISSED_NAMES_BYTES: usize = 256;
 
-/// The maximum size of the source bitmap. Together with its digest, it takes the space of both name lists.
+/// The maximum size of the bitmap of unconfirmed sources in a report header. Together with its digest, it
+/// takes the space of the header's two lists of source names (missed and unconfirmed).
 const MAX_SOURCE_BITMAP_BYTES: usize = 2 * MAX_MISSED_NAMES_BYTES - 32;
 
 fn fits_in_header(sources: &BTreeSet<SourceId>) -> bool {
@@ -491,8 +495,8 @@ pub struct ReportHeader {
     pub body: Digest,
 }
 
-/// The tag byte before a selection digest. No encoded [`MissedSamples`] starts with it, so a header without a
-/// selection keeps its rules 1 encoding.
+/// The tag byte that precedes the digest of the series selection in an encoded report header. No encoded
+/// [`MissedSamples`] starts with it, so a header without a selection keeps its rules 1 encoding.
 const SELECTION_MARK: u8 = 0xff;
 
 impl BorshSerialize for ReportHeader {
@@ -557,18 +561,18 @@ impl ReportHeader {
 /// for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Tick {
-    /// The replica that sends the tick.
+    /// The replica that sends this clock reading.
     pub replica: ReplicaIndex,
     /// The time of signing, by the replica's clock.
     pub signed_at: UnixMillis,
 }
 
-/// A tick with its replica's signature.
+/// A replica's clock reading with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedTick {
-    /// The tick that was signed.
+    /// The clock reading that was signed.
     pub tick: Tick,
-    /// The replica's signature over the tick as a statement of kind `Tick`.
+    /// The replica's signature over the clock reading, as a statement of kind `Tick`.
     pub signature: Signature,
 }
 
@@ -583,7 +587,7 @@ impl Tick {
         statement_bytes(StatementKind::Tick, domain, &body)
     }
 
-    /// Signs the tick and returns it with the signature.
+    /// Signs this clock reading and returns it with the signature.
     #[must_use]
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedTick {
         let signature = key.sign(&self.statement(domain));

@@ -68,8 +68,8 @@ pub enum DesiredState {
 }
 
 impl DesiredState {
-    /// Returns whether a target stays in such a state, so that it can be read without a plan. A retry or a
-    /// notice is an event.
+    /// Returns whether a target remains in this kind of state, so that an agent can observe it without a
+    /// plan. It is false for a retry or a notification, which are one-time events.
     #[must_use]
     pub const fn is_lasting(self) -> bool {
         match self {
@@ -205,7 +205,7 @@ pub struct PlanVerification {
     pub value: DecimalValue,
     /// The deadline by which the check must pass.
     pub by: UnixMillis,
-    /// The consequence if the check fails.
+    /// What happens if the plan's effect does not pass this verification.
     #[serde(rename = "else")]
     pub otherwise: VerifyElse,
 }
@@ -241,7 +241,7 @@ pub struct Preconditions {
     pub state: DesiredState,
 }
 
-/// The bounds the plan was checked against, for the agent to check again.
+/// The limits of a plan's target. Replicas check the plan against them, and the agent repeats that check.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Limits {
@@ -280,7 +280,7 @@ pub enum Limits {
         /// The values that a plan may select.
         values: Vec<ShortName>,
     },
-    /// A notice target, which has no limits.
+    /// A notification target, which has no limits.
     Notice {},
 }
 
@@ -310,7 +310,8 @@ pub enum PlanReason {
     Detector,
     /// An expression over several series or findings was true.
     Expression,
-    /// The policy has had no reliable input for so long that its fallback is due.
+    /// The policy has had no reliable input for too long, so this plan applies the policy's configured
+    /// fallback state.
     Fallback,
     /// The target's newest plan made things worse, and this plan rolls it back.
     Rollback,
@@ -332,7 +333,7 @@ pub struct Plan {
     pub seq: CycleNumber,
     /// Digest of the body of the target's newest logged plan; zeros for the first.
     pub prev: Digest,
-    /// The agreed time at which the plan was derived.
+    /// The time at which the plan was derived, by the replicas' agreed clock.
     pub issued_at: UnixMillis,
     /// The earliest time at which the plan may be applied.
     pub not_before: UnixMillis,
@@ -348,7 +349,7 @@ pub struct Plan {
     pub verify: PlanVerification,
     /// The state that undoes the plan.
     pub rollback: DesiredState,
-    /// What the agent does with the applied plan while heads are stale.
+    /// What the agent does with the applied plan while it receives no new heads.
     pub on_stale: OnStale,
     /// The digest of the snapshot and findings from which the plan can be recomputed.
     pub evidence: Digest,

@@ -165,16 +165,18 @@ pub enum Condition {
         /// The allowed silence, in thousandths of the learned sampling interval (usually 1,500).
         after_milli_intervals: u32,
     },
-    /// The inflow (the indicator) minus the outflow differs from the change in stock. This check raises
-    /// findings about its source and has no action.
+    /// A flow balance check: it raises a finding if the inflow (the policy's indicator) minus the outflow
+    /// differs from the change in stock, such as a queue's length. The finding is about the telemetry source,
+    /// and has no action.
     Conservation {
         /// The counters that measure the outflow.
         outflow: Selector,
         /// The gauges that measure the current stock.
         stock: Selector,
-        /// The largest allowed discrepancy, in either direction.
+        /// The largest allowed difference between the net inflow and the change in stock, in either
+        /// direction.
         tolerance: Quantity,
-        /// The period over which the flows are summed.
+        /// The period over which the inflow and the outflow are summed.
         over: Millis,
     },
     /// A capacity model. The indicator counts arriving jobs, and the finding is the number of slots that they
@@ -189,10 +191,11 @@ pub enum Condition {
     },
     /// An expression has been true for at least `hold`.
     Expression {
-        /// The expression. Its first series is the policy's indicator. An expression that reads only findings
-        /// uses the indicator of the first policy that it refers to.
+        /// The expression to evaluate. Its first series is the policy's main indicator. If it reads only
+        /// findings and no series, the main indicator is copied from the first policy that it refers to.
         expression: Box<Expression>,
-        /// The indicators for the remaining series, in the order of the expression's names.
+        /// The indicators for the expression's series after the first, in the order in which the expression
+        /// names them.
         others: Vec<Indicator>,
         /// How long the expression must be true continuously. Zero triggers immediately.
         hold: Millis,
@@ -225,8 +228,8 @@ impl Condition {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DetectorSpec {
-    /// Detects a value that is unlike every earlier one, either by itself or in combination with the mean of
-    /// the recent values.
+    /// Detects a value that is unlike every earlier value. It compares both the value alone, and the pair of
+    /// the value and the recent mean.
     Novelty,
     /// Detects a value that differs from the Holt (level and trend) forecast.
     Holt,
@@ -370,15 +373,15 @@ pub enum ActionKind {
     Choose(ShortName),
     /// Sends one notification about the symptom.
     Notify,
-    /// Like `Resume`, but also if a person has paused the target (rules 3).
+    /// Allows the target to start new work again, even if a person paused it manually (rules 3).
     ResumeManualPause,
 }
 
 /// The operator approvals that a policy's plans need before agents may apply them (rules FOLD-G1 to FOLD-G6).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Approvals {
-    /// The number of approvals, each from an operator of a different owner. If it is 0, the other fields must
-    /// have their defaults.
+    /// The number of required approvals, each from an operator of a different owner. If it is 0, the other
+    /// fields must have their defaults.
     pub needed: u32,
     /// The time allowed for the approvals, measured from when the plan was issued.
     pub within: Millis,
@@ -416,7 +419,7 @@ pub struct BoundSource {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum PolicyMode {
-    /// The policy reports what it would do as advice, and never issues a plan.
+    /// The policy only records the plans that it would have made, and never issues one.
     #[default]
     Shadow,
     /// The policy issues plans.
@@ -463,7 +466,8 @@ pub enum IfWorse {
     Rollback,
     /// The change stays, because a rollback would do more harm or operators want to investigate first.
     Keep,
-    /// Like `Rollback`, but also rolls back a pause, which otherwise stays (rules 3).
+    /// Rolls the change back like `Rollback`, and also undoes a pause, which `Rollback` leaves in place
+    /// (rules 3).
     Resume,
 }
 
@@ -498,7 +502,8 @@ pub struct PolicyControls {
     /// The maximum number of plans by this policy in any 60 minutes of agreed time.
     pub plans_per_hour: Option<u32>,
     /// The maximum fraction of targets that may be changing at once when this policy issues a plan, in
-    /// thousandths. It refers to all targets, or to those of the policy's template.
+    /// thousandths. For an instance of a policy template, it is a fraction of the template's targets;
+    /// otherwise, of all targets.
     pub changing_milli: Option<u32>,
     /// The limits on adding slots.
     pub up: DirectionLimits,
@@ -544,10 +549,10 @@ pub struct PolicyAction {
     pub expiry: Millis,
     /// How much harm the action can do if it is wrong.
     pub risk: Risk,
-    /// What the agent does with an applied plan when heads grow stale.
+    /// What the agent does with an applied plan while it receives no new heads.
     pub on_stale: OnStale,
-    /// The time after a plan is applied within which the indicator must return to `leave` for the plan to
-    /// count as successful.
+    /// The time limit for a plan to succeed: within this time after the plan is applied, the monitored value
+    /// must return to the `leave` threshold, at which the symptom ends.
     pub verify_within: Millis,
     /// The safety limits on the action.
     pub controls: PolicyControls,
@@ -743,9 +748,10 @@ pub struct Target {
     /// The series whose sum is the pool's slot count, used to cross-check the agent's receipts. It is empty
     /// if there are none.
     pub seen: Vec<Selector>,
-    /// The values for the placeholders in templates (rules 2).
+    /// The target's labels, which fill the `{target.KEY}` placeholders in policy templates (rules 2).
     pub labels: TargetLabels,
-    /// The target's mode. In shadow mode, all policies produce only advice for it (rules 2).
+    /// Whether the target is active or in shadow mode. In shadow mode, policies only record the plans that
+    /// they would have made for it (rules 2).
     pub mode: PolicyMode,
 }
 

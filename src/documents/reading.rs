@@ -15,13 +15,14 @@ pub enum IndicatorReading {
     Held {
         /// The last value.
         value: Interval,
-        /// The close of the window that produced the value, in event time.
+        /// The end of the window that produced the value, in event time.
         since: UnixMillis,
     },
     /// The last value has expired, or the series never had samples.
     NoSamples {
-        /// The start of the silence, in event time, or `None` if there never were samples. It is the close of
-        /// the last window with samples, or of a later window whose contents are uncertain.
+        /// The start of the silence, in event time, or `None` if there never were samples. It is the end of
+        /// the last window with samples. If samples may have been missed in a later window, it is the end of
+        /// that window instead.
         since: Option<UnixMillis>,
         /// The learned interval between samples, in milliseconds, or 0 if none has been learned yet.
         learned_interval_ms: u64,
@@ -60,8 +61,8 @@ impl IndicatorReading {
 }
 
 impl Genesis {
-    /// Extracts one policy's readings from the readings of all indicators: first its main indicator, then the
-    /// additional ones of its condition.
+    /// Selects one policy's readings from the readings of all indicators. The policy's main indicator comes
+    /// first, followed by the other indicators that its condition reads.
     #[must_use]
     pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let further = |policy: &Policy| policy.condition.further_indicators().len();

@@ -107,8 +107,8 @@ pub struct Root {
     /// and the previous committee certifies that state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryPoint>,
-    /// Whether this is a standby root, which starts its epoch only when the threat level recommends its
-    /// protocol (rule COND-T3).
+    /// Whether this is a standby root: one that is signed in advance, and starts its epoch only when the
+    /// cluster-wide threat level recommends its consensus protocol (rule COND-T3).
     #[serde(default, with = "on_off", skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
@@ -217,8 +217,8 @@ impl Root {
         Ok(owners)
     }
 
-    /// Returns the replicas' keys and the operators, after checking that each key has one role and belongs to
-    /// an owner.
+    /// Returns the replicas' keys and the operators. First checks that no key is used for more than one role
+    /// (replica, owner or operator), and that every replica and operator belongs to an owner.
     fn members(&self, owners: &[PublicKey]) -> Result<(Vec<PublicKey>, Operators), RootError> {
         let keys =
             decode_keys(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
@@ -244,8 +244,8 @@ impl Root {
         operators.check_approvals(genesis, &genesis.policies)
     }
 
-    /// Checks that every target and source belongs to an owner in this root, and that no agent key has
-    /// another role.
+    /// Checks that every target and source belongs to an owner in this root, and that no agent key is also a
+    /// replica, owner or operator key.
     fn check_targets(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         let owners: Vec<&str> = self.owners.iter().map(|owner| owner.name.as_str()).collect();
         let taken: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
@@ -324,8 +324,8 @@ impl Operators {
         self.replica_owners.get(replica.as_usize()).map(String::as_str)
     }
 
-    /// Returns the number of distinct owners whose operators must sign a change to something that the owners
-    /// originally signed.
+    /// Returns the number of distinct owners whose operators must sign a change to the configuration that the
+    /// owners signed in the root, such as the policies.
     #[must_use]
     pub const fn owners_needed(&self) -> usize {
         self.owners_needed
@@ -429,7 +429,7 @@ pub enum RootError {
     /// The root names a different cluster, previous root or genesis.
     #[error("root: it does not follow the current root of this cluster; propose a new root")]
     OtherPredecessor,
-    /// The root is not the predecessor that the root of the given epoch names.
+    /// The offered root is not the one that precedes the root of the given epoch.
     #[error("root: it is not the predecessor of the root of epoch {0}")]
     NotThePredecessor(Epoch),
     /// Fewer owners have signed than the threshold requires.
@@ -510,8 +510,8 @@ impl VerifiedRoot {
     }
 
     /// Checks a genesis against the root. The digest must match, every target and bound source must belong to
-    /// one of the root's owners, no agent key may have another role, and there must be enough operators to
-    /// approve plans.
+    /// one of the root's owners, no agent key may also be a replica, owner or operator key, and there must be
+    /// enough operators to approve plans.
     ///
     /// # Errors
     /// Returns a [`GenesisMismatch`] for the first failed check.
@@ -577,8 +577,8 @@ pub enum GenesisMismatch {
     },
 }
 
-/// Checks that each key has one role, that owner names are unique, and that every replica belongs to an owner
-/// in this root.
+/// Checks that no key is used for more than one role (replica, owner or operator), that owner names are
+/// unique, and that every replica belongs to an owner in this root.
 fn check_roles(
     root: &Root,
     owners: &[PublicKey],
@@ -609,7 +609,7 @@ fn check_roles(
 fn check_operators(root: &Root) -> Result<(), RootError> {
     let refused = |what: String| Err(RootError::Body(what));
     if root.operators.len() > MAX_OPERATORS {
-        return refused(format!("{} operators; at most {MAX_OPERATORS} are allowed", root.operators.len()));
+        return refused(format!("the root lists {} operators; at most {MAX_OPERATORS} are allowed", root.operators.len()));
     }
     let mut names = BTreeSet::new();
     for operator in &root.operators {

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use crate::plan::{DesiredState, Limits};
 use quorate_types::{Digest, KeyId, Millis, TargetId};
 
-/// The maximum size of a roster, in bytes. It fits 256 targets with the longest labels and the most keys.
+/// The maximum size in bytes of a roster (the owners, agent keys and labels of one shard's targets). It fits
+/// 256 targets with the longest labels and the most keys.
 pub const MAX_ROSTER_BYTES: usize = 4 * 1024 * 1024;
 
 /// The information that agents need about the targets of one shard, apart from their plans.
@@ -18,13 +19,14 @@ pub const MAX_ROSTER_BYTES: usize = 4 * 1024 * 1024;
 pub struct Roster {
     /// The format's version: 1.
     pub v: u32,
-    /// The cluster's `stale_after`, for agents whose heads do not carry it.
+    /// How long an agent may go without a new head before its information is stale. Agents use this cluster
+    /// setting if their heads do not carry it.
     pub stale_after: Millis,
     /// The shard's targets, excluding removed ones.
     pub targets: BTreeMap<TargetId, RosterEntry>,
 }
 
-/// One target in a roster.
+/// One target's owner, agent keys, labels, limits and initial state, as published to agents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RosterEntry {
@@ -50,7 +52,7 @@ impl Roster {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
     }
 
-    /// Returns the digest by which a head refers to this roster.
+    /// Returns the digest of this list of targets. A head carries this digest instead of the list.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of(&self.to_bytes())

@@ -25,7 +25,8 @@ pub enum Rules {
     /// The original rules, used by clusters whose genesis has no rules number.
     #[default]
     One,
-    /// The rules that added fleets, selections and conduct.
+    /// The rules that added support for fleets of many targets, reports limited to the series that policies
+    /// use, and conduct tracking.
     Two,
     /// The rules of new clusters. They may still change until release 0.2.0.
     Three,
@@ -42,8 +43,8 @@ impl Rules {
     /// The rules to assume when an encoding or a response has no number.
     pub const OLDEST: Self = Self::One;
 
-    /// The rules by which a selection matches series. They are fixed, so that an upgrade cannot change what a
-    /// selection contains.
+    /// The rules version that decides which series a series selection (the set of series that reports carry)
+    /// matches. It is fixed, so that an upgrade cannot change what a selection contains.
     pub const OLDEST_WITH_SELECTION: Self = Self::Two;
 
     /// Returns the version number.
@@ -129,10 +130,11 @@ capabilities! {
     /// The genesis and evidence bundles start with eight zero bytes and the rules' number, and policy files
     /// state it.
     is_numbered since 2;
-    /// Consensus may send proposal outlines, which refer to batches by name, and write checksums to its
-    /// journal. The oldest releases cannot read either.
+    /// Consensus may send proposal outlines, which name command batches instead of containing them, and may
+    /// write checksums to its journal. The oldest releases cannot read either.
     allows_outlines_and_checksums since 2;
-    /// PBFT sends non-binding suspicions before a view change, which earlier releases cannot read (PBFT-V7).
+    /// Before a view change, a PBFT replica announces that it suspects the leader, without yet leaving the
+    /// view. Earlier releases cannot decode these messages (PBFT-V7).
     suspects_before_view_changes since 3;
     /// The database stores large windows as arrays and has a size limit by default.
     packs_large_windows since 2;
@@ -149,8 +151,8 @@ capabilities! {
     /// A small decrease of a counter is not treated as a counter reset. Under earlier rules, every decrease
     /// is.
     tolerates_small_counter_drops since 2;
-    /// The default grace is long enough for Prometheus to send a sample. Under earlier rules, it is a
-    /// fraction of the window.
+    /// The default grace period for late samples is long enough for Prometheus to send a sample. Under
+    /// earlier rules, it is a fraction of the window.
     has_fixed_default_grace since 2;
     /// The tolerated clock skew has an upper limit. Under earlier rules, it is the whole grace period.
     caps_clock_tolerance since 2;
@@ -160,16 +162,16 @@ capabilities! {
 
     // Reports
 
-    /// A report lists the sources whose samples it missed, and counts for all others. Under earlier rules,
-    /// any missed sample voids the report.
+    /// A report lists the sources whose samples it missed, and stays valid for all other sources. Under
+    /// earlier rules, any missed sample invalidates the whole report.
     reports_name_missed_sources since 2;
-    /// A report names the sources that a relay has not confirmed, instead of treating them as silent
-    /// (MERGE-11).
+    /// A report lists the sources for which a relay has not confirmed delivery, instead of treating them as
+    /// silent (MERGE-11).
     reports_name_unconfirmed_sources since 2;
     /// A sample that is rejected by the limit on samples or sources counts as missed.
     counts_overflow_as_missed since 2;
-    /// A report carries only a selection of the series, and the state stores the recent selections
-    /// (MERGE-12).
+    /// A report carries only the series that policies and targets refer to, and the state stores the recent
+    /// versions of that set (MERGE-12).
     reports_carry_a_selection since 2;
     /// Sources that policies name get space in a report first. Under earlier rules, all sources take turns.
     reports_put_named_sources_first since 2;
@@ -178,13 +180,14 @@ capabilities! {
     /// A selector matches attributes of different types that print alike, such as `429` and `"429"`
     /// (MERGE-10).
     selectors_compare_as_text since 2;
-    /// A value from a report that may lack samples is treated as a bound, and the report always counts for
-    /// the samples that it has (MERGE-14).
+    /// If a report may lack samples, it is still merged, and its value is treated as a bound on the true
+    /// value (MERGE-14).
     partial_values_are_bounds since 3;
     /// Reports keep a histogram's explicit bounds, minimum and maximum, and a quantile is its bucket's range
     /// (MERGE-15).
     quantiles_are_intervals since 3;
-    /// A report lists a metric's series that export in other windows, so that sums include them (MERGE-17).
+    /// If only some of a metric's series export in a window, the report lists the others, so that sums can
+    /// account for them (MERGE-17).
     reports_await_series since 3;
     /// Lineage follows OpenLineage's naming conventions, accepts late events, and joins the runs of one
     /// statement.
@@ -200,8 +203,8 @@ capabilities! {
     /// Each source and each detector instance has its own hourly budget for a kind of finding, instead of all
     /// sharing one.
     budgets_findings_per_source since 2;
-    /// Hold times are measured up to the last sample, so a value that is carried forward does not extend them
-    /// (ANA-T2).
+    /// The time for which a condition has held is measured up to the last sample, so repeating an old value
+    /// in later windows does not extend it (ANA-T2).
     holds_by_measured_time since 2;
     /// A capacity model learns no rate from its first samples, and drops the rate when arrivals stop (ANA-C2,
     /// ANA-C9).
@@ -212,8 +215,8 @@ capabilities! {
     keeps_a_slot_for_backlog since 2;
     /// A capacity model keeps what it learned when its settings change but its series do not (ANA-W7).
     keeps_retuned_capacity_models since 2;
-    /// A symptom starts or ends only when the whole interval crosses the threshold. Under earlier rules, the
-    /// median decides (ANA-T1, ANA-X3).
+    /// A symptom starts or ends only when the entire range of values merged from the reports crosses the
+    /// threshold. Under earlier rules, the median decides (ANA-T1, ANA-X3).
     symptoms_follow_the_whole_interval since 3;
     /// Policies may use `inactive` (FOLD-R8).
     has_inactivity_condition since 3;
@@ -225,21 +228,22 @@ capabilities! {
 
     /// Agents report their targets' states, and planning respects manual changes (FOLD-S1 to FOLD-S6).
     observes_targets since 3;
-    /// A plan without a receipt counts as changing until it is put on hold, and its target backs off
-    /// (FOLD-S7, FOLD-S8).
+    /// A plan without a receipt counts as a change in progress until it is put on hold. Its target then gets
+    /// no plans for a backoff period (FOLD-S7, FOLD-S8).
     withdraws_unanswered_plans since 3;
     /// A template stops when its plans fail or are undone on several targets (FOLD-S9).
     halts_templates since 3;
-    /// A pause by a policy that counts events is never judged to have made things worse, and a pause is
-    /// rolled back only if its policy requests it (FOLD-E11, PLAN-15).
+    /// If a policy that counts events pauses a target, the pause is never evaluated as harmful. Any pause is
+    /// rolled back only if its policy requests that (FOLD-E11, PLAN-15).
     protects_pauses since 3;
-    /// Heads carry `stale_after` and the digest of their shard's roster (FOLD-H4).
+    /// Heads carry the `stale_after` setting and the digest of their shard's roster, which lists the targets'
+    /// owners, agent keys and labels (FOLD-H4).
     heads_carry_rosters since 3;
 
     // The fold
 
-    /// Operators can change targets, sources and times (FOLD-O17), so the state stores them, followed by the
-    /// `over` counts.
+    /// Operators can change targets, sources and timing parameters within an epoch (FOLD-O17). The state
+    /// therefore stores these, followed by the sliding event counts of policies with `over`.
     reconfigures_within_an_epoch since 2;
     /// Targets may have labels and a `mode`.
     targets_have_labels_and_mode since 2;

@@ -25,8 +25,8 @@ pub const STATE_REPORT_LIFETIME: Millis = Millis::from_secs(120);
 pub enum TargetReadResult {
     /// The target was in this state.
     State(DesiredState),
-    /// The agent serves the target but has no state to report. Task and notice targets have no state, or a
-    /// receipt already contains the newest one.
+    /// The agent serves the target but has no state to report. Either the target is stateless (task retries
+    /// and notifications), or a receipt already contains its newest state.
     Served,
     /// The agent could not read the target.
     Unreadable,

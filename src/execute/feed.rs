@@ -27,8 +27,8 @@ use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, Shard, Signat
 /// without an agent. It is not used for authentication.
 pub const TARGET_HEADER: &str = "quorate-target";
 
-/// The header in which an agent with many targets sends its key ID instead. It then counts as the agent of
-/// every target that the key is bound to.
+/// The header in which an agent with many targets sends its key ID instead of a target name. Replicas then
+/// count it as the agent of every target that the key is bound to.
 pub const AGENT_HEADER: &str = "quorate-agent";
 
 /// The header in which an agent lists its newest head number for each shard, starting at shard 0, such as
@@ -42,9 +42,11 @@ pub const HEADS_HEADER: &str = "quorate-heads-after";
 /// root that a running agent could not follow.
 pub const RULES_HEADER: &str = "quorate-rules";
 
-/// The memory budget for plans, evidence bundles, heads and advice, except for each target's newest plan. It
-/// holds the full history of about 80 targets. Older plans are evicted first, then older bundles. Heads, the
-/// plans that they name, advice and the newest bundle count towards the budget but are never evicted.
+/// The memory budget for the documents that a replica serves: plans, evidence bundles, heads and shadow-mode
+/// plans. It holds the full history of about 80 targets. Each target's newest plan does not count towards it.
+///
+/// Older plans are evicted first, then older bundles. Heads, the plans that they name, shadow-mode plans and
+/// the newest bundle count towards the budget but are never evicted.
 pub const FEED_BYTES: usize = 16 * 1024 * 1024;
 
 /// The number of cycles whose evidence bundles are kept in memory. Older bundles are in the database.
@@ -68,11 +70,11 @@ pub struct Feed {
     plans: BTreeMap<TargetId, TargetPlans>,
     /// The targets with an evictable plan, ordered by the cycle in which that plan was superseded.
     evictable: BTreeSet<(CycleNumber, TargetId)>,
-    /// The newest advice of each policy in shadow mode, by policy name.
+    /// The newest shadow-mode plan of each policy, by policy name.
     advice: BTreeMap<String, Arc<Certified<Advice>>>,
     /// The newest evidence bundles with their digests, oldest first.
     bundles: VecDeque<(Digest, Arc<[u8]>)>,
-    /// The estimated size of everything that counts towards the budget.
+    /// The estimated size of all documents that count towards the feed's memory budget.
     bytes: usize,
     budget_bytes: usize,
 }
@@ -170,7 +172,7 @@ impl Feed {
         self.evict();
     }
 
-    /// Changes a target's plans, and keeps the byte count and the eviction order in step.
+    /// Applies `edit` to a target's plans, and updates the feed's memory usage and eviction order to match.
     fn edit_plans(&mut self, target: &TargetId, edit: impl FnOnce(&mut TargetPlans)) {
         let Some(plans) = self.plans.get_mut(target) else { return };
         if let Some(cycle) = plans.superseded_in() {
@@ -231,7 +233,7 @@ impl Feed {
         true
     }
 
-    /// Adds the advice of a policy in shadow mode, unless the feed already has advice from the same or a
+    /// Stores a policy's shadow-mode plan, unless the feed already has one for that policy from the same or a
     /// later cycle.
     pub fn publish_advice(&mut self, policy: &str, advice: Certified<Advice>) {
         let cycle = |advice: &Certified<Advice>| advice.document().plan().seq;
@@ -243,14 +245,14 @@ impl Feed {
         }
     }
 
-    /// Drops the advice of all policies that are not in `in_force`.
+    /// Drops the shadow-mode plans of all policies that are not in `in_force`.
     pub fn keep_advice_of(&mut self, in_force: &[Policy]) {
         let in_force: BTreeSet<Digest> = in_force.iter().map(Digest::of_value).collect();
         let outdated = self.advice.extract_if(.., |_, it| !in_force.contains(&it.document().plan().policy));
         self.bytes -= outdated.map(|(_, advice)| estimate_bytes(&advice)).sum::<usize>();
     }
 
-    /// Returns the newest advice of each policy in shadow mode, sorted by policy name.
+    /// Returns the newest shadow-mode plan of each policy, sorted by policy name.
     pub fn advice(&self) -> impl Iterator<Item = (&str, &Certified<Advice>)> {
         self.advice.iter().map(|(policy, advice)| (policy.as_str(), &**advice))
     }
@@ -309,8 +311,8 @@ impl Feed {
 struct TargetPlans {
     /// The plans, oldest first.
     kept: VecDeque<Arc<Certified<Plan>>>,
-    /// The plan that the served head names. A head is certified after its plans are logged, so this may be a
-    /// superseded plan.
+    /// The sequence number of the plan that the served head names. A head is certified after its plans are
+    /// logged, so a newer plan may already exist.
     named: CycleNumber,
 }
 

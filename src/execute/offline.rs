@@ -37,7 +37,7 @@ pub enum DocumentsRefusal {
     #[error("plan: {0}")]
     PlanFields(&'static str),
     /// The plan's states violate its own limits.
-    #[error("plan: its states violate its own limits")]
+    #[error("plan: its desired or rollback state violates the limits stated in the plan")]
     Limits,
     /// The head's certificate is invalid.
     #[error("head: {0}")]

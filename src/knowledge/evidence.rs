@@ -34,7 +34,7 @@ use quorate_types::{
 pub const EVIDENCE_TYPE: &str = "application/vnd.quorate.evidence.v1+json";
 
 /// The maximum size of a signed statement, in bytes. A report header that names the maximum number of sources
-/// has about 700.
+/// takes about 700 bytes.
 const MAX_STATEMENT_BYTES: usize = 768;
 
 /// The maximum size of an evidence document, in bytes: its base64-encoded certificates plus the other fields.
@@ -73,8 +73,8 @@ pub enum EvidenceKind {
     DoubleTimeout,
     /// Two different telemetry reports, or two different conduct statements, for the same window.
     DoubleReport,
-    /// Two different endorsements of the same subject: a plan or advice in one control cycle, or a head with
-    /// one number.
+    /// Two different signatures of approval for the same subject. The subject is a plan or shadow-mode plan
+    /// in one control cycle, or a head with a given number.
     DoubleEndorsement,
     /// A proposal that has an invalid certificate, comes from a replica that is not the leader, or lacks a
     /// certificate that justifies its view.
@@ -114,11 +114,11 @@ pub enum StatementSlot {
     },
     /// A block height.
     Height(Height),
-    /// A policy's advice in a control cycle.
+    /// A policy's shadow-mode plan in a control cycle.
     Advice {
         /// The number of the control cycle.
         cycle: u64,
-        /// The policy that gave the advice.
+        /// The policy that produced the shadow-mode plan.
         policy: String,
     },
     /// A height within a view. PBFT votes separately on each height.
@@ -202,9 +202,9 @@ pub enum EvidenceError {
     /// The offence, replica or committee named in the document differs from what its statements prove.
     #[error("the document claims {claimed:?}, but its statements prove {proven:?}")]
     OtherClaim {
-        /// The claim made in the document.
+        /// The offence, replica and committee that the document names.
         claimed: String,
-        /// The claim that the statements prove.
+        /// The offence, replica and committee that the signed statements prove.
         proven: String,
     },
 }
@@ -438,7 +438,8 @@ pub struct EvidenceClaim {
 }
 
 impl EvidenceClaim {
-    /// Extracts the claim from evidence. This is cheap, and the result is correct if the evidence verifies.
+    /// Extracts the alleged offender, kind of offence and subject from evidence, without verifying it. This
+    /// is cheap, and the result is correct if the evidence verifies.
     ///
     /// # Errors
     /// Returns an [`EvidenceError`] if the evidence is not well-formed.

@@ -70,8 +70,8 @@ pub enum OperatorAction {
         /// Whether the newest plan is put on hold or withdrawn.
         mode: StopMode,
     },
-    /// Lift this operator's stops on these targets, or all stops if the operator acts for the target's owner.
-    /// Stops that are not covered by `seen` remain.
+    /// Resume these targets by removing this operator's stops. An operator of a target's owner removes the
+    /// stops of all operators. A stop remains if `seen` does not list it or lists an older counter for it.
     Resume {
         /// The targets to resume.
         targets: TargetSelection,
@@ -140,7 +140,7 @@ pub enum OperatorAction {
         plan: Digest,
     },
     /// Vote for an action on replicas. It takes effect once operators of enough owners have signed the same
-    /// motion. Requires rules 2.
+    /// action. Requires rules 2.
     Conduct {
         /// The action to vote for.
         motion: Motion,

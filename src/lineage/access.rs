@@ -17,8 +17,8 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The number of earlier accesses in the same workflow that are searched for the first half of a two-task
-/// change.
+/// The number of earlier accesses in a workflow that are searched for an upstream task's read or delete,
+/// which forms one change together with a later write.
 const MAX_EARLIER: usize = 16;
 
 /// The end time used for an access that has not ended.
@@ -40,7 +40,7 @@ pub(crate) struct DatasetAccess<'a> {
     /// Whether this access is a delete that a downstream task refills. The downstream access then represents
     /// both.
     pub(crate) is_refilled: bool,
-    /// The run has not yet reported the statement that shows how it writes.
+    /// Whether the run has yet to report the SQL statement that shows how it writes.
     pub(crate) awaits_sql: bool,
 }
 

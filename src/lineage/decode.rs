@@ -82,8 +82,8 @@ pub enum RejectionCause {
 pub struct Rejection {
     /// The reason for the rejection.
     pub cause: RejectionCause,
-    /// Under rules 3, the placeholder that marks the event's data sets as unknown. `None` if the event names
-    /// neither a run nor a data set.
+    /// Under rules 3, a placeholder event, which marks the hazards of the rejected event's data sets as
+    /// unknown. `None` if the event names neither a run nor a data set.
     pub placeholder: Option<Box<LineageEvent>>,
 }
 
@@ -176,7 +176,7 @@ impl<'a> EventFields<'a> {
     }
 }
 
-/// Reads the run and the data sets of a rejected event, as far as they are valid.
+/// Builds a placeholder for a rejected event, from the valid parts of its run and data sets.
 fn placeholder(fields: EventFields<'_>, version: Version) -> Option<LineageEvent> {
     let kind = fields.kind.uppercase_text();
     if version < Version::Three || !fields.run.is_object() && kind.is_empty() {
@@ -397,7 +397,8 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
     ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len())).take(MAX_LISTED).map(str::to_owned).collect()
 }
 
-/// Reads an input or output. Returns two mentions if it is a partition of a directory and has symlinks.
+/// Decodes one input or output of an event. A partition of a directory that also has symlinks yields two
+/// entries: one for the linked table and one for the directory.
 fn mentions(
     json: Json<'_>,
     write: Option<Write>,

@@ -27,23 +27,24 @@ pub struct LineageEvent {
     pub(crate) run: RunName,
     pub(crate) content: Content,
     pub(crate) exclusion: Exclusion,
-    /// Whether dbt sent it. Only the inbox reads this, on arrival.
+    /// Whether dbt sent this event. Only the inbox reads this flag, when the event arrives.
     #[borsh(skip)]
     pub(crate) is_from_dbt: bool,
 }
 
-/// The reason why an event's run is excluded from detection. The first two variants are encoded like the
-/// boolean that rules 2 save.
+/// The reason why an event's run is excluded from detection. `None` and `ClockOff` have the same encoding as
+/// the boolean that replicas save under rules 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Exclusion {
     None,
     /// The event's time is far from the time at which it arrived.
     ClockOff,
-    /// The event arrived long after its time, which an open run may explain (LIVE-6).
+    /// The event arrived long after its timestamp. It is still accepted if its run or its parent run was in
+    /// progress at that time (LIVE-6).
     Late,
-    /// The run has sent no event for an hour after events were missed (LIVE-4).
+    /// The run was open when the replica missed events, and has sent no event in the hour since (LIVE-4).
     Unconfirmed,
-    /// The event was rejected, and this is its placeholder.
+    /// The original event was rejected, and this event is a placeholder for it.
     Rejected,
 }
 
@@ -82,7 +83,7 @@ pub(crate) enum Content {
     Step(StepOperation, String),
     /// A snapshot of an engine's pools, from its API.
     Pools(Vec<PoolSnapshot>),
-    /// The placeholder of lost events whose data sets cannot be read.
+    /// A placeholder for lost events whose data sets are unknown.
     Gap,
 }
 
@@ -161,8 +162,8 @@ pub struct Dataset {
 }
 
 impl Dataset {
-    /// Returns a symlink that only matches a data set in SQL and does not merge names. Its namespace is
-    /// empty, which a real one never is.
+    /// Returns an alias that is used only to match a table name in SQL to a data set, and never merges two
+    /// data sets. The alias has an empty namespace, unlike any real data set.
     pub(crate) fn sql_name(name: &str) -> Self {
         Self { namespace: String::new(), name: name.to_owned() }
     }

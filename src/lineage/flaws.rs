@@ -16,27 +16,28 @@ pub enum Flaw {
     BadEvent,
     /// an event is a duplicate, and counts once
     Repeated,
-    /// a run has no START, and counts from its first event
+    /// a run has no START event, so it is assumed to start at its first event
     NoStart,
-    /// a run has no end, and counts until its retry or its workflow's end
+    /// a run has no end event, so it is assumed to run until it is retried or its workflow ends
     NoEnd,
     /// a run ends before it starts, and is left out
     EndBeforeStart,
-    /// a run's times contradict its workflow's or the receiver's clock, and it is left out
+    /// a run's timestamps contradict those of its workflow or the receiver's clock, so the run is left out
     ClockOff,
     /// one run id is used for two jobs or two runs, which are left out
     ReusedRunId,
     /// SQL cannot be parsed, so any write is treated as harmful
     UnreadableSql,
-    /// SQL writes, but the events name no output, so its races are not detected
+    /// a run's SQL writes a table, but its events name no output, so races on that table are not detected
     NoOutputs,
-    /// a data set is spelled in several ways, which count as one
+    /// a data set is spelled in several ways, which are treated as one data set
     TwoSpellings,
-    /// names that may mean one data set count as different ones
+    /// similar names may refer to one data set, but are treated as different data sets
     SimilarNames,
     /// too many runs are concurrent to compare every pair
     TooManyAtOnce,
-    /// a program's steps contradict each other or have the same time, so its hazards are only possible
+    /// a program's steps contradict each other or have the same timestamp, so its hazards are reported only
+    /// as possible
     UnclearSteps,
 }
 

@@ -113,7 +113,7 @@ impl Hazard {
         self.timeline.insert(self.timeline.partition_point(|earlier| earlier.at_ms <= at_ms), moment);
     }
 
-    /// Adds a note that begins with a run's letter.
+    /// Adds a note about a run, prefixed with the letter that labels the run in the timeline.
     pub(crate) fn note(&mut self, party: impl Into<HazardRun>, what: &str) {
         let letter = letter(self.run_index(party));
         self.notes.push(format!("{letter} {what}"));

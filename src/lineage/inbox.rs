@@ -11,12 +11,12 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// The maximum number of buffered events: one minute at 2,000 events per second. The next constant limits
-/// their size.
+/// The maximum number of buffered events: one minute at 2,000 events per second. [`MAX_WAITING_BYTES`] limits
+/// their total size.
 const MAX_WAITING: usize = 120_000;
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 
-/// The most events that are remembered to recognize duplicates. They add 2.4 MB to the saved state.
+/// The maximum number of events that are remembered to detect duplicates. They add 2.4 MB to the saved state.
 const MAX_SEEN: usize = 100_000;
 
 /// The maximum time that a late START is held while waiting for its end event. It is well within the
@@ -49,7 +49,7 @@ pub struct EventInbox {
     /// The runs that may have late events, or `None` under rules 2.
     #[borsh(skip)]
     current: Option<Starts>,
-    /// When the first and the last late event of each run or its children arrived.
+    /// For each run, the arrival times of the first and the last late event from that run or its child runs.
     #[borsh(skip)]
     bursts: BTreeMap<NameHash, (UnixMillis, UnixMillis)>,
     #[borsh(skip)]
@@ -57,7 +57,7 @@ pub struct EventInbox {
 }
 
 impl EventInbox {
-    /// Copies the tracker's rules, and the runs that may have late events (LIVE-6).
+    /// Copies from the tracker its rules version and the runs that may still send late events (LIVE-6).
     pub fn follow(&mut self, tracker: &Tracker) {
         self.current = tracker.is_of_rules_3().then(|| {
             let mut current = starts(self.events.iter());
@@ -68,8 +68,8 @@ impl EventInbox {
         });
     }
 
-    /// Returns the events remembered for duplicate detection. They are saved separately, because rules 2 fix
-    /// the inbox's encoding.
+    /// Returns the events remembered for duplicate detection. They are saved separately, because the inbox's
+    /// own encoding must stay compatible with rules 2.
     #[must_use]
     pub const fn seen(&self) -> &SeenEvents {
         &self.seen
@@ -170,7 +170,8 @@ impl EventInbox {
         due
     }
 
-    /// Clears the exclusion of the late events that a newer event has explained.
+    /// Accepts buffered events that were excluded as too old, if a newer event shows that their run or its
+    /// parent was in progress at the time.
     fn accept_explained(&mut self) {
         let Some(current) = &self.current else { return };
         let is_explained =
@@ -190,14 +191,15 @@ impl EventInbox {
     }
 }
 
-/// Returns the parent of an event's run, unless that run is an Airflow task. Tasks report their events as
-/// they happen.
+/// Returns the parent of an event's run. Returns `None` for an Airflow task, because tasks send their events
+/// immediately and not in a late batch.
 fn parent_of_job(event: &LineageEvent) -> Option<NameHash> {
     let Content::Run(_, facts) = &event.content else { return None };
     facts.parent.filter(|_| facts.task.is_none())
 }
 
-/// Returns the start of each run, by its events that are not excluded. The events must be sorted.
+/// Returns the start time of each run, ignoring events that are excluded from detection. The events must be
+/// sorted.
 fn starts<'a>(events: impl DoubleEndedIterator<Item = &'a LineageEvent>) -> Starts {
     let timely = events.filter(|event| event.exclusion == Exclusion::None);
     // For duplicate keys, the last entry wins.
@@ -208,7 +210,8 @@ const fn is_end(event: &LineageEvent) -> bool {
     matches!(event.content, Content::Run(RunPhase::Complete | RunPhase::Fail, _))
 }
 
-/// Returns the earliest possible start of a run whose first event this is. An end event gives no lower bound.
+/// Returns the earliest time at which a run can have started, given its first event. Returns zero for an end
+/// event, which gives no lower bound.
 const fn earliest_start(event: &LineageEvent) -> UnixMillis {
     if is_end(event) { UnixMillis::ZERO } else { event.at() }
 }
@@ -220,7 +223,8 @@ fn is_only_late(current: &Starts, event: &LineageEvent) -> bool {
     starts.any(|start| *start <= event.at().plus(GRACE))
 }
 
-/// Applies LIVE-6 to the sorted events of a recording that includes arrival times.
+/// Accepts the old events of a recording that were merely delivered late (LIVE-6). The recording must include
+/// arrival times, and the events must be sorted.
 pub(crate) fn accept_late_events(events: &mut [LineageEvent]) {
     let timely = starts(events.iter());
     for event in events {

@@ -59,7 +59,8 @@ impl<'a> Json<'a> {
         (items.len() <= most).then_some(items)
     }
 
-    /// Visits the members of an object, or the items of a list under an empty name.
+    /// Calls `visit` with the name and value of each member of an object. For a list, calls it with an empty
+    /// name and each item.
     pub(crate) fn each(self, visit: &mut dyn FnMut(&str, Self)) {
         if self.is_object() || self.is_list() {
             // Only a member name that is not valid Unicode fails here. The members after it read as absent.

@@ -49,8 +49,8 @@ use quorate_types::{Millis, UnixMillis};
 /// The delay between an event's time and its processing. Airflow posts a START about 3 s late.
 pub const LAG: Millis = Millis::from_secs(10);
 
-/// The maximum number of open runs. The next constant limits their size. Ended runs, program steps, pool
-/// snapshots and known names each have the same limits.
+/// The maximum number of open runs. [`MAX_KEPT_BYTES`] limits their total size. Ended runs, program steps,
+/// pool snapshots and known names each have the same limits.
 pub(crate) const MAX_KEPT: usize = 20_000;
 const MAX_KEPT_BYTES: usize = 16 * 1024 * 1024;
 
@@ -66,16 +66,17 @@ pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
 /// be compared with all concurrent runs.
 const RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
-/// The maximum time for which gauges stay partial after events were missed.
+/// The maximum time for which gauges are marked as incomplete after events were missed.
 pub(crate) const MAX_PARTIAL_DURATION: Millis = Millis::from_secs(3_600);
 
 /// How long a snapshot of an engine's pools stays valid.
 const POOL_SNAPSHOT_TTL: Millis = Millis::from_secs(60);
 
-/// The maximum number of races remembered as already counted.
+/// The maximum number of races that are remembered so that they are not counted again.
 const MAX_COUNTED: usize = 100_000;
 
-/// The gauge that is 1 while the other gauges with its attributes are only lower bounds (LIVE-7).
+/// The name of a gauge that is 1 while a hazard on its data set may have been missed. The other gauges with
+/// the same attributes are then only lower bounds (LIVE-7).
 pub const UNKNOWN_METRIC: &str = "lineage.unknown";
 
 /// The maximum number of example hazards per window.
@@ -92,7 +93,7 @@ pub struct Gauge {
     pub value: usize,
 }
 
-/// The gauges, hazards and flaws of one window.
+/// The gauges, hazards and data quality problems of one window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LineageMeasurement {
     /// The gauges of the window. Empty until the first event is processed.
@@ -101,7 +102,7 @@ pub struct LineageMeasurement {
     pub is_partial: bool,
     /// Examples of the hazards that are new in this window.
     pub witnesses: Vec<Hazard>,
-    /// The flaws of the runs in memory.
+    /// The data quality problems in the runs that the tracker holds in memory.
     pub flaws: Flaws,
 }
 
@@ -152,8 +153,8 @@ pub struct TrackerHistory {
     pub(crate) links: DatasetLinks,
     /// The races among the runs in memory, as of the last window.
     counted: BTreeSet<NameHash>,
-    /// The latest time up to which events may have been missed. It is kept after the gauges stop being
-    /// partial.
+    /// The latest time up to which events may have been missed. It is kept even after the gauges are complete
+    /// again.
     last_loss: UnixMillis,
 }
 
@@ -177,7 +178,8 @@ pub struct Tracker {
     /// The latest pool snapshot of each engine.
     pools: BTreeMap<String, LineageEvent>,
     known: BTreeMap<(SeriesSubject, Dataset), SeriesUsage>,
-    /// The last time events were missed, for as long as it makes gauges partial.
+    /// The last time at which events were missed. It is reset to `None` once that loss no longer affects the
+    /// gauges.
     missed_at: Option<UnixMillis>,
 }
 
@@ -212,8 +214,8 @@ impl Tracker {
         self.runs.1.version = version;
     }
 
-    /// Returns the tracker's history, or `None` under rules 2. It is saved separately, because rules 2 fix
-    /// the tracker's encoding.
+    /// Returns the tracker's history, or `None` under rules 2. It is saved separately, because the tracker's
+    /// own encoding must stay compatible with rules 2.
     #[must_use]
     pub fn history(&self) -> Option<&TrackerHistory> {
         self.runs.is_of_rules_3().then_some(&self.runs.1.history)
@@ -318,8 +320,8 @@ impl Tracker {
         }
     }
 
-    /// Returns whether missed events may have ended a run, or held the SQL of a dbt model (LIVE-4). Its races
-    /// are then not certain.
+    /// Returns whether missed events make this side of a race uncertain (LIVE-4). They may have included the
+    /// end of its run or, for a dbt model, its SQL.
     fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
         let (run, last_loss) = (side.access.run, self.runs.1.history.last_loss);
         let may_have_ended =
@@ -369,7 +371,8 @@ impl Tracker {
         }
     }
 
-    /// Returns whether missed events make this window partial, and expires runs that stay silent (LIVE-4).
+    /// Returns whether this window's gauges are incomplete because events were missed. Also expires open runs
+    /// that have been silent for too long since the loss (LIVE-4).
     fn is_partial(&mut self, since: UnixMillis) -> bool {
         let (Some(missed_at), now) = (self.missed_at, self.now) else { return false };
         if since <= missed_at {
@@ -448,7 +451,8 @@ impl Tracker {
         self.runs.1.history.counted = counted;
     }
 
-    /// Creates series for each unknown data set, and copies a data set's values to all of its names.
+    /// Creates series for each data set on which a race may have been missed, and copies every data set's
+    /// values to its aliases.
     fn copy_to_aliases(&self, window: &mut WindowAccumulator) {
         let groups = self.runs.groups();
         let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
@@ -584,7 +588,8 @@ impl Tracker {
         (kept, dropped)
     }
 
-    /// Returns the runs that may still decide a race under rules 3, even if they ended before this time.
+    /// Returns the runs that must be kept under rules 3 even if they ended before `needed_from`, because they
+    /// may still affect race detection.
     fn still_needed(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
         let runs = || self.runs.0.values().filter(|_| self.is_of_rules_3());
         // A run's children and upstream tasks determine how it writes, so a workflow is evicted as a whole.
@@ -616,8 +621,8 @@ impl RacingRuns {
         self.0.extend(sides.map(|side| (side.access.run.name.key, (side.from(), side.access.to))));
     }
 
-    /// Returns the peak number of concurrent runs. A non-empty set gives at least two, because versions can
-    /// prove a race without any overlap.
+    /// Returns the peak number of concurrent runs. The result is at least two if any run races, because data
+    /// set versions can prove a race between runs that never overlapped.
     fn peak_concurrency(&self) -> usize {
         let (mut starts, mut ends): (Vec<_>, Vec<_>) = self.0.values().copied().unzip();
         starts.sort_unstable();

@@ -25,14 +25,14 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The maximum length of a vector clock. One more run resets all clocks and access histories.
+/// The maximum length of a vector clock. A run beyond this limit resets all clocks and access histories.
 const MAX_RUNS: usize = 256;
 
 /// The maximum number of locks tracked per run at one time.
 const MAX_HELD: usize = 16;
 
-/// The number of runs remembered per pair of locks. The next two constants limit the runs in a cycle and the
-/// pairs visited per search.
+/// The number of runs remembered per pair of locks. [`MAX_CYCLE_LENGTH`] limits the runs in a cycle, and
+/// [`MAX_SEARCHED`] limits the pairs visited per search.
 const MAX_TAKERS: usize = 4;
 const MAX_CYCLE_LENGTH: usize = 8;
 const MAX_SEARCHED: usize = 128;
@@ -51,7 +51,8 @@ struct ProgramStep<'a> {
     resource: ResourceName<'a>,
 }
 
-/// A processed step, with the acquire steps of the locks that its run held and the run's own clock value.
+/// A processed step, with its run's logical clock value and the steps that acquired the locks that the run
+/// held.
 #[derive(Clone)]
 struct ClockedStep<'a> {
     step: ProgramStep<'a>,
@@ -99,8 +100,8 @@ impl Clocks<'_> {
             .or_insert_with(|| (index, VectorClock((0..=index).map(|it| u32::from(it == index)).collect())))
     }
 
-    /// Returns a run's clock for another clock to join, then advances it so that the run's later steps are
-    /// not covered.
+    /// Returns a copy of a run's vector clock for another clock to merge. Then increments the run's clock, so
+    /// that the copy does not cover the run's later steps.
     fn publish(&mut self, run: NameHash) -> VectorClock {
         let (index, clock) = self.of(run);
         let published = clock.clone();
@@ -167,8 +168,9 @@ pub(crate) fn find(
     checker.found.into_values().flat_map(BTreeMap::into_values).collect()
 }
 
-/// Returns the fork and join edges (LOCK-1) as step index, time, source run and target run. Run times are
-/// coarser than step times, so within a millisecond a start is ordered late and an end early.
+/// Returns the fork and join edges (LOCK-1) as step index, time, source run and target run. Run times have
+/// only millisecond precision, so within one millisecond a run's start is ordered as late as possible and its
+/// end as early as possible.
 fn forks_and_joins(
     steps: &[ProgramStep<'_>],
     runs: &Runs,
@@ -361,7 +363,8 @@ impl<'a> Checker<'a> {
         let remedy = if kind == HazardKind::LockOrder {
             "take these locks in the same order everywhere"
         } else {
-            "hold one lock for every access, and from a read to the write that depends on it"
+            "protect every access with the same lock, and keep holding it between a read and the write \
+                 that depends on that read"
         };
         let dataset = Dataset { namespace: resource.0.to_owned(), name: resource.1.to_owned() };
         let mut hazard = Hazard::new(kind, confidence, dataset, remedy);

@@ -19,7 +19,8 @@ use quorate_types::UnixMillis;
 const MAX_NAMED: usize = 8;
 
 impl LineageEvent {
-    /// Returns the placeholder for a request that could not be read. It makes all of lineage partial.
+    /// Returns a placeholder event for a request that could not be read. It marks the hazard gauges of all
+    /// data sets as incomplete.
     #[must_use]
     pub fn gap() -> Self {
         Self::placeholder(RunName::unknown(), Content::Gap)
@@ -75,8 +76,8 @@ impl LineageEvent {
     }
 }
 
-/// Returns the parts of a run event that its placeholder keeps: whether the run ended, its data sets, and the
-/// parent that its SQL may belong to.
+/// Returns the content of the placeholder for a lost run event. It keeps whether the run ended, the run's
+/// data sets, and the parent run that its SQL may belong to.
 pub(crate) fn lost_facts(phase: RunPhase, facts: RunFacts) -> Content {
     let phase = if matches!(phase, RunPhase::Complete | RunPhase::Fail) { phase } else { RunPhase::Other };
     let script = facts.script.filter(|_| facts.task.is_none()).map(|_| SqlEffects::empty());
@@ -100,7 +101,7 @@ impl Mention {
     }
 }
 
-/// A description of what the lost events of one request leave unknown.
+/// A summary of the data sets whose hazards are unknown because events in one request were lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LossSummary {
     named: BTreeSet<String>,
@@ -123,7 +124,7 @@ impl LossSummary {
         }
     }
 
-    /// Returns whether the lost events name nothing.
+    /// Returns whether no data set is affected by lost events.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.named.is_empty() && !self.has_gap

@@ -19,8 +19,8 @@ impl Name {
         !self.partition.is_empty()
     }
 
-    /// Returns the data set with its partition left in the path. A path that is given as a symlink is a whole
-    /// table.
+    /// Returns the data set with its partition suffix kept in the path. Use it for symlinks, whose full path
+    /// names one table.
     pub(crate) fn linked(self) -> Dataset {
         Dataset { name: self.dataset.name + &self.partition, ..self.dataset }
     }
@@ -44,7 +44,7 @@ enum Style {
     Other,
 }
 
-/// Returns a scheme's usual name, its default port and its style.
+/// Returns the canonical name, the default port and the naming style for a URI scheme.
 fn store(scheme: &str) -> (&str, &'static str, Style) {
     use Style::{LowerTable, Object, Other, Path, Stream, Table, UpperTable};
     match scheme {
@@ -166,7 +166,8 @@ fn usual_host(scheme: &str, host: &str, default_port: &str) -> String {
     }
 }
 
-/// Returns the number of path components before the partitions and their file. In `data/env=prod/orders`, all
+/// Returns the number of leading path components that name the table, excluding trailing `key=value`
+/// partitions and a file inside them. In `data/env=prod/orders` the partition is not trailing, so all
 /// components name the table.
 fn table_length(parts: &[&str]) -> usize {
     let is_file = |part: &&str| !part.contains('=') && (part.contains('.') || part.starts_with("part-"));

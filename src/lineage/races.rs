@@ -34,18 +34,19 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The number of ongoing accesses per class that a new access is compared with. The most recently started
-/// ones are used.
+/// The maximum number of ongoing accesses of each class (reads, plain appends and other writes) that a new
+/// access is compared with. The most recently started ones are used.
 const MAX_COMPARED: usize = 256;
 
-/// The maximum number of races reported for a new access per class. One race is enough for the access to be
-/// counted.
+/// The maximum number of races reported between a new access and each class of accesses (reads, plain appends
+/// and other writes). One race is enough for the access to appear in the gauges.
 const MAX_PARTNERS: usize = 16;
 
 /// The pool that Airflow uses for every task that names no pool. It therefore cannot be reduced to one slot.
 const DEFAULT_POOL: &str = "default_pool";
 
-/// One of the two accesses in a race, including its upstream half if that is visible to the other access.
+/// One of the two accesses in a race. If it is the second half of a change that an upstream task started, it
+/// includes that task's access where the other side can observe it.
 #[derive(Clone, Copy)]
 pub(crate) struct RaceSide<'a> {
     pub(crate) access: &'a DatasetAccess<'a>,
@@ -233,7 +234,7 @@ impl<'a> Race<'a> {
 
     pub(crate) fn to_hazard(&self, dataset: &Dataset) -> Hazard {
         let remedy = match self.shared_pool() {
-            Some(pool) => format!("give pool {pool} one slot"),
+            Some(pool) => format!("reduce pool {pool} to one slot"),
             None if self.sides.iter().any(|side| side.opening.is_some()) => {
                 "run one of these workflows at a time: a pool does not protect a change that spans tasks"
                     .to_owned()
@@ -250,7 +251,7 @@ impl<'a> Race<'a> {
             hazard.add(
                 *from,
                 &run.name,
-                format!("starts: {}, ahead of {}", describe_effect(own), access.run.name.job),
+                format!("starts: {}, as the upstream task of {}", describe_effect(own), access.run.name.job),
             );
         }
         hazard
@@ -282,12 +283,12 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
     }
     match (&run.facts.script, access.write_kind()) {
         (Some(script), _) if !script.is_fully_parsed => {
-            hazard.note(&run.name, "has SQL that cannot be read, so this may be harmless");
+            hazard.note(&run.name, "has SQL that cannot be parsed, so this race may be harmless");
         }
         (Some(_), Some(Write::Unknown)) => {
-            hazard.note(&run.name, "has SQL that does not show how it writes, so this may be harmless");
+            hazard.note(&run.name, "has SQL that does not show how it writes, so this race may be harmless");
         }
-        (None, Some(Write::Unknown)) => hazard.note(&run.name, "reports no SQL, so this may be harmless"),
+        (None, Some(Write::Unknown)) => hazard.note(&run.name, "reports no SQL, so this race may be harmless"),
         _ => {}
     }
 }

@@ -38,7 +38,7 @@ impl NameHash {
     }
 }
 
-/// The type of a constant. Values of different scales cannot be compared.
+/// The type of a constant, such as number or text. Constants of different types cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 enum Scale {
     Number,
@@ -48,7 +48,7 @@ enum Scale {
     Text,
 }
 
-/// Maps a constant to a point on its scale. Ordered values map to even numbers, so that odd numbers can
+/// Maps a constant to its type and an integer. Ordered values map to even integers, so that odd integers can
 /// represent exclusive bounds.
 fn point(constant: &str) -> Option<(Scale, i128)> {
     let constant = constant.trim();
@@ -149,8 +149,8 @@ impl RowSet {
         self.after_reinsert(other)
     }
 
-    /// Returns the rows affected when these rows are deleted and `inserted` are added. For a column that the
-    /// insert does not constrain, it is assumed to restore the deleted values.
+    /// Returns the rows affected when these rows are deleted and `inserted` are added. If `inserted` does not
+    /// constrain a column, the new rows are assumed to have the same values in it as the deleted rows.
     pub(crate) fn after_reinsert(mut self, inserted: Self) -> Self {
         for column in inserted.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.is_like(&column)) {

@@ -17,7 +17,8 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// How long after its workflow's end a task may still report, and by how much their clocks may differ.
+/// How long a task may still send events after its workflow has ended. This is also the allowed clock skew
+/// between the two.
 pub(crate) const GRACE: Millis = Millis::from_secs(30);
 
 /// The maximum delivery delay of an event, equal to the relay's default `--max-age`. A larger delay indicates
@@ -43,8 +44,8 @@ pub(crate) struct LineageRun {
     pub(crate) facts: RunFacts,
     /// The time of the run's latest event of any type.
     pub(crate) last_event_at: UnixMillis,
-    /// The times of the first and last START. The next two fields cover RUNNING and end events. Spark starts
-    /// and completes a run several times.
+    /// The times of the run's first and last START events. `runs` and `ends` hold the same for RUNNING and
+    /// end events. These are ranges because Spark starts and completes one run several times.
     starts: Option<EventTimeRange>,
     runs: Option<EventTimeRange>,
     ends: Option<EventTimeRange>,
@@ -123,7 +124,7 @@ impl LineageRun {
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Runs(pub(crate) BTreeMap<NameHash, LineageRun>, #[borsh(skip)] pub(crate) RunContext);
 
-/// The rules version and history used to evaluate runs, in addition to their own events.
+/// The rules version and the tracker's history, which are needed to interpret the events of runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunContext {
     pub(crate) version: Version,

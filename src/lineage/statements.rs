@@ -12,10 +12,10 @@ use crate::{
     sql::SqlEffects,
 };
 
-/// Parts of the names of Spark commands that run another query inside.
+/// Substrings that identify the Spark commands that run a nested query.
 const OUTER_COMMANDS: [&str; 2] = ["table_as_select", "save_into_data_source_command"];
 
-/// The starts of the names that dbt's structured logs give the jobs that write.
+/// The name prefixes of the jobs that write data, in dbt's structured logs.
 const DBT_WRITERS: [&str; 3] = ["model.", "seed.", "snapshot."];
 
 pub(crate) fn is_dbt_writer(run: &LineageRun) -> bool {
@@ -53,8 +53,8 @@ pub(crate) fn scripts(runs: &Runs) -> BTreeMap<NameHash, SqlEffects> {
     children.into_iter().map(joined).collect()
 }
 
-/// Removes the accesses that lie within the write of a Spark command of the same application. They must be
-/// sorted by their start.
+/// Removes each access that happens during a write by an enclosing Spark command of the same application.
+/// `accesses` must be sorted by start time.
 pub(crate) fn remove_inner(accesses: &mut Vec<DatasetAccess<'_>>) {
     let is_outer = |run: &LineageRun| {
         run.facts.task.is_none() && OUTER_COMMANDS.iter().any(|it| run.name.job.contains(it))

@@ -79,8 +79,8 @@ fn location(uri: &str, dataset: &Dataset) -> Option<RowSet> {
     Some(of_path(below.strip_prefix('/')?))
 }
 
-/// Returns the rows under a path within a data set. `day=1` is a column, and any other part counts by its
-/// position.
+/// Returns the rows under a path within a data set. A component such as `day=1` constrains the column `day`.
+/// Any other component constrains a pseudo-column for its position in the path.
 pub(crate) fn of_path(path: &str) -> RowSet {
     // A glob pattern or an escape sequence cannot be compared literally.
     let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');

@@ -11,17 +11,18 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The parts of a tracker's state that determine which data sets are unknown in a window.
+/// The parts of a tracker's state that determine on which data sets a hazard may have been missed in a
+/// window.
 pub(crate) struct UncertaintyCheck<'a> {
     pub(crate) runs: &'a Runs,
-    /// The runs with new facts in this window.
+    /// The runs for which new information arrived in this window.
     pub(crate) updated_runs: &'a BTreeSet<NameHash>,
     pub(crate) now: UnixMillis,
     pub(crate) forgotten_until: UnixMillis,
 }
 
 impl<'a> UncertaintyCheck<'a> {
-    /// Returns the unknown data sets, possibly with duplicates.
+    /// Returns the data sets on which a hazard may have been missed, possibly with duplicates.
     pub(crate) fn datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
         // A run without data sets may be a statement that works on its parent's.
         let owner = |run: &'a LineageRun| {
@@ -62,7 +63,7 @@ impl<'a> UncertaintyCheck<'a> {
         has_news && run.observed_range().is_some() && (lacks_past || lacks_workflow())
     }
 
-    /// Returns the data sets on which a current run may overlap an excluded run.
+    /// Returns the data sets on which a current run may overlap a run that is excluded from detection.
     fn shared_with_left_out(&self) -> Vec<&'a Dataset> {
         let left_out = Vec::from_iter(self.runs.0.values().filter(|run| run.defect().is_some()));
         if left_out.is_empty() {
@@ -96,7 +97,7 @@ impl<'a> UncertaintyCheck<'a> {
     }
 }
 
-/// Returns the resources of the programs that have lost a step.
+/// Returns the resources used by programs for which a step (a lock or access event) was lost.
 pub(crate) fn resources(steps: &BTreeSet<LineageEvent>) -> impl Iterator<Item = Dataset> {
     let lost = steps.iter().filter(|step| step.exclusion != Exclusion::None);
     let runs: BTreeSet<NameHash> = lost.map(|step| step.run.key).collect();

@@ -20,10 +20,11 @@ use quorate_documents::{
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-/// The resource attribute that marks a key as a placeholder for unseen series that match the same selectors.
+/// The resource attribute that marks a series key as a placeholder. It represents series that match the same
+/// selectors but may not have been received yet.
 const SIBLINGS: &str = "quorate.siblings";
 
-/// The default `longest_hold`, in windows.
+/// The longest tracked export interval, in windows. It equals the default of the `longest_hold` setting.
 const SLOW_WINDOWS: u64 = 9;
 
 /// The maximum number of metrics whose export intervals are persisted.
@@ -76,9 +77,10 @@ impl Cadence {
         self.gaps.into_iter().flatten().min()
     }
 
-    /// Returns how to report the series in a later window that ends at `end`, or `None` if it is no longer
-    /// awaited. Until its interval has been measured, its next sample may arrive at any time up to `limit`,
-    /// because it may export less often than the metric's other series.
+    /// Returns how to report the series in a later window that ends at `end` and has no sample of it. Returns
+    /// `None` if no further sample is expected. Until the series' own export interval has been measured, a
+    /// sample is expected for up to `limit`, because the series may export less often than the metric's other
+    /// series.
     fn awaited(
         &self,
         kind: MetricKind,
@@ -107,8 +109,8 @@ impl Cadence {
     }
 }
 
-/// Tracks since when the monitor has received data without loss. A series whose export was lost is unknown
-/// until its next export.
+/// Tracks the time of each source's last data loss. A series whose export was lost is unknown until its next
+/// export.
 #[derive(Clone, Debug)]
 pub(crate) struct ExportTracker {
     all: UnixMillis,
@@ -116,7 +118,7 @@ pub(crate) struct ExportTracker {
     others: UnixMillis,
     /// The time of the newest loss per source, only for sources that lost data recently.
     sources: BTreeMap<SourceId, UnixMillis>,
-    /// The selection of the newest closed window.
+    /// The set of series that was selected for the report of the newest closed window.
     selection: Option<Arc<SeriesSelection>>,
     /// Recent selection changes, each with its time, the added selectors and the previous selection.
     added: Vec<(UnixMillis, Arc<SeriesSelection>, Arc<SeriesSelection>)>,
@@ -174,7 +176,7 @@ impl ExportTracker {
         origins.record_settled_selectors(selection.selectors().iter().filter(is_settled));
     }
 
-    /// Records the selection of the window being closed.
+    /// Records which series are selected for the report of the window being closed.
     pub(crate) fn note_selection(
         &mut self,
         selection: &Arc<SeriesSelection>,
@@ -209,8 +211,8 @@ impl ExportTracker {
         losses.fold(self.all, |newest, lost| newest.max(*lost))
     }
 
-    /// Returns the awaited series of the window that has just closed. `is_pooled` says whether a metric is
-    /// summed over all sources.
+    /// Returns the series that are still active but did not export in the window that has just closed.
+    /// `is_pooled` returns whether a metric is summed over all sources.
     pub(crate) fn awaited<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a SeriesEntry>,

@@ -48,8 +48,8 @@ impl ReportCapacity {
         }
     }
 
-    /// Returns the sort key of a series whose source needs `needed` up to and including it. Rules 1 consider
-    /// only bytes, so many small series can displace a large one.
+    /// Returns the sort key of a series. `needed` is the capacity that its source needs for this series and
+    /// all earlier ones. Rules 1 consider only bytes, so many small series can displace a large one.
     fn rank(self, needed: Self, rules: Rules) -> u128 {
         let of = |needed: usize, limit: usize| needed as u128 * limit as u128;
         if rules.report_quotas_count_series() {
@@ -60,7 +60,7 @@ impl ReportCapacity {
     }
 
     /// Returns the series that fit and the number of omitted series per source. The sources in `first` have
-    /// priority. If one identity has two metric kinds, only the first is included.
+    /// priority. If a series key occurs with two metric kinds, only the kind that sorts first is included.
     pub(crate) fn allocate(
         self,
         kinds: SummariesByKind,

@@ -164,7 +164,8 @@ impl Catalog {
             && metric.bounds.is_empty()
         {
             return Arrival::Unusable(format!(
-                "{name} arrives without buckets, so it has no `{statistic}`; enable them in the exporter"
+                "{name} arrives without buckets, so it has no `{statistic}`; enable histogram buckets \
+                     in the exporter"
             ));
         }
         let lacks = if indicator.selector.attributes.is_empty() {
@@ -172,10 +173,11 @@ impl Catalog {
         } else {
             " with the attributes that the policy names"
         };
-        Arrival::Pending(format!("{name} arrives, but has had no `{statistic}`{lacks} yet"))
+        Arrival::Pending(format!("{name} arrives, but has had no `{statistic}` value{lacks} yet"))
     }
 
-    /// Explains why a histogram's buckets cannot decide a policy's threshold, if they cannot.
+    /// Returns an explanation if a histogram's buckets are too coarse to show whether a policy's threshold is
+    /// crossed.
     #[must_use]
     pub fn undecidable(&self, policy: &Policy, rules: Rules) -> Option<String> {
         undecidable(policy, rules, &self.read_by(&policy.indicator)?.bounds)
@@ -193,8 +195,8 @@ pub enum Arrival {
     Unusable(String),
 }
 
-/// Explains why buckets with these bounds cannot decide a policy's quantile threshold, and suggests the
-/// nearest bounds. Returns `None` if there is no such problem.
+/// Explains why buckets with these bounds cannot show whether a quantile crosses a policy's threshold, and
+/// suggests the nearest bounds. Returns `None` if there is no such problem.
 #[must_use]
 pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<String> {
     let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
@@ -216,7 +218,7 @@ pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<Stri
         (None, None) => return None,
     };
     let next = if rules.quantiles_are_intervals() {
-        "use a bound, or add one in the exporter".to_owned()
+        "set the threshold to a bucket bound, or add a bound in the exporter".to_owned()
     } else {
         format!(
             "{rules} read every value in that bucket as just above its upper bound, so the result can be wrong; rules 3 decide a threshold on a bound exactly"

@@ -62,7 +62,8 @@ pub(crate) struct CoverageTracker {
     window: Millis,
     listening_since: UnixMillis,
     losses: BTreeMap<LossScope, BTreeMap<LossCause, Gaps>>,
-    /// The relay that each unconfirmed source waits for, until the next window closes.
+    /// For each source whose delivery is unconfirmed, the silent relay that is responsible. Entries are kept
+    /// until the next window closes.
     relays: BTreeMap<SourceId, String>,
     runs: BTreeMap<SourceId, LossStreak>,
 }
@@ -97,7 +98,8 @@ impl CoverageTracker {
         self.relays.insert(source, relay);
     }
 
-    /// Copies the shared losses to a source that gets a dedicated quota, because they may have affected it.
+    /// Copies the losses recorded for all sources without a dedicated quota to a source that now gets one,
+    /// because those losses may have affected it.
     pub(crate) fn split(&mut self, source: &SourceId) {
         let shared = self.losses.get(&LossScope::Others).cloned().unwrap_or_default();
         for (loss, gaps) in shared {

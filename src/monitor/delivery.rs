@@ -17,11 +17,12 @@ use crate::{
 };
 use quorate_types::{SourceId, UnixMillis};
 
-/// The maximum number of senders tracked per source. A source with more is confirmed only as far as all
-/// senders are.
+/// The maximum number of senders tracked per source. For a source with more, delivery is confirmed only for
+/// the period that is confirmed for every sender of the relay.
 const MAX_SENDERS: usize = 64;
 
-/// The number of (time, newest durable body) pairs to keep, which covers about a minute of heartbeats.
+/// The number of progress records to keep, enough for about a minute of heartbeats. Each holds a time and the
+/// newest request body that was durable at that time.
 const MAX_MARKS: usize = 128;
 
 /// The sources that clients have sent through a relay, with the time of each source's last lost request.
@@ -88,8 +89,8 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
         }
     }
 
-    /// Records a lost request that can only have contained this source. This does not make the source depend
-    /// on this relay's confirmation.
+    /// Records a lost request that can only have contained this source. It does not add the source to this
+    /// relay's heartbeats, so replicas do not start to wait for this relay.
     pub fn miss_source(&mut self, source: &SourceId, now: UnixMillis) {
         match self.sources.get_mut(source) {
             Some(known) => known.missed_at = now,
@@ -107,7 +108,7 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
         theirs.for_each(|source| source.missed_at = now);
     }
 
-    /// Records how far the relay has read its topic. From then on, no heartbeat covers a later time.
+    /// Records how far the relay has read its Kafka topic. From then on, no heartbeat covers a later time.
     pub const fn topic_read_until(&mut self, time: UnixMillis) {
         self.read_until = Some(time);
     }
@@ -162,8 +163,8 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         }
     }
 
-    /// Copies the topic's read position. Call it before reading the queue's progress, so that everything read
-    /// from the topic is durable by then.
+    /// Copies the relay's read position in its Kafka topic. Call it before reading the queue's progress, so
+    /// that everything read from the topic is durable by then.
     pub const fn note_topic(&mut self, carried: &RelayedSources<S>) {
         self.read_until = carried.read_until;
     }

@@ -50,8 +50,8 @@ pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 /// heartbeat timeout and bodies in flight.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 
-/// The minimum stall threshold. A process that stalls for longer than the threshold, normally half a window,
-/// counts as not listening. Requests survive a shorter stall.
+/// The lower limit of the stall threshold, which is normally half a window. A replica that stalls for longer
+/// than the threshold may have missed requests. A shorter stall only delays them.
 const MIN_STALL_THRESHOLD: Millis = Millis::from_secs(2);
 
 /// How long OpenTelemetry exporters wait for a response by default.
@@ -161,9 +161,11 @@ pub struct UnseenSources {
     /// The sources whose samples are valid but that cannot be considered silent, because some points were
     /// lost or a relay has not confirmed delivery.
     pub unheard: BTreeSet<SourceId>,
-    /// Whether `unheard` also applies to sources that no policy names and that are too many to list.
+    /// Whether sources that no policy names, and that are too many to list in `unheard`, also cannot be
+    /// considered silent.
     pub unheard_others: bool,
-    /// The digest of the selection that filtered the window, if any. Series outside it were ignored.
+    /// The digest of the selection (the set of series to report) that filtered the window, if any. Other
+    /// series were ignored.
     pub selection: Option<Digest>,
 }
 
@@ -273,7 +275,8 @@ impl Monitor {
         }
     }
 
-    /// Sets the current selection. Until one is set, and under rules 1, all series are reported.
+    /// Sets which series reports include. All series are reported until this is called, and always under
+    /// rules 1.
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
         if self.parameters.rules.reports_carry_a_selection() && self.selecting.set_current(selection) {
             self.dedicated
@@ -497,14 +500,15 @@ impl Monitor {
         }
     }
 
-    /// Returns the selection that an open window's report will carry.
+    /// Returns the set of series that an open window's report will include.
     #[must_use]
     pub fn selection(&self, window: WindowIndex) -> Option<&SeriesSelection> {
         self.selecting.for_window(window).map(|selection| &**selection)
     }
 
-    /// Records the sources whose relays have not confirmed a window, and keeps export intervals in `origins`
-    /// across restarts. Call it just before that window is closed.
+    /// Records a loss for each source whose relays have not confirmed delivery for a window. Also saves
+    /// export intervals in `origins`, so that they survive a restart. Call it just before the window is
+    /// closed.
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
         self.rounds.sync_with_origins(origins);
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
@@ -616,8 +620,8 @@ impl Monitor {
         (summary, left_out.values().sum())
     }
 
-    /// Fills a report with samples. A source that overflows the report cannot use the capacity needed for
-    /// other sources' awaited series.
+    /// Fills a report with samples. A source that overflows the report cannot use the capacity that other
+    /// sources need for their awaited series (active, but without an export in this window).
     fn fill_report(
         &self,
         named: SummariesByKind,
@@ -636,8 +640,8 @@ impl Monitor {
         if shared.1.keys().eq(left_out.keys()) { shared } else { (summary, left_out) }
     }
 
-    /// Adds the awaited series in the report's remaining capacity. A source whose series do not fit gets one
-    /// entry per metric instead.
+    /// Adds the series that are active but did not export in this window, using the report's remaining
+    /// capacity. A source whose series do not fit gets one entry per metric instead.
     fn add_awaited(
         &mut self,
         summary: &mut WindowSummary,

@@ -118,20 +118,22 @@ impl LossCause {
             Self::NoBaseline => "a counter has only one sample so far, so its increase is not known yet",
             Self::MissingEvents => "lineage events may be missing",
             Self::Late => {
-                "its points arrive after their window has closed; check its clock and its export delay"
+                "the source's points arrive after their window has closed; check its clock and its \
+                     export delay"
             }
-            Self::Future => "its points are dated in the future; check its clock",
+            Self::Future => "the source's points have timestamps in the future; check its clock",
             Self::InvalidPoint => {
                 "points of a metric that a policy reads are invalid; see the refused points"
             }
-            Self::RefusedBody => "its requests are refused or unreadable; see the exporter's log",
-            Self::TwoTypes => "a series arrives with two types; rename one of them",
-            Self::ReportFull => "its series do not fit into the report; select fewer or raise `series_limit`",
-            Self::SeriesQuota => "it has more series than its quota; select fewer",
-            Self::MemoryQuota => "it sends more samples than its quota; export less often",
-            Self::Overloaded => "this replica cannot keep up with its requests",
+            Self::RefusedBody => "the source's requests are refused or unreadable; see the exporter's log",
+            Self::TwoTypes => "a series arrives with two metric types; rename one of the two metrics",
+            Self::ReportFull => "the source's series do not fit into the report; select fewer series or raise \
+                 `series_limit`",
+            Self::SeriesQuota => "the source has more series than its quota allows; select fewer series",
+            Self::MemoryQuota => "the source sends more samples than its quota allows; export less often",
+            Self::Overloaded => "this replica cannot keep up with the source's requests",
             Self::RelayUnconfirmed => {
-                "its relay is behind, or has refused or dropped requests; see the relay's log"
+                "the source's relay is behind, or has refused or dropped requests; see the relay's log"
             }
         }
     }

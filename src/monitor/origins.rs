@@ -68,7 +68,8 @@ struct Route {
     last: UnixMillis,
     /// The time when anything was last received from the relay.
     seen: UnixMillis,
-    /// The time when the source first used each other route, excluding use during a handover to this route.
+    /// For each of the source's other routes, the time when the source first used it. Use during a handover
+    /// to this route does not count.
     others: BTreeMap<String, UnixMillis>,
     /// The period for which the relay has confirmed delivery. After a restart it must confirm again.
     #[borsh(skip)]
@@ -95,8 +96,8 @@ struct ClientActivity {
 pub struct Origins {
     routes: BTreeMap<SourceId, BTreeMap<String, Route>>,
     clients: BTreeMap<RequestOrigin, ClientActivity>,
-    /// The export intervals, persisted because a slow worker is missing from sums after a restart until its
-    /// next export.
+    /// The export intervals of metrics. They are persisted because, after a restart, sums lack a worker that
+    /// exports rarely until its next export.
     intervals: ExportIntervals,
     /// The selectors that have been active long enough for slow workers to export. After a restart, any other
     /// selector is treated as newly added.
@@ -223,8 +224,8 @@ impl Origins {
         self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
     }
 
-    /// Returns the sources that an unreadable request may contain: those that its token permits or, without
-    /// such a list, those that its client sent before.
+    /// Returns the sources that an unreadable request may contain. These are the sources that its token
+    /// lists. If there is no such list, they are the sources that its client sent earlier.
     #[must_use]
     pub fn suspects(
         &self,
@@ -304,8 +305,8 @@ impl Origins {
         self.routes.get(source).and_then(|routes| routes.get(relay)).is_some_and(|route| route.seen >= since)
     }
 
-    /// Returns each source with a relay that has not confirmed the period from `start` to `close`, and that
-    /// relay.
+    /// Returns the sources whose delivery from `start` to `close` is unconfirmed, each with a relay that has
+    /// not confirmed it.
     pub fn unconfirmed(&mut self, start: UnixMillis, close: UnixMillis) -> BTreeMap<SourceId, String> {
         let mut unconfirmed = BTreeMap::new();
         for (source, routes) in &mut self.routes {

@@ -501,8 +501,8 @@ impl Batch {
         &self.refused_by_source
     }
 
-    /// Adds a likely cause to the examples of points without a timestamp or a value. `find` is called only if
-    /// there are any.
+    /// Appends a likely cause to the error examples for points that lack a timestamp or a value. `find`
+    /// supplies the cause, and is called only if there are such examples.
     pub fn explain_missing_fields(&mut self, find: impl Fn() -> Option<String>) {
         let missing = self
             .examples

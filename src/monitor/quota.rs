@@ -44,7 +44,8 @@ impl fmt::Display for OverQuota {
             (self.left_out, "series did not fit into the report".to_owned()),
             (
                 self.forgotten,
-                format!("cumulative streams were evicted over the limit of {MAX_STREAMS} per source"),
+                format!("cumulative streams were evicted because they exceeded the limit of {MAX_STREAMS} per \
+                     source"),
             ),
         ];
         let losses: Vec<_> = losses

@@ -13,7 +13,7 @@ use quorate_types::{SourceId, WindowIndex};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SelectionTracker {
-    /// The current selection. If it is `None`, all series are stored.
+    /// The current selection: the set of series that reports include. If it is `None`, all series are stored.
     current: Option<Arc<SeriesSelection>>,
     pinned: BTreeMap<WindowIndex, Arc<SeriesSelection>>,
     /// Whether some stored series may no longer be in any selection.
@@ -89,8 +89,8 @@ impl SelectionTracker {
         selection
     }
 
-    /// Returns whether the caller must now drop series that are no longer selected. The flag stays set while
-    /// a window is pinned to an older selection.
+    /// Returns whether the caller must now drop series that are no longer selected. Later calls keep
+    /// returning `true` while an open window still uses an older selection.
     pub(crate) fn take_leftovers(&mut self) -> bool {
         let will_have_more = self.older_selections().next().is_some();
         std::mem::replace(&mut self.has_leftovers, will_have_more)

@@ -76,15 +76,15 @@ pub(crate) struct SeriesEntry {
     pub(crate) last_sample: UnixMillis,
     /// Streams of this series that started at or before this time may have been evicted.
     pub(crate) forgotten: UnixNanos,
-    /// The series' export timing. Boxed, because every point looks up its entry but this is needed only when
-    /// a window closes.
+    /// The series' export timing. It is boxed to keep the entry small: every point looks up its entry, but
+    /// the timing is needed only when a window closes.
     pub(crate) cadence: Option<Box<Cadence>>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct IndexedSource {
     series: usize,
-    /// The number of the source's series that are named like a heartbeat.
+    /// The number of the source's series whose metric name ends in `heartbeat`.
     heartbeats: usize,
     /// Streams that started at or before this time may belong to an evicted series.
     forgotten: UnixNanos,
@@ -240,12 +240,13 @@ impl SeriesIndex {
         self.sources.get(source).map_or(0, |source| source.series)
     }
 
-    /// Returns how many of a source's series are named like a heartbeat.
+    /// Returns the number of a source's series whose metric name ends in `heartbeat`.
     pub(crate) fn heartbeats_of(&self, source: &str) -> usize {
         self.sources.get(source).map_or(0, |source| source.heartbeats)
     }
 
-    /// Returns the latest start time of a stream of this series that may have been seen and then evicted.
+    /// Returns a time such that streams of this series that started at or before it may already have been
+    /// evicted.
     pub(crate) fn latest_evicted_start(&self, id: SeriesId) -> UnixNanos {
         self.entry(id).map_or(UnixNanos::ZERO, |entry| {
             let source = self.sources.get(&entry.key.source).map_or(UnixNanos::ZERO, |s| s.forgotten);

@@ -61,7 +61,7 @@ pub(crate) struct StreamSamples {
 /// The interpretation of a decrease in a stream that a single process reports.
 enum CounterDrop {
     Reset,
-    /// Another scraper read the value earlier, but its sample is ordered later.
+    /// The sample is out of order: another scraper read the value earlier, but gave it a later timestamp.
     OutOfOrder,
     Unclear,
 }

@@ -129,7 +129,8 @@ impl IngestTally {
         }
     }
 
-    /// Updates each source's series count. An unnamed source without series is merged into `others`.
+    /// Updates each source's series count. A source that has no series, and that no policy or token names, is
+    /// merged into `others`.
     pub(crate) fn update_series_counts(
         &mut self,
         series_of: impl Fn(&SourceId) -> usize,

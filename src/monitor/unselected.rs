@@ -71,10 +71,10 @@ pub(crate) struct UnselectedList {
     /// The listed series, by source and fingerprint.
     listed: BTreeMap<SourceId, BTreeMap<u64, UnselectedSeries>>,
     bytes: usize,
-    /// The time of the newest sample of any unlisted series.
+    /// The time of the newest sample among the series that did not fit into the list.
     unlisted: Option<UnixMillis>,
-    /// The value of `unlisted` when the selection last changed. Only a series skipped before then can be
-    /// selected now.
+    /// The value of `unlisted` when the selection last changed. Samples of a newly selected series that is
+    /// not in the list can have been skipped only up to this time.
     unlisted_before: Option<UnixMillis>,
 }
 

@@ -109,7 +109,7 @@ pub enum PlanViolation {
     #[error("I6: the precondition is not the target's current state, or the plan changes nothing")]
     Precondition,
     /// I7: a state or retry period is outside the target's bounds.
-    #[error("I7: the slot count or retry period is outside the target's bounds")]
+    #[error("I7: a state or retry period in the plan is outside the target's bounds")]
     Bounds,
     /// I8: the change exceeds the target's maximum step, or the retry overlaps the previous one.
     #[error("I8: the change exceeds the target's maximum step, or failures would be retried twice")]
@@ -175,8 +175,8 @@ pub enum PlanViolation {
          policy fell back within the last hour"
     )]
     FallsBack,
-    /// I27: the notice is a duplicate, or is for another policy's symptom.
-    #[error("I27: the symptom was already notified, or belongs to another policy")]
+    /// I27: the notification is a duplicate, or is for another policy's symptom.
+    #[error("I27: a notification for this symptom was already sent, or the symptom belongs to another policy")]
     Notice,
     /// I28: the metrics contradict the target's current state.
     #[error("I28: the metrics contradict the target's current state")]
@@ -193,8 +193,8 @@ pub enum PlanViolation {
     /// I31: no finding justifies the plan.
     #[error("I31: no finding justifies the plan")]
     Unfounded,
-    /// I32: a manual change, a backoff or a halt blocks the plan.
-    #[error("I32: a manual change, a backoff or a halt blocks the plan")]
+    /// I32: a manual change, a backoff or a halted policy template blocks the plan.
+    #[error("I32: a manual change, a backoff or a halted policy template blocks the plan")]
     Restrained,
 }
 
@@ -216,8 +216,8 @@ pub struct CheckContext<'a> {
     findings: BTreeMap<&'a str, Vec<&'a Finding>>,
     /// The number of targets that are changing.
     changing: u64,
-    /// For each instance that acts on its own target: the number of its template's targets that are changing,
-    /// and their total number.
+    /// For each instance of a policy template that acts on its own target: how many of the template's targets
+    /// are changing, and how many targets the template has.
     template_counts: BTreeMap<&'a str, (u64, u64)>,
 }
 
@@ -419,8 +419,8 @@ fn step_is_allowed(plan: &Plan, target: &Target) -> bool {
     }
 }
 
-/// Returns whether a notice is for the plan's own policy and for a symptom that was not notified yet. Other
-/// plans always pass.
+/// Returns whether a notification plan names its own policy and a symptom for which no notification was sent
+/// yet. Other plans always pass.
 fn is_new_notification(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
     let DesiredState::Told { policy, since } = plan.desired else { return true };
     let last =

@@ -129,7 +129,8 @@ pub(crate) fn fallback_state(
     desired_state(&PolicyAction { change: fallback.change, ..action.clone() }, kind, start)
 }
 
-/// Returns the state that notifies about the finding, unless its symptom was already notified (PLAN-24).
+/// Returns the desired state that triggers a notification about the finding, unless one was already sent for
+/// its symptom (PLAN-24).
 fn notification_state(start: ChangeContext<'_>) -> Result<(DesiredState, Option<ChangeLimit>), HoldReason> {
     let since = start.finding.since;
     if start.target.records.get(start.policy).and_then(|record| record.told) == Some(since) {
@@ -139,7 +140,8 @@ fn notification_state(start: ChangeContext<'_>) -> Result<(DesiredState, Option<
     require_change(start.target.state, DesiredState::Told { policy, since })
 }
 
-/// Returns `desired` unless it equals the current state (PLAN-6). Used for states that no limit can reduce.
+/// Returns `desired` unless it equals the current state (PLAN-6). Used for changes that have no size for a
+/// limit to reduce, such as a pause.
 fn require_change(
     present: DesiredState,
     desired: DesiredState,
@@ -169,7 +171,7 @@ fn requested_amount(change: ActionKind, amount: u32, observed: Option<Interval>)
     }
 }
 
-/// The limits of a pool or a number.
+/// The limits of a target whose state is a slot count or a number.
 #[derive(Clone, Copy)]
 struct AmountLimits {
     min: u32,

@@ -43,12 +43,12 @@ use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 pub struct PlanningResult {
     /// At most one plan for each target, in the order in which the policies were tried.
     pub plans: Vec<Plan>,
-    /// New advice from policies in shadow mode, by policy name.
+    /// The new shadow-mode plans, by policy name.
     pub advice: BTreeMap<String, Advice>,
     /// The decision of each policy.
     pub report: PlanningReport,
-    /// The encoded [`EvidenceBundle`] that the plans refer to. `None` if there are no plans and no advice, or
-    /// if the bundle is too large to store.
+    /// The encoded [`EvidenceBundle`] that the plans refer to. `None` if there are no real or shadow-mode
+    /// plans, or if the bundle is too large to store.
     pub bundle: Option<Vec<u8>>,
 }
 
@@ -221,7 +221,8 @@ impl<'a> CyclePlanner<'a> {
             .then_some(failed)
     }
 
-    /// Returns the policy's plan or advice with its entry for the report, or the reason why there is none.
+    /// Returns the policy's real or shadow-mode plan with its entry for the report, or the reason why there
+    /// is no plan.
     fn decide(
         &self,
         index: usize,
@@ -254,7 +255,7 @@ impl<'a> CyclePlanner<'a> {
         Ok((PolicyOutput::Plan(plan), decision))
     }
 
-    /// Builds a plan for the policy's symptom, or advice if the policy is in shadow mode.
+    /// Builds a plan for the policy's symptom. In shadow mode the plan is only reported, not signed.
     fn act(
         &self,
         index: usize,
@@ -332,7 +333,8 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    /// Checks that every witness has a proven finding in this window (PLAN-27).
+    /// Checks that every witness (another policy that must confirm the symptom) has a proven finding in this
+    /// window (PLAN-27).
     fn witnesses_agree(&self, action: &PolicyAction) -> Result<(), HoldReason> {
         let sees = |witness: &String| {
             self.findings_of(witness).any(|finding| {
@@ -520,8 +522,8 @@ const fn is_notice(state: &TargetState) -> bool {
     matches!(state.state, DesiredState::Untold {} | DesiredState::Told { .. })
 }
 
-/// Returns whether the pending advice proposes the same state change (PLAN-12). Any two retries count as the
-/// same, because each retry period ends at its own issue time.
+/// Returns whether the shadow-mode plan that awaits evaluation proposes the same state change (PLAN-12). Any
+/// two retries count as the same, because each retry period ends at its own issue time.
 fn matches_pending_advice(standing: &PendingAdvice, from: DesiredState, to: DesiredState) -> bool {
     let is_retry = |state| match state {
         DesiredState::Retried { .. } => true,
@@ -536,8 +538,8 @@ fn matches_pending_advice(standing: &PendingAdvice, from: DesiredState, to: Desi
     standing.from == from && (standing.to == to || (is_retry(standing.to) && is_retry(to)))
 }
 
-/// Returns whether a policy may act on this symptom (PLAN-2). The symptom must hold for all values in the
-/// intervals, or be `Blind`, which triggers the policy's fallback.
+/// Returns whether a policy may act on this symptom (PLAN-2). It may if the symptom holds for every value in
+/// the measured intervals. It may also act on `Blind` (no data), which triggers its fallback.
 fn may_act(symptom: Symptom) -> bool {
     symptom.certainty() == Certainty::Proven || symptom == Symptom::Blind
 }

@@ -64,11 +64,11 @@ pub enum PolicyDecision {
     },
     /// The policy is in shadow mode. The fields describe the plan that it would have made.
     Advised {
-        /// The target of the advised plan.
+        /// The target of the shadow-mode plan.
         target: TargetId,
         /// The target's current state.
         from: DesiredState,
-        /// The state that the advised plan would set.
+        /// The state that the shadow-mode plan would set.
         to: DesiredState,
         /// The limit that made the change smaller than the policy requested, if any.
         limited_by: Option<ChangeLimit>,
@@ -114,7 +114,7 @@ pub enum ChangeLimit {
     SlotsPerHour,
 }
 
-/// The reason why a policy gives advice instead of making plans.
+/// The reason why a policy runs in shadow mode, in which its plans are reported but never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShadowReason {
@@ -122,7 +122,8 @@ pub enum ShadowReason {
     Mode,
     /// The target's `mode` is shadow.
     Target,
-    /// The policy's risk is above low, and none of its witnesses reads sources of another owner.
+    /// The policy's risk is above low, and none of its witnesses (the policies that must confirm its symptom)
+    /// reads sources of another owner.
     Unwitnessed,
 }
 
@@ -168,7 +169,8 @@ pub enum HoldReason {
     Unconfirmed,
     /// A detector found the symptom, but that kind of detector has exceeded its hourly budget of findings.
     Withheld,
-    /// One of the policy's witnesses has no proven finding in this window.
+    /// One of the policy's witnesses (the policies that must confirm its symptom) has no proven finding in
+    /// this window.
     Unwitnessed {
         /// The name of the witness policy.
         by: String,
@@ -201,7 +203,7 @@ pub enum HoldReason {
         said: DesiredState,
         /// The value that the metrics show: `low..high`, or one number if both are equal.
         seen: String,
-        /// The time at which the contradiction started.
+        /// The time at which the metrics started to contradict the reported state.
         since: UnixMillis,
     },
     /// The action does not apply to this kind of target, or the target's state is of a different kind.
@@ -233,7 +235,7 @@ pub enum HoldReason {
         /// The evaluation time. The plan is evaluated with the first window that ends at or after it.
         by: UnixMillis,
     },
-    /// The policy is blind, but it already reached its fallback state recently.
+    /// The policy has no data, but it already moved its target to the fallback state recently.
     FellBack {
         /// The earliest time at which the policy may fall back again.
         until: UnixMillis,
@@ -282,7 +284,7 @@ pub enum HoldReason {
     Noop,
     /// A notification for this symptom was already sent.
     Told,
-    /// A threshold has more digits than a plan can carry.
+    /// A threshold has more digits than a plan can encode.
     Unrepresentable,
     /// The policy's template has halted, because its plans made things worse or were undone on several
     /// targets.
@@ -311,8 +313,8 @@ pub enum HoldReason {
         /// When the backoff ends.
         until: UnixMillis,
     },
-    /// The count reaches the threshold only by including events that a plan or a manual change has already
-    /// responded to.
+    /// The policy's event count reaches its threshold only by including events that a plan or a manual change
+    /// has already responded to.
     Answered,
     /// The checker refused the plan.
     Rejected {
@@ -448,7 +450,8 @@ impl fmt::Display for HoldReason {
             Self::FellBack { until } => {
                 write!(
                     f,
-                    "the policy has no data, but it fell back recently and will not do so again before {}",
+                    "the policy has no data, but it applied its fallback recently and will not do so \
+                         again before {}",
                     Utc(*until)
                 )
             }
@@ -491,11 +494,12 @@ impl fmt::Display for HoldReason {
             Self::PlansPerHour { until: None } => f.write_str("the target's hourly plan limit is zero"),
             Self::Noop => f.write_str("the target is already in the desired state"),
             Self::Told => f.write_str("a notification for this symptom was already sent"),
-            Self::Unrepresentable => f.write_str("a threshold has more digits than a plan can carry"),
+            Self::Unrepresentable => f.write_str("the policy's threshold has more digits than a plan can encode"),
             Self::Halted { since, targets } => {
                 write!(
                     f,
-                    "halted since {}, because its plans made things worse or were undone on {}",
+                    "the policy's template has been halted since {}, because its plans made things \
+                         worse or were undone on {}",
                     Utc(*since),
                     some_names(targets)
                 )?;
@@ -505,8 +509,8 @@ impl fmt::Display for HoldReason {
             }
             Self::Contested { times } => write!(
                 f,
-                "something outside quorate reset the target after {times} plans; it gets no plans \
-                 until you run `quorate resume`"
+                "something outside quorate undid {times} plans by resetting the target; the target \
+                     gets no plans until you run `quorate resume`"
             ),
             Self::PausedByHand => f.write_str(
                 "the target was paused outside quorate, and the policy does not set `undo_manual_pause \

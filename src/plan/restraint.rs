@@ -1,4 +1,5 @@
-//! Blocks plans because of halts, manual changes and unapplied plans (rules PLAN-30 to PLAN-35).
+//! Blocks new plans after a policy template was halted, a target was changed by hand, or an earlier plan was
+//! not applied (rules PLAN-30 to PLAN-35).
 
 use crate::report::HoldReason;
 use quorate_documents::{
@@ -7,12 +8,13 @@ use quorate_documents::{
 };
 use quorate_knowledge::windows::{restraints::TargetRestraints, snapshot::Snapshot};
 
-/// Returns the restraints on the action's target.
+/// Returns the restraints (conditions that block planning) on the action's target.
 pub(crate) fn for_action(snapshot: &Snapshot<'_>, action: &PolicyAction) -> TargetRestraints {
     snapshot.restraints.targets.get(&action.target).copied().unwrap_or_default()
 }
 
-/// Checks that no restraint prevents the policy from moving its target to this state. Rollbacks are exempt.
+/// Checks that no halt, manual change or unapplied plan prevents the policy from moving its target to the
+/// desired state. Rollbacks are exempt.
 pub(crate) fn allow(
     snapshot: &Snapshot<'_>,
     (policy, action): (&Policy, &PolicyAction),

@@ -117,8 +117,8 @@ pub(crate) fn owner(number: u8) -> String {
     format!("owner-{number}")
 }
 
-/// Returns the `backlog` genesis with a high-risk policy. Its witness reads another owner's source, and
-/// operators have ten minutes to approve.
+/// Returns the `backlog` genesis with a high-risk policy. The policy's witness (a second policy that must
+/// also show a symptom) reads another owner's source, and operators have ten minutes to approve.
 pub(crate) fn witnessed_backlog() -> Genesis {
     let mut genesis = backlog();
     let source = |name| SourceId::new(name).expect("a valid name");
@@ -145,10 +145,11 @@ pub(crate) fn value(of: i64) -> Interval {
     Interval { low: point, median: point, high: point }
 }
 
-/// Returns a digest for a newest plan with sequence number zero that extends the target's cooldowns by
-/// `parts` 1024ths (PLAN-25).
+/// Returns a plan digest that gives the target a cooldown jitter of `parts`/1024, if the digest belongs to
+/// the target's newest plan and that plan has sequence number zero (PLAN-25).
 pub(crate) fn plan_digest_with_jitter(target: &TargetId, parts: u8) -> Digest {
-    /// A cache of earlier results, because each search tries about 256 digests.
+    /// The digests found so far, by target and jitter. They are cached because finding one takes about 256
+    /// tries.
     static CACHE: Mutex<BTreeMap<(TargetId, u8), Digest>> = Mutex::new(BTreeMap::new());
     let mut found = CACHE.lock().expect("the search does not panic");
     *found.entry((target.clone(), parts)).or_insert_with(|| search(target, parts))

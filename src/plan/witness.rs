@@ -1,4 +1,5 @@
-//! Checks that a policy's witnesses read independent sources (rules PLAN-27 and PLAN-28).
+//! Checks that a policy's witnesses (other policies that must also show a symptom) read independent sources
+//! (rules PLAN-27 and PLAN-28).
 //!
 //! Voting among replicas cannot correct a source that sends the same false data to all of them. Above low
 //! risk, another owner's source must therefore show a symptom too. This module does not check whether the
@@ -17,13 +18,15 @@ use quorate_types::SourceId;
 /// The reason why a policy above low risk stays in shadow mode, regardless of its configured mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WitnessError {
-    /// The policy names no witness.
-    #[error("it names no `witness`: add another policy that reads a source of a different owner")]
+    /// The policy names no witness, which is a second policy that must also show a symptom.
+    #[error("it names no `witness`: add a second policy that confirms the symptom from a source of a different \
+         owner")]
     NoWitness,
     /// A series does not name its source, so it could come from any source.
     #[error("a series of policy {policy} names no `source`")]
     AnySource {
-        /// The policy with that series: either the acting policy or its witness.
+        /// The policy that reads the series without a source: either the policy being checked or one of its
+        /// `witness` policies.
         policy: String,
     },
     /// A series comes from a source that is not bound to an owner.
@@ -35,15 +38,15 @@ pub enum WitnessError {
         source_id: SourceId,
     },
     /// The policy and its witnesses read sources of the same owner.
-    #[error("it and its witness both read sources owned by {owner}")]
+    #[error("the policy and its `witness` policy both read sources owned by {owner}")]
     SameOwner {
-        /// The owner that they have in common.
+        /// The owner whose sources both the policy and its witness policy read.
         owner: String,
     },
 }
 
-/// Checks that the action is low risk, or that at least one witness has no source owner in common with the
-/// policy (PLAN-28).
+/// Checks that the action is low risk, or that at least one of its `witness` policies shares no source owner
+/// with `policy` (PLAN-28).
 ///
 /// # Errors
 /// Returns [`WitnessError`] with the reason why the last witness does not qualify.

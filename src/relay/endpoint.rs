@@ -217,7 +217,8 @@ impl RelayEndpoint {
         }
     }
 
-    /// Withdraws delivery confirmation for the sources that a failed request may have contained.
+    /// Records that a failed request may have lost data of some sources, so that the relay does not confirm
+    /// to replicas that it delivered all their data.
     fn note_lost(&self, protocol: IngestProtocol, client: &RequestOrigin, by: &Extensions) {
         if lineage::may_hold_events(protocol, by.get()) {
             self.delivery.with(|carried| carried.miss_source(&lineage::source(), wall_clock()));
@@ -257,7 +258,8 @@ fn client_name_of(by: &Extensions, batch: &Batch) -> QueueClient {
 
 enum RelayResponse {
     Taken(BodyFormat, IngestOutcome),
-    /// The outcome for lineage events, with a description of any losses from the client's earlier requests.
+    /// The response to a request with lineage events: its outcome, and a description of any events lost from
+    /// the client's earlier requests.
     Events(EventsOutcome, Option<String>),
     Refused(Option<BodyFormat>, StatusCode, String),
     Overloaded(BodyFormat),

@@ -34,11 +34,11 @@ const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(1),
 /// The interval between heartbeats if the replica does not request one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval for a replica that does not support heartbeats. The relay keeps trying because the replica
-/// may be upgraded.
+/// The interval between heartbeats to a replica that does not support them. The relay keeps trying because
+/// the replica may be upgraded.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The shortest interval that a replica may request, so that no replica can keep the relay busy.
+/// The shortest heartbeat interval that a replica may request, so that no replica can keep the relay busy.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The delivery state shared by the ingest endpoint and the heartbeat tasks. Clones refer to the same state.
@@ -56,7 +56,7 @@ struct DeliveryStateInner {
 }
 
 impl SharedDeliveryState {
-    /// Runs `access` on the record of the sources that clients have sent.
+    /// Calls `access` with the relay's record of which sources each client has sent telemetry for.
     pub(crate) fn with<T>(&self, access: impl FnOnce(&mut delivery::RelayedSources<QueueClient>) -> T) -> T {
         access(&mut self.lock().sources)
     }

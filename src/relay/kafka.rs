@@ -52,7 +52,8 @@ const POLL: Duration = Duration::from_millis(50);
 /// The maximum number of records being ingested at once, so that they share disk syncs. It matches the
 /// endpoint's permits for large bodies.
 const MAX_IN_FLIGHT: usize = 8;
-/// The maximum size read of an error response from the ingest endpoint, which is a single line.
+/// The maximum number of bytes to read from an error response of the ingest endpoint. Such a response is a
+/// single line.
 const REFUSAL_BYTES: usize = 4_096;
 const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
@@ -71,7 +72,8 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("fetch.queue.backoff.ms", "100"),
     ("queued.max.messages.kbytes", "16384"),
 ];
-/// The client properties that cannot be overridden, because the module's invariant depends on them.
+/// The Kafka client properties that the operator cannot override, because the relay's delivery confirmations
+/// depend on them.
 const FIXED: [(&str, &str); 3] =
     [("enable.auto.commit", "false"), ("auto.offset.reset", "error"), ("enable.partition.eof", "false")];
 
@@ -90,7 +92,7 @@ pub struct TopicSettings {
     pub rewind: Millis,
 }
 
-/// A topic, with properties that librdkafka accepts.
+/// A Kafka topic to read, together with client properties that librdkafka has validated.
 pub struct Topic {
     settings: TopicSettings,
     client: ClientConfig,
@@ -183,7 +185,8 @@ impl Topic {
         Ok(partitions.map(MetadataPartition::id).collect())
     }
 
-    /// Returns each partition's end offset, or the offset of its first record since a given time.
+    /// Returns an offset for each partition, as selected by `at`: the end offset, or the offset of the first
+    /// record since a given time.
     fn offsets(
         &self,
         consumer: &BaseConsumer,
@@ -228,7 +231,7 @@ struct TopicReader {
     max_age: Millis,
     shutdown: watch::Receiver<bool>,
     runtime: Handle,
-    /// The records being ingested. Each task returns the reason if its record is skipped.
+    /// The tasks that are ingesting records, one each. A task whose record is skipped returns the reason.
     in_flight: JoinSet<Option<String>>,
     skipped: u64,
     _running: oneshot::Sender<()>,
@@ -267,8 +270,8 @@ impl TopicReader {
         }
     }
 
-    /// Reads until the relay stops or an error occurs. Marks the attempt as successful once it first catches
-    /// up.
+    /// Reads the topic until the relay stops or an error occurs. Reports `attempt` to the circuit breaker as
+    /// successful when the reader first reaches the end of the topic.
     fn read(
         &mut self,
         consumer: &BaseConsumer,
@@ -352,7 +355,7 @@ impl TopicReader {
         let written =
             record.timestamp().to_millis().and_then(|at| u64::try_from(at).ok()).map(UnixMillis::new);
         if written.is_some_and(|at| wall_clock().since(at) > self.max_age) {
-            return self.skip(&format!("{index}: it is older than --max-age"));
+            return self.skip(&format!("{index}: the record is older than --max-age"));
         }
         self.wait_for_in_flight(MAX_IN_FLIGHT - 1);
         let (endpoint, ending, body) =
@@ -390,8 +393,8 @@ impl TopicReader {
         }
     }
 
-    /// Records a skipped record as a loss. Unlike an HTTP client, the producer gets no error, so its engine
-    /// must not appear silent.
+    /// Counts a skipped Kafka record as lost telemetry. The producer gets no error, unlike an HTTP client, so
+    /// replicas must not mistake the missing data for a silent engine.
     fn skip(&mut self, why: &str) {
         self.delivery.with(|carried| carried.miss(None, wall_clock()));
         self.skipped += 1;

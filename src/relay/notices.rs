@@ -14,17 +14,18 @@ const MAX_MESSAGE_CHARS: usize = 1_024;
 /// The maximum number of losses described in one response.
 const MAX_MESSAGES: usize = 8;
 
-/// The maximum number of requests per client that are remembered as already reported.
+/// The maximum number of requests per client that the relay remembers in order not to report their lost
+/// events twice.
 const MAX_REPORTED: usize = 1_024;
 
-/// The unreported losses of each client. Clones share it.
+/// The lost lineage events that the relay has not yet reported to each client. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LossNotices(Arc<Mutex<BTreeMap<QueueClient, Notice>>>);
 
 #[derive(Debug, Default)]
 struct Notice {
-    /// The newest requests that a replica rejected in part. The other replicas usually reject the same
-    /// events.
+    /// The sequence numbers of recent requests whose rejected events are already recorded. The other replicas
+    /// usually reject the same events, which must not be reported twice.
     reported: BTreeSet<u64>,
     messages: Vec<String>,
     has_dropped: bool,
@@ -43,7 +44,7 @@ impl LossNotices {
         self.update(client, |notice| {
             if notice.reported.insert(sequence) && notice.messages.len() <= MAX_MESSAGES {
                 notice.messages.push(match notice.messages.len() {
-                    MAX_MESSAGES => "events of further requests were rejected too".to_owned(),
+                    MAX_MESSAGES => "a replica also rejected events of other earlier requests".to_owned(),
                     _ => format!("a replica rejected events of an earlier request: {message}"),
                 });
             }
@@ -65,7 +66,8 @@ impl LossNotices {
         let mut messages = std::mem::take(&mut notice.messages);
         if std::mem::take(&mut notice.has_dropped) {
             let dropped =
-                "earlier requests did not reach a replica, so its hazards are unknown for all data sets";
+                "earlier requests did not reach a replica, so that replica cannot determine the \
+                     hazards of any data set";
             messages.insert(0, dropped.to_owned());
         }
         (!messages.is_empty()).then(|| messages.join("; "))

@@ -48,7 +48,7 @@ pub struct RelayDestination {
 }
 
 impl RelayDestination {
-    /// Returns the address of another of the replica's paths.
+    /// Returns the URL of `path` on this replica.
     #[must_use]
     pub fn address_of(&self, path: &str) -> String {
         sibling_url(&self.address, path)
@@ -105,7 +105,7 @@ pub enum RelayError {
     Thread(#[source] io::Error),
 }
 
-/// A running relay. Dropping it stops its senders, and their unsettled bodies stay in the queue.
+/// A running relay. Dropping it stops its senders, and their undelivered request bodies stay in the queue.
 #[derive(Debug)]
 pub struct Relay {
     status_source: RelayStatusSource,
@@ -238,8 +238,8 @@ impl Relay {
         self.status_source.status()
     }
 
-    /// Drains the queue to reachable replicas for a bounded time, then stops. The remaining bodies stay
-    /// queued for the next start, and the returned status shows how many there are.
+    /// Forwards queued request bodies to the reachable replicas for a bounded time, then stops the relay. The
+    /// remaining bodies stay queued for the next start, and the returned status shows how many there are.
     pub async fn stop(mut self) -> RelayStatus {
         self.shutdown.send_replace(true);
         let all = async { while self.senders.join_next().await.is_some() {} };

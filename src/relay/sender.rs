@@ -45,9 +45,11 @@ use quorate_types::Millis;
 
 const LOG_TARGET: &str = "quorate::relay::lane";
 
-/// The concurrency and backoff limits for one replica. `Retry-After` is capped at 1 s. A replica requests a
-/// longer delay than exporters wait, so that they give up and resume work immediately. The relay's bodies are
-/// already acknowledged, and must arrive before their window closes.
+/// The concurrency and backoff limits for sending to one replica.
+///
+/// `Retry-After` is capped at 1 s. Replicas deliberately request a long delay so that exporters give up and
+/// resume work. The relay cannot give up: it has already acknowledged its bodies, and they must arrive before
+/// their window closes.
 pub(crate) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 8,
     first: Millis::new(100),
@@ -55,9 +57,9 @@ pub(crate) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     longest_asked: Millis::from_secs(1),
 };
 
-/// The maximum number of bodies that a sender takes from the queue at once. The next constant is their
-/// approximate size limit. The limits keep the sender busy while the writer syncs, and are small enough for
-/// 13 senders.
+/// The maximum number of bodies that a sender takes from the queue at once. [`MAX_HELD_BYTES`] approximately
+/// limits their total size. Both limits are large enough to keep a sender busy during a disk sync, and small
+/// enough for a relay with 13 senders.
 const MAX_HELD: usize = 64;
 const MAX_HELD_BYTES: u64 = 4 * 1024 * 1024;
 
@@ -175,7 +177,7 @@ impl ClientBackoff {
     }
 }
 
-/// The replica's last logged reachability, and when it was logged.
+/// The replica's last logged reachability, and the time of that log line.
 #[derive(Debug)]
 struct LoggedReachability {
     reach: ReplicaReachability,
@@ -256,8 +258,8 @@ impl ReplicaSender {
         Ok(has_taken)
     }
 
-    /// Removes and returns the buffered bodies that match the predicate. A removed body no longer counts as a
-    /// probe.
+    /// Removes and returns the buffered bodies that match the predicate. If a removed body was the probe of a
+    /// client in backoff, that client may send a new probe.
     fn withdraw(&mut self, is_withdrawn: impl Fn(&QueueEntry) -> bool) -> Vec<QueueEntry> {
         if !self.held.iter().any(&is_withdrawn) {
             return Vec::new();
@@ -465,14 +467,13 @@ pub(crate) fn sibling_url(endpoint: &str, path: &str) -> String {
     format!("{}{path}", base.strip_suffix(own).unwrap_or(base))
 }
 
-/// Returns whether a replica uses this status, together with `Retry-After`, for a client that exceeds its
-/// quota.
+/// Returns whether a replica sends this status, together with `Retry-After`, when a client exceeds its quota.
 fn is_backpressure(status: StatusCode) -> bool {
     [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status)
 }
 
 /// Returns whether a status is retryable. This covers the statuses in the OTLP specification, 408, 401
-/// and 403. The last two are caused by the token rather than the body, and a new token fixes them.
+/// and 403. Statuses 401 and 403 are caused by the token rather than the body, and a new token fixes them.
 fn is_retryable(status: StatusCode) -> bool {
     [
         StatusCode::UNAUTHORIZED,

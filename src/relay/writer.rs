@@ -32,7 +32,8 @@ const MAX_WAITING: usize = 4_096;
 /// The maximum number of requests per batch, which bounds the wait for a response.
 const MAX_BATCH_REQUESTS: usize = 1_024;
 
-/// The body bytes after which a batch is committed. The data is held in memory twice while it is written.
+/// The total body size, in bytes, at which a batch is committed. The data is held in memory twice while it is
+/// written.
 const MAX_COMMIT_BYTES: usize = 8 * 1024 * 1024;
 
 /// How long a client waits for the disk. A commit normally takes milliseconds. Without this timeout, a hung
@@ -225,7 +226,7 @@ impl QueueWriter {
         answer.await.map_err(|_| QueueWriterError::Ended)
     }
 
-    /// Triggers periodic maintenance. The tick is skipped if the request channel is full.
+    /// Triggers periodic maintenance. The maintenance is skipped if the request channel is full.
     pub(crate) fn tick(&self) {
         let _ = self.requests.try_send(QueueRequest::Tick);
     }

@@ -72,7 +72,8 @@ pub(crate) struct ControlRecoveryData {
     pub(crate) seals: Vec<SigningRecord>,
     pub(crate) blocks: Vec<CommittedBlock>,
     pub(crate) torn: Option<TornTail>,
-    /// The signing record of the previous epoch's last report, if the current epoch has just started.
+    /// The journal's record of the last report that this replica signed in the previous epoch, if the current
+    /// epoch has just started.
     pub(crate) reported: Option<SigningRecord>,
     pub(crate) served: RestoredDocuments,
 }
@@ -113,7 +114,7 @@ pub(crate) struct ControlTask {
     events: ReplicaEventEmitter,
     store: StoreHandle,
     oversight: Oversight,
-    /// The consensus status, sampled on each tick together with the peer links.
+    /// The consensus status, sampled periodically together with the peer links.
     consensus: watch::Receiver<ConsensusStatus>,
     links: LinkSender,
     /// External dependencies, shown in the status.

@@ -1,7 +1,8 @@
-//! The local state of a drill: whether this replica is injecting a fault, and what it has measured.
+//! The local state of a drill (a fault injection exercise): whether this replica is injecting a fault, and
+//! what it has measured.
 //!
-//! The fold normally ends a drill, but it cannot if the drill and a real failure together have cost the
-//! quorum.
+//! The fold normally ends a drill, but it cannot if the drill and a real failure together leave too few
+//! replicas for a quorum.
 //!
 //! Invariant: a replica injects a fault only for the requested duration, measured by its own clock, and only
 //! while it receives frames from all replicas outside the drill and the log advances. Once stopped, injection
@@ -78,7 +79,7 @@ impl LocalDrill {
                 }
                 let is_silent = elapsed > last.plus(window.times(2)).plus(SILENCE_MARGIN);
                 if is_silent || link.sending_since.is_none() || link.receiving_since.is_none() {
-                    self.report.ended_for = Some(format!("it lost contact with {}", link.peer));
+                    self.report.ended_for = Some(format!("the replica lost contact with {}", link.peer));
                 }
             }
             if agreed != self.agreed.0 {

@@ -110,8 +110,8 @@ impl EpochHistory {
     }
 
     /// Enters the newest epoch by opening its journal. If the journal records the end of that epoch,
-    /// continues with the next one. Returns `None` if the epoch has no journal, unless it equals
-    /// `first_start`.
+    /// continues with the next one. A missing journal is created only for the epoch `first_start`. For any
+    /// other epoch without a journal, returns `None`.
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if a file cannot be used or this replica is not a member of the newest epoch.
@@ -156,8 +156,8 @@ impl EpochHistory {
     }
 
     /// Initializes an epoch's journal with the final state of the previous epoch, if the previous journal has
-    /// that state. Otherwise it is fetched from peers (rule CONS-E3). Returns the signing record of the last
-    /// report.
+    /// that state. Otherwise the state is later fetched from peers (rule CONS-E3). Returns the record of the
+    /// last report that this replica signed in the previous epoch.
     fn init_journal(
         &self,
         seat: &CycleConfig,
@@ -255,8 +255,8 @@ fn core_config(seat: &CycleConfig) -> Config {
     }
 }
 
-/// Opens a journal and reads the application's notes in it. A replica that cannot read what it signed must
-/// not sign anything else.
+/// Opens a journal and reads the records of what this replica has signed. A replica that cannot read what it
+/// signed must not sign anything else.
 fn open_journal(
     core: Config,
     directory: &Path,

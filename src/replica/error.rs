@@ -95,7 +95,7 @@ pub enum ReplicaError {
     /// The record of an earlier epoch's end fails verification.
     #[error("{}: {error}", path.display())]
     Ending {
-        /// The path of the file for that record.
+        /// The path of the file that records how the epoch ended.
         path: PathBuf,
         /// The verification error.
         error: EndingError,
@@ -116,7 +116,7 @@ pub enum ReplicaError {
         path: PathBuf,
         /// The epoch whose journal is missing.
         epoch: Epoch,
-        /// The file or the peers that show that the replica has run in this epoch.
+        /// The source that shows that the replica has run in this epoch: a file or a list of peers.
         shown_by: String,
     },
     /// The links to the peers cannot be started.
@@ -136,8 +136,8 @@ pub enum ReplicaError {
     Store(#[from] StoreStartError),
     /// This version of quorate cannot decode a certified state.
     #[error(
-        "the state that a quorum certified at height {height} cannot be read here: {error}; run the version of quorate \
-         that the other replicas run"
+        "the state that a quorum certified at height {height} cannot be decoded by this replica: \
+             {error}; run the version of quorate that the other replicas run"
     )]
     Snapshot {
         /// The checkpoint's height.

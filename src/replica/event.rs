@@ -24,7 +24,7 @@ pub enum ReplicaEvent {
         /// The newest committed height, recovered from the journal.
         height: Height,
     },
-    /// A window is final.
+    /// A window was closed, and its merged contents can no longer change.
     WindowFinal {
         /// The name of the replica that emitted the event.
         replica: String,
@@ -40,7 +40,7 @@ pub enum ReplicaEvent {
         confirmed: bool,
         /// The number of reports logged for the window.
         reports: usize,
-        /// The number of series across those reports.
+        /// The number of series across the window's reports.
         series: usize,
     },
     /// Analysis produced a finding.
@@ -49,10 +49,11 @@ pub enum ReplicaEvent {
         replica: String,
         /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The policy that produced the finding. Absent for findings about the control loop or an agent's
-        /// claim.
+        /// The policy that produced the finding. Absent if the finding is about the control loop itself, or
+        /// about an agent's receipt that the metrics contradict.
         policy: Option<String>,
-        /// The agent's claim that the metrics contradict: target, series and receipt.
+        /// If the metrics contradict what an agent reported in a receipt, a description of the target, the
+        /// series and that receipt.
         claim: Option<String>,
         /// The name of the detected symptom.
         symptom: String,
@@ -224,9 +225,9 @@ pub enum ReplicaEvent {
 
 /// Formats a finding's numbers, starting with a colon. Returns an empty string if it has none.
 ///
-/// The wording is neutral because the meaning of `against` varies. For a threshold it is the bound that
-/// starts the symptom in the first window, and the bound that ends it afterwards. Without an observed value
-/// it is the longest allowed time without activity, in seconds: no samples for `absent`, and no increase for
+/// The wording is neutral because the meaning of `against` varies. For a threshold, it is the trigger value
+/// in the symptom's first window, and the recovery value in later windows. Without an observed value it is
+/// the longest allowed time without activity, in seconds: no samples for `absent`, and no increase for
 /// `inactive`.
 #[must_use]
 pub fn format_observation(observed: Option<&str>, against: Option<&str>) -> String {
@@ -238,7 +239,8 @@ pub fn format_observation(observed: Option<&str>, against: Option<&str>) -> Stri
     }
 }
 
-/// Formats a finding's numbers like [`format_observation`], and explains a `disputed` symptom.
+/// Formats a finding's numbers like [`format_observation`], and explains a `disputed` symptom, whose observed
+/// range is too wide for a decision.
 #[must_use]
 pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&str>) -> String {
     let mut details = format_observation(observed, against);
@@ -256,7 +258,7 @@ pub(crate) fn describe(alarm: &CycleAlarm) -> String {
     let name = |subject: &EndorsementSubject| match subject.kind {
         SubjectKind::Plan => format!("plan {} for {}", subject.number, subject.of),
         SubjectKind::Head => format!("head {} of shard {}", subject.number, subject.of),
-        SubjectKind::Advice => format!("advice {} of {}", subject.number, subject.of),
+        SubjectKind::Advice => format!("shadow-mode plan {} of policy {}", subject.number, subject.of),
     };
     match alarm {
         CycleAlarm::Disagreement { subject, by, theirs, ours: Some(ours) } => {
@@ -316,12 +318,12 @@ impl fmt::Display for ReplicaEvent {
             Self::ReceiptLogged { replica, target, seq, outcome, after } => {
                 write!(
                     f,
-                    "{replica} receipt for plan {seq} of {target}: {}, now {after}",
+                    "{replica} receipt for plan {seq} of {target}: {}, target is now {after}",
                     outcome_name(outcome)
                 )
             }
             Self::EffectSettled { replica, target, seq, effect } => {
-                write!(f, "{replica} plan {seq} of {target} judged {effect}")
+                write!(f, "{replica} evaluated the effect of plan {seq} of {target}: {effect}")
             }
             Self::OperatorRequest { replica, operator, request, .. } => {
                 write!(f, "{replica} operator {operator}: {request}")

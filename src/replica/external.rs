@@ -26,7 +26,8 @@ pub(crate) struct ExternalState {
     pub(crate) root_expires_at: UnixMillis,
     /// The replica's start time, by its own clock.
     pub(crate) started_at: UnixMillis,
-    /// The reason why this replica refused a recovery root that a peer has accepted.
+    /// The reason why this replica refused a recovery root (one that restarts the cluster after a lost
+    /// quorum) that a peer has accepted.
     pub(crate) recovery_alarm: Arc<OnceLock<String>>,
 }
 

@@ -36,7 +36,8 @@ pub(crate) async fn check(config: &ReplicaConfig, member: &Membership) -> Result
     Err(journal_missing(member, format!("its peers {}", peers.join(", "))))
 }
 
-/// Checks the same as [`check`], but only by the replica's own record of its starts.
+/// Checks that the replica has not run in the newest epoch, like [`check`], but uses only the local record of
+/// its starts and does not ask peers.
 pub(crate) fn check_record(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
     if last_started_epoch(&config.data_dir, member.key.public())? < member.epochs.chain.epoch() {
         return Ok(());

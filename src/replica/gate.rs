@@ -42,8 +42,8 @@ impl Gate {
         self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
     }
 
-    /// Samples the facts that change without an event. `stored` is the database's height, if there is a
-    /// database.
+    /// Updates the blockers that must be polled: database lag, clock offset, a lost journal and a duplicate
+    /// key. `stored` is the database's height, if there is a database.
     pub(crate) fn observe(
         &mut self,
         consensus: &ConsensusStatus,
@@ -56,7 +56,8 @@ impl Gate {
         self.blockers.is_silent = consensus.forgotten.is_some() || !consensus.key_in_use.is_empty();
     }
 
-    /// Records that the epoch's initial state, or a later one, must first come from peers.
+    /// Records that this replica must fetch a certified state from its peers before it can fold blocks or
+    /// report windows.
     pub(crate) const fn await_state(&mut self) {
         self.awaits_state = true;
     }
@@ -91,7 +92,7 @@ impl Gate {
         self.blockers.diverged.is_none()
     }
 
-    /// Returns what the cycle must not sign.
+    /// Returns which kinds of documents the control cycle must not sign.
     pub(crate) const fn withheld(&self) -> WithheldEndorsements {
         if self.blockers.is_silent || self.blockers.diverged.is_some() {
             WithheldEndorsements::Everything

@@ -15,13 +15,15 @@ use quorate_types::{Epoch, SecretKey};
 
 const LOG_TARGET: &str = "quorate::replica::leaving";
 
-/// The file in the data directory that records a finished handover.
+/// The file in the data directory that records that this replica, after leaving the committee, has finished
+/// its handover to the next one.
 const LEFT_FILE: &str = "left";
 
 /// The interval at which each member of the next committee is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The interval at which the members that have not started yet are logged.
+/// The interval at which a leaving replica logs which members of the next committee have not started the new
+/// epoch.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves the record of the epoch's end until the next committee no longer needs it. Call this after
@@ -79,7 +81,8 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
             Some(Ok(name)) = started.join_next() => drop(awaited.remove(&name)),
             _ = progress.tick() => tracing::info!(
                 target: LOG_TARGET,
-                "this replica has left, and serves the end of epoch {ended} until {} more of these have started epoch {epoch}: {}",
+                "this replica has left the committee, and keeps serving the final certificate of epoch \
+                     {ended} until {} more of these replicas have started epoch {epoch}: {}",
                 awaited.len() - spare,
                 Vec::from_iter(awaited.iter().cloned()).join(", ")
             ),

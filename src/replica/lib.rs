@@ -81,8 +81,8 @@ impl Replica {
         Ok(Self { config: config.clone(), member, lasting, events, status, running })
     }
 
-    /// Passes each event to `tell` until `end` resolves or the replica stops by itself. Returns `None` in the
-    /// first case and the replica's error in the second.
+    /// Passes each event to `tell` until `end` resolves or the replica stops by itself. Returns `None` if
+    /// `end` resolved, and the replica's error if it stopped by itself.
     ///
     /// # Errors
     /// Returns any error from `tell`.

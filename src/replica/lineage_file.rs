@@ -20,7 +20,7 @@ const FILE: &str = "lineage";
 /// The interval between saves, which bounds the data lost in a crash.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
-/// A replica's lineage, and the task that saves it.
+/// A replica's record of OpenLineage runs, and the task that saves it to disk.
 #[derive(Debug)]
 pub(crate) struct LineageFile {
     pub(crate) lineage: Lineage,

@@ -46,8 +46,8 @@ pub struct PendingMember {
     genesis: Genesis,
     key: SecretKey,
     epochs: EpochHistory,
-    /// The other replicas in that root. The root was supplied manually, so it is used only to find peers to
-    /// query.
+    /// The keys and addresses of the other replicas in the root that adds this replica. The root was supplied
+    /// manually, so it is used only to find peers to query.
     others: Vec<(PublicKey, String)>,
 }
 

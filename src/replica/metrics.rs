@@ -131,7 +131,7 @@ impl Metrics {
         }
     }
 
-    /// Drops the series of those `changed` targets that `genesis` no longer has.
+    /// Removes the per-target metric series of each target in `changed` that is no longer in `genesis`.
     pub(crate) fn drop_removed(&self, changed: &[TargetId], genesis: &Genesis) {
         let is_removed = |id: &&TargetId| genesis.target(id).is_none_or(|it| it.kind == TargetKind::Removed);
         for target in changed.iter().filter(is_removed) {
@@ -199,7 +199,8 @@ impl Metrics {
             ("windows_closed", "Windows closed, by finality", &self.windows_closed),
             (
                 "target_facts",
-                "Observations, manual changes, withdrawn plans and halts, by kind",
+                "Events on targets, by kind: observed states, manual changes, withdrawn plans and \
+                     halted policy templates",
                 &self.target_facts,
             ),
             ("findings", "Findings, by symptom", &self.findings),
@@ -208,13 +209,13 @@ impl Metrics {
             ("plan_effects", "Evaluated plans, by effect", &self.plan_effects),
             (
                 "advice_scored",
-                "Scored advice from policies in shadow mode, by whether inaction was regretted",
+                "Evaluated shadow-mode plans, by whether the symptom persisted without action",
                 &self.advice_scored,
             ),
             ("receipts_refused", "Receipts that were refused, by reason", &self.receipts_refused),
             (
                 "reports_refused",
-                "Reports, ticks and conduct statements that were refused, by reason",
+                "Reports, signed clock readings and conduct statements that were refused, by reason",
                 &self.reports_refused,
             ),
             (
@@ -235,7 +236,8 @@ impl Metrics {
             ),
             (
                 "conduct_facts",
-                "Changes of patterns, standing, responses, threat level and drills, by kind",
+                "Changes in the conduct record, by kind: misbehaviour patterns, standing, measures \
+                     against replicas, the cluster-wide threat level and drills",
                 &self.conduct_facts,
             ),
             (
@@ -439,8 +441,8 @@ impl MetricSources {
             let labels = [("source", source)];
             ConstGauge::new(u64::from(counts.unheard)).encode(unheard.encode_family(&labels)?)?;
         }
-        let help = "1 while samples from the source may have been lost, so its silence cannot be determined, by \
-             cause";
+        let help = "1 while samples from the source may have been lost, so missing data does not prove that it is \
+             silent, by cause";
         let mut unknown = encoder.encode_descriptor("source_unknown", help, None, MetricType::Gauge)?;
         for (source, incomplete) in
             all().filter_map(|(source, counts)| Some((source, counts.incomplete.as_ref()?)))
@@ -493,7 +495,8 @@ impl MetricSources {
         gauge("window_lag_milliseconds", "Age of the newest closed window", lag)?;
         gauge("store_lag_heights", "Committed blocks not yet stored in Postgres", status.store.lag_heights)?;
         let lag = status.store.lag_ms.as_millis();
-        let help = "Agreed time from the newest stored to the newest committed block";
+        let help = "Time by which the newest block in Postgres lags behind the newest committed block, in agreed \
+             time";
         gauge("store_lag_milliseconds", help, lag)?;
         gauge(
             "store_up",
@@ -642,7 +645,7 @@ fn encode_policies(
     encoder: &mut DescriptorEncoder<'_>,
     status: &StatusSnapshot,
 ) -> Result<(), std::fmt::Error> {
-    let help = "1 for each policy's symptom that the newest closed window shows";
+    let help = "1 for each symptom that a policy detected in the newest closed window";
     let mut symptoms = encoder.encode_descriptor("symptom", help, None, MetricType::Gauge)?;
     for finding in &status.findings {
         let policy = finding.policy.as_deref().unwrap_or_default();

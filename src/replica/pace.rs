@@ -17,8 +17,8 @@ use quorate_types::{Digest, Millis, UnixMillis};
 /// The length of the baseline period before a drill.
 pub(crate) const DRILL_BASELINE_PERIOD: Millis = Millis::from_secs(300);
 
-/// The retention of one-second buckets: the longest drill, its baseline period, and a second such period for
-/// reporting the drill's end.
+/// How long the per-second measurements are kept: long enough for the longest drill, the baseline period
+/// before it, and an equally long period after it in which its end is reported.
 const RETENTION: Millis = LONGEST_DRILL.plus(DRILL_BASELINE_PERIOD.times(2));
 
 /// The maximum number of latency samples of each kind per second, and of local commands that are timed at

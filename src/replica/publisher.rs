@@ -1,5 +1,5 @@
-//! Publishes parts of the replicated state to the API: which agents' receipts are accepted, the operators'
-//! orders, and the outcomes of their requests. This module makes no decisions.
+//! Publishes parts of the replicated state to the API: which agents' receipts are accepted, the state that
+//! operator requests have set, and the outcomes of those requests. This module makes no decisions.
 //!
 //! Invariant: published data reflects committed blocks, never commands that are only queued.
 
@@ -185,8 +185,8 @@ impl StatePublisher {
         self.publish_conduct(state);
     }
 
-    /// Publishes the request outcomes that an installed state records for blocks that this replica did not
-    /// fold.
+    /// Publishes the outcomes of operator requests in blocks that this replica skipped when it installed
+    /// `state`.
     pub(crate) fn publish_skipped_outcomes(&self, state: &ReplicatedState) {
         self.requests
             .send_if_modified(|log| Arc::make_mut(log).restore(state.operations(), state.operators()));
@@ -212,7 +212,7 @@ impl StatePublisher {
         });
     }
 
-    /// Publishes the operators' orders.
+    /// Publishes the state that operator requests have set, such as agent key bindings and stops.
     fn publish_operations(&self, state: &ReplicatedState) {
         if **self.operations.borrow() != *state.operations() {
             self.operations.send_replace(Arc::new(state.operations().clone()));

@@ -69,7 +69,8 @@ pub(crate) struct CrossEpochState {
     monitor: MonitorHandle,
     pub(crate) lineage: LineageFile,
     origins: SharedOrigins,
-    /// The task that saves the origins. It ends when this is dropped.
+    /// The task that periodically saves the routes by which each source's telemetry arrives. It ends when
+    /// this field is dropped.
     saving: JoinSet<()>,
     ingest_endpoint: Router,
     ingest_counters: Arc<EndpointCounters>,
@@ -106,8 +107,9 @@ impl CrossEpochState {
         }
     }
 
-    /// Starts the background saves, and restarts the monitor if its parameters, such as the window length,
-    /// have changed. That loses one window, as a process restart does.
+    /// Starts the tasks that save lineage and source routes to disk. Also restarts the monitor if its
+    /// parameters, such as the window length, have changed. Such a restart loses one window, as a process
+    /// restart does.
     async fn apply_genesis(&mut self, genesis: &Genesis, config: &ReplicaConfig) {
         self.lineage.start_saving().await;
         if self.saving.is_empty() {
@@ -139,7 +141,8 @@ pub(crate) struct ReplicaTasks {
     /// The journal's progress at startup. Consensus publishes its status only later.
     at_start: EpochProgress,
     status: watch::Receiver<ConsensusStatus>,
-    /// Set once a recovery root is refused.
+    /// The reason why this replica refused a recovery root (one that restarts the cluster after a lost
+    /// quorum). It is set at most once.
     pub(crate) recovery_alarm: Arc<OnceLock<String>>,
     consensus: Option<JoinHandle<Result<(), JournalError>>>,
     control: Option<JoinHandle<ControlExit>>,

@@ -36,7 +36,7 @@ pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
         .json::<StatusSnapshot>(200, "The status as reported by this replica");
     document
         .get("/v1/status/summary", "The replica's state without the lists that grow with the fleet")
-        .json::<StatusSnapshot>(200, "`targets`, `findings` and `hindered` are empty");
+        .json::<StatusSnapshot>(200, "The status, with empty lists for `targets`, `findings` and `hindered` (the blocked policies)");
     document
         .get("/v1/status/targets", "The status of the targets, in pages")
         .query::<TargetPageQuery>()

@@ -53,8 +53,8 @@ pub(crate) struct ReplicaStatusBuilder {
     parameters: Parameters,
     /// The identifier of this replica's key.
     key: KeyId,
-    /// For each peer, how many times a replaced process had reconnected as of the last check. An increase
-    /// means that two processes share its key.
+    /// For each peer, how often one process had reconnected after another had connected with the same key, as
+    /// of the last check. An increase means that two processes share the peer's key.
     returned_process_counts: BTreeMap<ReplicaIndex, u64>,
     progress: WindowProgress,
     visibility: TelemetryProblemTracker,
@@ -227,7 +227,7 @@ impl ReplicaStatusBuilder {
         let linked = 1 + self.snapshot.peers.iter().filter(|peer| peer.connected).count();
         if linked < self.snapshot.quorum {
             let detail =
-                format!("{linked} of at least {} required replicas are connected", self.snapshot.quorum);
+                format!("only {linked} replicas are connected, but a quorum needs {}", self.snapshot.quorum);
             reason(NotReadyReason::NoQuorum, detail);
         }
         if consensus.forgotten == Some(CLOSED) {
@@ -410,8 +410,8 @@ fn update<T: Clone + PartialEq>(copy: &mut T, original: &T) -> bool {
     differs
 }
 
-/// Returns how far the newest stored block lags behind agreed time. If `stored` is zero (unknown), the lag is
-/// measured from startup, as it is for heights.
+/// Returns how far the newest stored block lags behind the agreed time `now`. If that block's time, `stored`,
+/// is zero (unknown), the lag is measured from `began`, the time of startup.
 fn store_lag(now: UnixMillis, stored: UnixMillis, began: UnixMillis) -> Millis {
     now.since(if stored == UnixMillis::ZERO { began } else { stored })
 }

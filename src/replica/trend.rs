@@ -57,8 +57,10 @@ impl Trend {
         median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * RECENT_SAMPLES)
     }
 
-    /// Estimates when the value will reach `limit` at its current rate. Returns `None` unless it moved
-    /// towards the limit by at least half of `least` in each half of the history.
+    /// Estimates when the value will reach `limit` at its current rate.
+    ///
+    /// The history is split into thirds. Returns `None` unless the median moved towards `limit` by at least
+    /// `least / 2` from each third to the next.
     pub(crate) fn predict_crossing(&self, limit: i64, least: i64) -> Option<UnixMillis> {
         if self.past.len() < MIN_SAMPLES_FOR_SLOPE {
             return None;

@@ -26,7 +26,7 @@ const MIN_DRIFT_US: i64 = 100_000;
 /// journal's size between checkpoints.
 const MIN_DISK_GROWTH_BYTES: i64 = 64 * 1024 * 1024;
 
-/// The inputs from which one window's vitals are computed.
+/// The inputs from which one window's health measurements are computed.
 pub(crate) struct VitalInputs<'a> {
     pub(crate) consensus: &'a ConsensusStatus,
     pub(crate) links: &'a LinksStatus,
@@ -43,7 +43,8 @@ pub(crate) struct Vitals {
 }
 
 impl Vitals {
-    /// Records one window's measurements and returns the current vitals.
+    /// Records one window's health measurements, and returns the current value, baseline and any warning for
+    /// each.
     pub(crate) fn measure(&mut self, measured: &VitalInputs<'_>, now: UnixMillis) -> Vec<Vital> {
         let before = std::mem::replace(&mut self.before, measured.consensus.clone());
         for (kind, peer, value) in samples(measured, &before) {

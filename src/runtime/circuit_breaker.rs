@@ -23,7 +23,7 @@ use quorate_types::Millis;
 pub struct CircuitBreakerLimits {
     /// The maximum number of attempts in flight.
     pub at_once: u32,
-    /// The backoff after the first failure.
+    /// The backoff after a dependency's first failure.
     pub first: Millis,
     /// The maximum backoff. A dependency that recovers is noticed within this time.
     pub longest: Millis,

@@ -112,8 +112,9 @@ fn with_suggestion(message: &str) -> String {
     }
 }
 
-/// Returns the known name closest to `wrong`, if it is close enough to be a likely typo. That means the edit
-/// distance is at most 2 or a third of the name's length, or the name contains `wrong`.
+/// Returns the known name closest to `wrong`, if `wrong` is likely a typo of it. A name qualifies if it
+/// contains `wrong`, or if the edit distance is within a limit. The limit is a third of the name's length,
+/// but at least 2.
 pub fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = |name: &str| (name.chars().count() / 3).max(2);
     known

@@ -29,8 +29,8 @@ pub enum SecretFileError {
     },
     /// The file is readable by every user on the machine.
     #[error(
-        "others can read {path}: chmod 600 {path}; or, where it is mounted, set the mount's mode to 0440 (`defaultMode` in \
-         Kubernetes, `mode` in Compose)",
+        "others can read {path}: chmod 600 {path}; or, if the file is mounted into a container, set \
+             the mount's mode to 0440 (`defaultMode` in Kubernetes, `mode` in Compose)",
         path = .0.display()
     )]
     Exposed(PathBuf),

@@ -382,8 +382,8 @@ impl CsvRow<'_> {
                     None => Err(self.refuse(
                         Some(column),
                         format!(
-                            "{text:?} may be {whole} or {fraction}; write {whole}, or {fraction}0 with four \
-                         decimal places"
+                            "{text:?} may be {whole} or {fraction}; write {whole} for the integer or \
+                                 {fraction}0 for the fraction"
                         ),
                     )),
                 }

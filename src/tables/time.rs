@@ -28,7 +28,7 @@ pub(crate) struct DateInterpretation {
     pub(crate) date: civil::Date,
 }
 
-/// The unambiguous date formats, keyed by the first non-digit character. The key `0` means any letter.
+/// The unambiguous date formats, keyed by the first non-digit character. The key `'0'` stands for any letter.
 const DATE_FORMATS: [(char, &[&str]); 5] = [
     ('-', &["%Y-%m-%d", "%d-%b-%Y"]),
     ('/', &["%Y/%m/%d", "%d/%b/%Y"]),

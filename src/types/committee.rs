@@ -31,14 +31,14 @@ pub struct Committee {
 pub struct EpochOrigin {
     /// The last block height of the previous epoch.
     pub height: Height,
-    /// The offset added to that state's height and cycle number, so that the numbers of lost blocks and plans
-    /// are not reused. It is zero unless the previous epoch lost its quorum.
+    /// The offset that is added to the previous epoch's final height and cycle number, so that the numbers of
+    /// lost blocks and plans are not reused. It is zero unless the previous epoch lost its quorum.
     pub leap: u64,
-    /// The Merkle root of the state's chunks.
+    /// The Merkle root of the chunks of the previous epoch's final state.
     pub root: Digest,
-    /// The number of chunks in the state.
+    /// The number of chunks in the previous epoch's final state.
     pub chunks: u32,
-    /// The total size of the chunks, in bytes.
+    /// The size of the previous epoch's final state, in bytes.
     pub bytes: u64,
 }
 

@@ -1,8 +1,8 @@
 //! One replica's counts of its peers' behaviour. Consensus collects the counts, the control cycle signs them,
 //! and the fold merges them.
 //!
-//! The counts are one replica's claim and prove nothing. Invariant: zero counts are not stored, so equal
-//! counts have equal encodings.
+//! The counts are only what one replica reports, and prove nothing. Invariant: zero counts are not stored, so
+//! equal counts have equal encodings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -34,21 +34,21 @@ pub enum ConductCounter {
     Messages,
     /// Command batches from the peer. Their number depends on the peer's client load.
     Batches,
-    /// The number of times that the observer waited for a proposal from the peer.
+    /// The number of times that the counting replica waited for a proposal from the peer.
     ProposalsAwaited,
     /// The number of times that the wait for the peer's proposal timed out.
     ProposalsWithheld,
     /// Proposals from the peer that arrived in the second half of the timeout.
     ProposalsLate,
-    /// The number of times that the observer waited for a vote from the peer.
+    /// The number of times that the counting replica waited for a vote from the peer.
     VotesAwaited,
     /// Expected votes from the peer that never arrived.
     VotesWithheld,
     /// Votes from the peer that arrived in the second half of the timeout.
     VotesLate,
-    /// The total delay of the peer's votes relative to the observer's own votes, in milliseconds.
+    /// The total delay of the peer's votes relative to the counting replica's own votes, in milliseconds.
     VoteDelayMs,
-    /// Endorsements in which the peer signed a document that the observer did not derive.
+    /// Endorsements in which the peer signed a document that the counting replica did not derive.
     OtherEndorsements,
     /// Messages from the peer with an invalid signature or certificate.
     RefusedSignatures,
@@ -76,7 +76,7 @@ impl ConductCounter {
     ];
 }
 
-/// One observer's counts, by peer. Arithmetic saturates.
+/// One replica's counts of its peers' behaviour, by peer and counter. Arithmetic saturates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ConductCounts(BTreeMap<(ReplicaIndex, ConductCounter), u64>);
 

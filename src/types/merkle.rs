@@ -25,7 +25,8 @@ pub struct MerkleTree {
 }
 
 impl MerkleTree {
-    /// Returns whether there is one subtree for each set bit of the size. Decoding does not check this.
+    /// Returns whether the tree has one subtree root for each set bit of its size, as a valid tree must.
+    /// Decoding does not check this.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.subtrees.len() == self.size.count_ones() as usize

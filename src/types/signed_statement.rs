@@ -1,7 +1,7 @@
 //! The wire format of evidence: signed statements that together prove that a replica violated the protocol.
 //!
 //! This module verifies nothing, so each receiver must verify the evidence itself. Invariant: the included
-//! signatures cover everything that a receiver needs to judge it. Evidence contains no unsigned claims.
+//! signatures cover everything that a receiver needs to verify it. Evidence contains no unsigned assertions.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 

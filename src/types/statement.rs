@@ -16,11 +16,12 @@ pub enum StatementKind {
     Proposal = 1,
     /// A consensus vote.
     Vote = 2,
-    /// A view timeout, with the highest quorum certificate's view.
+    /// A replica's timeout in a consensus view. It includes the view of the highest quorum certificate that
+    /// the replica has.
     Timeout = 3,
     /// A monitor's report on one window.
     Report = 4,
-    /// A signed clock reading without a report.
+    /// A signed clock reading, which a replica sends on its own rather than in a report.
     Tick = 5,
     /// A checkpoint: the state after a committed block.
     Checkpoint = 6,

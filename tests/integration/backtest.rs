@@ -34,8 +34,8 @@ fn stderr_text(output: &Output) -> String {
 
 const DRAIN: &str = "examples/plants/drain.toml";
 
-/// Returns a plant command that answers each request with a tank level of 500, and runs the Python statement
-/// `fourth` before its fourth response.
+/// Returns the command for a plant (a simulated system) that answers each request with a tank level of 500,
+/// and runs the Python statement `fourth` before its fourth response.
 fn scripted_plant(fourth: &str) -> String {
     format!(
         r#"python3 -c '
@@ -65,8 +65,8 @@ fn a_python_plant_runs_to_completion_deterministically() {
     assert!(plans.last().is_some_and(|last| slots(last) < most), "fewer pumps run when the tank is empty");
 }
 
-/// Runs the example policy `name` against the plant that it was written for, with metrics once a minute.
-/// Asserts that its plans set the `expected` states, in order.
+/// Runs the example policy `name` against the plant (simulated system) that it was written for, with metrics
+/// once a minute. Asserts that its plans set the `expected` states, in order.
 fn assert_planned_states(name: &str, expected: &[&str]) {
     let policy = format!("examples/policies/{name}.toml");
     let run = backtest(&policy, &format!("python3 examples/plants/services.py {name}"), &[]);
@@ -98,7 +98,8 @@ fn a_service_scales_up_immediately_and_scales_down_after_a_quiet_period() {
     assert_planned_states("service", &[&["7", "27", "short", "full"], &back[..]].concat());
 }
 
-/// Each row has the statement that replaces the plant's fourth line, and the expected error message.
+/// Each test case has a Python statement that replaces the fourth response of the plant (the simulated
+/// system), and the expected error message.
 #[test]
 fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
     let rows = [
@@ -131,7 +132,7 @@ fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
     }
 }
 
-/// The plant never prints anything, so the result does not depend on machine load.
+/// The plant (the simulated system) never prints anything, so the result does not depend on machine load.
 #[test]
 fn a_silent_plant_fails_after_the_configured_timeout() {
     let output = backtest(DRAIN, "sleep 600", &["--time-out", "50ms"]);
@@ -155,8 +156,8 @@ fn invalid_settings_are_rejected_before_anything_runs() {
     }
 }
 
-/// One policy watches a series that the plant never emits. Another watches a series that is emitted once a
-/// minute and is eventually read.
+/// One policy watches a series that the plant (the simulated system) never emits. Another watches a series
+/// that is emitted once a minute and is eventually read.
 #[test]
 fn each_policy_without_a_plan_is_listed_with_its_latest_reason() {
     let directory = tempfile::tempdir().expect("a temporary directory");

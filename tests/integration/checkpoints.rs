@@ -21,9 +21,9 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 /// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// The maximum number of segments in a pruned journal. It covers two checkpoint records with the entries
-/// after each, one that is being started, and the entries still needed by a database that lags by one
-/// checkpoint.
+/// The maximum number of segments in a pruned journal. It allows for two checkpoint records with the entries
+/// after each, a third checkpoint record that is being started, and the entries that a database still needs
+/// if it lags by one checkpoint.
 const SEGMENTS: usize = 6;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -186,8 +186,8 @@ fn a_directory_of_recordings_is_scored_the_same_by_any_number_of_threads() {
     assert!(tables[2].is_none());
 }
 
-/// Several paths refer to standard output, and two handles to the same file would overwrite each other's
-/// data.
+/// Several file paths refer to standard output. Opening one as a second handle could overwrite data that was
+/// written through the first handle.
 #[test]
 fn output_is_intact_for_every_path_that_refers_to_stdout() {
     let directory = tempfile::tempdir().expect("a temporary directory");

@@ -1,5 +1,5 @@
 //! Tests conduct in a cluster of real processes: the consequences of a double vote, each kind of drill, and
-//! switching the protocol with the threat level.
+//! switching the consensus protocol when the cluster-wide threat level changes.
 //!
 //! A busy machine makes honest replicas look slow, so no test expects that all replicas have a clean record.
 //!
@@ -66,7 +66,8 @@ fn conduct(
     cluster.eventually(what, || cluster.status(0)?.conduct.filter(&holds))
 }
 
-/// Returns the entries of a replica's conduct case that are stored in r0's database.
+/// Returns the entries of a replica's conduct case (the record of its misbehaviour) that are stored in the
+/// database of replica r0.
 fn stored_case(cluster: &DevTestCluster, replica: i32) -> Option<Vec<String>> {
     let flags = ReplicaFlags { config: Some(cluster.replica_file(0)), ..ReplicaFlags::default() };
     let url = ReplicaConfig::resolve(flags).expect("the replica runs with it").database?;
@@ -138,7 +139,7 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
     assert!(!cluster.events("r0", "conduct").iter().any(false_statements));
 }
 
-/// Returns the value of one of r1's conduct counters, as confirmed by f + 1 of its peers.
+/// Returns the value of one of replica r1's conduct counters, as confirmed by f + 1 of its peers.
 fn merged_counter(cluster: &DevTestCluster, counter: &str) -> u64 {
     last_json_line(&run(cluster, None, "replica show r1"), 0)["merged"][counter].as_u64().unwrap_or(0)
 }
@@ -148,8 +149,8 @@ fn spawn_drill(cluster: &DevTestCluster, words: &str) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts")
 }
 
-/// Runs a drill on r1 until the injected fault is observable, and returns the running command. Retries if the
-/// drill is refused or aborted because of a slow replica.
+/// Runs a drill (a fault-injection exercise) on replica r1 until the injected fault is observable, and
+/// returns the running command. Retries if the drill is refused or aborted because of a slow replica.
 fn drill_until(cluster: &DevTestCluster, failure: &str, shows: impl Fn() -> bool) -> Child {
     let words = format!("drill {failure} r1 --for 5m");
     let mut drill = spawn_drill(cluster, &words);
@@ -220,7 +221,8 @@ fn each_drill_injects_its_fault_and_produces_a_report() {
     drop(engine);
 }
 
-/// Proposes, signs and submits a standby root.
+/// Proposes, signs and submits a standby root: a pre-signed root for the next epoch that switches the
+/// consensus protocol.
 fn submit_standby_root(
     cluster: &DevTestCluster,
     protocol: &str,

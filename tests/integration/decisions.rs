@@ -49,7 +49,8 @@ impl Decisions {
         found.map(|(_, _, close)| *close).collect()
     }
 
-    /// Returns the decisions without any names: their times, state transitions and reasons.
+    /// Returns only the parts of the decisions that contain no names: their times, state transitions and
+    /// reasons.
     fn without_names(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let plans: Vec<_> = self
             .plans
@@ -134,8 +135,8 @@ enum DeliveryOrder {
 }
 
 impl DeliveryOrder {
-    /// Shuffles the points of these batches and splits them into new batches, unless the order is as
-    /// recorded.
+    /// Shuffles the points of these batches and splits them into new batches. Does not reorder anything for
+    /// `DeliveryOrder::AsRecorded`.
     fn reorder_batches(&mut self, batches: &[&Batch]) -> Vec<Batch> {
         let Self::Shuffled(random) = self else {
             return batches.iter().copied().cloned().collect();
@@ -155,7 +156,8 @@ impl DeliveryOrder {
         cut
     }
 
-    /// Shuffles the commands and splits them into blocks, unless the order is as recorded.
+    /// Shuffles the commands and splits them into blocks. Does not reorder anything for
+    /// `DeliveryOrder::AsRecorded`.
     fn reorder_commands(&mut self, mut commands: Vec<EncodedCommand>) -> Vec<Vec<EncodedCommand>> {
         let Self::Shuffled(random) = self else {
             return vec![commands];

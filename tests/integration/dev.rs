@@ -254,8 +254,8 @@ fn text(directory: &Path, name: &str) -> String {
     fs::read_to_string(directory.join(name)).unwrap_or_default()
 }
 
-/// Runs a `quorate dev` that is expected to fail, and returns its exit code and standard error. It needs no
-/// cluster permit.
+/// Runs a `quorate dev` that is expected to fail, and returns its exit code and standard error. It does not
+/// count towards the limit on concurrent test clusters.
 fn run_failing_dev(directory: &Path, arguments: &[String]) -> (Option<i32>, String) {
     let output: Output =
         quorate().args(["dev", "--data-dir"]).arg(directory).args(arguments).output().expect("it starts");

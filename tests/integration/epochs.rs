@@ -162,8 +162,8 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     cluster.eventually("a plan after the loss", || cluster.newest_plan(1).filter(|newer| *newer != newest));
 }
 
-/// Recovers after two of five machines are lost for good, which leaves fewer than the quorum of four. One of
-/// them is replaced.
+/// Recovers a cluster after two of its five machines are permanently lost, which leaves fewer than the quorum
+/// of four. One of the lost machines is replaced.
 fn recover_from_lost_quorum(cluster: &mut ManualCluster, port: u16) {
     [2, 5].into_iter().for_each(|index| cluster.kill(index));
     let change = EpochChangeFiles::for_epoch(cluster, 4);
@@ -220,13 +220,14 @@ fn move_to(cluster: &ManualCluster, next: u64, protocol: &str) {
     (0..REPLICAS).for_each(|index| wait_for_epoch(cluster, index, next));
 }
 
-/// Has the owners sign an unchanged root and submit it. Returns the submitting process.
+/// Has the owners sign and submit a root for the next epoch that changes nothing else. Returns the submitting
+/// process.
 fn submit_unchanged_root(cluster: &ManualCluster, change: &EpochChangeFiles) -> Child {
     submit_to(&cluster.http, cluster, change)
 }
 
-/// Has the owners sign the current draft and submit it to the replicas at `http`. Returns the submitting
-/// process.
+/// Has the owners sign the current draft of the next root, and submit it to the replicas at `http`. Returns
+/// the submitting process.
 fn submit_to(http: &[SocketAddr], cluster: &ManualCluster, change: &EpochChangeFiles) -> Child {
     let home = cluster.directory.path();
     let run = |command: &str| run_with_replicas(http, home, &[], &change.substitute_paths(command));

@@ -26,7 +26,7 @@ use serde_json::Value;
 /// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// A growing backlog that is still below the threshold.
+/// A backlog that has grown but is still below the example policy's threshold of 20.
 const GROWING: i64 = 15;
 
 /// Waits until the cluster closes a window with telemetry reported by all replicas.

@@ -37,7 +37,8 @@ use statements::Statements;
 /// The number of kills in CI, for each protocol.
 const KILLS: usize = 20;
 
-/// The index of the replica that the listener replaces.
+/// The index of the replica that is replaced by the listener, a test process that votes and records every
+/// frame that it receives.
 const LISTENER: usize = 3;
 
 /// The indexes of the replicas that are killed.
@@ -80,7 +81,8 @@ fn short_cooldowns() -> Options {
     Options { policy, ..Options::default() }
 }
 
-/// Replaces replica [`LISTENER`] with the listener. Returns the file in which it records frames.
+/// Replaces replica [`LISTENER`] with a test process that votes and records every frame that it receives.
+/// Returns the file with the recorded frames.
 fn start_listener(cluster: &mut DevTestCluster) -> PathBuf {
     let wire = cluster.directory().join("wire.bin");
     let mut listener = Command::new(adversaries::program());
@@ -165,7 +167,7 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
 }
 
 /// Kills replicas at random moments, and checks that none equivocates and that no acknowledged request is
-/// lost. The listener must receive each of the protocol's statement `kinds`.
+/// lost. The recorded traffic must contain a signed statement of each of the given `kinds`.
 #[expect(clippy::print_stdout, reason = "the test prints measurements")]
 fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let kills = std::env::var("QUORATE_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
@@ -239,7 +241,8 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
 struct DiskFault {
     syscall: &'static str,
     error: &'static str,
-    /// The number of the first call that fails, counting each thread's calls on the journal.
+    /// The number of the first system call that fails. Calls on the journal's files are counted separately
+    /// for each thread.
     from: usize,
     /// Substrings that the replica must print before it exits.
     expected_output: &'static [&'static str],
@@ -312,7 +315,7 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
 
 /// Returns a command that runs a replica under `strace`, which makes system calls on its journal fail.
 fn on_failing_disk(cluster: &DevTestCluster, index: usize, fault: &DiskFault) -> Command {
-    /// The number of segments that the replica may create during the run.
+    /// The number of journal segments that the replica may create during the run.
     const SEGMENTS: u64 = 64;
     let directory = journal::directory(&cluster.replica_file(index));
     let names = fs::read_dir(&directory).expect("the replica created the journal directory");

@@ -65,8 +65,8 @@ fn target(cluster: &DevTestCluster, index: usize) -> Option<(Mode, u64, Vec<Stri
     Some((line.mode, line.seq.number(), stops))
 }
 
-/// Waits until every replica's status satisfies `is_shown`. An operator command's result holds on f+1
-/// replicas, but the others may lag.
+/// Waits until every replica's status satisfies `is_shown`. When an operator's command returns, only f + 1
+/// replicas are sure to have applied it, and the others may lag.
 fn wait_on_all_replicas(cluster: &DevTestCluster, what: &str, is_shown: impl Fn(StatusSnapshot) -> bool) {
     cluster.eventually(&format!("every replica to show {what}"), || {
         (0..REPLICAS).all(|index| cluster.status(index).is_some_and(&is_shown)).then_some(())

@@ -31,8 +31,8 @@ use tokio::{
 
 /// A time before all recorded samples, so that no stream is older than the monitor.
 const STARTED_AT: UnixMillis = UnixMillis::new(1_794_900_000_000);
-/// A time after all recorded samples, including those that `just exporters` re-records, except the one that
-/// is ten years ahead.
+/// A time after all recorded samples, including those that `just exporters` re-records. The only later sample
+/// is one whose timestamp is ten years ahead.
 const NOW: UnixMillis = UnixMillis::new(2_000_000_000_000);
 
 /// A window length that covers all samples, so that each case has a single total.
@@ -228,7 +228,7 @@ enum ExpectedTotal {
     Rise(&'static str),
     /// A histogram gained this many values, with this sum.
     Values(u64, &'static str),
-    /// The newest value of a level.
+    /// The newest value of a level (a gauge-like series).
     Last(&'static str),
 }
 
@@ -259,7 +259,7 @@ impl ExpectedTotal {
 /// A series name, an optional attribute to match, and the expected total.
 type ExpectedSeries = (&'static str, Option<(&'static str, &'static str)>, ExpectedTotal);
 
-/// The expected series, by prefix of the case name.
+/// The expected totals of each test case's series, keyed by a prefix of the test case's name.
 const EXPECTED_TOTALS: &[(&str, &[ExpectedSeries])] = &[
     (
         "kinds-",

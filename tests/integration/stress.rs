@@ -36,8 +36,9 @@ const REPLICA_UNDER_TEST: usize = 3;
 /// is a few seconds of windows.
 const LAG_MAX: u64 = 20;
 
-/// The cluster's clock speed, which produces blocks at a quarter of the usual rate. A faster clock does not
-/// make the database faster, so on a busy machine it would never catch up at the usual rate.
+/// The cluster's clock speed-up, at which it produces blocks at a quarter of the rate of other tests. The
+/// speed-up does not apply to the database, which on a busy machine could never catch up with the higher
+/// rate.
 const SPEED: &str = "5";
 
 /// A backlog that breaks the example policy's threshold of 20.

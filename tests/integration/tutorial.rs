@@ -30,11 +30,11 @@ impl Drop for Terminal {
     }
 }
 
-/// The reader's shell.
+/// The shell in which a reader of the tutorial would type its commands.
 struct TutorialShell {
     directory: PathBuf,
     base_port: u16,
-    /// The `export` lines of earlier blocks.
+    /// The `export` lines of the tutorial's earlier command blocks.
     exports: String,
 }
 

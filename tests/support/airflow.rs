@@ -29,13 +29,14 @@ pub(crate) const PASSWORD: &str = "(password)";
 pub(crate) struct MockAirflowState {
     /// The token that the server accepts and that a login returns.
     pub(crate) token: String,
-    /// The name of the recorded response that is sent for any other token.
+    /// The name of the recorded response that is sent if a request's token differs from `token`.
     pub(crate) other_token: &'static str,
     pub(crate) slots: BTreeMap<&'static str, i64>,
     pub(crate) include_deferred: bool,
     pub(crate) is_paused: bool,
     pub(crate) version: &'static str,
-    /// Whether `fetch` is a mapped task that failed at index 3, and earlier at index 1.
+    /// Whether the Airflow task named `fetch` is a mapped task, which failed at map index 3 and earlier at
+    /// map index 1.
     pub(crate) is_mapped: bool,
     /// Whether to clear every failed index of a mapped task when a request lists one of its indexes together
     /// with other tasks, as Airflow did before 3.2.

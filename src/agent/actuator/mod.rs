@@ -44,7 +44,7 @@ pub trait Actuator: Send + Sync {
     /// rate limit instead.
     ///
     /// `probe` is a placeholder plan that only identifies the target and its kind, like the one that `read`
-    /// receives for a routine read.
+    /// receives for a periodic state read.
     fn observe(
         &self,
         probe: &Plan,

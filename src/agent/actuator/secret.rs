@@ -13,7 +13,8 @@ use quorate_runtime::{
 /// The maximum size of a secret. Tokens with many claims are about 4 KiB, so a larger file is the wrong file.
 const MAX_SECRET_BYTES: u64 = 16 * 1024;
 
-/// The length from which one component of a secret URL may be a credential by itself, and is redacted.
+/// The minimum length at which a component of a secret URL is redacted on its own, because it may be a
+/// credential by itself.
 const MIN_REDACTED_PART_LENGTH: usize = 8;
 
 /// The text that replaces a redacted secret.

@@ -35,7 +35,8 @@ pub const AGENT_EXAMPLE: &str = include_str!("agent.example.toml");
 /// The default number of concurrent requests per engine. A plan takes three or four requests, so an engine
 /// that responds in 100 ms can apply 1,000 plans within 10 s.
 const DEFAULT_CONCURRENCY: NonZeroU16 = NonZeroU16::new(48).expect("not zero");
-/// The default `reads_per_second` for Airflow. Its list endpoints return 5,000 DAGs in 50 requests.
+/// The default `reads_per_second` for Airflow. It can be low, because Airflow's list endpoints return 5,000
+/// DAGs in 50 requests.
 const AIRFLOW_READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(4).expect("not zero");
 /// The default command timeout, the same as for `--command-timeout`.
 const COMMAND_TIMEOUT: Millis = Millis::from_secs(30);

@@ -81,8 +81,8 @@ impl TargetPattern {
         match_segments(&self.segments, target.as_str())
     }
 
-    /// Returns the captured parts like [`Self::parts`], but a label overrides the part with the same name. A
-    /// label that contains `/` can match several path segments.
+    /// Returns the parts captured from the target's name like [`Self::captures`], but a target label
+    /// overrides the part with the same name. A label that contains `/` can match several path segments.
     pub(super) fn captures_with_labels(
         &self,
         target: &TargetId,

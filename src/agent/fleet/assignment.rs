@@ -1,5 +1,5 @@
-//! Decides which targets of a fleet get a worker (rule AGENT-11). A worker exits when its target no longer
-//! qualifies.
+//! Decides which targets of a fleet get a worker task (rule AGENT-11). A worker exits when its target no
+//! longer qualifies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,8 @@ pub(super) struct WorkerAssignment<T> {
     counts: Option<(usize, usize)>,
 }
 
-/// A target without a worker, and its roster entry if the replicas support rosters.
+/// A target without a worker task, and its roster entry (its owner, agent keys and labels) if the replicas
+/// serve such entries.
 type WorkerCandidate = (TargetId, Option<RosterEntry>);
 
 impl<T: TargetProvider> WorkerAssignment<T> {
@@ -90,7 +91,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         Ok((workers, events))
     }
 
-    /// Returns the selected targets that have no worker and whose roster is known.
+    /// Returns the targets that the agent's settings select and that have no worker task, once their shard's
+    /// roster (its targets' owners and agent keys) is known.
     fn candidates(&self, view: &AgentView) -> Vec<WorkerCandidate> {
         let unserved = view.target_shards.keys().filter(|target| !self.served.contains(*target));
         let candidate = |target: &TargetId| {
@@ -105,7 +107,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         unserved.filter_map(candidate).collect()
     }
 
-    /// Pins the owners of the selected targets that the agent's key is bound to, if there are any.
+    /// Saves the owners of the selected targets that list the agent's key, if there are any. From then on,
+    /// the agent serves only targets of those owners.
     fn pin_owners(&mut self, candidates: &[WorkerCandidate]) -> Result<Option<TargetEvent>, AgentError> {
         let (key, view) = (self.common.key.public().id(), self.common.view.borrow());
         // Include targets that were served before rosters were available. They already have workers.
@@ -126,8 +129,9 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         Ok(Some(AgentEvent::Warning { message }.into()))
     }
 
-    /// Creates a target's worker, or returns the reason why it gets none. Returns `None` if the target does
-    /// not belong to this agent, or if that is not known yet.
+    /// Creates a target's worker task, or returns an error message if the target cannot be served. Returns
+    /// `None` if the agent's settings do not select the target, or if the owners to serve are not determined
+    /// yet.
     fn create_worker(
         &mut self,
         target: &TargetId,

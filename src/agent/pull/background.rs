@@ -1,4 +1,5 @@
-//! Fetches rosters and sends state reports.
+//! Fetches rosters (each shard's targets with their owners and agent keys), and sends reports of the targets'
+//! observed states.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,20 +13,22 @@ use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
 use quorate_runtime::http::client::{ResponseLimits, end_attempt};
 use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
 
-/// The result of fetching a roster.
+/// The result of fetching a shard's roster, which lists its targets with their owners and agent keys.
 #[derive(Debug)]
 pub(crate) enum FetchedRoster {
-    /// The roster matches the digest in the head, or f + 1 replicas served it.
+    /// A roster (a shard's targets with their owners and agent keys) that matches the digest in the shard's
+    /// head, or that f + 1 replicas served.
     Confirmed(Roster),
-    /// At least f + 1 replicas run a release that does not support rosters.
+    /// At least f + 1 replicas run a release that does not serve rosters (the owners and agent keys of
+    /// targets).
     Unsupported,
-    /// Too few replicas agree.
+    /// Too few replicas served the same response.
     Unconfirmed,
 }
 
 impl AgentReplicaClient {
-    /// Fetches a shard's roster (rule AGENT-11). `digest` is the roster digest in the shard's head, if it has
-    /// one.
+    /// Fetches a shard's roster, which lists its targets with their owners and agent keys (rule AGENT-11).
+    /// `digest` is the roster digest in the shard's head, if it has one.
     pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
         let bounds = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
         let mut asked = self.get_from_all(&self.background_peers, &format!("/v1/rosters/{shard}"), bounds);
@@ -52,11 +55,12 @@ impl AgentReplicaClient {
         }
     }
 
-    /// Sends a state report to all replicas. Returns, for each of f + 1 replicas, the targets whose state is
-    /// new to it. Returns `None` if fewer accepted the report.
+    /// Sends a report of observed target states to all replicas. Returns one set from each of f + 1 replicas:
+    /// the targets whose reported state is new to that replica. Returns `None` if fewer replicas accepted the
+    /// report.
     ///
-    /// The lists are not merged. A replica submits a report to consensus only if every entry is new, so one
-    /// false entry in a union would block it.
+    /// The sets are not merged. A replica submits a report to consensus only if every entry is new, so one
+    /// false entry from a faulty replica would block a report built from the union.
     pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
         let (mut asked, body) = (JoinSet::<ReplicaRequestResult>::new(), Bytes::from(report.to_json()));
         for (address, attempt) in reachable(&self.background_peers) {

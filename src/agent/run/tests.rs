@@ -102,8 +102,8 @@ impl Actuator for EventCountingTarget {
     }
 }
 
-/// Emitting an event can block for a long time. Doing that first could apply a plan whose validation is out
-/// of date.
+/// Emitting an event can block for a long time. If the agent emitted events before it set the target, the
+/// plan's validation could be out of date by the time it is applied.
 #[tokio::test]
 async fn plan_events_are_emitted_only_after_the_target_is_set() {
     let directory = tempfile::tempdir().expect("a temporary directory");

@@ -56,7 +56,8 @@ impl<A: Actuator> TargetWorker<A> {
         save_envelope_in(directory, name, envelope)
     }
 
-    /// Emits an event for a rejected quorum document, unless the reason is the same as last time.
+    /// Emits an event for a certified document that the agent rejected, unless the reason is the same as last
+    /// time.
     pub(super) async fn emit_document_refused(&mut self, why: String) -> Result<(), AgentError> {
         if self.last_emitted.error.as_ref() == Some(&why) {
             return Ok(());

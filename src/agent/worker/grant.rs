@@ -10,13 +10,14 @@ use quorate_types::Digest;
 /// The basis on which a worker is authorized to serve its target.
 #[derive(Clone, Debug)]
 pub(crate) enum Grant {
-    /// The agent's operator specified the target explicitly. Its owner is pinned when the first roster
-    /// arrives.
+    /// The agent's operator specified the target explicitly. The agent pins the target's owner when the
+    /// replicas first report it.
     OneTarget { owners: Option<BTreeSet<String>> },
-    /// A pattern matches the target, and the replicas do not support rosters.
+    /// A pattern in the config file matches the target's name, and the replicas are too old to report target
+    /// owners and agent keys.
     ByName,
-    /// A pattern matches the target, and the roster authorizes the agent. `labels` is the digest of the
-    /// labels that the actuator was created with.
+    /// A pattern in the config file matches the target, and the shard's roster (its targets' owners and agent
+    /// keys) authorizes the agent. `labels` is the digest of the labels that the actuator was created with.
     ByRoster { owners: Arc<BTreeSet<String>>, labels: Digest },
 }
 
@@ -24,11 +25,11 @@ pub(crate) enum Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WorkerPermission {
     Act,
-    /// The worker applies no new plan until the roster is confirmed.
+    /// The worker applies no new plan until the replicas have confirmed the target's owner and agent keys.
     AwaitRoster,
     /// The worker keeps running but does not access the target.
     Wait,
-    /// The worker exits. The target gets a new worker if it still qualifies.
+    /// The worker exits. The target gets a new worker if the agent may still serve it.
     Exit,
 }
 

@@ -1,4 +1,5 @@
-//! Reads the target while there is no plan to apply, and passes the result to the reporter (rule AGENT-9).
+//! Reads the target while there is no plan to apply, and passes the result to the task that sends state
+//! reports (rule AGENT-9).
 //!
 //! Invariant: no state is reported while a receipt is unsent. Otherwise the cluster could mistake the agent's
 //! own change for a manual one.
@@ -28,7 +29,8 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::{CycleNumber, Digest, Millis, Quantity, UnixMillis};
 
 impl<A: Actuator> TargetWorker<A> {
-    /// Passes an observation to the reporter, if the replicas support state reports.
+    /// Passes an observed target state to the task that sends state reports, if the replicas accept such
+    /// reports.
     pub(super) fn report(&self, found: TargetReadResult, at: UnixMillis) {
         let target = &self.trust.target;
         let entry = self.head.as_ref().and_then(|head| entry_of(head.document(), target));
@@ -39,7 +41,7 @@ impl<A: Actuator> TargetWorker<A> {
         }
     }
 
-    /// Performs a routine read of the target if one is due.
+    /// Performs the periodic read of the target's state if one is due.
     pub(super) async fn observe_if_due(&mut self, idle: IdleReason) -> Result<(), AgentError> {
         if !idle.is_at_rest() {
             self.context.observations.forget(&self.trust.target);

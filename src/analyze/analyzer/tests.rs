@@ -94,7 +94,7 @@ fn between(low: i64, median: i64, high: i64) -> IndicatorReading {
     IndicatorReading::Fresh(interval(low, median, high))
 }
 
-/// Returns a reading that repeats the value of an earlier window.
+/// Returns a held reading, which repeats the value of an earlier window.
 fn held(value: i64, window: u64) -> IndicatorReading {
     IndicatorReading::Held {
         value: interval(value, value, value),

@@ -56,7 +56,7 @@ fn key(name: &str, queue: i64) -> SeriesKey {
     }
 }
 
-/// Returns a window in which each of the three terms has one series or none.
+/// Returns a window in which the inflow, the outflow and the stock each have one series or none.
 fn merged_window(
     inflow: Option<Interval>,
     outflow: Option<Interval>,
@@ -181,8 +181,9 @@ fn the_detector_stores_only_the_windows_of_its_period() {
 }
 
 proptest! {
-    /// Checks the interval arithmetic against sampled points. A finding must hold for every choice of points,
-    /// and a dispute for at least one. If there is no finding, no choice may exceed the tolerance.
+    /// Checks the interval arithmetic against values sampled from the intervals. With a threshold finding,
+    /// every combination of values must exceed the tolerance. With a disputed finding, at least one must.
+    /// With no finding, none may.
     #[test]
     fn a_finding_holds_for_every_choice_of_points_and_a_dispute_only_for_some(
         windows in proptest::collection::vec(((-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4)), 2..6),

@@ -28,9 +28,10 @@ const MINUTE: u64 = 60_000;
 /// The window pairs: the burn rate factor, and the lengths of the long and the short window in milliseconds.
 const WINDOW_PAIRS: [(f64, u64, u64); 3] =
     [(14.4, 60 * MINUTE, 5 * MINUTE), (6.0, 360 * MINUTE, 30 * MINUTE), (1.0, 4320 * MINUTE, 360 * MINUTE)];
-/// The number of time slots per window.
+/// The number of time buckets (slots) into which each sliding window is divided.
 const SLOTS: u64 = 12;
-/// The length of the slot buffer: the slots of one window plus the one that is filling.
+/// The length of a sliding window's ring buffer: its [`SLOTS`] complete time slots plus the one that is
+/// filling.
 const BUFFER_LEN: usize = 13;
 
 /// The burn rate detector and its state.

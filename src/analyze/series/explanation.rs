@@ -18,15 +18,15 @@ pub struct Explanation {
 /// An observed anomaly, with the reference that it was compared with.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Anomaly {
-    /// A pair of value and long-term mean that is far from every earlier pair.
+    /// A combination of value and long-term mean that is far from every earlier combination.
     Novel {
         /// The observed value.
         value: f64,
         /// The mean of the recent values.
         mean: f64,
-        /// The distance to the nearest earlier pair.
+        /// The distance from this value and mean to the nearest earlier value and mean.
         distance: f64,
-        /// The usual distance to the nearest earlier pair.
+        /// The usual distance from a value and mean to the nearest earlier value and mean.
         usual: f64,
     },
     /// A value that is far from its prediction.
@@ -86,7 +86,8 @@ pub enum Anomaly {
 }
 
 impl Anomaly {
-    /// Returns the reference for the comparison: an expected value, or the threshold for [`Self::measured`].
+    /// Returns the value that the observation was compared with. This is the expected value or, if
+    /// [`Self::measured`] returns a measurement, the threshold for that measurement.
     #[must_use]
     pub fn against(self) -> f64 {
         match self {
@@ -162,7 +163,7 @@ impl fmt::Display for Explanation {
                  short window; the threshold is {allowed:.1}"
             ),
             Anomaly::Near { level, limit, hours, .. } => {
-                write!(f, "level {} reaches {} in {hours:.1} h", SixDigits(level), SixDigits(limit))
+                write!(f, "the series is at {} and will reach its limit of {} in {hours:.1} h", SixDigits(level), SixDigits(limit))
             }
             Anomaly::Stalled { silent, usual } => {
                 write!(f, "nothing has changed for {silent:.0} s; the usual maximum is {usual:.0} s")

@@ -25,12 +25,12 @@ use super::{
 const LEVEL_SMOOTHING: f64 = 0.2;
 /// The smoothing factor for the trend.
 const TREND_SMOOTHING: f64 = 0.02;
-/// The smoothing factor for the usual error.
+/// The smoothing factor for the usual (mean absolute) prediction error.
 const ERROR_SMOOTHING: f64 = 0.01;
-/// The cap on a single error, as a multiple of the usual error.
+/// The cap on a single prediction error, as a multiple of the usual (mean absolute) prediction error.
 const CLIP: f64 = 4.0;
-/// The threshold for a finding, as a multiple of the usual error. Normally distributed noise exceeds it less
-/// than once in a million samples.
+/// The threshold for a finding, as a multiple of the usual (mean absolute) prediction error. Normally
+/// distributed noise exceeds it less than once in a million samples.
 const THRESHOLD: f64 = 7.0;
 /// The threshold for a finding, as a multiple of the largest recent error.
 const PEAK_FACTOR: f64 = 1.5;

@@ -21,14 +21,16 @@ use super::{
 };
 use quorate_types::Sensitivity;
 
-/// The strength at which a finding is remembered as an incident, as a multiple of the threshold.
+/// The anomaly strength at which a finding is remembered as an incident, as a multiple of the threshold for a
+/// finding.
 const INCIDENT_STRENGTH: f64 = 20.0;
 /// The tolerance for matching an incident, as a fraction of the incident's distance from the mean.
 const MATCH_TOLERANCE: f64 = 0.2;
 /// The number of non-matching samples after which a match counts as a recurrence: about half an hour at one
 /// sample per minute.
 const MIN_RECURRENCE_GAP: u32 = 28;
-/// The strength of a recurrence, relative to the threshold. It is the same at every sensitivity.
+/// The anomaly strength reported when a remembered incident recurs, as a multiple of the threshold for a
+/// finding. It is the same at every sensitivity.
 const RECURRENCE_STRENGTH: f64 = 1.25;
 /// The maximum length of an incident, in samples.
 const MAX_INCIDENT_SAMPLES: u32 = 300;

@@ -35,15 +35,16 @@ pub(super) const WARM_UP: u64 = 300;
 const AVERAGING_SAMPLES: f64 = 1000.0;
 /// The cap on a single deviation, as a multiple of the usual deviation.
 const CLIP: f64 = 4.0;
-/// The amount that a scaled deviation must exceed to increase a sum. Seasonality and noise stay below it on
-/// average.
+/// The CUSUM slack: the amount that a deviation, divided by the usual deviation, must exceed to increase a
+/// cumulative sum. Seasonality and noise stay below it on average.
 const SLACK: f64 = 1.5;
 /// The cumulative sum at which a finding is reported.
 const THRESHOLD: f64 = 60.0;
 
 /// The maximum number of earlier levels that are remembered.
 const MAX_PAST_LEVELS: usize = 24;
-/// The number of earlier visits after which a shift to a level is no longer reported.
+/// The number of times that a series must have been at a level before a shift to that level is no longer
+/// reported.
 const MAX_VISITS: usize = 3;
 /// The tolerance for matching an earlier level, as a multiple of the usual deviation.
 const MATCH_TOLERANCE: f64 = 3.0;
@@ -61,7 +62,8 @@ pub struct LevelShift {
     past_levels: VecDeque<f64>,
 }
 
-/// One of the two cumulative sums, with the total and count of the values since it was last 0.
+/// One side (upward or downward) of the CUSUM, with the total and count of the values since that side's sum
+/// was last 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct CumulativeSum {
     sum: f64,

@@ -7,13 +7,14 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::{MAX_COUNT, count_to_f64, is_plausible};
 
-/// The maximum number of blocks.
+/// The maximum number of blocks of consecutive values into which the history is divided.
 const MAX_BLOCKS: usize = 32;
-/// The minimum number of blocks needed to distinguish a line from chance.
+/// The minimum number of blocks of values needed to distinguish a linear trend from chance.
 const MIN_BLOCKS: usize = 8;
 /// The initial number of values per block.
 const INITIAL_BLOCK_SIZE: u64 = 16;
-/// The fraction of the blocks' variance that a line must explain to be accepted, and then to be kept.
+/// The fraction of the variance of the block means (R squared) that a fitted line must explain to be
+/// accepted. [`KEEP_R_SQUARED`] is the fraction for keeping an accepted line.
 const ACCEPT_R_SQUARED: f64 = 0.7;
 const KEEP_R_SQUARED: f64 = 0.6;
 

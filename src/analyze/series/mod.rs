@@ -131,7 +131,7 @@ pub enum DetectionMethod {
     LevelShift,
     /// The [`BurnRate`] detector.
     BurnRate,
-    /// The [`Limit`] detector.
+    /// The [`LimitForecast`] detector.
     Limit,
     /// The [`Stall`] detector.
     Stall,
@@ -161,8 +161,9 @@ impl DetectionMethod {
         self.into()
     }
 
-    /// Returns the number of warm-up samples, or of completions for the stall detector. Returns 0 for the
-    /// burn rate, which needs one hour of samples instead.
+    /// Returns the number of samples that the detector learns from before it can report findings. For the
+    /// stall detector, this is a number of completed jobs. Returns 0 for the burn rate detector, which needs
+    /// one hour of samples instead.
     #[must_use]
     pub const fn warm_up_samples(self) -> u64 {
         match self {

@@ -47,7 +47,7 @@ use quorate_types::UnixMillis;
 const LONG_MEAN_SAMPLES: u32 = 300;
 /// The weight of the long-term mean relative to the value.
 const LONG_WEIGHT: f64 = 0.5;
-/// The delay, in samples, before a pair is added to the history.
+/// The delay, in samples, before a (value, long-term mean) pair is added to the history.
 const LAG: usize = 40;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 170;
@@ -61,20 +61,23 @@ const MAX_COOLDOWN_SAMPLES: f64 = 600.0;
 const ESCALATION_FACTOR: f64 = 3.0;
 /// The per-sample decay factor for the last alarm's strength.
 const ALARM_DECAY: f64 = 0.995;
-/// The per-sample decay factor for the usual distance, and the number of samples that it averages over.
+/// The per-sample decay factor for the moving average of the distance to the nearest earlier (value, mean)
+/// pair. That average covers [`DISTANCE_AVERAGING_SAMPLES`] samples.
 const DISTANCE_DECAY: f64 = 1.0 - 1.0 / DISTANCE_AVERAGING_SAMPLES;
 const DISTANCE_AVERAGING_SAMPLES: f64 = 5000.0;
-/// The number of samples over which the usual step is averaged.
+/// The number of samples over which the absolute difference between consecutive values is averaged.
 const STEP_AVERAGING_SAMPLES: f64 = 2000.0;
 /// The number of samples over which the usual distance from the trend line is averaged.
 const LINE_AVERAGING_SAMPLES: f64 = 1000.0;
-/// The resolution of the history and the minimum unit of strength, as a fraction of the range.
+/// The resolution at which the history is quantised, as a fraction of the range of values so far. It is also
+/// the smallest unit in which an anomaly's strength is measured (NOVELTY-4).
 const RESOLUTION: f64 = 0.01;
-/// The threshold for a finding, in the unit of NOVELTY-4. It is tuned so that anomaly-free series produce
-/// fewer than three alarms per 10,000 samples.
+/// The anomaly strength (NOVELTY-4) at which a finding is reported. It is tuned so that anomaly-free series
+/// produce fewer than three alarms per 10,000 samples.
 const THRESHOLD: f64 = 0.5;
 
-/// The factor by which a finding must exceed a distance that is reached frequently (NOVELTY-7).
+/// The factor by which a sample's distance from the history must exceed the distance that recent samples
+/// frequently reach, for the sample to be a finding (NOVELTY-7).
 const PEAK_FACTOR: f64 = 2.0;
 
 /// The novelty detector and its state.
@@ -109,7 +112,7 @@ pub(super) struct MovingMean {
     mean: f64,
 }
 
-/// The decaying average of the distance to the nearest earlier pair.
+/// The decaying average of the distance to the nearest earlier (value, long-term mean) pair.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct UsualDistance {
     sum: f64,
@@ -135,11 +138,12 @@ impl Default for Novelty {
 struct NoveltyInputs {
     /// The number of earlier samples.
     samples: u64,
-    /// The distance to the nearest earlier pair.
+    /// The distance to the nearest earlier (value, long-term mean) pair.
     distance: f64,
     /// The difference between the highest and the lowest value so far.
     range: f64,
-    /// The fraction of the strength that NOVELTY-6 keeps.
+    /// The factor, from 0 to 1, that reduces the anomaly strength of a value close to the series' linear
+    /// trend (NOVELTY-6).
     trend_factor: f64,
     value: f64,
     mean: f64,
@@ -282,7 +286,8 @@ impl Novelty {
         Some((strength / THRESHOLD, Explanation { seen, since: at }))
     }
 
-    /// Updates the trend line and returns the fraction of the strength that NOVELTY-6 keeps, from 0 to 1.
+    /// Updates the trend line, and returns a factor from 0 to 1 that reduces the anomaly strength of a value
+    /// close to that line (NOVELTY-6).
     fn trend_factor(&mut self, value: f64) -> f64 {
         let kept = match self.line.prediction() {
             Some(predicted) => {

@@ -43,15 +43,18 @@ use quorate_types::{Millis, Sensitivity, UnixMillis};
 const LEVEL_SMOOTHING: f64 = 0.01;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 200;
-/// The number of recent distances that are stored.
+/// The number of recent distances between a sample and the series' smoothed level that are stored.
 const MAX_DISTANCES: usize = 1000;
-/// One in this many distances exceeds the usual distance.
+/// Selects the quantile that defines the usual distance from the series' level: one in this many recent
+/// distances exceeds it.
 const TAIL_DIVISOR: usize = 50;
-/// The minimum usual distance, as a fraction of the largest stored distance.
+/// The lower limit for the usual distance from the series' level, as a fraction of the largest recent
+/// distance.
 const MIN_FRACTION_OF_LARGEST: f64 = 0.25;
-/// The number of samples between recomputations of the usual distance.
+/// The number of samples between recomputations of the usual distance from the series' level.
 const RECOMPUTE_EVERY: u64 = 16;
-/// The threshold for a finding, as a multiple of the usual distance or of the distance of frequent findings.
+/// The threshold for a finding. A value's distance from the series' level must be this many times the usual
+/// distance, and this many times the distance that recent findings frequently reach (OUTLIER-5).
 const THRESHOLD: f64 = 2.0;
 /// The number of days for which the hourly value ranges are stored.
 const HISTORY_DAYS: usize = 8;
@@ -59,12 +62,13 @@ const HOURS: usize = 24;
 const HOUR_MS: u64 = 3_600_000;
 /// The number of consecutive outliers after which the value is accepted as the new normal.
 const NEW_NORMAL_AFTER: u32 = 300;
-/// The number of recent findings at which a distance counts as frequent.
+/// The number of recent findings that must have reached a distance from the series' level for that distance
+/// to count as frequent (OUTLIER-5).
 const FREQUENT_FINDINGS: usize = 5;
 /// The per-sample decay factor for the distances of earlier findings.
 const PEAK_DECAY: f64 = 0.9998;
-/// The sampling interval from which a single outlier is reported immediately. It then covers enough time to
-/// be an incident, and waiting for the next sample would take too long.
+/// The minimum interval between samples at which a single outlier is reported immediately. One such sample
+/// covers enough time to be an incident, and waiting for the next would take too long.
 const SLOW_SAMPLING_INTERVAL: Millis = Millis::from_secs(300);
 /// The distance at which a single outlier in a frequently sampled series is reported without a second one, as
 /// a multiple of the threshold.
@@ -223,7 +227,7 @@ impl Outlier {
         self.record_hourly_range(at, to_f32(value));
     }
 
-    /// Recomputes the median and the usual distance (OUTLIER-2).
+    /// Recomputes the median and the usual distance of samples from the series' level (OUTLIER-2).
     fn update_usual_distance(&mut self) {
         let mut sorted: Vec<f32> = self.distances.iter().copied().collect();
         sorted.sort_unstable_by(f32::total_cmp);

@@ -6,11 +6,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::is_plausible_non_negative;
 
-/// The maximum number of stored pairs. Together with the values of the long-term mean, they fit within the
-/// size bound for the state.
+/// The maximum number of stored (value, long-term mean) pairs. At this number, the pairs and the samples kept
+/// for the long-term mean fit within the size limit for a detector's state.
 const MAX_PAIRS: usize = 760;
 
-/// The factor by which the resolution gets coarser when the set is full.
+/// The factor by which the history's resolution gets coarser when it holds [`MAX_PAIRS`] pairs.
 const COARSENING_FACTOR: f64 = 1.3;
 
 /// A value and its weighted long-term mean, in single precision and relative to the first value of the
@@ -82,8 +82,8 @@ fn is_near(pairs: &[ValueMeanPair], pair: ValueMeanPair, grain: f64) -> bool {
     min_squared_distance(pairs, pair).is_some_and(|squared| squared.sqrt() <= grain)
 }
 
-/// Returns the smallest squared distance. A minimum does not depend on the order, so eight are computed side
-/// by side to allow vectorization.
+/// Returns the smallest squared distance from `pair` to any of `pairs`. Eight partial minimums are computed
+/// side by side to allow vectorization, which does not change the result.
 fn min_squared_distance(pairs: &[ValueMeanPair], pair: ValueMeanPair) -> Option<f64> {
     const SIMD_WIDTH: usize = 8;
     let mut least = [f64::INFINITY; SIMD_WIDTH];

@@ -1,13 +1,16 @@
-//! Tracks the largest recent distances. Each block of samples contributes one peak, so that one long event
-//! does not count as many. Invariant: there are always [`PEAK_COUNT`] peaks, largest first.
+//! Tracks the largest recent distances between samples and the novelty detector's history. Each block of
+//! samples contributes one peak, so that one long event does not count as many. Invariant: there are always
+//! [`PEAK_COUNT`] peaks, largest first.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::is_plausible_non_negative;
 
-/// The number of stored peaks. An anomaly takes one or two, so several anomalies in a row are still reported.
+/// The number of stored peaks, each the largest anomaly distance in one block of samples. One anomaly
+/// occupies one or two, so several anomalies in a row are still reported.
 const PEAK_COUNT: usize = 10;
-/// The number of samples per block. It equals the delay before a pair is added to the novelty history.
+/// The number of consecutive samples that form one block and contribute one peak. It equals the delay before
+/// a sample is added to the novelty detector's history.
 const BLOCK_SAMPLES: u32 = 40;
 /// The per-sample decay factor for a peak, which gives a half-life of about 3,500 samples.
 const PEAK_DECAY: f64 = 0.9998;
@@ -24,7 +27,8 @@ impl Peaks {
         Self { largest: [0.0; PEAK_COUNT], block_peak: 0.0, samples: 0 }
     }
 
-    /// Returns the distance that [`PEAK_COUNT`] recent blocks have reached.
+    /// Returns the smallest stored peak: an anomaly distance that [`PEAK_COUNT`] recent blocks of samples
+    /// have reached.
     pub(super) const fn frequent_distance(&self) -> f64 {
         self.largest[PEAK_COUNT - 1]
     }

@@ -1,5 +1,5 @@
-//! Conduct queries: the overview that replicas agree on, a case that f + 1 replicas have signed, and each
-//! replica's drill measurements.
+//! Conduct queries: the conduct overview that replicas agree on, one replica's case (a record of its conduct
+//! that f + 1 replicas have signed), and each replica's measurements of a drill (a planned fault injection).
 //!
 //! Invariant: what a single replica reports about its own links or a drill is returned under that replica's
 //! name, never as an agreed value.
@@ -24,7 +24,7 @@ impl OperatorClient {
     }
 
     /// Waits until enough replicas return the same conduct overview and `is_awaited` accepts it. Also returns
-    /// the status of each replica that responded. The overview is `None` under rules 1.
+    /// the status of each replica that responded. The overview is `None` under rules version 1.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
@@ -74,8 +74,8 @@ impl OperatorClient {
         found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
-    /// Fetches the conduct overview from replicas that have already processed the request with this counter
-    /// of an operator's key.
+    /// Fetches the conduct overview from replicas that have already processed the request that the operator
+    /// key `key` signed with the counter `counter`.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few of those replicas agree.
@@ -97,7 +97,8 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
-    /// Fetches the conduct case of a replica, once f + 1 replicas have signed the same case.
+    /// Fetches a replica's case, the document with all observations and proofs about its conduct, once f + 1
+    /// replicas have signed the same document.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
@@ -121,7 +122,7 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
-    /// Submits a standby root to all replicas.
+    /// Submits a standby root (a pre-signed next root that replaces a faulty replica) to all replicas.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::Refused`] or [`OperatorClientError::Unanswered`] if no replica accepts

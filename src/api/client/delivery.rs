@@ -145,8 +145,8 @@ fn outcome_to_result(
     }
 }
 
-/// Returns a result if enough replicas agree on whether the request took effect. Their outcomes may otherwise
-/// differ, because some replicas no longer have the request's block.
+/// Returns a result if enough replicas agree on whether the request took effect. The details of their
+/// outcomes may differ, because some replicas no longer store the block that contains the request.
 fn agree_on_effect(
     reported: &[RequestOutcome],
     enough: usize,

@@ -127,13 +127,13 @@ pub enum OperatorClientError {
     NotCommitted {
         /// The number of replicas that accepted the request.
         taken: usize,
-        /// The number of replicas that the client was given.
+        /// The number of replicas that the client queries.
         given: usize,
         /// The errors of the other replicas, without duplicates.
         said: Vec<String>,
     },
     /// The request was committed, but no certified head reflected it before the deadline.
-    #[error("the request is committed, but no quorum signed a head that shows it in time")]
+    #[error("the request is committed, but the client timed out waiting for a certified head that reflects it")]
     NoHead,
 }
 
@@ -147,15 +147,16 @@ impl OperatorClientError {
 }
 
 impl SubmitResponse {
-    /// Returns whether this is a refusal as in [`OperatorClientError::is_old_counter`].
+    /// Returns whether the replica refused the request because another request of the same key had a counter
+    /// at least as high. See [`OperatorClientError::is_old_counter`].
     #[must_use]
     pub fn is_old_counter(&self) -> bool {
         matches!(self, Self::Refused(reason) if is_old_counter(reason))
     }
 }
 
-/// Error responses have no code, so this matches the start of the message, which is the same in every
-/// release.
+/// Returns whether `reason` says that a request's counter was too low. Error responses have no error code, so
+/// this matches the start of the message, which is the same in every release.
 fn is_old_counter(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
 }
@@ -173,7 +174,8 @@ fn format_other_errors(response: &[String]) -> String {
 pub struct ServedRoot {
     /// The verified root.
     pub root: VerifiedRoot,
-    /// The number of given replicas that serve this root, which is more than half of them.
+    /// The number of replicas that serve this root. It is more than half of the replicas that the client
+    /// queries.
     pub served_by: usize,
 }
 
@@ -239,8 +241,8 @@ impl OperatorClient {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Returns the number of replicas that must agree: f+1, so that at least one is honest, or all of them if
-    /// fewer were given.
+    /// Returns the number of replicas that must agree: f+1, so that at least one is honest, or all replicas
+    /// that the client queries if there are fewer.
     fn agreement_threshold(&self, root: &VerifiedRoot) -> usize {
         root.committee().size().one_honest().min(self.replica_count())
     }
@@ -446,8 +448,8 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
-    /// Waits for one certified head per shard that is at least as new as the one in `marks`. If `marks` is
-    /// empty, any head of each shard is accepted.
+    /// Waits, for each shard and head number in `marks`, for a certified head of that shard with at least
+    /// that number. If `marks` is empty, fetches any certified head of every shard.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoHead`] at the deadline.

@@ -38,7 +38,7 @@ const NAMES_PER_QUERY: usize = 16;
 #[derive(Clone)]
 pub(super) enum StatusPart {
     Summary,
-    /// The summary and these targets.
+    /// The status summary and the status of the named targets.
     Named(Arc<BTreeSet<TargetId>>),
     /// The summary and all targets.
     Targets,

@@ -18,7 +18,7 @@ use quorate_knowledge::log::refusal::RootRefusal;
 use quorate_runtime::http::client::HttpResponse;
 use quorate_types::{Digest, Envelope, TargetId};
 
-/// The peer addresses and agent contacts that the replicas report.
+/// The replicas' peer addresses and the targets without a known agent, as the replicas report them.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterTopology {
     /// The most commonly reported peer address of each replica, by replica index. An entry is empty if no
@@ -210,8 +210,9 @@ impl OperatorClient {
     }
 }
 
-/// Parses a replica's response to a submitted root. Returns whether the replica queued the root for
-/// consensus, and the returned root if it has more replica signatures than `next`.
+/// Parses a replica's response to the submitted root `next`. Returns whether the replica queued the root for
+/// consensus. Also returns the replica's copy of the root, if that copy has more replica signatures than
+/// `next`.
 fn parse_root_response(
     answer: &HttpResponse,
     before: &VerifiedRoot,

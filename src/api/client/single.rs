@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const STATUS_BYTES: usize = 64 * 1024 * 1024;
 /// The size limit for the series list, enough for a million series.
 const SERIES_BYTES: usize = 256 * 1024 * 1024;
-/// The size limit for one signed advice document. A plan is about 3 KiB.
+/// The size limit for one signed shadow-mode plan. Such a plan is about 3 KiB.
 const ADVICE_BYTES: usize = 16 * 1024;
 /// The size limit for the evidence list. A committee of 100 has at most a few thousand entries of 250 bytes.
 const OFFENCES_BYTES: usize = 1024 * 1024;
@@ -185,7 +185,7 @@ impl ReplicaClient {
             .map_err(|error| self.malformed("/v1/plans", "the response contains an invalid plan: ", &error))
     }
 
-    /// Fetches the newest advice of every policy in shadow mode.
+    /// Fetches the newest shadow-mode plan (advice) of every policy in shadow mode.
     pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         #[derive(Deserialize)]
         struct AdviceList {

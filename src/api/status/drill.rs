@@ -1,24 +1,24 @@
-//! One replica's throughput and latency before and during a drill.
+//! One replica's throughput and latency before and during a drill (a planned fault injection).
 
 use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, Millis};
 
-/// One replica's measurements of a drill.
+/// One replica's measurements of a drill (a planned fault injection).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DrillReport {
-    /// SHA-256 of the request that started the drill.
+    /// SHA-256 of the request that started the drill (a planned fault injection).
     pub request: Digest,
-    /// Whether the drill has ended, so that the measurements are final.
+    /// Whether the drill (a planned fault injection) has ended, so that the measurements are final.
     pub is_over: bool,
     /// The reason why this replica stopped its injected fault early, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_for: Option<String>,
-    /// The measurements for the five minutes before the drill, or for the part of them in which this replica
-    /// was running.
+    /// The measurements for the five minutes before the drill (a planned fault injection) started. The period
+    /// is shorter if this replica was not running for all of it.
     pub before: DrillMeasurements,
-    /// The measurements during the drill.
+    /// The measurements during the drill (a planned fault injection).
     pub during: DrillMeasurements,
 }
 

@@ -33,8 +33,8 @@ pub struct Margin {
     /// sources. They reduce `failures`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub without_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
-    /// The replicas that report series that the others lack, each with the sources. Either a source posts
-    /// only to that replica, or the replica is Byzantine.
+    /// The replicas that report series that the other replicas lack, each with the sources of those series.
+    /// Either the source posts only to that replica, or the replica is Byzantine.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub with_extra_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
     /// The sources that too few working replicas receive, so that no policy can read them.
@@ -130,7 +130,7 @@ impl fmt::Display for Margin {
                 "the failure of any one of {} stops the cluster",
                 comma_separated(critical_replicas)
             )?,
-            1.. => write!(f, "{failures} more may fail")?,
+            1.. => write!(f, "{failures} more of the replicas may fail")?,
         }
         match liars {
             ..0 => f.write_str("; more replicas are suspected of lying than the cluster can tolerate")?,
@@ -142,20 +142,20 @@ impl fmt::Display for Margin {
         for (replica, sources) in &self.without_telemetry {
             write!(
                 f,
-                "; {replica} receives no telemetry from {}: add it to the relay's --to",
+                "; {replica} receives no telemetry from {}: add this replica to the relay's --to",
                 comma_separated(sources)
             )?;
         }
         for (replica, sources) in &self.with_extra_telemetry {
             write!(
                 f,
-                "; {replica} reports series of {} that the others lack: a client posts only to it, or \
-                 the replica is lying",
+                "; {replica} reports series of {} that the other replicas lack: either a client posts \
+                     only to this replica, or the replica is lying",
                 comma_separated(sources)
             )?;
         }
         if *failures > 0 && !critical_owners.is_empty() {
-            write!(f, "; it stops if one of these owners fails: {}", comma_separated(critical_owners))?;
+            write!(f, "; the cluster stops if one of these owners fails: {}", comma_separated(critical_owners))?;
         }
         Ok(())
     }
@@ -191,11 +191,12 @@ mod tests {
     #[test]
     fn the_margin_names_the_single_failures_that_would_stop_the_cluster() {
         let cases: [(&str, &[u16], &str); 5] = [
-            ("abcd", &[], "1 more may fail; 1 more may be Byzantine"),
+            ("abcd", &[], "1 more of the replicas may fail; 1 more may be Byzantine"),
             (
                 "aabc",
                 &[],
-                "1 more may fail; 1 more may be Byzantine; it stops if one of these owners fails: a",
+                "1 more of the replicas may fail; 1 more may be Byzantine; the cluster stops if one of \
+                     these owners fails: a",
             ),
             (
                 "abcd",
@@ -206,7 +207,8 @@ mod tests {
             (
                 "aabcdef",
                 &[6],
-                "1 more may fail; 2 more may be Byzantine; no votes from r6; it stops if one of these owners fails: a",
+                "1 more of the replicas may fail; 2 more may be Byzantine; no votes from r6; the \
+                     cluster stops if one of these owners fails: a",
             ),
         ];
         for (owners, missing, expected) in cases {

@@ -42,8 +42,9 @@ impl ServiceLevel {
 }
 
 impl StatusSnapshot {
-    /// Recomputes `works` and `without` from the rest of the status. `is_settled` is false for the first few
-    /// windows after a start, while it is not yet known which sources the relays forward.
+    /// Recomputes the service level (`works`) and the list of what the replica lacks (`without`) from the
+    /// rest of the status. `is_settled` is false for the first few windows after a start, while it is not yet
+    /// known which sources the relays forward.
     pub fn update_service_level(&mut self, parameters: &Parameters, is_settled: bool) {
         let (level, problems) = self.facts(is_settled).assess(parameters);
         self.without = problems.into_iter().map(describe).collect();

@@ -40,16 +40,18 @@ pub struct SourceStatus {
     pub left_out: usize,
     /// The number of cumulative streams that were evicted because the source exceeded its quota.
     pub forgotten: u64,
-    /// Whether the source's silence is ignored because a relay that forwards it is down or lagging.
+    /// Whether missing samples from the source are ignored, because a relay that forwards the source is down
+    /// or lagging.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unheard: bool,
-    /// The reason why samples may be missing. If present, it is unknown whether the source is silent, and its
-    /// values are only bounds.
+    /// The reason why this replica may have missed samples of the source. If present, missing samples do not
+    /// prove that the source stopped sending, and the source's values are only bounds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown: Option<DataGapStatus>,
 }
 
-/// The reason why it is unknown whether a source is silent.
+/// The reason why a replica may have missed samples of a source, so that it cannot tell whether the source
+/// has stopped sending.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DataGapStatus {
@@ -101,14 +103,16 @@ impl SourceStatus {
         }
     }
 
-    /// Returns a message that explains why policies cannot treat the source as silent, or `None` if they can.
+    /// Returns a message that explains why missing samples do not prove that the source has stopped sending.
+    /// Returns `None` if this replica has missed no data of the source.
     #[must_use]
     pub fn unknown_silence_message(&self) -> Option<String> {
         let source = self.source.as_ref()?;
         let Some(DataGapStatus { detail, since_ms, relay, .. }) = &self.unknown else {
             // A replica of an earlier release reports no cause.
             return self.unheard.then(|| {
-                format!("source {source}: silence is unknown: a relay that forwards it is down or lagging")
+                format!("source {source}: cannot tell whether it has stopped sending: a relay that forwards it \
+                     is down or lagging")
             });
         };
         let forget = relay.as_ref().map_or_else(String::new, |relay| {
@@ -117,7 +121,8 @@ impl SourceStatus {
                 relay.escape_debug()
             )
         });
-        Some(format!("source {source}: silence is unknown since {}: {detail}{forget}", Utc(*since_ms)))
+        Some(format!("source {source}: data may be missing since {}, so policies cannot tell whether it has stopped \
+             sending: {detail}{forget}", Utc(*since_ms)))
     }
 
     /// Returns a warning if at least a tenth of the source's points were rejected.
@@ -228,7 +233,7 @@ mod tests {
         };
         assert!(
             reported(true)
-                .is_some_and(|reported| reported.starts_with("source etl: silence is unknown: a relay"))
+                .is_some_and(|reported| reported.starts_with("source etl: cannot tell whether it has stopped sending: a relay"))
         );
         assert_eq!(reported(false), None);
     }

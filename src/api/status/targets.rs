@@ -1,5 +1,5 @@
-//! The status of each target: its newest plan, its stops, its pending approvals, and the scores of advice for
-//! it.
+//! The status of each target: its newest plan, its stops, its pending approvals, and how its shadow-mode
+//! plans were evaluated.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,11 +29,12 @@ pub struct TargetStatus {
     pub awaits: Option<AwaitedApprovals>,
     /// The identifiers of the agent keys that are bound to the target.
     pub agents: Vec<KeyId>,
-    /// The agreed time since which the target's series have contradicted its agent. Absent if they do not.
+    /// The agreed time since which the target's series have contradicted the state that its agent reported.
+    /// Absent if they do not.
     #[serde(default)]
     pub contradicted_since_ms: Option<UnixMillis>,
     /// The state in which an agent last observed the target. Absent before the first observation, and before
-    /// rules 3.
+    /// rules version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<DesiredState>,
     /// The agreed time since which the agent has been unable to read the target.
@@ -49,8 +50,8 @@ pub struct TargetStatus {
     /// The time until which the target gets no new plan, because its recent plans were not applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff_until_ms: Option<UnixMillis>,
-    /// The time since which this replica has had no contact with an agent for the target. Before rules 3, it
-    /// is absent if the target never had an agent.
+    /// The time since which this replica has had no contact with an agent for the target. Before rules
+    /// version 3, it is absent if the target never had an agent.
     #[serde(default)]
     pub agent_silent_since_ms: Option<UnixMillis>,
     /// The last time that an agent sent this replica a report on the target, or named the target in a request
@@ -64,7 +65,7 @@ pub struct TargetStatus {
     /// The results of the plans of each policy whose effect is evaluated.
     #[serde(default)]
     pub records: Vec<RecordStatus>,
-    /// The scores of the advice of policies in shadow mode, sorted by policy name.
+    /// The evaluation of each policy's shadow-mode plans, sorted by policy name.
     #[serde(default)]
     pub advice: Vec<AdviceStatus>,
 }
@@ -98,42 +99,42 @@ impl TargetStatus {
     }
 }
 
-/// The scores of a policy's advice for a target. Use them to decide whether the policy should be allowed to
-/// act.
+/// The evaluation of a policy's shadow-mode plans (advice) for a target. Use it to decide whether the policy
+/// should be allowed to act.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AdviceStatus {
     /// The name of the policy in shadow mode.
     pub policy: String,
-    /// The newest advice, if it has not been scored yet.
+    /// The newest shadow-mode plan, if it has not been evaluated yet.
     pub standing: Option<PendingAdviceStatus>,
-    /// The number of times that the symptom ended without any action.
+    /// The number of shadow-mode plans after which the symptom ended without any action.
     pub needless: u32,
-    /// The number of times that the symptom was unchanged or worse afterwards.
+    /// The number of shadow-mode plans after which the symptom was unchanged or worse.
     pub regretted: u32,
-    /// The number of times that the result could not be determined.
+    /// The number of shadow-mode plans for which the symptom's later course could not be determined.
     pub unknown: u32,
 }
 
-/// Advice that has not been scored yet.
+/// A shadow-mode plan (advice) that has not been evaluated yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(rename = "StandingStatus"))]
 pub struct PendingAdviceStatus {
-    /// The control cycle that produced the advice.
+    /// The control cycle that produced the shadow-mode plan.
     pub seq: CycleNumber,
-    /// SHA-256 of the advice's body.
+    /// SHA-256 of the shadow-mode plan's body.
     pub digest: Digest,
-    /// The state that the advice would change the target from.
+    /// The state that the shadow-mode plan would change the target from.
     pub from: DesiredState,
-    /// The state that the advice would change the target to.
+    /// The state that the shadow-mode plan would change the target to.
     pub to: DesiredState,
-    /// The advice is scored after the first window that ends at or after this time.
+    /// The shadow-mode plan is evaluated after the first window that ends at or after this time.
     pub by_ms: UnixMillis,
 }
 
 impl AdviceStatus {
-    /// Converts a policy's advice record to its status.
+    /// Converts the record of a policy's shadow-mode plans to its status.
     #[must_use]
     pub fn of(policy: &str, record: &AdviceRecord) -> Self {
         let AdviceRecord { standing, needless, regretted, unknown } = record;

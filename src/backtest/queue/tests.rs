@@ -60,8 +60,8 @@ fn scaling_down_removes_starting_then_idle_then_busy_workers() {
 }
 
 proptest! {
-    /// For any sequence of orders, no job is lost or run twice, all work is completed, and only existing
-    /// workers are ready or busy.
+    /// For any sequence of pool size changes, no job is lost or run twice, all work is completed, and only
+    /// existing workers are ready or busy.
     #[test]
     fn every_job_is_waiting_running_or_done(
         arrivals in proptest::collection::vec((0_u64..5_000, 1_u64..40_000), 1..60),

@@ -141,8 +141,8 @@ impl fmt::Display for AgentCost {
         let Self { applied, applied_ms, receipts, requests_at_once, peak_bytes, .. } = self;
         write!(
             f,
-            "{applied} applied {applied_ms} ms after the first was logged, {receipts} receipts, \
-             {requests_at_once} concurrent requests, {} MB",
+            "{applied} plans applied within {applied_ms} ms after the first was logged, {receipts} \
+                 receipts, {requests_at_once} concurrent requests, peak memory {} MB",
             peak_bytes / 1_000_000
         )
     }

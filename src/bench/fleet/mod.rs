@@ -40,7 +40,8 @@ pub enum FleetScenario {
     Series,
     /// A fifth of the targets need a plan in one window
     Plans,
-    /// Twice as many series, targets, plans or instances; includes the three rows above
+    /// CPU time with twice as many series, targets, plans or policy instances; also runs `rest`, `series` and
+    /// `plans`
     Twice,
     /// One agent applies one plan to each target, in a fleet a fifth of the size
     Agent,
@@ -95,13 +96,15 @@ pub enum FleetBenchResults {
     Plans(PlanBurstResults),
     /// The factors by which CPU time grows when one dimension of the load doubles.
     Twice {
-        /// The factor from half of the `series` scenario's load to its full load.
+        /// The factor by which CPU time grows from half of the `series` scenario's load to its full load.
         series: f64,
-        /// The factor for twice the targets, in an idle cluster with the same instances.
+        /// The factor by which an idle cluster's CPU time grows with twice the targets and the same number of
+        /// policy instances.
         targets: f64,
-        /// The factor from the `plans` scenario's load to twice that load.
+        /// The factor by which CPU time grows from the `plans` scenario's load to twice that load.
         plans: f64,
-        /// The factor for twice the instances, in an idle cluster with the same targets.
+        /// The factor by which an idle cluster's CPU time grows with twice the policy instances and the same
+        /// number of targets.
         instances: f64,
     },
     /// One agent with many targets.
@@ -224,7 +227,8 @@ impl fmt::Display for FleetBenchResults {
             Self::Plans(PlanBurstResults { plans, certified_ms, logged_ms, lapsed, cost: _ }) => (
                 format!("{plans} plans in one window"),
                 format!(
-                    "certified after {certified_ms} ms, logged after {logged_ms} ms, {lapsed} not logged"
+                    "certified after {certified_ms} ms, logged after {logged_ms} ms, {lapsed} plans \
+                         not logged"
                 ),
             ),
             Self::Twice { series, targets, plans, instances } => (

@@ -98,8 +98,8 @@ pub(super) async fn measure_steady_state(
     .await
 }
 
-/// The results for the plans of one window. Times start when the window's reports were due, which is before
-/// the window is final.
+/// The results of issuing many plans in one window. Times are measured from when the window's reports were
+/// due, which is before the window is final.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct PlanBurstResults {
     /// The number of targets that needed a plan.
@@ -110,8 +110,8 @@ pub struct PlanBurstResults {
     pub logged_ms: u64,
     /// The number of plans that were not logged on every replica.
     pub lapsed: usize,
-    /// The resource usage per replica, from when the reports were due, for one window or until the plans were
-    /// logged.
+    /// The resource usage per replica. The measurement starts when the window's reports were due. It lasts
+    /// for one window, or until the plans were logged if that takes longer.
     #[serde(flatten)]
     pub cost: ReplicaCost,
 }

@@ -1,7 +1,7 @@
 //! `quorate cluster close`: signs a replica's final vote in an epoch that has lost its quorum.
 //!
-//! The command works offline on the replica's data directory. Invariant: the vote is released only after the
-//! replica has become unable to sign anything else in that epoch.
+//! The command works offline on the replica's data directory. Invariant: the vote is written to the draft
+//! only after the replica has become unable to sign anything else in that epoch.
 
 use std::{fmt, path::Path};
 
@@ -24,7 +24,8 @@ the new epoch starts from the highest state in the draft. docs/recovery.md descr
 
 Exit codes: 0 closed, 1 disk error, 4 the replica is still running or cannot close the epoch.";
 
-/// Closes the epoch and adds the replica's closing vote to the draft.
+/// Stops the replica from voting in the epoch, and adds its signed final state (its closing vote) to the
+/// draft of the next root.
 ///
 /// # Errors
 /// Returns [`Failure`] if the replica is not in that epoch, is still running, or cannot produce a closing

@@ -111,8 +111,8 @@ fn read_agent_keys(
         if meant.is_empty() {
             let near = did_you_mean(name, lacking.iter().map(|target| target.as_str()));
             let error = anyhow::anyhow!(
-                "--agent {name}: no target that lacks an agent in the policy file matches this \
-                     name{near}"
+                "--agent {name}: this name matches none of the policy file's targets that still need \
+                     an agent key{near}"
             );
             return Err(Failure::usage(error));
         }
@@ -122,8 +122,8 @@ fn read_agent_keys(
     Ok(agents)
 }
 
-/// Creates a draft that renews `root`. `rules` is the current rules version, which a first root does not
-/// record.
+/// Creates a draft of the next root with the same members as `root`. `rules` is the current rules version,
+/// which a cluster's first root does not record.
 pub(crate) fn new_draft(root: &VerifiedRoot, addresses: &[String], rules: Option<u32>) -> Draft {
     let mut draft = Draft::of(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME));
     draft.set_rules(Draft::default_rules(rules));

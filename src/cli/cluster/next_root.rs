@@ -78,10 +78,12 @@ pub(crate) enum MembershipCommand {
         /// The consensus protocol for the next epoch
         #[arg(long, value_name = "NAME", value_parser = protocol::name_parser())]
         protocol: Option<Protocol>,
-        /// Keep the root on standby until the threat level recommends that protocol
+        /// Make this a standby root: it is signed now, but takes effect only when the cluster-wide threat
+        /// level recommends the protocol given with --protocol
         #[arg(long, requires = "protocol")]
         standby: bool,
-        /// Move the cluster to this rules version [default: the current version, or 2 if that is 1]
+        /// Move the cluster to this rules version [default: the current version; a cluster on rules 1 moves
+        /// to rules 2]
         #[arg(long, value_name = "N", conflicts_with = "standby")]
         rules: Option<u32>,
         /// Read the current root from this file and work offline [default: fetch it from the replicas]
@@ -137,7 +139,7 @@ pub(crate) enum MembershipCommand {
         #[arg(long, value_name = "DIGITS", value_parser = parse_fingerprint)]
         fingerprint: String,
     },
-    /// Close an epoch that has lost its quorum, on a surviving replica
+    /// Permanently stop a surviving replica from voting in an epoch that has lost its quorum
     #[command(after_help = close::EXAMPLES)]
     Close {
         /// The draft of the next root; it is created if it does not exist

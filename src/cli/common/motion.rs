@@ -9,11 +9,12 @@ use crate::Failure;
 use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary, comma_separated};
 use quorate_types::Digest;
 
-/// Returns the motion that was just signed if it still needs signatures, or `None` if it has passed.
+/// Returns the motion (a proposal that operators vote on) that was just signed if it still needs signatures,
+/// or `None` if it has passed.
 ///
 /// # Errors
 /// Returns [`Failure`] with code 4 if a motion to lift a quarantine is no longer pending but the replica's
-/// record was not cleared (rule COND-M2).
+/// conduct record was not cleared, which means that new evidence cancelled the motion (rule COND-M2).
 pub(crate) fn find_pending_motion(
     motion: &Motion,
     open: Vec<OpenMotion>,
@@ -24,7 +25,7 @@ pub(crate) fn find_pending_motion(
         && replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0)
     {
         return Err(Failure::refused(anyhow::anyhow!(
-            "new evidence against {replica} has cancelled the motion to lift its quarantine"
+            "new evidence against {replica} has cancelled the operators' vote to lift its quarantine"
         ))
         .next(format!("inspect the evidence with `quorate replica show {replica}`")));
     }
@@ -36,9 +37,10 @@ pub(crate) fn find_pending_motion(
 pub(crate) struct MotionSignedEvent {
     motion: Motion,
     request: Digest,
-    /// The owners whose operators have signed, while the motion is pending.
+    /// The owners whose operators have voted for the proposal. Filled in only while the proposal needs more
+    /// votes.
     signed_for: Vec<String>,
-    /// The number of additional owners whose operators must sign. 0 if the motion has passed.
+    /// The number of additional owners whose operators must vote for the proposal. 0 if it has passed.
     missing: usize,
 }
 
@@ -54,16 +56,17 @@ impl fmt::Display for MotionSignedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { motion, signed_for, missing, .. } = self;
         match missing {
-            0 => write!(f, "motion passed: {motion}"),
+            0 => write!(f, "vote passed: {motion}"),
             1 => write!(
                 f,
-                "signed for {}: {motion}\n  next: an operator of 1 more owner must run the same command",
+                "signed by operators of {}: {motion}\n  next: an operator of 1 more owner must run the \
+                     same command",
                 comma_separated(signed_for)
             ),
             _ => write!(
                 f,
-                "signed for {}: {motion}\n  next: operators of {missing} more owners must run the same \
-                 command",
+                "signed by operators of {}: {motion}\n  next: operators of {missing} more owners must \
+                     run the same command",
                 comma_separated(signed_for)
             ),
         }

@@ -2,7 +2,7 @@
 //! the certified result.
 //!
 //! This module passes flags to the client and prints its results. Invariant: success is reported only for a
-//! committed request, and a target's mode only from a head signed by a quorum.
+//! committed request. A target's mode is printed only if it comes from a head that a quorum signed.
 
 mod signing;
 
@@ -64,8 +64,8 @@ pub(crate) struct OperatorArguments {
     /// The operator's secret key file, used to sign the request
     #[arg(long, value_name = "FILE")]
     operator_key: PathBuf,
-    /// The request counter; it must exceed this key's previous counter, by at most 2^44 [default: the Unix
-    /// time in milliseconds, or the previous counter plus 1 if that is higher]
+    /// The request counter, which prevents replays; it must exceed this key's previous counter, by at most
+    /// 2^44 [default: the Unix time in milliseconds, or the previous counter plus 1 if that is higher]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     counter: Option<u64>,
     #[command(flatten)]
@@ -182,7 +182,7 @@ impl OperatorSession {
         let replicas = ClusterConnection::open(replicas, output).await?;
         if replicas.root.operators().by_key(key.public().id()).is_none() {
             let error =
-                anyhow::anyhow!("{}: the root names no operator with this key", operator_key.display());
+                anyhow::anyhow!("{}: this key does not belong to any operator listed in the root", operator_key.display());
             return Err(
                 Failure::refused(error).next(
                     "check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators",
@@ -222,8 +222,8 @@ impl OperatorSession {
         self.key.public().id()
     }
 
-    /// Signs a motion and waits until the request is committed. Returns the request's digest, and the motion
-    /// if it still needs signatures.
+    /// Signs a motion (a proposal that operators vote on) and waits until the request is committed. Returns
+    /// the request's digest, and the motion if it still needs signatures.
     ///
     /// # Errors
     /// Fails like [`Self::commit`], and with code 4 if new evidence has cancelled a motion to lift a
@@ -305,7 +305,7 @@ pub(crate) fn progress(output: CliOutput) -> impl FnMut(&str, &SubmitResponse) {
         let _ = match text {
             SubmitResponse::Taken => output.human_line(format_args!("{replica} accepted the request")),
             SubmitResponse::Refused(why) if reported.as_ref() == Some(why) => {
-                output.human_line(format_args!("{replica} refused the request for the same reason"))
+                output.human_line(format_args!("{replica} refused the request for the same reason as above"))
             }
             SubmitResponse::Refused(why) => {
                 reported = Some(why.clone());
@@ -327,8 +327,9 @@ pub(crate) fn failure(error: OperatorClientError) -> Failure {
         OperatorClientError::Refused(_) | OperatorClientError::UnknownTarget(_) => Failure::refused(error),
         OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead => Failure::failed(error)
             .next(
-                "without a quorum the cluster commits nothing, and its agents hold once their heads are \
-             stale; check `quorate status`, then retry the request, which is safe",
+                "without a quorum the cluster commits nothing, and agents stop applying plans once \
+                     their newest head is stale; check `quorate status`, then retry the request, which is \
+                     safe",
             ),
     }
 }
@@ -429,7 +430,7 @@ impl fmt::Display for RequestCommittedEvent {
             };
             write!(
                 f,
-                "\n  {target}: {mode} (head {head} of {}, signed by {signers} replicas)",
+                "\n  {target}: {mode} (head {head} from {}, signed by {signers} replicas)",
                 Utc(*time_ms)
             )?;
         }

@@ -73,8 +73,8 @@ pub(crate) fn missing_roots_hint(roots: &Roots) -> String {
     let given =
         if oldest == newest { format!("epoch {newest}") } else { format!("epochs {oldest} to {newest}") };
     format!(
-        "if the document is not from {given}, add each root up to its epoch with --next-root; replicas \
-         serve them at /v1/roots/EPOCH"
+        "if the document is not from {given}, pass each root up to the document's epoch with \
+             --next-root; replicas serve them at /v1/roots/EPOCH"
     )
 }
 

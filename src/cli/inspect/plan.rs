@@ -51,12 +51,13 @@ pub struct PlanArgs {
 #[derive(Debug, clap::Subcommand)]
 enum PlanCommand {
     List(super::plans::PlanListArgs),
-    /// Show a cycle's inputs, which policies fired or did not and why, and the checker's result
+    /// Show a control cycle's inputs, why each policy did or did not fire, and whether its plans pass the
+    /// safety checks
     Explain {
         #[command(flatten)]
         plan: PlanInputArgs,
         /// For policies with `for_each`, show the instances for these targets, such as 'airflow/dag/etl_*'
-        /// [default: the plan's target, or for a cycle, all instances with a finding]
+        /// [default: the selected plan's target; if a cycle is selected, all instances with a finding]
         #[arg(long, value_name = "PATTERN")]
         target: Option<String>,
     },
@@ -100,8 +101,8 @@ struct SaveBundleArgs {
 /// Runs `quorate plan`.
 ///
 /// # Errors
-/// Returns [`Failure`] with code 4 if a plan does not follow from its bundle, and 1 if an input cannot be
-/// read or fetched.
+/// Returns [`Failure`] with code 4 if replaying a plan's evidence bundle does not reproduce the plan, and 1
+/// if an input cannot be read or fetched.
 pub fn run(arguments: PlanArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         PlanCommand::List(arguments) => run_async(super::plans::run(arguments, output)),

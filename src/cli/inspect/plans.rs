@@ -179,7 +179,7 @@ impl fmt::Display for TargetSummaryLine<'_> {
             return write!(f, "{target}: no head yet, so agents apply nothing");
         };
         let verified = if *verified { "verified" } else { "not verified" };
-        write!(f, "{target}: {} (head {head} of {}, {verified})", mode_name(*mode), Utc(*time))?;
+        write!(f, "{target}: {} (head {head} from {}, {verified})", mode_name(*mode), Utc(*time))?;
         let stops: Vec<&str> = stopped_by.iter().map(|stop| stop.operator.as_str()).collect();
         if !stops.is_empty() {
             write!(f, ", stopped by {}", stops.join(" and by "))?;
@@ -190,7 +190,7 @@ impl fmt::Display for TargetSummaryLine<'_> {
     }
 }
 
-/// A notice that a target's list of plans is incomplete.
+/// An output line which states that a target's older plans could not be fetched.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "plans_unavailable")]
 struct UnavailableLine<'a> {
@@ -333,7 +333,7 @@ mod tests {
             let line = TargetSummaryLine::of(&status, &[head(7, mode)], true).to_string();
             assert_eq!(
                 line,
-                format!("extract_pool: {word} (head 7 of 1970-01-01 00:16:41.000 UTC, verified)")
+                format!("extract_pool: {word} (head 7 from 1970-01-01 00:16:41.000 UTC, verified)")
             );
         }
         status.stopped_by = vec![StopStatus {

@@ -61,8 +61,8 @@ pub struct StatusArgs {
     /// With --dependencies: also query this relay, or this agent that runs with --http; repeat for each one
     #[arg(long = "also", alias = "beside", value_name = "URL", requires = "dependencies")]
     beside: Vec<String>,
-    /// For rolling restarts: first wait up to SECONDS until every replica is ready and has reported a
-    /// complete window
+    /// For rolling restarts: before printing the status, wait up to SECONDS until every replica is ready and
+    /// has reported a complete window
     #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
     wait_whole: Option<u64>,
     #[command(flatten)]
@@ -268,7 +268,8 @@ mod tests {
             "r0       yes    9",
             "2/3",
             "r0 is not ready: 2 of at least 3 replicas are linked",
-            "alarm at r0: other_plan by r3, 1 time, last at 1970-01-01 00:00:01.000 UTC: it signed another plan",
+            "alarm at r0: other_plan caused by r3, raised 1 time, most recently at 1970-01-01 \
+                 00:00:01.000 UTC: it signed another plan",
             "http://127.0.0.1:1: it does not answer",
             "r0: the certificate expires on 1970-01-10 00:16:40.500 UTC, in 9 days\n",
             "r0: the token relay expired on 1970-01-01 00:16:40.500 UTC\n",
@@ -281,7 +282,8 @@ mod tests {
              00:00:01.000 UTC; planning is paused",
             "policy mistyped is idle: it has not read a value yet\n",
             "plans of backlog for pool: 3 helped, 1 did not, 2 inconclusive\n",
-            "advice of backlog for pool: 3 slots -> 6 slots since cycle 6; not followed, 4 regretted, 1 needless, 2 unknown",
+            "shadow-mode plans of backlog for pool: 3 slots -> 6 slots since cycle 6; not applied: 4 \
+                 regretted (the symptom persisted), 1 needless (it ended by itself), 2 unknown",
             "1 of 3 queried replicas are ready; the quorum is 3 of 4",
         ] {
             assert!(table.contains(part), "{part} is missing in\n{table}");

@@ -46,7 +46,8 @@ enum DrillCommand {
     StopLeader(DrillScopeArgs),
     /// Delay every message that the replica sends
     DelayLinks(DrillDelayArgs),
-    /// Drop messages to and from peers; a replica cut off from all peers still receives, to see the drill end
+    /// Drop messages to and from peers; if all peers are cut off, the replica still receives messages, so
+    /// that it learns when the drill ends
     CutLinks {
         /// A peer to disconnect, such as r0; repeat for each peer [default: all]
         #[arg(long, value_name = "REPLICA")]

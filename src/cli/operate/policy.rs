@@ -173,7 +173,8 @@ impl RequestedPolicyChange {
     /// Compares the file with the active policies, including the entries of removed targets that the file
     /// adds again.
     ///
-    /// The policy text omits these entries, but the digests of the change cover them (FOLD-O17).
+    /// The policy text that replicas serve omits removed targets, but the digests that identify a change
+    /// include them (FOLD-O17).
     async fn fetch(
         file: &PolicyFile,
         served: &ServedPolicies,
@@ -359,7 +360,7 @@ impl fmt::Display for PolicyProgress {
         }
         let signers = signed_by.join(", ");
         match (in_force, signed_by.is_empty()) {
-            (true, true) => write!(f, "in force, with the policies from the genesis ({policies:?})"),
+            (true, true) => write!(f, "these policies are in force and come from the genesis ({policies:?})"),
             (true, false) => write!(f, "these policies ({policies:?}) are in force, signed by {signers}"),
             (false, true) => write!(f, "no operator has signed these policies yet ({policies:?})"),
             (false, false) => {

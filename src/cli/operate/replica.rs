@@ -65,7 +65,7 @@ enum ReplicaCommand {
         #[command(flatten)]
         replicas: ReplicaQueryArgs,
     },
-    /// Verify a signed case against a root, offline
+    /// Verify a replica's signed conduct record (its case) against a root, offline
     Verify {
         /// The case file written by `show --out`
         file: PathBuf,
@@ -79,7 +79,7 @@ enum ReplicaCommand {
         #[command(flatten)]
         operator: OperatorArguments,
     },
-    /// Vote to lift all responses against a replica and restore its standing
+    /// Vote to lift all measures against a replica, such as a quarantine, and restore its standing
     Lift(ReplicaVoteArgs),
     /// Vote for a quarantine that was proposed because of a persistent fault pattern
     Quarantine(ReplicaVoteArgs),
@@ -115,10 +115,10 @@ struct SettingFlags {
     /// Duration of a replica's first quarantine [initially: 1h]
     #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
     quarantine: Option<Millis>,
-    /// How long evidence stays in a replica's case [initially: 90d]
+    /// How long evidence stays in a replica's conduct record [initially: 90d]
     #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
     retention: Option<Millis>,
-    /// Whether pre-signed standby roots may switch the consensus protocol [initially: on]
+    /// Whether pre-signed next roots (standby roots) may switch the consensus protocol [initially: on]
     #[arg(long)]
     switch: Option<OnOffFlag>,
     /// Minimum time between two protocol switches [initially: 1h]
@@ -208,7 +208,8 @@ fn verify(file: &Path, roots: &RootFiles, output: CliOutput) -> Result<ExitCode,
     Ok(ExitCode::Done)
 }
 
-/// Builds a motion from the current conduct settings and submits the operator's signed vote for it.
+/// Builds a proposal for operators to vote on from the current conduct settings, and submits this operator's
+/// signed vote for it.
 async fn vote(
     operator: OperatorArguments,
     motion: impl FnOnce(ConductSettings) -> Motion,

@@ -192,8 +192,8 @@ impl DiscoverArgs {
         self.prefix.as_ref().map_or(engine, TargetId::as_str)
     }
 
-    /// Returns whether `--only` can match a name that starts with `start`. Kinds that cannot match are not
-    /// requested, so the login needs no access to them.
+    /// Returns whether `--only` can match a target name that starts with `start`. If it cannot, the engine is
+    /// not asked for that kind of target, so the login needs no access to it.
     fn may_match(&self, start: &str) -> bool {
         self.only.iter().any(|pattern| {
             pattern.starts_with(start)

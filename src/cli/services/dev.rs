@@ -89,7 +89,7 @@ pub struct DevArgs {
     #[arg(long, env = "QUORATE_OTLP_TRACES", value_name = "URL")]
     otlp_traces: Option<String>,
     /// Do not start agents. The built-in agents control an in-process worker pool, and support pool, number
-    /// and switch targets but not choice, task or notice targets
+    /// and switch targets but not choice, task or notification (`notice`) targets
     #[arg(long)]
     no_agents: bool,
     /// JSON file to write once the cluster is ready, with its addresses, process IDs and directories

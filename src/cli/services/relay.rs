@@ -63,9 +63,9 @@ pub struct RelayArgs {
     /// Directory for the queue. It must be on persistent storage and must not be shared with another relay.
     #[arg(long, env = "QUORATE_RELAY_QUEUE", value_name = "DIR", default_value = "quorate-relay-queue")]
     queue: PathBuf,
-    /// Maximum size of the queue in bytes. When it is full, the oldest requests of the clients that fill it
-    /// are dropped, because their windows close first. The default holds 10 minutes of 1,000 requests per
-    /// second at 1 kB each.
+    /// Maximum size of the queue in bytes. When it is full, the relay drops the oldest requests of the
+    /// clients that use the most space, because old samples are the first to become too late for their
+    /// window. The default holds 10 minutes of 1,000 requests per second at 1 kB each.
     #[arg(long, value_name = "BYTES", default_value_t = 640 * 1024 * 1024,
           value_parser = clap::value_parser!(u64).range(LEAST_QUEUE_BYTES..=MAX_QUEUE_BYTES))]
     queue_bytes: u64,
@@ -105,7 +105,8 @@ fn parse_replica(text: &str) -> Result<RelayDestination, String> {
     if let Some((name, url)) = text.split_once('=').filter(|(name, _)| !name.contains("://")) {
         if !is_name(name) {
             return Err(format!(
-                "{name:?} is not a name: up to 64 letters, digits, dots, dashes, underscores"
+                "{name:?} is not a valid replica name: use up to 64 letters, digits, dots, dashes or \
+                     underscores"
             ));
         }
         return Ok(RelayDestination { name: name.to_owned(), address: parse_ingest_url(url)? });
@@ -208,7 +209,7 @@ struct RelayListeningEvent {
     scheme: &'static str,
     replicas: usize,
     queue: PathBuf,
-    /// The largest backlog of any replica that was recovered from the previous run, in requests.
+    /// The number of requests that the previous run left queued for the replica with the largest backlog.
     waiting: u64,
 }
 
@@ -237,7 +238,7 @@ struct RelayStoppedEvent {
 impl fmt::Display for RelayStoppedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ReplicaStatus { name, sent, refused, dropped, lag, .. } = &self.replica;
-        write!(f, "relay: {name} accepted {sent}, refused {refused}, never received {}", dropped.total())?;
+        write!(f, "relay: {name} accepted {sent} requests and refused {refused}; {} were dropped before delivery", dropped.total())?;
         match lag.bodies {
             0 => Ok(()),
             1 => write!(f, "; 1 request is queued for {name} and will be sent at the next start"),

@@ -100,8 +100,8 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
     }
 }
 
-/// Returns the failure for a refused start. A replica that has left the committee first finishes its
-/// handover.
+/// Returns the failure for a replica that could not start. If the reason is that the replica has left the
+/// committee, it first finishes handing over to the next committee.
 async fn refuse_start(
     error: ReplicaError,
     config: &ReplicaConfig,

@@ -103,7 +103,7 @@ fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
 fn check_agent(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let file = AgentFile::read(path).map_err(Failure::configuration)?;
     let error = runtime::run_async(async { Ok(FileTargets::open(&file, Path::new("")).err()) })?;
-    let warning = error.map(|error| format!("`quorate agent run` would refuse it here: {}", error.message()));
+    let warning = error.map(|error| format!("`quorate agent run` would refuse this file on this machine: {}", error.message()));
     Ok(ConfigCheckReport::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
 }
 
@@ -112,7 +112,7 @@ fn check_agent(path: &Path) -> Result<ConfigCheckReport, Failure> {
 fn replica_warnings(path: &Path) -> Vec<String> {
     let flags = ReplicaFlags { config: Some(path.to_owned()), ..ReplicaFlags::default() };
     let refused = |error: &(dyn std::error::Error + 'static)| {
-        format!("`quorate run` would refuse it here: {}", with_causes(error))
+        format!("`quorate run` would refuse this file on this machine: {}", with_causes(error))
     };
     let config = match ReplicaConfig::resolve(flags) {
         Ok(config) => config,

@@ -164,7 +164,7 @@ impl fmt::Display for ClusterCreatedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "cluster {} of {} replicas, quorum {}: {}",
+            "created cluster {} of {} replicas, quorum {}; root file: {}",
             self.cluster,
             self.replicas,
             self.quorum,

@@ -113,7 +113,8 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
 
 /// The cluster data from which a replica's directory is written.
 struct JoinInputs {
-    /// The root that adds the replica, unless that is the first root.
+    /// The root that adds the replica to a running cluster. `None` if the replica is in the cluster's first
+    /// root.
     next: Option<VerifiedRoot>,
     peers: Vec<String>,
     /// The text of the genesis file.
@@ -174,6 +175,7 @@ impl fmt::Display for ReplicaJoinedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, cluster, config } = self;
         let config = config.display();
-        write!(f, "{replica} of cluster {cluster}: {config}\n  next: quorate run --config {config}")
+        write!(f, "{replica} of cluster {cluster} is configured in {config}\n  next: quorate run --config \
+             {config}")
     }
 }

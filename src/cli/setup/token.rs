@@ -184,7 +184,7 @@ impl fmt::Display for TokenCreatedEvent<'_> {
         match (self.secret, self.out) {
             // Print only the token, so that it can be piped into a secret store.
             (Some(secret), _) => f.write_str(secret),
-            (None, Some(path)) => write!(f, "{}: the token of {}", path.display(), self.token.name),
+            (None, Some(path)) => write!(f, "{}: contains the new token for {}", path.display(), self.token.name),
             (None, None) => Ok(()),
         }
     }

@@ -55,8 +55,8 @@ const QUEUE: &str = "queue";
 /// scrapers.
 const EXPORT_INTERVALS_S: [u64; 3] = [10, 30, 60];
 
-/// The largest size tried in the search for a static pool without violations. It may exceed the target's
-/// `max`.
+/// The largest pool size tried in the search for a static pool in which no job waits longer than allowed. It
+/// may exceed the target's `max`.
 const MAX_STATIC_WORKERS: u32 = 10_000;
 
 /// Test a policy against a simulated system on virtual time
@@ -78,7 +78,7 @@ pub struct BacktestArgs {
     /// Maximum duration of the run, in virtual time
     #[arg(long = "max-time", alias = "at-most", value_name = "SPAN", default_value = "24h", value_parser = parse_duration)]
     at_most: Millis,
-    /// Timeout for each response from the plant
+    /// Timeout for each response from the simulated system
     #[arg(long = "timeout", alias = "time-out", value_name = "SPAN", default_value = "10s", value_parser = parse_duration)]
     time_out: Millis,
     #[command(flatten)]
@@ -188,7 +188,8 @@ struct BacktestOutcome {
 #[derive(Debug, Serialize)]
 struct IdlePolicy {
     policy: String,
-    /// The policy's last action or attempted action, or the reason that it did not fire.
+    /// An explanation of why the policy made no plan: what it last did or tried to do, or why it did not
+    /// fire.
     why: String,
 }
 

@@ -378,13 +378,14 @@ impl fmt::Display for CycleReport {
         let replicas = if figures.one_down { "one replica down" } else { "all replicas up" };
         writeln!(
             f,
-            "windows of {} ms, grace {} ms, settle {} ms, {replicas}, {} windows missed; from the last sample:",
+            "windows of {} ms, grace {} ms, settle {} ms, {replicas}, {} windows missed; latency from \
+                 a window's last sample:",
             figures.window_ms, figures.grace_ms, figures.settle_ms, figures.missed
         )?;
         let line = |name: &str, quantiles: &Quantiles| {
             let millis = |micros: u32| f64::from(micros) / 1e3;
             let (p50, p99) = (millis(quantiles.p50_us), millis(quantiles.p99_us));
-            format!("  to {name:<22} p50 {p50:>7.1} ms, p99 {p99:>7.1} ms, of {}", quantiles.count)
+            format!("  to {name:<22} p50 {p50:>7.1} ms, p99 {p99:>7.1} ms, over {} measurements", quantiles.count)
         };
         writeln!(f, "{}", line("the certificate", &figures.certified))?;
         writeln!(f, "{}", line("the logged plan", &figures.logged))?;

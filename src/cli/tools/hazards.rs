@@ -50,7 +50,7 @@ pub struct HazardsArgs {
     /// Also show hazards with confidence `possible`.
     #[arg(long)]
     all: bool,
-    /// Exit with 3 when a hazard is shown, or when input was skipped or not compared.
+    /// Exit with code 3 if a hazard is shown, or if some events or runs had to be left out of the analysis.
     #[arg(long)]
     check: bool,
 }

@@ -25,7 +25,8 @@ use quorate_types::Millis;
 const REQUEST_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
-/// The maximum number of requests in flight, which matches the concurrency of one engine's processes.
+/// The maximum number of requests in flight. It is about as many as the processes of one workflow engine send
+/// at once.
 const MAX_IN_FLIGHT: usize = 16;
 
 /// The number of consecutive unanswered requests after which the endpoint is considered down.

@@ -91,8 +91,8 @@ pub enum DraftRecoveryError {
     NobodyStays(Height),
 }
 
-/// Returns the state from which the next epoch starts. Returns `None` if no replica has closed the previous
-/// epoch, in which case its quorum ends it normally.
+/// Returns the state from which the next epoch starts after a loss of quorum. Returns `None` if no replica
+/// has closed the previous epoch, which then ends normally through consensus.
 pub(super) fn recovery(
     closed: &[ClosingEntry],
     before: &VerifiedRoot,

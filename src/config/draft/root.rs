@@ -61,7 +61,7 @@ impl Draft {
     }
 
     /// Returns the successor of the current root. Remaining replicas keep their indexes. A new replica takes
-    /// a vacated index, or else the next one.
+    /// the index of a removed replica if one is free, and is appended otherwise.
     ///
     /// # Errors
     /// Returns [`DraftError`] if the draft is incomplete or invalid.

@@ -45,7 +45,7 @@ pub(super) fn check_then(
         let after = match approvals.within {
             Millis::ZERO => String::new(),
             within => format!(
-                " after the time for approvals ({}), since agents refuse expired plans,",
+                " plus the time limit for approvals ({}), because agents refuse expired plans,",
                 format_duration(within)
             ),
         };
@@ -96,8 +96,8 @@ fn find_target(
     Ok((id.clone(), targets[index].kind.clone()))
 }
 
-/// Returns a placeholder for the targets of a template's instances. The genesis later checks each instance
-/// against its real target.
+/// Returns a placeholder target that stands for all targets of a policy template. Each instance is checked
+/// against its real target later, when the genesis is built.
 fn placeholder_target(change: ActionKind, then: &ThenText) -> (TargetId, TargetKind) {
     let kind = if then.add.is_some() || then.set.is_some() {
         TargetKind::Number { unit: String::new(), initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
@@ -136,7 +136,7 @@ fn check_change(
     let (Some((change, span)), None) = (stated.next(), stated.next()) else {
         let message = "an action needs exactly one of `add_slots`, `set_slots`, `scale = true` (for a pool), `add`, \
              `set` (for a number), `pause = true`, `resume = true` (for a switch), `retry = true` (for \
-             tasks), `choose` (for a choice) or `notify = true` (for a notice)";
+             tasks), `choose` (for a choice) or `notify = true` (for a notification target)";
         return Err(source.error(whole, message));
     };
     match then.undo_manual_pause.as_ref().filter(|undo| *undo.get_ref()) {
@@ -180,7 +180,7 @@ fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &Targe
         (ActionKind::Retry | ActionKind::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
             if matches!(then.on_stale, OnStale::Rollback) =>
         {
-            Some("a retry or a notice cannot be rolled back: on_stale must be \"hold\"".to_owned())
+            Some("a retry or a notification cannot be rolled back: on_stale must be \"hold\"".to_owned())
         }
         (
             ActionKind::AddSlots(_) | ActionKind::SetSlots(_),
@@ -201,7 +201,7 @@ fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &Targe
         (_, TargetKind::Switch { .. }) => Some(format!("{id} is a switch: use `pause` or `resume`")),
         (_, TargetKind::Tasks { .. }) => Some(format!("{id} is a set of tasks: use `retry`")),
         (_, TargetKind::Choice { .. }) => Some(format!("{id} is a choice: use `choose`")),
-        (_, TargetKind::Notice) => Some(format!("{id} is a notice: use `notify`")),
+        (_, TargetKind::Notice) => Some(format!("{id} is a notification target: use `notify`")),
         (_, TargetKind::Removed) => Some(format!("{id} was removed")),
     }
 }

@@ -49,8 +49,8 @@ fn controls_note(name: &str, action: &PolicyAction) -> Option<String> {
     }
 }
 
-/// Warns that a load that keeps growing counts as a worse outcome, which rolls back the slots that were added
-/// for it.
+/// Returns a warning if the policy would roll back the slots that it added when the load keeps growing,
+/// because a growing load counts as a worse outcome.
 fn rollback_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
     let adds = matches!(action.change, ActionKind::AddSlots(more) if more > 0);
     let is_load = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. })

@@ -17,9 +17,11 @@ const BAD_NAME: &str =
 const TAKEN_NAME: &str = "not added, because another target already has this `id`";
 const BAD_SIZE: &str =
     "not added, because its size conflicts with the `min`, `max` or `max_step` of its table";
-const BAD_TEMPLATE: &str = "not added, because a policy with `for_each` does not fit its name or limits; change the policy, or name the target in `except`";
+const BAD_TEMPLATE: &str = "not added, because a policy with `for_each` would be invalid with this target's name or limits; \
+     change the policy, or list the target in the policy's `except`";
 
-/// A discovered item, as its row would describe it.
+/// A resource that was discovered in an engine and may become a target, with the values that its row in the
+/// policy file would have.
 pub(super) struct TargetCandidate {
     pub(super) id: TargetId,
     pub(super) labels: TargetLabels,
@@ -32,7 +34,7 @@ pub(super) struct TargetCandidate {
 /// Checks discovered items against the parts of a policy file that a new row must be compatible with.
 pub(super) struct CandidateValidator<'a> {
     outline: &'a Genesis,
-    /// The table that gets the new rows.
+    /// The `[[target]]` table to which discovered targets are added as rows.
     table: TargetTableText,
     policies: Vec<Policy>,
     /// The targets that policies refer to by name. Checking against only these keeps the cost per item

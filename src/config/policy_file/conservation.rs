@@ -1,7 +1,7 @@
 //! Converts a `[[conservation]]` table into a policy without an action. The policy checks that a source's
 //! inflow minus its outflow matches the change in its stock.
 //!
-//! Invariant: all three series come from the one source that the table names.
+//! Invariant: the inflow, outflow and stock series all come from the one source that the table names.
 
 use super::{
     check_policy_name, check_series,
@@ -14,8 +14,8 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::Quantity;
 
-/// The maximum number of windows that a check may sum: one hour of 10 s windows. A genesis may have slightly
-/// more, because scaling for a replay rounds durations.
+/// The maximum number of windows that a conservation check in a policy file may sum: one hour of 10 s
+/// windows. A genesis allows more, because scaling it for a replay rounds durations.
 const MAX_SUMMED_WINDOWS: u64 = 360;
 
 impl ConservationText {

@@ -1,6 +1,6 @@
-//! Validates a policy's controls, and that they are allowed with its action. The action itself is validated
-//! elsewhere. Invariant: omitted controls get the most conservative default. In particular, a policy without
-//! `mode` is in shadow mode.
+//! Validates a policy's controls (settings such as its mode, step size and rate limits), and checks that they
+//! are allowed with its action. The action itself is validated elsewhere. Invariant: omitted controls get the
+//! most conservative default. In particular, a policy without `mode` is in shadow mode.
 
 use toml::Spanned;
 
@@ -12,7 +12,8 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::Millis;
 
-/// Validates the controls of a change to a target of this kind.
+/// Validates a policy's controls, such as its mode, step size and rate limits, for its action and its kind of
+/// target.
 pub(super) fn check_controls(
     then: &ThenText,
     change: ActionKind,
@@ -64,7 +65,7 @@ pub(super) fn check_controls(
     })
 }
 
-/// Rejects the controls that apply only to pools and numbers.
+/// Returns an error if `then` sets a key that applies only to pool and number targets.
 fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<(), ConfigError> {
     let indices = [
         ("max_step", then.max_step.as_ref().map(Spanned::span)),

@@ -104,8 +104,8 @@ pub(super) fn check_expression(
     })
 }
 
-/// Parses a formula over one input. Expressions must be conditions, so the result is the comparison of the
-/// formula with that input.
+/// Parses an arithmetic formula over one input. An [`Expression`] must be a condition, so the formula is
+/// stored as `formula == input`.
 pub(super) fn parse_formula(text: &str, input: &str) -> Option<Expression> {
     let mut steps = lower(text, &[input]).ok()?.steps;
     steps.extend([ExpressionStep::Input(0), ExpressionStep::Compare(Comparison::Equal)]);
@@ -190,7 +190,7 @@ fn lower(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionPars
         let parser = std::thread::Builder::new().stack_size(STACK_BYTES);
         let parser = parser.spawn_scoped(scope, || parse(text, known));
         let parser = parser.map_err(|error| {
-            ExpressionParseError::new(0, format!("cannot start a thread to parse it: {error}"))
+            ExpressionParseError::new(0, format!("cannot start a thread to parse the expression: {error}"))
         })?;
         parser.join().unwrap_or_else(|_| Err(ExpressionParseError::new(0, "the expression parser panicked")))
     })

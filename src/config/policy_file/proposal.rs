@@ -18,8 +18,8 @@ use crate::policy_text::text as quoted;
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::{Digest, TargetId};
 
-/// Limits for a new table of pools, for operators to review: from half of a pool's size to four times that
-/// size.
+/// The default limits in a new `[[target]]` table for pools: from half of a pool's size to four times that
+/// size. Operators should review them.
 const POOL: &str =
     r#"pool = { min = "(initial + 1) / 2", max = "max(1, 4 * initial)", max_step = "max(1, initial)" }"#;
 const SWITCH: &str = r#"switch = { initially = "running" }"#;
@@ -164,7 +164,8 @@ impl EngineListing {
                 _ if new.contains_key(&listed) => {
                     let needed = self.needed_label(&target.id, new[&listed].0);
                     if needed.is_some_and(|(key, _)| !target.labels.contains_key(key)) {
-                        keep("its metrics use another name; add that name to its `labels` (docs/fleets.md)");
+                        keep("the engine's metrics use another name for this target; add that name to the \
+                             target's `labels` (docs/fleets.md)");
                     }
                     proposal.unchanged += 1;
                 }
@@ -242,7 +243,7 @@ impl EngineListing {
     }
 }
 
-/// The table that gets the new rows.
+/// The `[[target]]` table to which newly discovered targets are added as rows.
 struct Destination {
     table: TargetTableText,
     position: InsertPosition,

@@ -345,7 +345,7 @@ fn retry_is_the_only_action_for_tasks() {
         ("\"tasks\", retry", "\"pool\", retry", "pool is a pool: use"),
         ("retry = true", "add_slots = 3", "tasks is a set of tasks: use `retry`"),
         ("retry = true", "pause = true", "tasks is a set of tasks: use `retry`"),
-        ("\"low\"", "\"low\", on_stale = \"rollback\"", "a retry or a notice cannot be rolled back"),
+        ("\"low\"", "\"low\", on_stale = \"rollback\"", "a retry or a notification cannot be rolled back"),
     ];
     for (part, instead, words) in rows {
         let error = PolicyFile::parse("bad.toml", &good.replace(part, instead)).expect_err(instead);
@@ -428,9 +428,9 @@ fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
         ("\"runs at once\"", "\"\"", "unit must have 1 to 64 bytes"),
         ("initial = 8", "initial = 17", "min <= initial <= max must hold"),
         ("notice = true", "notice = false", "omit it instead of setting it to false"),
-        ("notify = true", "notify = true, on_stale = \"rollback\"", "a notice cannot be rolled back"),
+        ("notify = true", "notify = true, on_stale = \"rollback\"", "a notification cannot be rolled back"),
         ("notify = true", "notify = true, max_step = 2", "`max_step` applies only to pools and numbers"),
-        ("notify = true", "retry = true", "people/on-call is a notice: use `notify`"),
+        ("notify = true", "retry = true", "people/on-call is a notification target: use `notify`"),
     ];
     for (part, instead, words) in rows {
         assert!(ACTIONS.contains(part), "{part:?} is not in the file");

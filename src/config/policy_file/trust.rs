@@ -1,8 +1,8 @@
-//! Validates the trust settings of a policy file: source owners, a policy's witnesses, and the approvals that
-//! its plans need.
+//! Validates the trust settings of a policy file: source owners, a policy's witnesses (other policies that
+//! must confirm its symptom), and the approvals that its plans need.
 //!
-//! A witness that is not independent is reported as a note elsewhere and is not an error. Invariant: a policy
-//! without `approvals` requires the minimum number for its risk level.
+//! A witness that does not read independent data is reported as a note elsewhere and is not an error.
+//! Invariant: a policy without `approvals` requires the minimum number for its risk level.
 
 use std::ops::Range;
 
@@ -38,8 +38,8 @@ pub(super) fn check_sources(
     Ok(sources)
 }
 
-/// Checks that each witness of a policy is an existing policy that can serve as a witness. `written` is the
-/// location of the `witness` key.
+/// Checks that each name in a policy's `witness` key is an existing policy that is allowed to confirm the
+/// symptom. `written` is the location of that key.
 pub(super) fn check_witnesses(
     policy: &Policy,
     written: &Range<usize>,
@@ -81,8 +81,8 @@ pub(super) fn check_approvals(then: &ThenText, source: ConfigText<'_>) -> Result
     let most = u32::try_from(MAX_OPERATORS).unwrap_or(u32::MAX);
     if !(fewest.max(1)..=most).contains(&needed) || within == Millis::ZERO {
         let message = format!(
-            "`needed` must be from {} to {most} at this risk, and `within` must be more than 0; for a \
-             low-risk policy that needs no approval, omit `approvals`",
+            "`needed` must be from {} to {most} at this risk level, and `within` must be more than 0; \
+                 for a low-risk policy that needs no approval, omit `approvals`",
             fewest.max(1)
         );
         return Err(source.error(written.span(), message));

@@ -49,20 +49,23 @@ pub use store::CommandRun;
 /// proposal.
 pub const MIN_REFERENCED_BATCH_BYTES: usize = 1024;
 
-/// How long an outline waits for a missing batch (BATCH-4). The batch comes directly from its submitter while
-/// the reference goes through the leader, so only scheduling or queueing delays can make the batch late.
+/// How long a proposal that references a missing batch waits for it (BATCH-4). The batch comes directly from
+/// its submitter while the reference goes through the leader, so only scheduling or queueing delays can make
+/// the batch late.
 const BATCH_TIMEOUT: Millis = Millis::new(20);
 
-/// The maximum number of queued messages per peer. This is several times the number that a primary sends
-/// within its watermarks.
+/// The maximum number of messages per peer that queue behind a proposal with a missing batch. This is several
+/// times the number that a PBFT primary sends within its watermarks.
 const MAX_QUEUED_MESSAGES: usize = 32;
 
-/// How long a submitter's commands are sent inline after its first missing batch (BATCH-5). It is short,
-/// because one miss may be an accident. The penalty doubles up to `LONGEST_PENALTY`.
+/// How long a submitter's commands are sent inline, instead of by reference, after one of its batches first
+/// fails to reach a peer (BATCH-5). It is short, because one miss may be an accident. The period doubles on
+/// each repeat, up to `LONGEST_PENALTY`.
 const FIRST_PENALTY: Millis = Millis::new(50);
 const LONGEST_PENALTY: Millis = Millis::from_secs(60);
 
-/// How long after a penalty expires the backoff resets to `FIRST_PENALTY`.
+/// How long a submitter must go without a missing batch, after its commands stop being sent inline, before
+/// the next such period starts at `FIRST_PENALTY` again.
 const PROBATION: Millis = Millis::from_secs(5);
 
 /// An action for the driver. Actions must be performed in order.
@@ -90,14 +93,15 @@ pub struct Batches {
 
 #[derive(Debug, Default)]
 struct PeerBatchState {
-    /// The peer's queued messages, each with its deadline (BATCH-4). A full message is stored as an outline
-    /// without runs.
+    /// The peer's queued messages, each with its deadline (BATCH-4). A full message is stored as an
+    /// [`Outline`] that references no batches.
     held: VecDeque<(Millis, Outline)>,
     /// The slot of the newest proposal sent to the peer.
     newest: Option<Slot>,
     /// The proposals that the peer may request in full, with the submitter of each referenced batch.
     outlined: BTreeMap<Slot, (Message, BTreeMap<Digest, ReplicaIndex>)>,
-    /// The penalty for each submitter (BATCH-5).
+    /// For each submitter whose batch this peer missed, the period during which its commands are sent inline
+    /// (BATCH-5).
     penalties: BTreeMap<ReplicaIndex, Penalty>,
 }
 
@@ -134,8 +138,8 @@ impl Batches {
         }
     }
 
-    /// Returns the outline to send to a peer instead of `message`, or `None` if the message must be sent in
-    /// full (rule BATCH-2).
+    /// Returns an outline of `message` (a proposal that references batches by digest) to send to a peer
+    /// instead. Returns `None` if the message must be sent in full (rule BATCH-2).
     pub fn outline(&mut self, now: Millis, to: ReplicaIndex, message: &Message) -> Option<BatchMessage> {
         let block = proposed_block(message)?;
         let (slot, peer) = (slot_of(block), self.peers.entry(to).or_default());
@@ -179,7 +183,8 @@ impl Batches {
         self.drain_queues(None);
     }
 
-    /// Handles an outline or a missing-batch request from a peer.
+    /// Handles a peer's outline (a proposal that references batches by digest), or its request for a full
+    /// proposal.
     pub fn handle(&mut self, now: Millis, from: ReplicaIndex, message: BatchMessage) {
         match message {
             BatchMessage::Outline(outline) if proposed_block(&outline.message).is_some() => {
@@ -210,14 +215,14 @@ impl Batches {
         self.peers.values_mut().for_each(|peer| peer.outlined.retain(|slot, _| is_recent(slot)));
     }
 
-    /// Returns when to call [`Self::handle_timer`], or `None` if no outline is waiting.
+    /// Returns when to call [`Self::handle_timer`], or `None` if no proposal is waiting for a missing batch.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Millis> {
         self.peers.values().filter_map(|peer| peer.held.front()).map(|(deadline, _)| *deadline).min()
     }
 
-    /// Drops the outlines that have timed out. Pass in all received messages first, because they may contain
-    /// the missing batches.
+    /// Drops the proposals that have waited too long for a missing batch. Pass in all received messages
+    /// first, because they may contain the missing batches.
     pub fn handle_timer(&mut self, now: Millis) {
         self.drain_queues(Some(now));
     }
@@ -232,8 +237,8 @@ impl Batches {
         self.drain_queues(None);
     }
 
-    /// Delivers queued messages whose batches are available, and drops outlines that cannot wait any longer
-    /// (rules BATCH-3 and BATCH-4).
+    /// Delivers queued messages whose batches are available, and drops proposals that cannot wait any longer
+    /// for a missing batch (rules BATCH-3 and BATCH-4).
     fn drain_queues(&mut self, timer: Option<Millis>) {
         for (from, PeerBatchState { held, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = held.pop_front() {

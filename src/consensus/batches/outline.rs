@@ -37,7 +37,7 @@ pub enum BatchMessage {
 /// A proposal in which runs of commands are replaced by references to batches.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Outline {
-    /// The proposal. Its block contains only the commands that no run covers.
+    /// The proposal. Its block contains only the commands that are not referenced in `runs`.
     pub message: Message,
     /// The referenced runs of commands, in block order.
     #[borsh(deserialize_with = "read_command_bounded_list")]
@@ -60,7 +60,8 @@ impl Outline {
         self.runs.iter().map(|run| run.batch).filter(|batch| store.get(batch).is_none())
     }
 
-    /// Reassembles the full proposal. Returns `None` if a run is out of order or out of bounds.
+    /// Reassembles the full proposal. Returns `None` if a reference to a batch is out of order or out of
+    /// bounds.
     pub(super) fn reassemble(self, store: &BatchStore) -> Option<Message> {
         if self.runs.is_empty() {
             return Some(self.message);

@@ -16,8 +16,8 @@ use crate::{
 };
 use quorate_types::{Digest, Millis, ReplicaIndex};
 
-/// The number of bytes between anchors. A shorter run from the middle of a batch may be missed, in which case
-/// it is sent inline.
+/// The number of bytes between anchors, the few commands of a batch that are indexed. A shorter sequence of
+/// commands from the middle of a batch may not be found, and is then sent inline.
 const ANCHOR_BYTES: usize = 32 * 1024;
 
 /// How long a batch is kept if no committed block removes it, for example because it arrived after the
@@ -64,7 +64,8 @@ struct SubmitterUsage {
 pub(super) struct BatchStore {
     min_batch_bytes: usize,
     batches: BTreeMap<Digest, StoredBatch>,
-    /// Maps an anchor command's digest to the first batch that contained it and its index in that batch.
+    /// Maps the digest of each indexed command (an anchor) to the first batch that contained the command, and
+    /// its position in that batch.
     anchors: BTreeMap<Digest, (Digest, usize)>,
     accounts: BTreeMap<ReplicaIndex, SubmitterUsage>,
 }

@@ -216,8 +216,8 @@ pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
     (end == bytes.len()).then(|| CommandPage::commands(bytes, indices))?.ok()
 }
 
-/// Copies commands out of any page of which they use less than half. Otherwise a peer could keep a whole page
-/// alive with a one-byte command.
+/// Copies commands out of any shared buffer (page) of which they use less than half. Otherwise a peer could
+/// keep a whole page allocated with a one-byte command.
 pub(crate) fn compact(commands: &mut [Command]) {
     let follows = |one: &Command, next: &Command| match (&one.0, &next.0) {
         (CommandStorage::InPage(page, row), CommandStorage::InPage(same, later)) => {
@@ -240,7 +240,7 @@ pub(crate) fn compact(commands: &mut [Command]) {
     }
 }
 
-/// Returns the memory that these commands keep alive, counting each page in full.
+/// Returns the memory that these commands keep allocated, counting each shared buffer in full.
 pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usize {
     let mut pages = BTreeSet::new();
     let held = |command: &Command| match &command.0 {
@@ -251,7 +251,7 @@ pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usi
     commands.map(held).sum()
 }
 
-/// Returns the memory used by a page with `bytes` bytes of data and `commands` commands.
+/// Returns the memory used by a shared buffer that holds `commands` commands in `bytes` bytes of data.
 pub const fn weight(bytes: usize, commands: usize) -> usize {
     bytes + commands * size_of::<CommandPageEntry>()
 }

@@ -71,8 +71,8 @@ impl BlockTree {
         self.recent.iter().rev().find(|committed| committed.block.id() == id)
     }
 
-    /// Returns the lowest committed height in memory, or the height above the tip if no committed block is in
-    /// memory.
+    /// Returns the height of the lowest committed block in memory. If there is none, returns the committed
+    /// height plus one.
     pub(crate) fn lowest_in_memory(&self) -> Height {
         self.recent.front().map_or_else(|| self.committed_height.next(), |committed| committed.block.height())
     }

@@ -9,8 +9,8 @@ use super::checkpoint::CheckpointCertificate;
 use crate::chain::tree::CommittedBlock;
 use quorate_types::{Committee, ReplicaIndex};
 
-/// The conditions for ending an epoch: its last block, and the replicas of which enough must certify the
-/// state after that block.
+/// The conditions for ending an epoch: its last block, and the replicas that stay in the next committee.
+/// Enough of those replicas must certify the state after that block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
     /// The last block of the epoch.

@@ -43,8 +43,8 @@ impl SnapshotId {
         Self { root: origin.root, chunks: origin.chunks, bytes: origin.bytes }
     }
 
-    /// Returns the origin of the next epoch, given that this is the state at `height`, the last height of the
-    /// current epoch.
+    /// Returns the starting point of the next epoch. `self` must identify the state at `height`, the last
+    /// height of the current epoch.
     #[must_use]
     pub const fn ends_at(self, height: Height) -> EpochOrigin {
         EpochOrigin { height, leap: 0, root: self.root, chunks: self.chunks, bytes: self.bytes }

@@ -56,15 +56,16 @@ struct PendingCheckpoint {
     view: View,
     qc: QuorumCertificate,
     state: Option<SnapshotId>,
-    /// At the end of an epoch, the replicas of which enough must sign the certificate.
+    /// Set for the final checkpoint of an epoch: the replicas that stay in the next committee. Enough of them
+    /// must sign the certificate.
     continuing_members: Option<ContinuingMembers>,
 }
 
 /// The result of comparing a checkpoint certificate with the local state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CheckpointOutcome {
-    /// The states match. The flag is set if the application must still install this checkpoint, because an
-    /// earlier one diverged.
+    /// The certified state matches the local state. The `bool` is `true` if the application must still
+    /// install this checkpoint, because its state diverged at an earlier one.
     Stable(Verified<StableCheckpoint>, bool),
     /// The states differ. The second field is the local state.
     Diverged(Verified<StableCheckpoint>, SnapshotId),
@@ -139,8 +140,8 @@ impl CheckpointTracker {
         }
     }
 
-    /// Returns whether a certificate has the signers required at its height. This only restricts the final
-    /// checkpoint of an epoch.
+    /// Returns whether enough members of the next committee have signed the certificate of an epoch's final
+    /// checkpoint. Returns `true` for any other checkpoint.
     fn has_required_signers(&self, certificate: &CheckpointCertificate) -> bool {
         let due = self.due.get(&certificate.checkpoint.height);
         due.and_then(|due| due.continuing_members.as_ref()).is_none_or(|heirs| heirs.have_signed(certificate))
@@ -278,7 +279,8 @@ impl CheckpointTracker {
         height < stable || height == stable && stable > Height::ZERO && !self.stable_voters.insert(from)
     }
 
-    /// Compares the lowest certificate for which the local state is known with that state.
+    /// Compares the certified state with the local state, at the lowest checkpoint height for which both are
+    /// known.
     pub(crate) fn settle(&mut self) -> Option<CheckpointOutcome> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
             let due = self.due.get(height).filter(|_| self.has_required_signers(certificate.get()))?;

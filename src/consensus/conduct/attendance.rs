@@ -26,8 +26,8 @@ struct MissedVotes {
     /// When the peer also missed a later slot. A single miss proves nothing, because a replica that receives
     /// a decision before the proposal does not vote on it.
     second_at: Option<Millis>,
-    /// Whether this replica has since abandoned a view and the peer has not. Without a quorum, there is no
-    /// later slot to miss.
+    /// Whether this replica has abandoned a view since the first missed vote, and the peer has not. This
+    /// counts like a second missed vote, because without a quorum there is no later slot to miss.
     has_view_failed: bool,
 }
 

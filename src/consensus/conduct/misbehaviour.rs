@@ -30,9 +30,9 @@ use quorate_types::{
     StatementKind, View, statement_bytes,
 };
 
-/// How many views before the current one statements are kept for. In PBFT, also how many heights on either
-/// side of the newest decided height. Conflicting statements arrive with the certificates of the next views,
-/// within a few round trips.
+/// The number of past views for which signed statements are kept. In PBFT, it is also the number of heights
+/// kept on either side of the newest decided height. Conflicting statements arrive with the certificates of
+/// the next views, within a few round trips.
 const RETAINED_SLOTS: u64 = 8;
 
 /// The maximum number of offences reported per replica and kind. The first report already proves the

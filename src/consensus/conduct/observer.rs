@@ -12,12 +12,12 @@ use quorate_types::{
     CommitteeSize, ConductCounter, ConductCounts, Millis, ReplicaIndex, StatementKind, View,
 };
 
-/// The maximum number of local votes for which the peers' matching votes are awaited at once. Under load this
-/// is a sample, which is the same for all peers.
+/// The maximum number of this replica's votes for which it waits for the peers' matching votes at the same
+/// time. Under load only a sample of the votes is timed, and the sample is the same for all peers.
 const MAX_ROUNDS: usize = 32;
 
-/// How many of each peer's newest votes are remembered, since they may arrive before the local vote. This
-/// covers both phases of one PBFT window.
+/// How many of each peer's newest votes are remembered, since they may arrive before the local vote. This is
+/// enough for the prepare and commit votes of all blocks that PBFT can have in flight.
 const REMEMBERED_VOTES: usize = 8;
 
 /// The phase and slot that a vote is cast for.

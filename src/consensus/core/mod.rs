@@ -72,8 +72,8 @@ impl Core {
         })
     }
 
-    /// Makes PBFT send suspicions before view changes (rule PBFT-V7). Call it after each start, at all
-    /// replicas of an epoch or at none.
+    /// Makes PBFT send a suspicion (a non-binding request for a later view) before it starts a view change
+    /// (rule PBFT-V7). Call it after each start, either at all replicas of an epoch or at none.
     pub fn enable_suspicions(&mut self) {
         if let ProtocolMachine::Pbft(machine) = &mut self.0 {
             machine.enable_suspicions();

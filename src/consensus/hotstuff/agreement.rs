@@ -55,8 +55,9 @@ impl HotStuff {
 }
 
 impl Machine<HotStuff> {
-    /// Returns whether the certificates show unfinished work. The leader sees the same certificates, so it is
-    /// active too (rule HS-I1).
+    /// Returns whether the known certificates show unfinished work: the current view was entered after a
+    /// timeout, or a block still needs to be committed. The leader sees the same certificates, so it does not
+    /// go idle either (rule HS-I1).
     fn certificates_show_pending_work(&self) -> bool {
         // A replica that has the previous view's QC has nothing to wait for, even if it also has that view's
         // TC.
@@ -67,7 +68,8 @@ impl Machine<HotStuff> {
 
 #[cfg(test)]
 impl Machine<HotStuff> {
-    /// Returns whether `leader` is marked as silent (rule HS-P5).
+    /// Returns whether `leader` is marked as silent, because no proposal from it arrived in time during its
+    /// last turn (rule HS-P5).
     pub(crate) fn is_leader_silent(&self, leader: ReplicaIndex) -> bool {
         self.protocol.pacemaker.is_silent(leader)
     }

@@ -12,24 +12,25 @@ use crate::{
 };
 use quorate_types::{CommitteeSize, Millis, ReplicaIndex, View};
 
-/// The divisor that shortens a silent leader's timeout. The result still lets a recovered leader deliver a
-/// proposal.
+/// The divisor that shortens the view timeout for a silent leader, one that missed its last turn. The result
+/// still lets a recovered leader deliver a proposal.
 const SILENT_LEADER_TIMEOUT_DIVISOR: u64 = 8;
 
-/// The number of turns between full timeouts for a silent leader, which let a high-latency leader recover
-/// (rule HS-P5). The interval doubles after each full timeout that the leader misses.
+/// The number of turns between full timeouts for a leader whose timeout is shortened because it missed a
+/// turn. Full timeouts let a high-latency leader recover (rule HS-P5). The interval doubles after each full
+/// timeout that the leader misses.
 const TURNS_PER_FULL_TIMEOUT: u64 = 8;
 
-/// The timeout for a silent leader that sends no messages at all. It is presumed down, so replicas do not
-/// wait for it.
+/// The view timeout for a leader that missed its last turn and sends no messages at all. It is presumed down,
+/// so replicas do not wait for it.
 const ABSENT_LEADER_TIMER: Millis = Millis::ZERO;
 
-/// The number of views without a commit after which turns are no longer shortened. More than f leaders are
-/// failing by then, and short turns would only pile up uncommitted blocks.
+/// The number of views without a commit after which unresponsive leaders no longer get a shortened timeout.
+/// More than f leaders are failing by then, and short timeouts would only pile up uncommitted blocks.
 const MAX_VIEWS_WITH_SHORT_TURNS: u64 = 256;
 
-/// How many times the interval between a silent leader's full timeouts can double. At the limit, a dead
-/// leader costs less than 1% of the time.
+/// How many times the interval between the full timeouts of an unresponsive leader can double. At the limit,
+/// waiting for a dead leader takes less than 1% of the time.
 const MAX_INTERVAL_DOUBLINGS: u32 = 9;
 
 /// The view timeout as a multiple of the slowest recent view. The margin is wide because view durations vary
@@ -48,7 +49,8 @@ pub(super) struct Pacemaker {
     /// The number of consecutive successful views that a commit needs.
     pipeline: u64,
     view: View,
-    /// The TC with the highest view. It is the entry certificate of the current view, unless a QC is.
+    /// The timeout certificate with the highest view. The current view was entered with it, unless that view
+    /// was entered with a QC.
     high_tc: Option<Verified<TimeoutCertificate>>,
     last_commit_view: View,
     deadline: Option<Millis>,
@@ -62,18 +64,19 @@ pub(super) struct Pacemaker {
     timeouts: BTreeMap<ReplicaIndex, Verified<Timeout>>,
     /// The leaders that missed their last turn.
     silent: BTreeMap<ReplicaIndex, SilentLeader>,
-    /// Whether the current leader was absent when the timer started.
+    /// Whether the current leader is skipped, because it was presumed down when the view timer started.
     skips_leader: bool,
 }
 
-/// The record of a silent leader's missed turns.
+/// The record of a leader that has missed its turns to propose.
 #[derive(Clone, Copy, Debug, Default)]
 struct SilentLeader {
     /// The longest timeout that the leader has missed.
     longest_missed: Millis,
     /// The number of full timeouts that the leader has missed since it became silent.
     missed_full_timeouts: u32,
-    /// When the last message from the leader arrived or, if none has, when its first short turn started.
+    /// When the last message from the leader arrived. If none has arrived, when its first turn with a
+    /// shortened timeout started.
     last_seen: Option<Millis>,
 }
 
@@ -157,7 +160,8 @@ impl Pacemaker {
         self.silent.entry(peer).and_modify(|silence| silence.last_seen = Some(now));
     }
 
-    /// Returns whether the current view is expected to fail because its leader is silent.
+    /// Returns whether the current view is expected to fail, because its leader missed its last turn to
+    /// propose.
     pub(super) fn is_short_turn(&self) -> bool {
         self.silent_leader_record().is_some()
     }
@@ -232,8 +236,9 @@ impl Pacemaker {
         }
     }
 
-    /// Returns the current leader's record if its turn is to be shortened: it is silent, and has already
-    /// missed a timeout at least as long as this view's.
+    /// Returns the current leader's record of missed turns if its timeout is to be shortened. That is the
+    /// case if the leader has already missed a timeout at least as long as this view's, and a block was
+    /// committed in the last [`MAX_VIEWS_WITH_SHORT_TURNS`] views.
     fn silent_leader_record(&self) -> Option<SilentLeader> {
         let silence = self.silent.get(&self.leader(self.view)).copied();
         let has_hope =
@@ -241,20 +246,21 @@ impl Pacemaker {
         silence.filter(|silence| has_hope && self.timeout_with_backoff() <= silence.longest_missed)
     }
 
-    /// Returns whether the current view gets a full timeout although its leader is silent.
+    /// Returns whether the current view gets a full timeout although its leader missed its last turn.
     ///
-    /// The view number decides, so that all replicas wait in the same view, even those that have counted one
-    /// more missed turn. Each rotation has few such views, so it does not wait for every dead leader.
+    /// The view number selects these views, so that all replicas wait in the same view, even those that have
+    /// counted one more missed turn. They are spread over the leader rotations, so that no rotation waits for
+    /// every dead leader.
     fn gets_full_timeout(&self, silence: SilentLeader) -> bool {
         let (view, replicas) = (self.view.number(), self.size.replicas() as u64);
         let turns = TURNS_PER_FULL_TIMEOUT << silence.missed_full_timeouts.min(MAX_INTERVAL_DOUBLINGS);
         !self.skips_leader && (view / replicas + view % replicas).is_multiple_of(turns)
     }
 
-    /// Returns the timeout after exponential backoff, up to the cap.
+    /// Returns the view timeout after exponential backoff, up to its maximum.
     ///
-    /// It grows by 50% for each view since the last commit, beyond the views that dead leaders explain. Each
-    /// of f dead leaders can cause at most one pipeline of views to fail.
+    /// It grows by 50% for each view since the last commit, not counting the views that f dead leaders can
+    /// cause to fail. Each dead leader can cause at most `pipeline` views to fail.
     fn timeout_with_backoff(&self) -> Millis {
         let explained = self.pipeline * (self.size.faults() as u64 + 1);
         let usual = self.last_commit_view.number().saturating_add(explained);
@@ -278,8 +284,8 @@ impl Pacemaker {
         self.silent.contains_key(&leader)
     }
 
-    /// Clears a leader's silent mark. Call it when the leader's proposal for the current view arrives, or the
-    /// QC that ends that view.
+    /// Stops treating a leader as silent, so that it gets full timeouts again. Call it when the leader's
+    /// proposal for the current view arrives, or the QC that ends that view.
     pub(super) fn mark_responsive(&mut self, leader: ReplicaIndex) {
         self.silent.remove(&leader);
     }
@@ -353,7 +359,7 @@ mod tests {
         assert_eq!(pacemaker.duration(), Millis::from_secs(1));
     }
 
-    /// Tests the short timeout for silent leaders (rule HS-P5).
+    /// Tests the shortened timeout for leaders that missed their last turn (rule HS-P5).
     #[test]
     fn a_leader_that_missed_its_turn_gets_a_short_timeout_until_it_responds() {
         let mut pacemaker = pacemaker();
@@ -385,8 +391,8 @@ mod tests {
         );
     }
 
-    /// Tests rule HS-P5. Two round trips of a high-latency leader take more than an eighth of the timeout, so
-    /// it can never succeed in a short turn.
+    /// Tests rule HS-P5. Two round trips to a high-latency leader take longer than the shortened timeout, an
+    /// eighth of the full one, so that leader can succeed only with a full timeout.
     #[test]
     fn a_silent_leader_gets_a_full_timeout_soon_and_then_at_growing_intervals() {
         for replicas in [4, 7, 10] {

@@ -28,8 +28,8 @@ use quorate_types::View;
 impl Machine<HotStuff> {
     /// Returns whether a block still needs to be committed.
     ///
-    /// This is the case if the candidate has commands, or if an uncommitted block on the highest QC's chain
-    /// has commands or was proposed after a timeout certificate.
+    /// This is the case if the current view's proposal has commands, or if an uncommitted block on the
+    /// highest QC's chain has commands or was proposed after a timeout certificate.
     pub(super) fn chain_needs_a_commit(&self) -> bool {
         let proposed =
             self.protocol.candidate.as_ref().is_some_and(|candidate| !candidate.block.payload().is_empty());

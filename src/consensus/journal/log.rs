@@ -18,8 +18,8 @@ use quorate_disk::{ALIGNMENT, Disk, DiskError, Salt};
 /// The name of the empty marker file that shows that the journal has held durable records (JOURNAL-10).
 pub const JOURNAL_MARKER_FILE: &str = "begun";
 
-/// The minimum payload size for the fast hash. For smaller payloads the saving is negligible compared with
-/// the flush.
+/// The minimum payload size at which a record's checksum uses the fast hash (XXH3) instead of SHA-256 alone.
+/// For smaller payloads the saving is negligible compared with a disk flush.
 const MIN_FAST_HASH_BYTES: u32 = 16 * 1024;
 
 /// The settings for opening a journal.
@@ -87,7 +87,7 @@ pub struct Journal<D> {
     failed: Option<DiskError>,
     /// The reusable buffer in which records are assembled.
     buffer: Vec<u8>,
-    /// The minimum payload size for which the fast hash is used.
+    /// The minimum payload size for which the record checksum uses the fast hash (XXH3).
     fast_hash_threshold: u32,
 }
 
@@ -155,8 +155,8 @@ impl<D: Disk> Journal<D> {
         Ok((journal, recovery))
     }
 
-    /// Enables the fast hash for large entries from now on. Releases that only support format 1 cannot read
-    /// such entries.
+    /// Enables the fast hash (XXH3) in the checksums of large entries from now on. Releases that only support
+    /// format 1 cannot read such entries.
     pub const fn use_checksums(&mut self) {
         self.fast_hash_threshold = MIN_FAST_HASH_BYTES;
     }

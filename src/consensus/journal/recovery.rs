@@ -67,9 +67,10 @@ pub enum JournalOpenError {
     },
     /// Durable records have been lost, so this replica's key must not sign again.
     #[error(
-        "{file} is damaged at byte {offset}: {damage}. Votes may be missing, so this replica must not sign \
-         with its key again: keep the directory as it is, and restore it only from a copy made after this replica \
-         stopped. Without one it needs a new key (docs/recovery.md)"
+        "{file} is damaged at byte {offset}: {damage}. Votes may be missing, so this replica must not \
+             sign with its key again: keep the directory as it is, and restore it only from a copy made \
+             after this replica stopped. Without such a copy, the replica needs a new key \
+             (docs/recovery.md)"
     )]
     Damaged {
         /// The name of the segment file.
@@ -82,8 +83,8 @@ pub enum JournalOpenError {
     /// The directory has held records but now has none, so this replica's key must not sign again.
     #[error(
         "the directory was used before, but contains no records. Votes may be missing, so this replica \
-         must not sign with its key again: restore the directory only from a copy made after this \
-         replica stopped. Without one it needs a new key (docs/recovery.md)"
+             must not sign with its key again: restore the directory only from a copy made after this \
+             replica stopped. Without such a copy, the replica needs a new key (docs/recovery.md)"
     )]
     Lost,
 }

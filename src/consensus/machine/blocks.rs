@@ -76,8 +76,8 @@ where
         }
     }
 
-    /// Records whether a peer's fetch response was useful, given the result of verifying it, and returns that
-    /// result.
+    /// Records whether a peer's fetch response was invalid, delivered new blocks, or delivered none. `chain`
+    /// is the result of verifying the response, and is returned unchanged.
     pub(crate) fn record_fetch_outcome(
         &mut self,
         from: ReplicaIndex,

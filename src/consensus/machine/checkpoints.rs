@@ -42,7 +42,7 @@ where
     /// Closes the epoch with `state` as the application's final state (rule CONS-E4).
     ///
     /// The result may be sent only after all outputs so far are durable. Returns `None` if the journal was
-    /// lost earlier, because the replica then has no record of what it signed.
+    /// lost earlier, because the replica then has no record of its earlier signatures.
     pub(crate) fn close(&mut self, state: SnapshotId) -> Option<ClosingStatement> {
         if self.lost_journal_view.is_some_and(|view| view != CLOSED) {
             return None;

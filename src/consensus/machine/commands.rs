@@ -80,8 +80,8 @@ where
         }
     }
 
-    /// Records a peer's claim that these commands are committed. A command is dropped after f + 1 such claims
-    /// (rule CONS-D1).
+    /// Records that peer `by` reports these commands as committed. A pending command is dropped once f + 1
+    /// peers have reported it (rule CONS-D1).
     pub(super) fn handle_commit_notice(&mut self, by: ReplicaIndex, digests: Vec<Digest>) {
         let one_honest = self.committee.size().one_honest();
         digests.into_iter().for_each(|digest| self.pending.record_commit_report(digest, by, one_honest));

@@ -109,8 +109,8 @@ pub enum Input {
     Submit(Command),
     /// Submits a command for ordering, and counts it against the given quota of this replica's pending queue.
     SubmitFor(CommandClass, Command),
-    /// Queues a command against the given quota when more may follow. The replica acts on all queued commands
-    /// at the next input of another kind.
+    /// Queues a command against the given quota without acting on it yet, so that commands can be batched.
+    /// The replica acts on all queued commands at the next input of another kind.
     Queue(CommandClass, Command),
     /// Queues several of this replica's own commands, like [`Self::Queue`]. If the queue fills up, the
     /// commands before that point are still accepted.
@@ -296,7 +296,7 @@ pub enum InputRejection {
     #[error("a replica signed two different checkpoints for the same height")]
     SecondCheckpoint,
     /// A message is for a later view, and lacks the certificates that would advance the replica to it.
-    #[error("the message is for a later view but has no certificate that leads to that view")]
+    #[error("the message is for a later view but has no certificate that proves that view has started")]
     ViewAhead,
     /// A response does not match an outstanding request.
     #[error("the response does not match an outstanding request")]

@@ -94,8 +94,8 @@ pub(crate) trait Agreement {
     /// that may have missed them.
     fn own_statements(&self) -> Vec<Message>;
 
-    /// Returns the status message to send before notifying a peer that its pending commands are committed.
-    /// Without it, the peer might go idle while it is still behind.
+    /// Returns a message with this replica's progress. It is sent to a peer just before the peer is notified
+    /// that its pending commands are committed. Otherwise the peer might go idle while it is still behind.
     fn position(&self) -> Option<Message>;
 
     /// Returns the current view.

@@ -5,17 +5,17 @@
 
 use crate::limits::{MAX_BLOCK_BYTES, MIN_BLOCK_SIZE_LIMIT};
 
-/// The size up to which the limit regrows without a cooldown. Views also fail for reasons other than block
-/// size, and faulty leaders can cause failures at will. Those failures must not delay commands below this
-/// size.
+/// The size up to which the block size limit regrows without a cooldown after views fail. Views also fail for
+/// reasons other than block size, and faulty leaders can cause failures at will. Those failures must not
+/// delay commands below this size.
 const NO_COOLDOWN_BYTES: usize = MAX_BLOCK_BYTES / 4;
 
-/// The number of commits before a size that failed is first retried. This is only about a second, because the
-/// size may not have caused the failure.
+/// The number of commits before a leader first retries a block size at which views failed. This is only about
+/// a second, because the size may not have caused the failure.
 const INITIAL_COOLDOWN_COMMITS: u32 = 64;
 
-/// The maximum cooldown, in commits. This is a minute or more, so the views lost to each retry are
-/// comparatively few.
+/// The maximum number of commits before a leader retries a block size at which views failed. This is a minute
+/// or more, so the views lost to each retry are comparatively few.
 const MAX_COOLDOWN_COMMITS: u32 = 1 << 10;
 
 #[derive(Clone, Debug)]
@@ -23,11 +23,11 @@ pub(crate) struct BlockSizeLimit {
     bytes: usize,
     /// Whether views have failed since the last commit.
     is_failing: bool,
-    /// The size at which views started to fail. The limit stays below it for the remaining commits of the
-    /// cooldown.
+    /// The block size at which views started to fail. The block size limit stays below it for another
+    /// `cooldown_left` commits.
     failed_bytes: usize,
     cooldown_left: u32,
-    /// The cooldown, in commits, for the next size that fails.
+    /// The number of commits to wait before retrying the next block size at which views fail.
     next_cooldown: u32,
 }
 
@@ -49,15 +49,15 @@ impl BlockSizeLimit {
     }
 
     /// Returns the average bytes per block that an honest leader is guaranteed to give a submitter with a
-    /// backlog. `commits` is the number of commits since views last failed. It is needed because the leader's
-    /// limit may have shrunk further than this replica's.
+    /// backlog. `commits` is the number of commits since views last failed. That number is needed because the
+    /// leader's block size limit may have shrunk further than this replica's.
     pub(crate) fn fair_share(&self, submitters: usize, commits: Option<u64>) -> u64 {
         let regrown =
             commits.map_or(u64::MAX, |it| it.saturating_add(1).saturating_mul(MIN_BLOCK_SIZE_LIMIT as u64));
         regrown.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64) / (2 * submitters) as u64
     }
 
-    /// Halves the limit after a view with the longest timeout ended without a certificate.
+    /// Halves the block size limit after a view with the longest timeout ended without a certificate.
     pub(crate) fn view_failed(&mut self) {
         if !self.is_failing {
             (self.is_failing, self.failed_bytes, self.cooldown_left) =
@@ -67,7 +67,8 @@ impl BlockSizeLimit {
         self.bytes = (self.bytes / 2).max(MIN_BLOCK_SIZE_LIMIT);
     }
 
-    /// Raises the limit after a commit, unless a cooldown prevents it.
+    /// Raises the block size limit after a commit. During the cooldown after a view failure, the limit stays
+    /// below the size that failed.
     pub(crate) fn committed(&mut self) {
         self.is_failing = false;
         self.cooldown_left = self.cooldown_left.saturating_sub(1);

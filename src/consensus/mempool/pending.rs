@@ -26,12 +26,12 @@ use crate::{
 };
 use quorate_types::{Digest, ReplicaIndex};
 
-/// The minimum size that a command is charged in fair scheduling. However small it is, it uses one of the
-/// block's command slots.
+/// The minimum size charged for a command when a block is divided fairly among submitters. A block holds a
+/// limited number of commands, so even a tiny command uses up part of it.
 const MIN_CHARGED_BYTES: usize = MAX_BLOCK_BYTES / MAX_BLOCK_COMMANDS;
 
-/// The number of committed bytes after which pending commands are copied out of batches that are mostly
-/// committed.
+/// The number of bytes of committed commands that triggers a compaction. Compaction copies pending commands
+/// out of mostly committed batches, so that those batches can be freed.
 const MAX_RELEASED_BYTES: usize = MAX_PENDING_BYTES / 4;
 
 /// The quota class of a command at the replica that submits it, as chosen by the application. Peers treat
@@ -87,7 +87,7 @@ struct QuotaUsage {
 
 #[derive(Clone, Debug, Default)]
 struct SubmitterQueue {
-    /// The pending commands, in ticket order.
+    /// The pending commands, in order of arrival.
     entries: VecDeque<PendingCommand>,
     /// The quota usage of each [`CommandClass`].
     usage: [QuotaUsage; 3],
@@ -115,7 +115,8 @@ pub(crate) struct Mempool {
     turn: usize,
     /// The submitter that is served first in the next gossip message.
     gossip_turn: usize,
-    /// The tickets of recently seen commands. A command that has a ticket but is in no queue is committed.
+    /// The arrival sequence numbers (tickets) of recently seen commands. A command that has a ticket but is
+    /// in no queue is committed.
     recent: RecentCommands,
     /// For each pending command, the peers that have reported it as committed.
     commit_reports: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
@@ -144,7 +145,8 @@ impl Mempool {
         self.queues.values().map(|queue| queue.entries.len()).sum()
     }
 
-    /// Returns the weight of the waiting commands, and the memory that they keep alive.
+    /// Returns two sizes in bytes: that of the pending commands including their overhead, and that of the
+    /// shared buffers that they keep alive.
     pub(crate) fn memory(&self) -> (usize, usize) {
         let entries = || self.queues.values().flat_map(|queue| &queue.entries);
         (
@@ -170,13 +172,13 @@ impl Mempool {
             .filter_map(|(submitter, queue)| Some((*submitter, queue.entries.front()?.command.digest())))
     }
 
-    /// Returns each submitter's newest waiting command.
+    /// Returns the arrival sequence number of each submitter's newest pending command.
     pub(crate) fn newest_of_each(&self) -> impl Iterator<Item = (ReplicaIndex, Ticket)> {
         self.queues.iter().filter_map(|(submitter, queue)| Some((*submitter, queue.entries.back()?.ticket)))
     }
 
-    /// Returns the total size of a submitter's pending commands up to ticket `through`, as charged in fair
-    /// scheduling.
+    /// Returns the total size of a submitter's pending commands up to arrival sequence number `through`. Each
+    /// command counts as at least [`MIN_CHARGED_BYTES`].
     pub(crate) fn weight_through(&self, submitter: ReplicaIndex, through: Ticket) -> u64 {
         let entries = self.queues.get(&submitter).into_iter().flat_map(|queue| &queue.entries);
         entries

@@ -18,7 +18,8 @@ pub(crate) struct RecentCommands {
     young: DigestMap<Ticket>,
     old: DigestMap<Ticket>,
     next: Ticket,
-    /// The numbers of blocks and commands committed in the young generation.
+    /// The number of blocks committed in the current generation of remembered commands. `commands` counts the
+    /// commands committed in it.
     blocks: u64,
     commands: usize,
 }
@@ -36,7 +37,7 @@ impl RecentCommands {
         self.young.get(digest).or_else(|| self.old.get(digest)).copied()
     }
 
-    /// Records a command that is not yet pending, and returns its ticket.
+    /// Records a command that is not yet pending, and returns its arrival sequence number.
     pub(crate) fn insert(&mut self, digest: Digest) -> Ticket {
         self.next += 1;
         self.young.insert(digest, self.next);

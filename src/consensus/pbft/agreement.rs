@@ -96,8 +96,9 @@ impl Machine<Pbft> {
         Slot { view: self.protocol.view, height }
     }
 
-    /// Returns whether messages for `height` are accepted: it is uncommitted and at most two windows ahead.
-    /// The second window allows for peers whose watermarks have already moved.
+    /// Returns whether messages for `height` are accepted: it must be uncommitted, and at most twice
+    /// `PBFT_WINDOW` above the committed height. The extra margin allows for peers that have already
+    /// committed more.
     pub(super) fn accepts_height(&self, height: Height) -> bool {
         let committed = self.tree.committed_height().number();
         (committed + 1..=committed.saturating_add(2 * PBFT_WINDOW)).contains(&height.number())

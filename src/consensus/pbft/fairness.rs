@@ -1,7 +1,7 @@
 //! Detects a primary that keeps committing blocks but holds back one submitter's commands (rule PBFT-V6).
 //!
-//! It signs and sends nothing. Invariant: a submitter whose watched commands get a fair share of each block
-//! is never reported, however long they wait.
+//! It signs and sends nothing. Invariant: the primary is not blamed while a submitter's backlog gets a fair
+//! share of each block, however long the backlog waits.
 
 use std::collections::BTreeMap;
 
@@ -11,42 +11,46 @@ use quorate_types::{Height, Millis, ReplicaIndex};
 #[derive(Clone, Debug, Default)]
 pub(super) struct FairnessMonitor {
     watches: BTreeMap<ReplicaIndex, BacklogWatch>,
-    /// When each submitter's commands were last forwarded. It outlives the submitter's watch, so that no
-    /// submitter can take every turn.
+    /// When each submitter's commands were last forwarded to the primary. An entry is kept after the
+    /// submitter's backlog clears, so that no submitter can always be forwarded first.
     turns: BTreeMap<ReplicaIndex, Millis>,
 }
 
-/// The commands of one submitter that were pending at an earlier check. Newer commands do not count, or the
-/// primary could meet the fair share with junk.
+/// The backlog of one submitter that is being monitored: its commands that were pending at an earlier
+/// fairness check. Newer commands do not count, or the primary could appear fair by ordering only those.
 #[derive(Clone, Copy, Debug)]
 struct BacklogWatch {
-    /// The ticket of the newest watched command.
+    /// The arrival sequence number of the newest command in the monitored backlog.
     through: Ticket,
-    /// The committed height when the watched commands last got a fair share. `weight` is their pending weight
-    /// at that time.
+    /// The committed height at which the monitored backlog last got a fair share of the blocks. `weight` is
+    /// the backlog's size in bytes at that height.
     height: Height,
     weight: u64,
     is_underserved: bool,
     forwarded: Option<ForwardedCommands>,
 }
 
-/// Watched commands that this replica has forwarded, in case their submitter never sent them to the primary.
+/// Commands from a submitter's backlog that this replica has forwarded to the primary, in case the submitter
+/// never sent them there.
 #[derive(Clone, Copy, Debug)]
 struct ForwardedCommands {
     /// When the commands were last forwarded.
     at: Millis,
-    /// The ticket of the newest command in the first forwarded message.
+    /// The arrival sequence number of the newest command in the first message that was forwarded to the
+    /// primary.
     through: Ticket,
-    /// This replica's own newest command at the first forwarding. The primary queues the forwarded commands
-    /// behind it.
+    /// The arrival sequence number of this replica's own newest command when it first forwarded the
+    /// submitter's commands. The primary queues the forwarded commands behind that command.
     behind: Option<Ticket>,
-    /// The time since which none of this replica's own commands have been ahead of the forwarded ones.
+    /// When this replica's own earlier commands were first seen to be committed. From then on, the primary
+    /// has no reason to delay the forwarded commands.
     due_since: Option<Millis>,
 }
 
 impl FairnessMonitor {
-    /// Checks that each submitter's watched commands got `share` of weight per block. Returns the earliest
-    /// time since which the primary could have ordered forwarded commands that are still pending.
+    /// Checks whether each submitter's backlog shrank by at least `share` bytes per committed block. Returns
+    /// the earliest time since which the primary could have ordered forwarded commands that are still
+    /// pending.
     pub(super) fn check(
         &mut self,
         me: ReplicaIndex,
@@ -88,14 +92,15 @@ impl FairnessMonitor {
         self.watches.values().filter_map(|watch| watch.forwarded?.due_since).min()
     }
 
-    /// Excludes the blocks up to `height` from the check. The watches are kept, or a primary could reset them
-    /// by making this replica lag.
+    /// Excludes the blocks up to `height` from the fairness check. The monitored backlogs are kept. Otherwise
+    /// a primary could reset them by making this replica lag.
     pub(super) fn skip_to(&mut self, height: Height) {
         self.watches.values_mut().for_each(|watch| watch.height = height);
     }
 
-    /// Returns the underserved submitter that was forwarded least recently. Commands that were forwarded
-    /// after `before` are not sent again yet.
+    /// Returns the submitter whose commands to forward to the primary next: among those that get less than a
+    /// fair share, the one forwarded least recently. Commands that were forwarded after `before` are not sent
+    /// again yet.
     pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
         let is_due = |watch: &BacklogWatch| watch.is_underserved && watch.forwarded.map(|it| it.at) <= before;
         let due = self.watches.iter().filter(|(_, watch)| is_due(watch));
@@ -109,8 +114,8 @@ impl FairnessMonitor {
         forwarded.is_some_and(|forwarded| forwarded.behind.is_some() && forwarded.due_since.is_none())
     }
 
-    /// Records that the primary was sent a submitter's commands up to `through`, after this replica's own up
-    /// to `behind`.
+    /// Records that a submitter's commands up to sequence number `through` were forwarded to the primary.
+    /// `behind` is this replica's own newest command, which the primary will order first.
     pub(super) fn note_forwarded(
         &mut self,
         submitter: ReplicaIndex,

@@ -145,8 +145,8 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Catches up from a peer's status, or sends this replica's status if the two differ otherwise (rule
-    /// PBFT-I2).
+    /// Handles a peer's status (rule PBFT-I2). If the peer has decided a higher block, this replica catches
+    /// up. Otherwise it replies with its own status if the peer is behind or in a different view.
     fn handle_status(
         &mut self,
         now: Millis,

@@ -48,7 +48,8 @@ pub enum PbftMessage {
     Decided(#[borsh(deserialize_with = "read_committed_blocks")] Vec<CommittedBlock>),
     /// A non-binding request for a later view (rule PBFT-V7).
     Suspicion(Suspicion),
-    /// A quorum of suspicions. It is sent before each view change that it triggered.
+    /// A quorum of suspicions (non-binding requests for a later view). A replica sends it ahead of each view
+    /// change that it triggered.
     Suspected(SuspicionCertificate),
 }
 
@@ -159,7 +160,8 @@ pub struct Suspicion {
     pub signature: Signature,
 }
 
-/// A quorum's suspicions for one view. A replica that receives it sends a view change for that view.
+/// A quorum's suspicions (non-binding requests) for one later view. A replica that receives it sends a view
+/// change for that view.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SuspicionCertificate {
     /// The view that the signers request.
@@ -242,7 +244,8 @@ pub enum PbftRecord {
     NewView(NewView),
     /// A block that this replica voted to commit in an earlier view. It appears only in checkpoint records.
     Prepared(PreparedBlock),
-    /// The suspicions that made this replica request a view. Its view change record follows.
+    /// The quorum of suspicions (non-binding view change requests) that made this replica request a view. The
+    /// replica's view change record follows.
     Suspected(SuspicionCertificate),
 }
 

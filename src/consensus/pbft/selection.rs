@@ -3,7 +3,8 @@
 use super::message::{PreparedBlock, ViewChange};
 use crate::voting::certificate::QuorumCertificate;
 
-/// The starting point of a new view.
+/// The blocks from which a new PBFT view starts: the highest decided block, and any prepared block on top of
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NewViewSelection<'a> {
     /// The certificate of the highest decided block.
@@ -13,7 +14,8 @@ pub(super) struct NewViewSelection<'a> {
 }
 
 impl<'a> NewViewSelection<'a> {
-    /// Computes the starting point from `changes`. Returns `None` if there are no view changes.
+    /// Computes the blocks from which a new view starts, from `changes`. Returns `None` if there are no view
+    /// changes.
     pub(super) fn from_view_changes(changes: &'a [ViewChange]) -> Option<Self> {
         let decided = changes.iter().map(|change| &change.decided).max_by_key(|decided| decided.height)?;
         let on_top = changes.iter().filter(|change| change.decided.height == decided.height);

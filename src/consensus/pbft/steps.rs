@@ -110,8 +110,8 @@ impl Machine<Pbft> {
         vote
     }
 
-    /// Returns the lowest proposal that still lacks this replica's vote of `kind` in this view, provided that
-    /// its parent is the block below it.
+    /// Returns the lowest proposed block that still lacks this replica's vote of `kind` in this view. Returns
+    /// `None` if that block does not extend the block at the height below.
     fn next_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
         let (newest, decided) = (self.signer.last_signed_slot(kind), self.protocol.high_qc.get().height);
         let is_open = |block: &&Arc<Block>| newest < self.slot(block.height()) && block.height() > decided;

@@ -1,5 +1,5 @@
-//! The suspicions that a replica has sent and received (rule PBFT-V7). Invariant: it holds at most one for
-//! each replica.
+//! The suspicions (non-binding view change requests) that a replica has sent and received (rule PBFT-V7).
+//! Invariant: it holds at most one for each replica.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,23 @@ use super::message::{Suspicion, SuspicionCertificate};
 use crate::machine::ViewTimes;
 use quorate_types::{Millis, ReplicaIndex, Signature, View};
 
-/// The lifetime of a suspicion, in multiples of the maximum view timeout. Its sender repeats it while the
-/// problem lasts, and expiry keeps unrelated outages from adding up to a quorum.
+/// The lifetime of a suspicion (a non-binding view change request), in multiples of the maximum view timeout.
+/// Its sender repeats it while the problem lasts, and expiry keeps unrelated outages from adding up to a
+/// quorum.
 const LIFETIME_IN_MAX_TIMEOUTS: u64 = 2;
 
-/// The minimum lifetime of a suspicion, in multiples of the initial view timeout. A suspicion about held-back
-/// commands is repeated only after more than four such timeouts.
+/// The minimum lifetime of a suspicion (a non-binding view change request), in multiples of the initial view
+/// timeout. A replica that suspects the primary of censoring commands repeats its suspicion only after more
+/// than four such timeouts.
 const LIFETIME_IN_BASE_TIMEOUTS: u64 = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Suspicions {
-    /// Whether the committee uses suspicions. Replicas of earlier releases cannot decode them.
+    /// Whether the committee uses suspicions (non-binding view change requests). Replicas of earlier releases
+    /// cannot decode them.
     pub(super) is_enabled: bool,
-    /// Each replica's newest suspicion, and when it was last sent or received.
+    /// Each replica's newest suspicion (non-binding view change request), and when it was last sent or
+    /// received.
     pub(super) newest: BTreeMap<ReplicaIndex, (Suspicion, Millis)>,
     lifetime: Millis,
     /// The suspicion certificate that most recently made this replica request a view.
@@ -39,14 +43,14 @@ impl Suspicions {
         }
     }
 
-    /// Returns the signatures of the unexpired suspicions for `view`.
+    /// Returns the signatures of the unexpired suspicions (non-binding requests) for `view`.
     pub(super) fn signatures_for(&self, view: View, now: Millis) -> Vec<(ReplicaIndex, Signature)> {
         let current =
             self.newest.iter().filter(|(_, (it, at))| it.view == view && now < at.plus(self.lifetime));
         current.map(|(signer, (suspicion, _))| (*signer, suspicion.signature)).collect()
     }
 
-    /// Returns when a replica last sent a suspicion for this view.
+    /// Returns when a replica last sent a suspicion (a non-binding request) for this view.
     pub(super) fn sent_at(&self, sender: ReplicaIndex, view: View) -> Option<Millis> {
         self.newest.get(&sender).filter(|(suspicion, _)| suspicion.view == view).map(|(_, at)| *at)
     }

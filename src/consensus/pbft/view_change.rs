@@ -251,7 +251,7 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Switches to the new view like [`Self::enter`], but returns the certificate of the highest decided
+    /// Switches to the new view like [`Self::enter_view`], but returns the certificate of the highest decided
     /// block instead of applying it.
     pub(super) fn switch_view(&mut self, new_view: NewView) -> Option<Verified<QuorumCertificate>> {
         let NewViewSelection { decided, reproposal } =

@@ -39,7 +39,7 @@ pub(crate) enum CheckpointRecordPart {
     Begin(StableCheckpoint),
     /// The next chunk of the snapshot.
     Chunk(Arc<[u8]>),
-    /// The next application note.
+    /// The next of the application's own journal records (notes) that the checkpoint preserves.
     Note(Vec<u8>),
     /// A block above the checkpoint. Blocks are written lowest first.
     Block {
@@ -97,7 +97,8 @@ pub struct SavedConsensusState {
     pub uncommitted: Vec<Arc<Block>>,
 }
 
-/// A complete checkpoint record as read at startup, without the application's snapshot and notes.
+/// A complete checkpoint record as read at startup, without the application's snapshot and its own journal
+/// records.
 #[derive(Debug)]
 pub(crate) struct RecoveredCheckpointRecord {
     pub(crate) checkpoint: StableCheckpoint,

@@ -38,7 +38,7 @@ use replay::{HistoryReplay, StoredCheckpointRecord};
 /// The data recovered from the journal at startup.
 #[derive(Debug)]
 pub struct RecoveredHistory {
-    /// The application's notes, in order.
+    /// The opaque records that the application wrote to the journal, in order.
     pub notes: Vec<Vec<u8>>,
     /// The checkpoint to restore the application from, or `None` if the blocks start at height 1.
     pub base: Option<CheckpointRecord>,
@@ -100,14 +100,14 @@ pub struct ConsensusHistory<D> {
     checkpoint_records: VecDeque<StoredCheckpointRecord>,
     /// Whether the journal still starts at the first block.
     is_complete: bool,
-    /// The locations of the notes that recovery would return. They stay on disk, because between two
-    /// checkpoint records they can be far larger than the state.
+    /// The locations of the application's journal records (notes) that recovery would return. They stay on
+    /// disk, because between two checkpoint records they can be far larger than the state.
     notes: Vec<EntryLocation>,
     /// The application's snapshots that have no certificate yet.
     pending_snapshots: VecDeque<PendingSnapshot>,
     /// The height above which the application still needs blocks, or `None` if it needs none.
     keep_above: Option<Height>,
-    /// How many recovery points beyond the usual two were kept at the last checkpoint, because peers were
+    /// The number of checkpoint records kept beyond the usual two at the last checkpoint, because peers were
     /// downloading the oldest snapshot.
     retained_for_peers: usize,
     /// The number of failed segment removals since startup, and the most recent error.
@@ -118,9 +118,9 @@ pub struct ConsensusHistory<D> {
 struct PendingSnapshot {
     height: Height,
     snapshot: StateSnapshot,
-    /// The notes that the application wants to keep with this snapshot.
+    /// The application's journal records to keep with this snapshot.
     notes: Vec<Vec<u8>>,
-    /// The number of notes in the history when the snapshot was taken.
+    /// The number of application records (notes) in the journal when the snapshot was taken.
     notes_before: usize,
 }
 
@@ -190,7 +190,7 @@ impl<D: Disk> ConsensusHistory<D> {
         Ok(())
     }
 
-    /// Enables the fast hash for large entries. See [`Journal::use_checksums`].
+    /// Enables the fast hash (XXH3) in the checksums of large entries. See [`Journal::use_checksums`].
     pub const fn use_checksums(&mut self) {
         self.journal.use_checksums();
     }
@@ -213,8 +213,8 @@ impl<D: Disk> ConsensusHistory<D> {
         self.journal.sync()
     }
 
-    /// Holds the application's snapshot at `height`, and the notes to keep with it, until the checkpoint is
-    /// certified.
+    /// Holds the application's snapshot at `height`, and the application's journal records (`notes`) to keep
+    /// with it, until the checkpoint is certified.
     pub fn stage_snapshot(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
         self.pending_snapshots.retain(|named| named.height != height);
         self.pending_snapshots.push_back(PendingSnapshot {
@@ -274,7 +274,7 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 
     /// Writes the checkpoint record for a snapshot received from peers. Works like [`Self::stable`], but
-    /// keeps all notes.
+    /// keeps all of the application's journal records.
     ///
     /// # Errors
     /// Returns the same [`JournalError`]s as [`Journal::append`].
@@ -344,9 +344,11 @@ impl<D: Disk> ConsensusHistory<D> {
         Ok(true)
     }
 
-    /// Copies a staged snapshot's notes and all later notes into the checkpoint record, and returns their new
-    /// locations. An unreadable note is an error, because the record of what this replica signed would be
-    /// lost with the older checkpoint record.
+    /// Copies the application's journal records (notes) into the checkpoint record: those staged with the
+    /// snapshot, and all later ones. Returns their new locations.
+    ///
+    /// An unreadable note is an error. Notes record what this replica signed, which would be lost when the
+    /// older checkpoint record is pruned.
     fn copy_notes(&mut self, named: &PendingSnapshot) -> Result<Vec<EntryLocation>, JournalError> {
         let mut locations = Vec::with_capacity(named.notes.len() + self.notes.len() - named.notes_before);
         for note in &named.notes {
@@ -499,9 +501,9 @@ impl<D: Disk> ConsensusHistory<D> {
         self.archive.all_above(&self.journal, above)
     }
 
-    /// Returns a checkpoint record after which all blocks are available: the newest one at or below `height`,
-    /// or else the oldest one. Returns `None` if there is none at or below `height` and all blocks since the
-    /// first are available.
+    /// Returns the newest checkpoint record at or below `height`. Only records after which all blocks are
+    /// available count. If none qualifies and blocks have been pruned, returns the oldest record that counts.
+    /// If nothing has been pruned, returns `None` in that case.
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a disk fault.
@@ -561,10 +563,10 @@ pub struct HistoryStats {
     pub blocks: usize,
     /// The number of checkpoint records.
     pub bases: usize,
-    /// The number of recovery points kept beyond the usual two, because peers are downloading the oldest
+    /// The number of checkpoint records kept beyond the usual two, because peers are downloading the oldest
     /// snapshot.
     pub held: usize,
-    /// The number of notes that recovery would return.
+    /// The number of the application's journal records that recovery would return.
     pub notes: usize,
     /// The number of journal segments.
     pub segments: usize,

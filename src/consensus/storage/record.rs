@@ -18,7 +18,7 @@ use quorate_types::{Height, View};
 /// The journal entry kind for a consensus record.
 pub const RECORD: u8 = 1;
 
-/// The journal entry kind for an application note.
+/// The journal entry kind for a note: an opaque record from the application.
 pub const NOTE: u8 = 2;
 
 /// The journal entry kind for a part of a checkpoint record.

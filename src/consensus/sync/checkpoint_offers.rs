@@ -25,9 +25,11 @@ impl CheckpointOffers {
         self.by_peer.remove(&by);
     }
 
-    /// Returns the highest checkpoint above `above` that is no higher than some honest peer's offer. So a
-    /// faulty peer cannot make this replica wait for a state that only that peer has. Returns `None` while
-    /// all peers that offer such a checkpoint could be faulty.
+    /// Returns the (f + 1)-th highest checkpoint that peers offer above height `above`, where `one_honest` is
+    /// f + 1. Returns `None` if fewer peers offer one.
+    ///
+    /// The result is no higher than some honest peer's offer, so a faulty peer cannot make this replica wait
+    /// for a state that only that peer has.
     pub(crate) fn highest_trusted(
         &self,
         above: Height,

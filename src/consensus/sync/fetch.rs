@@ -15,8 +15,8 @@ use crate::{
 use quorate_types::{Height, Millis, ReplicaIndex};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The number of consecutive misses at which a peer's backoff stops growing. The peer is then skipped for 15
-/// turns.
+/// The number of consecutive missing or useless fetch responses at which a peer's backoff stops growing. The
+/// peer is then skipped for 15 turns.
 const MAX_CONSECUTIVE_MISSES: u32 = 5;
 
 /// A fetched block with its verified certificate.
@@ -33,9 +33,9 @@ pub(crate) struct BlockFetcher {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct FetchBackoff {
-    /// The number of consecutive misses, capped at [`MAX_CONSECUTIVE_MISSES`].
+    /// The number of consecutive missing or useless responses, capped at [`MAX_CONSECUTIVE_MISSES`].
     in_a_row: u32,
-    /// How many of the peer's next turns are skipped.
+    /// How many times the peer is skipped in the round-robin before it is asked for blocks again.
     turns_to_skip: u32,
 }
 
@@ -193,8 +193,9 @@ impl BlockFetcher {
         }
     }
 
-    /// Records a response that contained no new blocks. If it still advances the chain to `leads_to`, the
-    /// next scheduled request continues from there.
+    /// Records a response that contained only blocks that this replica already has. `leads_to` is the height
+    /// of its last block. If that is higher than any earlier response reached, the next scheduled request
+    /// continues from there.
     pub(crate) fn record_no_new_blocks(&mut self, from: ReplicaIndex, leads_to: Option<Height>) {
         let Some(wanted) = self.wanted.as_mut() else { return };
         if leads_to > wanted.reached {

@@ -59,8 +59,8 @@ struct PendingChunkRequest {
     deadline: Millis,
 }
 
-/// A peer's record in this transfer. The peer with the fewest failures is asked next, and ties go to the one
-/// asked least often.
+/// The request and failure counts of one peer in a state transfer. The peer with the fewest failures is asked
+/// next, and ties go to the one asked least often.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct TransferPeerStats {
     failures: u32,

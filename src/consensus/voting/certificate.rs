@@ -57,7 +57,8 @@ pub enum ConsensusVerifyError {
     /// A certificate is for view 0 but is not the genesis certificate.
     #[error("a certificate for view 0 must be this epoch's genesis certificate")]
     NotGenesis,
-    /// The QC inside a timeout or timeout certificate is not from the highest view that was signed for.
+    /// The QC inside a timeout or timeout certificate is not from the highest QC view that the signers
+    /// reported.
     #[error("the embedded quorum certificate is not from the highest view that the signers reported")]
     HighestNotProven,
     /// An embedded certificate is not from an earlier view than the message that it justifies.
@@ -213,8 +214,8 @@ impl Verified<TimeoutCertificate> {
     }
 }
 
-/// Returns the bytes to sign for a suspicion (rule PBFT-V7). Their prefix differs from that of every
-/// statement and document.
+/// Returns the bytes to sign for a suspicion, which is a non-binding view change request (rule PBFT-V7).
+/// Their prefix differs from that of every statement and document.
 pub(crate) fn suspicion_bytes(committee: &Committee, view: View) -> Vec<u8> {
     borsh::to_vec(&(b"quorate/suspicion/1\0", committee.consensus_domain(), view))
         .expect("writing to memory does not fail")

@@ -63,7 +63,8 @@ impl ConsensusSigner {
         self.key.sign(&statement(&self.committee, kind, body))
     }
 
-    /// Signs a suspicion. Suspicions are not binding, so no slot is recorded (rule PBFT-V7).
+    /// Signs a suspicion, which is a non-binding request for `view` (rule PBFT-V7). Unlike a vote, it does
+    /// not restrict what may be signed later.
     pub(crate) fn sign_suspicion(&self, view: View) -> Signature {
         self.key.sign(&suspicion_bytes(&self.committee, view))
     }
@@ -76,8 +77,8 @@ impl ConsensusSigner {
         Vote { view, height, block: id, voter: self.me, signature }
     }
 
-    /// Restores from the journal that `slot` was signed. The newest slot never decreases, because a
-    /// checkpoint record may repeat earlier records.
+    /// Records, during journal replay, that a statement of `kind` was signed for `slot`. The newest slot
+    /// never decreases, because a checkpoint record may repeat earlier records.
     pub(crate) fn recover(&mut self, kind: StatementKind, slot: Slot) {
         let newest = self.newest.entry(kind).or_default();
         *newest = slot.max(*newest);

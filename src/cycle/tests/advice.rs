@@ -1,5 +1,5 @@
-//! Tests of shadow mode advice, which all replicas derive and certify, which is scored against the metrics,
-//! and which is never applied.
+//! Tests of advice: the plan that a policy in shadow mode would have issued. All replicas derive and certify
+//! it. It is scored against the metrics, and is never applied.
 
 use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_of, genesis};
 use quorate_documents::{
@@ -22,7 +22,7 @@ fn shadow_genesis(acts_as_well: bool) -> Genesis {
     genesis
 }
 
-/// Returns the advice scores that a replica produced, each with the cycle number of the advice.
+/// Returns how a replica scored each shadow-mode plan, together with the plan's cycle number.
 fn scores(cluster: &CycleTestCluster, index: usize) -> Vec<(u64, AdviceOutcome)> {
     let score = |change: &FoldChange| {
         let FoldChange::AdviceScored { advice, regret, .. } = change else { return None };
@@ -31,7 +31,7 @@ fn scores(cluster: &CycleTestCluster, index: usize) -> Vec<(u64, AdviceOutcome)>
     cluster.outputs[index].changes.iter().filter_map(score).collect()
 }
 
-/// Windows last ten seconds, and an advised plan would have had to help within a minute.
+/// Windows last ten seconds. The shadow-mode plan is scored on whether the symptom ends within a minute.
 #[test]
 fn advice_stays_pending_until_it_is_scored_and_never_becomes_a_plan() {
     let genesis = shadow_genesis(false);

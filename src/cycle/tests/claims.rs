@@ -1,4 +1,4 @@
-//! Tests of an agent whose claim the metrics contradict. All replicas detect this and stop planning for the
+//! Tests of an agent whose receipt the metrics contradict. All replicas detect this and stop planning for the
 //! target.
 
 use super::{CycleTestCluster, FIRST_WINDOW, backlog, genesis};

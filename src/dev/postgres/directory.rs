@@ -41,7 +41,8 @@ pub(super) struct Locks {
 }
 
 impl Locks {
-    /// Returns a handle to the workers' lock for a child process to inherit.
+    /// Returns a duplicate of the `workers` lock file for a child process to inherit, so that the lock is
+    /// held until that process exits.
     pub(super) fn for_worker(&self) -> Result<Stdio, PostgresError> {
         let file = self.workers.try_clone().map_err(io_error("open", Path::new("workers.lock")))?;
         Ok(file.into())
@@ -99,9 +100,11 @@ impl PostgresDirectory {
         OpenOptions::new().create(true).append(true).open(&path).map_err(io_error("open", &path))
     }
 
-    /// Stops a server that outlived the process that started it, or removes the PID and lock files of a
-    /// server that was killed. Its PID may have been reused, and Postgres would mistake that process for a
-    /// running server. Both actions are safe because this process holds the directory's locks.
+    /// Cleans up after an earlier server. If that server outlived the process that started it, it is stopped.
+    ///
+    /// If it was killed, its PID and lock files are removed. Otherwise Postgres could mistake an unrelated
+    /// process that reuses the PID for a running server. Both actions are safe because this process holds the
+    /// directory's locks.
     pub(super) async fn stop_orphan(&self, binaries: &Binaries) -> Result<(), PostgresError> {
         let pid_file = self.cluster.join("postmaster.pid");
         let text = fs::read_to_string(&pid_file).unwrap_or_default();

@@ -18,8 +18,8 @@ use super::{
 /// removes the empty socket directory and, if `$4` is set, the whole data directory.
 ///
 /// `pg_ctl` finds the server by the PID file in its directory, so it does nothing if the server has already
-/// exited. Standard output holds the workers' lock. This prevents a new server from starting, and being
-/// stopped by mistake, before the script finishes.
+/// exited. The script's standard output is a lock file in the data directory. Holding that lock prevents a
+/// new server from starting, and being stopped by mistake, before the script finishes.
 const SHUTDOWN_SCRIPT: &str = r#"
 read -r _
 "$1" stop --pgdata "$2" --mode fast --timeout 20 --silent >/dev/null ||

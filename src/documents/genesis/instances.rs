@@ -10,10 +10,10 @@ use super::{Genesis, GenesisError, MAX_POLICIES};
 use crate::policy::{Policy, Target, TargetKind, split_instance_name};
 use quorate_types::TargetId;
 
-/// The maximum number of instances over all templates: four for each of 5,000 targets. Every instance is
-/// evaluated in every window.
+/// The maximum number of per-target policy instances that all `for_each` templates may expand to: four for
+/// each of 5,000 targets. Every instance is evaluated in every window.
 pub const MAX_INSTANCES: usize = 20_000;
-/// The maximum encoded size of all instances together. Every replica keeps them in memory.
+/// The maximum encoded size of all per-target policy instances together. Every replica keeps them in memory.
 const MAX_INSTANCES_BYTES: usize = MAX_INSTANCES * 1024;
 /// The number of names that a message lists before it summarizes the rest as a count.
 const MAX_LISTED_NAMES: usize = 5;
@@ -44,8 +44,8 @@ pub struct Template {
 }
 
 impl Template {
-    /// Returns an error for the first of `faults`, listing all targets that have the same problem. Returns
-    /// `Ok` if `faults` is empty.
+    /// Returns an error that describes the first problem in `faults` and lists all targets with that same
+    /// problem. Returns `Ok` if `faults` is empty.
     pub(super) fn check_faults(&self, faults: &[(&TargetId, String)]) -> Result<(), GenesisError> {
         let Some((_, why)) = faults.first() else { return Ok(()) };
         let alike: Vec<_> = faults.iter().filter(|(_, other)| other == why).map(|(id, _)| id).collect();

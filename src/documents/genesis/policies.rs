@@ -15,12 +15,14 @@ use crate::{
 };
 use quorate_types::{Millis, Quantity, Sensitivity, ShortName};
 
-/// The maximum number of witnesses of one policy. Each additional witness only makes the policy less likely
-/// to act.
+/// The maximum number of witnesses of one policy: other policies that must also have a finding before it
+/// acts. Each additional witness only makes the policy less likely to act.
 pub const MAX_WITNESSES: usize = 8;
-/// The maximum horizon of a limit forecast. A trend fitted to recent values cannot predict further ahead.
+/// The maximum horizon of a forecast of when a series will reach a limit. A trend fitted to recent values
+/// cannot predict further ahead.
 const LONGEST_FORECAST: Millis = Millis::from_secs(30 * 24 * 3600);
-/// The maximum `over` period of a count. It is long enough to include one run of a monthly job.
+/// The maximum period (`over`) across which a policy may sum events. It is long enough to include one run of
+/// a monthly job.
 const MAX_OVER_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
@@ -76,8 +78,8 @@ impl PolicyAction {
 }
 
 impl ActionKind {
-    /// Returns the most permissive target kind that this change applies to. A template must be valid for it,
-    /// even if the template has no instances.
+    /// Returns the most permissive target kind that this action applies to. A policy with `for_each` is
+    /// validated against it, even if the policy currently covers no targets.
     #[must_use]
     pub fn widest_target(self, fallback: Option<Self>) -> TargetKind {
         match self {
@@ -139,8 +141,8 @@ fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static st
     match (&policy.for_each, &policy.condition) {
         (Some(_), Condition::Conservation { .. }) => Err("a conservation check cannot use `for_each`"),
         (None, _) if policy.relies_on().any(is_template) => {
-            Err("the policy depends on a policy with `for_each`, so it needs `for_each` too in order to \
-             select the instance")
+            Err("the policy depends on a policy with `for_each`, so it needs `for_each` too to determine \
+                 which target's instance of that policy to use")
         }
         (_, _) => Ok(()),
     }
@@ -251,7 +253,8 @@ fn check_witnesses(policy: &Policy, action: &PolicyAction, policies: &[Policy]) 
     Ok(())
 }
 
-/// Checks that `witness` may be a witness of `policy`.
+/// Checks that `witness` may be a witness of `policy`, that is, a policy that must also have a finding before
+/// `policy` acts.
 ///
 /// # Errors
 /// Returns the reason if it may not.
@@ -276,7 +279,7 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
 fn check_approvals(action: &PolicyAction, parameters: &Parameters) -> Result<(), &'static str> {
     let Approvals { needed, within, .. } = action.controls.approvals;
     if needed < action.risk.fewest_approvals() {
-        return Err("a plan needs at least 1 approval at medium risk, and 2 at high");
+        return Err("a medium-risk plan needs at least 1 approval, and a high-risk plan at least 2");
     }
     if !usize::try_from(needed).is_ok_and(|needed| needed <= MAX_OPERATORS) {
         return Err("a plan can require at most 64 approvals, which is the maximum number of operators");
@@ -309,7 +312,8 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
         Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }
             if *after_milli_intervals < 1000 =>
         {
-            Err("absence must be at least 1 interval (1000 thousandths)")
+            Err("absence must be at least 1 learned interval of the series (1000 in thousandths of an \
+                 interval)")
         }
         Condition::Capacity(capacity) if !(1..=1000).contains(&capacity.utilization_milli) => {
             Err("utilization must be more than 0 and at most 1")
@@ -403,8 +407,9 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Checks that a capacity model counts arrivals and has no action other than `scale`. Also checks that
-/// `scale` has a capacity model, because no other condition produces a slot count.
+/// Checks that a capacity model counts arrivals and has no action other than `scale`. Also checks that a
+/// policy with the `scale` action has a capacity model as its condition, because no other condition produces
+/// a slot count.
 ///
 /// # Errors
 /// Returns a message that describes the conflicting settings.
@@ -468,7 +473,8 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
             Err("dead_band must be at most the largest allowed step; otherwise no plan is possible")
         }
         TargetKind::Pool { .. } | TargetKind::Number { .. } if controls.max_step == Some(0) => {
-            Err("the policy's max_step must be at least 1; pause both directions instead")
+            Err("the policy's max_step must be at least 1; to block all changes, pause both directions (up \
+                 and down) instead")
         }
         TargetKind::Pool { .. } | TargetKind::Number { .. } => Ok(()),
         TargetKind::Switch { .. }
@@ -488,7 +494,8 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
     }
 }
 
-/// Checks that a fallback sets an absolute state, and that its policy is not one that acts on missing input.
+/// Checks that a fallback sets an absolute state, and that its policy's condition is not `absent` or
+/// `inactive`, which already act on missing input.
 ///
 /// # Errors
 /// Returns a message that describes the invalid or conflicting settings.
@@ -570,7 +577,7 @@ fn check_change(change: ActionKind, on_stale: OnStale, kind: &TargetKind) -> Res
         | (ActionKind::Choose(_), TargetKind::Choice { .. })
         | (ActionKind::Notify, TargetKind::Notice) => Ok(()),
         (ActionKind::AddSlots(_) | ActionKind::SetSlots(_), _) => {
-            Err("only a pool or number target can be added to or set")
+            Err("an action that adds to or sets a value needs a pool or number target")
         }
         (ActionKind::Scale, _) => Err("only a pool target can be scaled"),
         (ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause, _) => {

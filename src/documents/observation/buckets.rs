@@ -138,8 +138,9 @@ impl Buckets {
         Ok(Self { ranges, ..Self::default() })
     }
 
-    /// Adds the minimum and maximum of a data point with `count` values. They locate the values even if there
-    /// are no buckets.
+    /// Stores the minimum and maximum of a data point that has `count` values. If the histogram is empty,
+    /// also adds one bucket that holds all of these values. Does nothing if `count` is 0, or if the minimum
+    /// or maximum is missing or invalid.
     #[must_use]
     pub fn with_extremes(mut self, count: u64, min: Option<f64>, max: Option<f64>) -> Self {
         let is_valid =
@@ -153,13 +154,15 @@ impl Buckets {
         self
     }
 
-    /// Returns whether it holds explicit bounds or extremes, which only rules 3 can encode.
+    /// Returns whether the histogram has explicit bucket bounds, or a minimum and maximum. Only rules 3 can
+    /// encode these.
     #[must_use]
     pub const fn is_exact(&self) -> bool {
         !self.ranges.0.is_empty() || self.extremes.is_some()
     }
 
-    /// Converts to the form of rules 1 and 2, as [`Self::of_bounds`] describes it.
+    /// Converts the histogram to the form that rules 1 and 2 use: drops the minimum and maximum, and rounds
+    /// explicit bounds to exponential buckets as [`Self::of_bounds`] does.
     #[must_use]
     pub fn rounded(&self) -> Self {
         let exponential = Self { ranges: Ranges::EMPTY, extremes: None, ..self.clone() };
@@ -222,7 +225,8 @@ impl Buckets {
         Self { extremes: self.extremes.filter(|_| !risen.is_empty()), ..risen }
     }
 
-    /// Combines the exponential buckets.
+    /// Combines the exponential buckets of two histograms at the coarser of their scales, applying `join` to
+    /// each pair of counts.
     fn combine(&self, other: &Self, join: fn(u64, u64) -> u64) -> Self {
         let scale = self.scale.min(other.scale);
         let [(left_negative, left_positive), (right_negative, right_positive)] =
@@ -236,8 +240,8 @@ impl Buckets {
         }
     }
 
-    /// Widens exponential buckets until at most `most` hold values. Explicit ones are joined only beyond
-    /// [`MAX_BUCKETS`].
+    /// Merges adjacent exponential buckets until at most `most` of them are non-empty. Buckets with explicit
+    /// bounds are merged only if there are more than [`MAX_BUCKETS`] of them.
     #[must_use]
     pub fn at_most(mut self, most: usize) -> Self {
         while self.exponential_count() > most && self.scale > *SCALES.start() {
@@ -260,7 +264,8 @@ impl Buckets {
     /// Returns the lowest and highest value that a quantile of `count` values can have, or `None` if no value
     /// is in a bucket.
     ///
-    /// Values that no bucket accounts for can lie anywhere. An open end is [`UNBOUNDED`].
+    /// If `count` exceeds the total of the buckets, the remaining values may have any size. An end of the
+    /// range that has no bound is plus or minus [`UNBOUNDED`].
     #[must_use]
     pub fn quantile_range(&self, thousandths: u64, count: u64) -> Option<(Quantity, Quantity)> {
         let mut spans = self.intervals();
@@ -283,7 +288,8 @@ impl Buckets {
         at_rank(|span| span.0).zip(at_rank(|span| span.1))
     }
 
-    /// Returns each bucket as a closed interval, narrowed by the extremes.
+    /// Returns each bucket as a closed interval, clamped to the histogram's minimum and maximum if they are
+    /// known.
     fn intervals(&self) -> Vec<BucketInterval> {
         let step = Quantity::from_nanos(1);
         let edge = |index: i32, offset| power(i64::from(index) + offset, self.scale);
@@ -309,8 +315,8 @@ impl Buckets {
         negative.chain([zero]).chain(positive).chain(explicit).map(narrow).collect()
     }
 
-    /// Returns a quantile as rules 1 and 2 read it: its bucket's upper bound. `None` when there are no
-    /// values.
+    /// Returns a quantile as rules 1 and 2 define it: the upper bound of the bucket that contains the
+    /// quantile. Returns `None` if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, thousandths: u64) -> Option<Quantity> {
         if self.is_exact() {
@@ -371,7 +377,8 @@ impl BorshDeserialize for Buckets {
             if !read.is_exact() {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    "the buckets use the exact encoding but have no explicit bounds or extremes",
+                    "the histogram uses the rules 3 encoding, but has neither explicit bounds nor a \
+                         minimum and maximum",
                 ));
             }
         }

@@ -25,19 +25,21 @@ impl BucketBound {
         f64::from_bits(flip_negative_order(self.0).cast_unsigned())
     }
 
-    /// Returns the nearest quantity. An infinite or huge bound becomes an open end.
+    /// Converts this bound to the nearest quantity. An infinite or huge bound becomes plus or minus
+    /// `UNBOUNDED`.
     pub(super) fn to_quantity(self) -> Quantity {
         let open = if self.0 < 0 { Quantity::ZERO.minus(UNBOUNDED) } else { UNBOUNDED };
         Quantity::from_f64(self.to_f64()).unwrap_or(open)
     }
 
-    /// Returns false for NaN, which sorts outside the infinities.
+    /// Returns whether this bound is not NaN. NaN sorts below negative infinity or above positive infinity.
     pub(super) fn is_number(self) -> bool {
         (Self::LOWEST..=Self::HIGHEST).contains(&self)
     }
 }
 
-/// Reverses the order of negative doubles. It is its own inverse.
+/// Converts the bits of an `f64` to an integer that sorts like the `f64`, by reversing the order of negative
+/// values. Applying it twice returns the original bits.
 const fn flip_negative_order(bits: i64) -> i64 {
     if bits < 0 { bits ^ i64::MAX } else { bits }
 }

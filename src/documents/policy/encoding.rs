@@ -17,8 +17,8 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Reads the rules 2 fields and the name. The fields default to `plain` if they are absent. Also returns a
-/// reader for the remaining bytes.
+/// Decodes the start of a policy or target: the fields that rules 2 added, and the name. If those fields are
+/// absent, returns `plain` in their place. Also returns a reader for the remaining bytes.
 fn read_extension_and_name<T: BorshDeserialize + PartialEq, R: io::Read>(
     reader: &mut R,
     plain: T,

@@ -186,7 +186,7 @@ impl Expression {
                 first_reads = first_reads.max(input + 1);
             }
             let taken = operands.len().checked_sub(step.operands());
-            let taken = taken.ok_or(ExpressionError { at, why: "an operator has too few operands" })?;
+            let taken = taken.ok_or(ExpressionError { at, why: "an operator in the expression has too few operands" })?;
             let kind = self.check_step_type(at, &operands[taken..])?;
             operands.truncate(taken);
             operands.push((at, kind));

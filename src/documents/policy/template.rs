@@ -15,8 +15,9 @@ use super::{Condition, DetectorSpec, Policy, Selector, Target};
 use crate::observation::AttributeValue;
 use quorate_types::{Digest, ShortName, TargetId};
 
-/// The names of a target in its engine and its series, such as its `dag_id`. Clones share the map, because a
-/// replica holds several copies of each target and the map is larger than the rest of the target.
+/// A target's labels, such as `dag_id`, which identify the target in its workflow engine and in its series.
+/// Clones share the map, because a replica holds several copies of each target and the map is larger than the
+/// rest of the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Deserialize)]
 #[serde(from = "BTreeMap<String, String>")]
 pub struct TargetLabels(Arc<BTreeMap<String, String>>);
@@ -137,8 +138,9 @@ pub fn notice_name(policy: &str) -> Option<ShortName> {
     })
 }
 
-/// Resolves the placeholder `{target.KEY}` to a label, or else to a segment of the target's name. For
-/// example, `dag` and `dag_id` resolve to `etl` for `airflow/dag/etl`.
+/// Returns the value of the placeholder `{target.KEY}`: the target's label `key` if it has one, and otherwise
+/// the matching segment of the target's name. For example, `dag` and `dag_id` resolve to `etl` for
+/// `airflow/dag/etl`.
 fn resolve_placeholder<'a>(key: &str, id: &'a TargetId, labels: &'a TargetLabels) -> Option<&'a str> {
     let mut parts = id.as_str().split('/');
     labels.get(key).map(String::as_str).or_else(|| match key {
@@ -193,8 +195,8 @@ impl Policy {
         self.for_each.is_some() && own.is_some()
     }
 
-    /// Iterates over the policies whose findings this policy depends on: its witnesses and those that its
-    /// expression refers to.
+    /// Iterates over the names of the policies whose findings this policy depends on: those that must have a
+    /// finding before it acts (`witnesses`), and those that its expression refers to.
     pub fn relies_on(&self) -> impl Iterator<Item = &str> {
         let asked = if let Condition::Expression { expression, .. } = &self.condition {
             Some(expression.referenced_policies().map(|(_, name)| name))
@@ -205,8 +207,8 @@ impl Policy {
         witnesses.chain(asked.into_iter().flatten())
     }
 
-    /// Creates this template's instance for a target. A reference to one of `templates` is resolved to that
-    /// template's instance for the same target.
+    /// Creates the policy that this template produces for one target. If the template refers to another
+    /// template named in `templates`, the new policy refers to that template's policy for the same target.
     ///
     /// # Errors
     /// Returns a message if a placeholder is not closed or has no value.

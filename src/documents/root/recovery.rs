@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, EpochOrigin, Height};
 
-/// The offset added to the newest surviving height and cycle number. It is larger than the number of blocks
-/// or cycles that could have been lost.
+/// The offset that recovery from a lost quorum adds to the newest surviving block height and cycle number. It
+/// exceeds the number of blocks or cycles that could have been lost, so no number is used twice.
 const RECOVERY_OFFSET: u64 = 1 << 32;
 
 /// The newest surviving state of an epoch that lost its quorum.
@@ -17,7 +17,7 @@ const RECOVERY_OFFSET: u64 = 1 << 32;
 pub struct RecoveryPoint {
     /// The height of the newest surviving block.
     pub height: Height,
-    /// The Merkle root of the chunks of the state after that block.
+    /// The Merkle root over the chunks of the replicated state, as of the newest surviving block.
     pub state: Digest,
     /// The number of chunks in the state.
     pub chunks: u32,

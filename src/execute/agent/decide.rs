@@ -110,10 +110,8 @@ pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, He
     })
 }
 
-/// Checks a head against the high-water mark of its shard (AGENT-2).
-///
-/// # Errors
-/// Returns [`HeadRefusal::GoneBack`] or [`HeadRefusal::Equivocation`].
+/// Checks that a head is not older than, and does not contradict, the newest head accepted for its shard
+/// (AGENT-2).
 pub fn check_high_water_mark(
     newest: Option<&HeadHighWaterMark>,
     head: Certified<Head>,
@@ -131,7 +129,8 @@ pub fn check_high_water_mark(
     Ok(head)
 }
 
-/// Returns the head's epoch if the head may be valid in an epoch other than the newest.
+/// Returns the epoch that a head names, if the head could be valid in that epoch. If the agent has that
+/// epoch's root, the signatures must verify. Otherwise the head must name this cluster and a future epoch.
 fn plausible_other_epoch(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
     let envelope = Envelope::from_json(envelope).ok()?;
     let Head { cluster, epoch, .. } = from_strict_json(envelope.unverified_body()).ok()?;
@@ -175,8 +174,8 @@ pub fn entry_of<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> 
 pub struct Freshness {
     newest: Option<(Epoch, HeadNumber)>,
     advanced_at: Millis,
-    /// How often the number has increased in this run. The first head may be old when it arrives, but later
-    /// heads arrive as soon as they are signed.
+    /// How many times the head number has increased since the agent started. The first head may be old when
+    /// it arrives, but later heads arrive as soon as they are signed.
     advances: u32,
 }
 
@@ -205,7 +204,7 @@ impl Freshness {
 /// The inputs to one decision of the agent.
 #[derive(Clone, Debug)]
 pub struct DecisionInputs<'a> {
-    /// The newest head admitted in this run, or `None` before the first.
+    /// The newest head that the agent has accepted since it started, or `None` if there is none yet.
     pub head: Option<&'a Certified<Head>>,
     /// The envelope that a replica returned for the head's plan, if it has been fetched.
     pub plan: Option<&'a [u8]>,
@@ -281,17 +280,18 @@ pub enum IdleReason {
     NoHead,
     /// Heads are stale. The applied state is kept.
     Stale,
-    /// Heads are stale, and the newest head does not allow a rollback. The applied state is kept.
+    /// No new heads arrive, and the newest head does not allow a rollback of the target. The applied state is
+    /// kept.
     StaleOnHold,
     /// The head's time is too far behind the wall clock. Either the head was signed long ago, as after an
-    /// outage, or the clock is ahead. The next head shows which.
+    /// outage, or the agent's clock is ahead. The next head reveals the cause.
     HeadOld {
         /// The head's age by the agent's wall clock.
         age: Millis,
     },
     /// The wall clock differs too much from the quorum's time.
     ClockOff {
-        /// The size of the difference.
+        /// The difference between the agent's wall clock and the quorum's time.
         by: Millis,
         /// Whether the agent's clock is ahead.
         ahead: bool,
@@ -310,8 +310,8 @@ pub enum IdleReason {
     Hold,
     /// The plan has been revoked.
     Revoked,
-    /// The cluster lost the plan in force when it lost most of its replicas. That plan stays applied until a
-    /// newer one arrives.
+    /// The cluster lost most of its replicas, and with them its record of the plan that the agent accepted.
+    /// That plan stays applied until a newer one arrives.
     PlanLost,
     /// The plan's `not_before` time has not been reached.
     TooEarly,
@@ -320,8 +320,8 @@ pub enum IdleReason {
 }
 
 impl IdleReason {
-    /// AGENT-9: returns whether the agent is able to apply a plan but has none to apply. It then observes the
-    /// target.
+    /// Returns whether the agent is able to apply plans but has none to apply. An agent in this state keeps
+    /// reading its target's state (AGENT-9).
     #[must_use]
     pub const fn is_at_rest(self) -> bool {
         match self {
@@ -361,11 +361,11 @@ impl fmt::Display for IdleReason {
                     seconds(by)
                 );
             }
-            Self::Stopped => "stopped: the quorum contradicted itself",
+            Self::Stopped => "stopped: the quorum signed two conflicting documents",
             Self::Unsettled => "the result of the last change is unknown: the target cannot be read",
             Self::NoHead => "no head yet",
             Self::Stale => "heads are stale: applying nothing new",
-            Self::StaleOnHold => "heads are stale and the newest one has the target on hold: leaving it unchanged",
+            Self::StaleOnHold => "heads are stale and the newest one has the target on hold: leaving the target unchanged",
             Self::RootExpired => "the root has expired: applying nothing new",
             Self::NoPlan => "the target has no plan",
             Self::Removed => "the target was removed from the cluster: leaving it unchanged",
@@ -410,7 +410,8 @@ pub enum DocumentRefusal {
     Fields(&'static str),
 }
 
-/// Checks AGENT-3 to AGENT-8, and returns the agent's next step.
+/// Returns the agent's next step, after checking staleness, the clock, the plan's sequence number and mode,
+/// the plan itself and its preconditions (AGENT-3 to AGENT-8).
 #[must_use]
 pub fn judge(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
     if state.equivocation().is_some() {
@@ -438,7 +439,8 @@ pub fn judge(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) 
     }
 }
 
-/// Returns the step that the applied plan's `on_stale` mode requires (AGENT-3).
+/// Returns the agent's next step while no new heads arrive. The applied plan's `on_stale` mode decides
+/// whether the agent keeps or rolls back the change (AGENT-3).
 fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<DesiredState>) -> AgentStep {
     let Some(mark) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
     let document = mark.plan.document();
@@ -497,8 +499,8 @@ fn clock_fault(trust: &TrustConfig, head: &Head, now: &DecisionInputs<'_>) -> Op
     }
 }
 
-/// Checks AGENT-5 and AGENT-6. Returns the target's entry if its plan must be evaluated, and otherwise the
-/// next step.
+/// Checks the sequence number and the mode in the head's entry for the target (AGENT-5 and AGENT-6). Returns
+/// that entry if its plan must be checked next. Otherwise the error holds the agent's next step.
 fn check_sequence<'a>(
     trust: &TrustConfig,
     state: &AgentState,
@@ -546,7 +548,8 @@ fn may_have_lost_plans(roots: &Roots, epoch: Epoch) -> bool {
     later.any(|root| root.root().recovery.is_some())
 }
 
-/// Checks the head's plan against AGENT-7 and AGENT-8, and returns the next step.
+/// Checks the contents and preconditions of the plan that the head names (AGENT-7 and AGENT-8), and returns
+/// the agent's next step.
 fn judge_plan(
     trust: &TrustConfig,
     state: &AgentState,
@@ -606,7 +609,8 @@ fn check_plan_fields(plan: &Plan, entry: &HeadEntry) -> Result<(), &'static str>
     }
 }
 
-/// Checks that the plan's times are in order. The error names the pair that is not.
+/// Checks that the plan's issue time, start time and expiry time are in that order. The error names the two
+/// times that are out of order.
 pub(crate) fn check_time_order(plan: &Plan) -> Result<(), &'static str> {
     if plan.not_before < plan.issued_at {
         Err("its start time is before its issue time")

@@ -10,15 +10,16 @@ use quorate_types::{KeyId, Millis};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntitlementError {
     /// The agent's key is not bound to the target.
-    #[error("this agent's key is not bound to it; an operator of its owner can run `quorate agent enroll`")]
+    #[error("this agent's key is not bound to the target; an operator of the target's owner can run `quorate \
+         agent enroll`")]
     Unbound,
     /// The target belongs to a different owner, named here.
-    #[error("it belongs to {0}, which is not this agent's `owner`")]
+    #[error("the target belongs to {0}, which is not this agent's `owner`")]
     OtherOwner(String),
 }
 
-/// AGENT-11: checks a target's entry in a confirmed roster. `key` is `None` for an agent that was given the
-/// target by name.
+/// Checks that the agent may change a target, using the owner and agent keys that the cluster has published
+/// for that target (AGENT-11). `key` is `None` for an agent that was given the target by name.
 ///
 /// # Errors
 /// Returns [`EntitlementError`] if the agent must not change the target.
@@ -36,8 +37,9 @@ pub fn check_entitlement(
     }
 }
 
-/// AGENT-3: returns the longer of the `stale_after` that the agent's operator set and the cluster's. A value
-/// below the cluster's would make heads stale in every interval between two heads.
+/// Returns how long the agent waits for a new head before heads count as stale: the longer of its own
+/// `stale_after` setting and the cluster's (AGENT-3). With a value below the cluster's, heads would become
+/// stale between every two heads.
 #[must_use]
 pub fn stale_after(explicit: Option<Millis>, cluster: Option<Millis>) -> Option<Millis> {
     explicit.max(cluster)

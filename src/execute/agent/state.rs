@@ -61,7 +61,7 @@ impl HeadHighWaterMark {
     }
 }
 
-/// Which of a plan's two states the agent sets the target to, and why.
+/// Which of a plan's two states, desired or rollback, the agent sets the target to, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ApplyGoal {
@@ -106,8 +106,9 @@ pub enum PlanProgress {
     RolledBack {},
 }
 
-/// The number of times that a plan has been put in force. It starts at 1, and increases each time that fresh
-/// heads reapply the plan after a rollback. A retry of the same change keeps the same number.
+/// The number of times that an agent has applied a plan. It starts at 1, and increases whenever the agent
+/// reapplies a plan that it rolled back while heads were stale. Retrying a failed change does not increase
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PlanAttempt(u32);
@@ -147,7 +148,7 @@ pub struct AcceptedPlan {
     pub plan: Certified<Plan>,
     /// The agent's progress with the plan.
     pub progress: PlanProgress,
-    /// The number of times that the plan has been put in force.
+    /// The number of times that the agent has applied the plan, including reapplying it after a rollback.
     pub attempt: PlanAttempt,
 }
 
@@ -183,12 +184,13 @@ impl AcceptedPlan {
 pub struct Equivocation {
     /// The document that the agent received first.
     pub kept: Envelope,
-    /// The document that contradicts the first.
+    /// The document that contradicts `kept`.
     pub other: Envelope,
 }
 
 impl Equivocation {
-    /// Returns an identifier for the pair: the SHA-256 of the digests of the two bodies.
+    /// Returns an identifier for this pair of conflicting documents: the SHA-256 of the digests of their
+    /// bodies.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let parts = [&self.kept, &self.other].map(|envelope| Digest::of(envelope.unverified_body()));
@@ -266,7 +268,8 @@ struct StateRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plan: Option<PlanRecord>,
     receipts: u64,
-    /// Absent in files written by earlier versions.
+    /// The number of receipts dropped because the outbox was full. It is absent in files written by earlier
+    /// versions.
     #[serde(default)]
     lost_receipts: u64,
     refused_documents: u64,
@@ -338,7 +341,8 @@ impl AgentState {
         self.encode(self.head().cloned())
     }
 
-    /// Serializes the state without the head high-water mark, for callers that store the mark once per shard.
+    /// Serializes the state without the newest accepted head, for callers that store that head once per
+    /// shard.
     #[must_use]
     pub fn to_bytes_without_head(&self) -> Vec<u8> {
         self.encode(None)
@@ -394,12 +398,14 @@ impl AgentState {
         self.lost_receipts
     }
 
-    /// Raises the head high-water mark. Returns whether the mark changed.
+    /// Stores this head as the newest accepted head (the high-water mark), unless the stored one is for the
+    /// same shard and at least as new. Returns whether the stored head changed.
     pub fn raise_head(&mut self, head: &Certified<Head>) -> bool {
         self.raise_mark(&Arc::new(HeadHighWaterMark::of(head)))
     }
 
-    /// Works like [`Self::raise_head`], with a mark that is shared with other targets.
+    /// Stores the newest accepted head like [`Self::raise_head`], but shares it with other targets instead of
+    /// copying it.
     pub fn raise_mark(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
         // AGENT-12: a target can be added again in another shard, whose heads are numbered independently.
         if self.head().is_some_and(|own| {
@@ -421,8 +427,8 @@ impl AgentState {
         self.equivocation = Some(equivocation);
     }
 
-    /// Lifts the stop after an operator has investigated the equivocation with this digest. Returns whether
-    /// the digest matched.
+    /// Lets an agent that stopped because of an equivocation continue, after an operator has investigated it.
+    /// `contradiction` must be the equivocation's digest. Returns whether the digest matched.
     ///
     /// All high-water marks are kept, so the agent resumes only once the quorum has moved past the number at
     /// which it equivocated.

@@ -20,11 +20,11 @@ use quorate_types::{
     SecretKey, UnixMillis, from_strict_json, on_off, pae,
 };
 
-/// The DSSE payload type of a case document.
+/// The DSSE payload type of a case: a signed document about one replica's conduct.
 pub const CASE_TYPE: &str = "application/vnd.quorate.case.v1+json";
 
-/// The maximum size of a case's envelope, in bytes. A case for a committee of 100 with the largest proof of
-/// each kind needs less than half of this.
+/// The maximum size in bytes of the envelope of a case, which is a signed document about one replica's
+/// conduct. A case for a committee of 100 with the largest proof of each kind needs less than half of this.
 pub const MAX_CASE_BYTES: usize = 2 * 1024 * 1024;
 
 /// A summary of the conduct of all replicas.
@@ -41,15 +41,16 @@ pub struct ConductOverview {
     pub replicas: Vec<ReplicaSummary>,
     /// The reachability between replicas.
     pub reach: Reachability,
-    /// The threat level and its recent history.
+    /// The cluster-wide threat level and its recent history.
     pub threat: Threat,
-    /// The queue of standby roots. Each waits for a threat level that recommends its protocol.
+    /// The queued standby roots. Each is signed in advance, and takes effect when the cluster-wide threat
+    /// level recommends its consensus protocol.
     pub standby: Vec<StandbyRootSummary>,
     /// The current conduct settings.
     pub settings: ConductSettings,
-    /// The motions that still need signatures from more operators.
+    /// The proposed actions on replicas that still need signatures from more operators.
     pub motions: Vec<OpenMotion>,
-    /// The running drill, or the most recent one.
+    /// The running fault-injection drill, or the most recent one.
     pub drill: Option<DrillRecord>,
 }
 
@@ -67,17 +68,19 @@ pub struct ReplicaSummary {
     pub patterns: Vec<ActivePattern>,
     /// The offences proven against the replica's key within the retention period.
     pub offences: Vec<LoggedOffence>,
-    /// The responses to the replica's conduct. `less_influence` and `quarantine` take effect only while
-    /// `respond` is on.
+    /// The measures taken in response to the replica's conduct. `less_influence` and `quarantine` are
+    /// enforced only while the `respond` setting is on.
     pub responses: BTreeSet<ConductResponse>,
     /// The number of times that the replica has been quarantined.
     pub quarantines: u32,
-    /// The time remaining in the latest quarantine. A window in which the replica votes well counts double.
+    /// The time remaining in the replica's latest quarantine. It runs down twice as fast during windows in
+    /// which the replica votes and shows no misbehaviour.
     pub quarantine_left_ms: Millis,
 }
 
 impl ReplicaSummary {
-    /// Formats the responses as a list. If `respond` is off, the responses that are not enforced are marked.
+    /// Formats the measures taken against the replica as a list. If `respond` is false, marks those that are
+    /// not enforced.
     #[must_use]
     pub fn responses_in_words(&self, respond: bool) -> String {
         comma_separated(self.responses.iter().map(|response| {
@@ -107,8 +110,8 @@ pub struct LoggedOffence {
     pub at_ms: UnixMillis,
 }
 
-/// A root that the owners have signed in advance, to switch the consensus protocol when the threat level
-/// changes.
+/// A root that the owners have signed in advance, to switch the consensus protocol when the cluster-wide
+/// threat level changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(rename = "Standby"))]
@@ -125,7 +128,8 @@ impl fmt::Display for StandbyRootSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the root for epoch {} is on standby until the threat level recommends {}",
+            "the root for epoch {} is on standby until the cluster's threat level recommends protocol \
+                 {}",
             self.epoch,
             self.protocol.name()
         )
@@ -148,7 +152,7 @@ pub struct ConductCase {
     pub keyid: KeyId,
     /// The replica's standing, patterns, offences and responses.
     pub summary: ReplicaSummary,
-    /// Whether responses are enforced.
+    /// Whether measures against misbehaving replicas are enforced, rather than only reported.
     #[serde(with = "on_off")]
     pub respond: bool,
     /// The counters that each peer has reported about the replica in this epoch.
@@ -174,8 +178,8 @@ impl ConductCase {
     }
 }
 
-/// A case signed by f + 1 replicas, and so by at least one honest replica. Every constructor verifies the
-/// signatures.
+/// A document about one replica's conduct, signed by f + 1 replicas and so by at least one honest replica.
+/// Every constructor verifies the signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedCase {
     case: ConductCase,

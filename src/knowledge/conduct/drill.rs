@@ -10,8 +10,8 @@ use std::{collections::BTreeSet, fmt};
 use super::comma_separated;
 use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, format_duration};
 
-/// The maximum duration of a drill. It is limited because the committee tolerates fewer real faults during a
-/// drill.
+/// The maximum duration of a fault-injection drill. It is limited because the committee tolerates fewer real
+/// faults during a drill.
 pub const LONGEST_DRILL: Millis = Millis::from_secs(600);
 
 /// The maximum injected link or disk delay. A delay beyond the initial view timeout acts like a cut link, and
@@ -48,7 +48,7 @@ pub enum DrillFault {
     StopRelay {},
 }
 
-/// A drill that operators have requested.
+/// A fault-injection drill that operators have requested: the fault, the affected replicas and the duration.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -79,8 +79,8 @@ impl Drill {
         if !(1..=size.faults()).contains(&self.replicas.len()) {
             let (bears, named) = (size.faults(), self.replicas.len());
             return Err(format!(
-                "the drill names {named} replicas; it needs at least one, and this committee tolerates \
-                 at most {bears} faulty"
+                "the drill names {named} replicas; it must name at least one, and at most the {bears} \
+                     that this committee can tolerate as faulty"
             ));
         }
         if !(Millis::from_secs(1)..=LONGEST_DRILL).contains(&self.lasts_ms) {

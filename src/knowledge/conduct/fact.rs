@@ -39,18 +39,19 @@ pub enum ConductFact {
         /// The new standing, from 0 to 100.
         standing: u8,
     },
-    /// A response to a replica's conduct started.
+    /// The committee started a measure, such as a quarantine, in response to a replica's conduct.
     ResponseBegan {
         /// The replica to which the response applies.
         replica: ReplicaIndex,
         /// The response that started.
         response: ConductResponse,
-        /// Whether the response is enforced. If not, the fact shows what would happen with `respond` on.
+        /// Whether the response is enforced. If not, this entry only shows what would happen with the
+        /// `respond` setting on.
         in_force: bool,
         /// The reasons for the response.
         reasons: Vec<String>,
     },
-    /// A response to a replica's conduct ended.
+    /// The committee ended a measure, such as a quarantine, that it took in response to a replica's conduct.
     ResponseEnded {
         /// The replica to which the response applied.
         replica: ReplicaIndex,
@@ -66,7 +67,7 @@ pub enum ConductFact {
         /// Whether the replica now receives messages from the peer.
         heard: bool,
     },
-    /// The threat level changed, or triggered the start of a new epoch.
+    /// The cluster-wide threat level changed, or triggered a new epoch with a different consensus protocol.
     Threat {
         /// The new level and the reasons for it.
         change: ThreatChange,
@@ -76,7 +77,8 @@ pub enum ConductFact {
         /// The new settings.
         settings: ConductSettings,
     },
-    /// A standby root was queued. It waits for a threat level that recommends its protocol.
+    /// A root that the owners signed in advance was queued. It takes effect when the cluster-wide threat
+    /// level recommends its consensus protocol.
     Standby {
         /// The queued root.
         root: StandbyRootSummary,

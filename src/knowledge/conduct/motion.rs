@@ -21,12 +21,12 @@ pub enum Motion {
         /// The complete new settings.
         settings: ConductSettings,
     },
-    /// End all responses to a replica and restore its full standing.
+    /// End all measures against a replica, such as a quarantine, and restore its full standing.
     Lift {
         /// The replica to restore.
         replica: ReplicaIndex,
     },
-    /// Start a quarantine that was proposed because of a lasting pattern.
+    /// Start a quarantine that was proposed because a replica misbehaved persistently.
     Quarantine {
         /// The replica to quarantine.
         replica: ReplicaIndex,
@@ -52,13 +52,13 @@ impl fmt::Display for Motion {
     }
 }
 
-/// A motion that still needs signatures.
+/// A proposed action on replicas that still needs signatures from more operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OpenMotion {
     /// The proposed action.
     pub motion: Motion,
-    /// The owners whose operators have signed the motion.
+    /// The owners whose operators have signed the proposed action.
     pub signed_for: BTreeSet<String>,
     /// The number of additional owners whose operators must sign.
     pub missing: usize,

@@ -50,7 +50,7 @@ pub enum ConductPattern {
     Flooding,
     /// The replica sends messages that violate the protocol.
     UnsoundMessages,
-    /// The values in the replica's reports are outside the merged intervals.
+    /// The values that the replica reports lie outside the ranges merged from all replicas' reports.
     OutlyingReports,
     /// The replica endorses documents that the other replicas did not derive.
     OtherEndorsements,
@@ -74,7 +74,7 @@ impl ConductPattern {
     }
 }
 
-/// A pattern that a replica currently shows.
+/// A kind of repeated misbehaviour that a replica currently shows, with the observations that support it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(rename = "NotedPattern"))]
@@ -85,8 +85,8 @@ pub struct ActivePattern {
     pub since_ms: UnixMillis,
     /// The replicas that observed the pattern. Empty if the log itself shows it.
     pub witnesses: BTreeSet<ReplicaIndex>,
-    /// The percentage of recent observations that showed the pattern. The required number of observers each
-    /// reported at least this value.
+    /// The percentage of recent observations that showed the pattern. It is the highest percentage that the
+    /// required number of observers all reached.
     pub percent: u8,
 }
 

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use strum::{Display, VariantArray};
 
-/// A response to a replica's conduct. Several can apply at once.
+/// A measure that the committee takes in response to a replica's conduct. Several can apply at once.
 #[derive(
     Clone,
     Copy,
@@ -27,9 +27,9 @@ use strum::{Display, VariantArray};
 #[strum(serialize_all = "snake_case")]
 #[cfg_attr(feature = "schema", schemars(rename = "Response"))]
 pub enum ConductResponse {
-    /// The replica shows a pattern, and the owners are notified.
+    /// The replica misbehaves repeatedly, and the owners are notified.
     Noted,
-    /// A pattern has lasted long enough that operators may order a quarantine.
+    /// The replica has misbehaved for long enough that operators may order a quarantine.
     QuarantineProposed,
     /// The replica's standing is below 60, so it gets a quarter of the normal view timeout as leader.
     LessInfluence,

@@ -18,19 +18,22 @@ const DAY: Millis = HOUR.times(24);
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConductSettings {
-    /// Whether responses are enforced. If off, they are only reported.
+    /// Whether measures against misbehaving replicas are enforced. If false, they are only reported.
     #[serde(with = "on_off")]
     #[cfg_attr(feature = "schema", schemars(with = "on_off::OnOff"))]
     pub respond: bool,
-    /// The number of replicas that must observe a pattern. 0 means f + 1, which is the minimum.
+    /// The number of replicas that must observe a pattern of misbehaviour before it counts. 0 means f + 1,
+    /// which is the minimum.
     pub witnesses: u16,
     /// The sensitivity of pattern detection.
     pub sensitivity: Sensitivity,
     /// The duration of a replica's first quarantine.
     pub quarantine_ms: Millis,
-    /// How long evidence is kept in the replicated state and in a replica's case.
+    /// How long evidence is kept in the replicated state and in the conduct report (the case) about a
+    /// replica.
     pub retention_ms: Millis,
-    /// Whether standby roots may switch the consensus protocol automatically.
+    /// Whether the cluster may switch its consensus protocol automatically, using roots that the owners
+    /// signed in advance.
     #[serde(with = "on_off")]
     #[cfg_attr(feature = "schema", schemars(with = "on_off::OnOff"))]
     pub switch: bool,
@@ -56,8 +59,8 @@ impl ConductSettings {
     /// The maximum duration of a quarantine, regardless of the number of offences.
     pub const LONGEST_QUARANTINE: Millis = DAY.times(30);
 
-    /// Returns the number of observers that a pattern needs. The setting is clamped to the committee size,
-    /// which may have changed since it was set.
+    /// Returns the number of replicas that must observe a pattern of misbehaviour before it counts. The
+    /// configured number is clamped to the committee size, which may have changed since it was set.
     #[must_use]
     pub fn witnesses_in(&self, size: CommitteeSize) -> usize {
         usize::from(self.witnesses).min(size.replicas() - 1).max(size.one_honest())

@@ -57,7 +57,7 @@ impl SignedConduct {
     }
 }
 
-/// A conduct statement as submitted to consensus.
+/// A replica's signed counters about the behaviour of its peers, as submitted to consensus.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ConductStatement {
     /// The signed header, which names the observer and the window.

@@ -30,13 +30,13 @@ use quorate_types::{Epoch, Protocol, UnixMillis};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum ThreatLevel {
-    /// No replica shows a pattern or has a recent offence.
+    /// No replica is misbehaving repeatedly or has a recent proven offence.
     #[default]
     Low,
     /// Up to f replicas are down, or late with their votes or reports.
     Medium,
-    /// Up to f replicas are suspect, and at least one has an offence or shows a pattern other than being down
-    /// or late.
+    /// Up to f replicas are suspect, and at least one of them has a proven offence or misbehaves in a way
+    /// other than being down or late.
     High,
     /// More than f replicas are suspect.
     Critical,
@@ -53,15 +53,16 @@ impl ThreatLevel {
         }
     }
 
-    /// Returns whether view timeouts should be halved. They are not at `Critical`: with more than f suspects
-    /// the network is the likelier cause, and every vote is needed.
+    /// Returns whether view timeouts should be halved at this threat level. They are not halved at
+    /// `Critical`: if more than f replicas are suspect, a network fault is the more likely cause, and every
+    /// vote is needed.
     #[must_use]
     pub const fn halves_timer(self) -> bool {
         matches!(self, Self::High)
     }
 }
 
-/// The current threat level and its recent history.
+/// The cluster-wide threat level and its recent history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Threat {
@@ -71,7 +72,7 @@ pub struct Threat {
     pub history: Vec<ThreatChange>,
 }
 
-/// A change of the threat level, or a protocol switch caused by the level.
+/// A change of the cluster-wide threat level, or a switch of the consensus protocol that the level triggered.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ThreatChange {
@@ -81,7 +82,8 @@ pub struct ThreatChange {
     pub level: ThreatLevel,
     /// A description of each suspect replica's misbehaviour.
     pub reasons: Vec<String>,
-    /// The epoch that a standby root started at this point, if any, and its protocol.
+    /// The new epoch and its consensus protocol, if the threat level triggered a protocol switch at this
+    /// time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switch: Option<(Epoch, Protocol)>,
 }

@@ -23,7 +23,8 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, CycleNumber, Digest, Quantity, UnixMillis};
 
-/// An agent's claim about a target's state: the newest receipt that reports the state.
+/// The newest receipt in which an agent reported its target's state. That state is checked against the
+/// target's metrics.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct AgentClaim {
     /// The sequence number of the plan that the receipt is for.
@@ -33,12 +34,13 @@ pub(super) struct AgentClaim {
     dispute: Option<ClaimDispute>,
 }
 
-/// The first window of an unbroken run of windows in which the metrics disagree with a claim.
+/// The start of an unbroken run of windows in which the metrics disagree with the target state that an agent
+/// reported.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
 struct ClaimDispute {
     /// The end of the first disagreeing window.
     from: UnixMillis,
-    /// The agreed time at which that window closed.
+    /// The agreed time at which the first disagreeing window closed.
     since: UnixMillis,
 }
 
@@ -47,19 +49,21 @@ impl AgentClaim {
         Self { seq, receipt, dispute: None }
     }
 
-    /// Returns the claim updated for a newer receipt that reports the same state. Any dispute continues
-    /// (FOLD-D2).
+    /// Returns a copy that refers to a newer receipt with the same target state. If the metrics disagree with
+    /// that state, the disagreement stays recorded (FOLD-D2).
     pub(super) const fn repeated(self, seq: CycleNumber, receipt: Digest) -> Self {
         Self { seq, receipt, dispute: self.dispute }
     }
 
-    /// Clears the dispute after an operator has resumed the target (FOLD-E6).
+    /// Clears any recorded disagreement between the metrics and the agent's reported state, after an operator
+    /// has resumed the target (FOLD-E6).
     pub(super) const fn clear_dispute(&mut self) {
         self.dispute = None;
     }
 
-    /// Compares the claimed `state` with the value `seen` in this window, and returns the contradiction, if
-    /// any. If the window has no value, returns the previous contradiction `before`.
+    /// Compares the `state` that the agent reported with the metric value `seen` in this window. Returns a
+    /// contradiction if they have disagreed for long enough. If there is nothing to compare, returns the
+    /// previous result, `before`.
     pub(super) fn compare(
         &mut self,
         state: DesiredState,
@@ -87,7 +91,7 @@ impl AgentClaim {
         }) // FOLD-D3
     }
 
-    /// Builds the finding for a contradicted claim (FOLD-D4).
+    /// Builds the finding that the metrics contradict the target state that an agent reported (FOLD-D4).
     pub(super) fn finding(
         &self,
         contradiction: &Contradiction,

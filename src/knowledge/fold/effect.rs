@@ -1,5 +1,5 @@
-//! Judges the effect of a logged plan, or the outcome of advice that was not followed, from merged readings
-//! (rules FOLD-E1 to FOLD-E3 and FOLD-E8).
+//! Evaluates the effect of a logged plan, or the outcome of not applying a shadow-mode plan, from merged
+//! readings (rules FOLD-E1 to FOLD-E3 and FOLD-E8).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -19,7 +19,7 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, Quantity, UnixMillis};
 
-/// A logged plan whose effect has not been judged yet.
+/// A logged plan whose effect has not been evaluated yet.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct UnjudgedPlan {
     pub(super) seq: CycleNumber,
@@ -37,12 +37,14 @@ pub(super) struct UnjudgedPlan {
 }
 
 impl UnjudgedPlan {
-    /// Returns whether no agent has answered the plan yet and an agent may still apply it, however late.
+    /// Returns whether an agent may still apply the plan, however late: no receipt reports an outcome for it
+    /// yet, and the target's mode is `Act`.
     pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
         !self.answered && permit.is_some_and(|permit| permit.mode() == Mode::Act)
     }
 
-    /// Judges the plan's effect after a window that ends at or after [`Self::by`] (FOLD-E2, FOLD-E3).
+    /// Evaluates the plan's effect after a window that ends at or after the deadline [`Self::by`] (FOLD-E2,
+    /// FOLD-E3).
     pub(super) fn judge(&self, closed: &MergedWindow, genesis: &Genesis) -> PlanEffect {
         let pauses_for_events = genesis.policies.get(self.policy).is_some_and(|policy| {
             policy.indicator.statistic == Statistic::Increase
@@ -59,7 +61,7 @@ impl UnjudgedPlan {
 }
 
 impl TrackRecord {
-    /// Adds a judged effect to the track record.
+    /// Adds the evaluated effect of one plan to this record of a policy's results.
     pub(super) const fn count(&mut self, effect: PlanEffect) {
         match effect {
             PlanEffect::Better => {
@@ -76,7 +78,7 @@ impl TrackRecord {
 }
 
 impl AdviceRecord {
-    /// Adds the score of one piece of advice to the record.
+    /// Adds the outcome of one shadow-mode plan to this record of a policy's results.
     pub(super) const fn count(&mut self, regret: AdviceOutcome) {
         let counter = match regret {
             AdviceOutcome::Needless => &mut self.needless,
@@ -87,8 +89,8 @@ impl AdviceRecord {
     }
 }
 
-/// Judges how a policy's symptom has developed since the baseline values `seen`, regardless of what was done
-/// in the meantime (FOLD-E3). `index` is the policy's index in the genesis.
+/// Evaluates how a policy's symptom has developed since the baseline values `seen`, regardless of what was
+/// done in the meantime (FOLD-E3). `index` is the policy's index in the genesis.
 pub(super) fn judge_symptom(
     closed: &MergedWindow,
     genesis: &Genesis,
@@ -152,9 +154,11 @@ pub(super) fn has_worsened(
     }
 }
 
-/// Judges an expression by its own series, because the findings of other policies are not available here. The
-/// effect is better if the expression no longer holds. Otherwise it is inconclusive, because a boolean cannot
-/// show whether the symptom has weakened.
+/// Evaluates a plan's effect for a policy whose condition is an expression. Only the expression's own series
+/// are used, because the findings of other policies are not available here.
+///
+/// The effect is better if the expression is now false. Otherwise it is inconclusive, because a boolean
+/// cannot show whether the symptom has weakened.
 fn judge_expression(expression: &Expression, readings: &[IndicatorReading]) -> PlanEffect {
     let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
     match expression.value(&inputs, |_| None) {
@@ -165,9 +169,11 @@ fn judge_expression(expression: &Expression, readings: &[IndicatorReading]) -> P
     }
 }
 
-/// Judges a threshold condition. The symptom ends at `leave` inclusive, as in the detector and in the plan's
-/// `verify`, so a failure count ends at zero. A symptom that has weakened, or grows more slowly than before,
-/// is not a failure, because its course without the plan is unknown.
+/// Evaluates a plan's effect for a policy with a threshold condition.
+///
+/// The symptom has ended once the value reaches `leave`, as in the detector and in the plan's `verify`. So
+/// with a `leave` of zero, a failure count of zero ends it. A symptom that has weakened, or grows more slowly
+/// than before, is not a failure, because its course without the plan is unknown.
 fn judge_threshold(
     side: ThresholdSide,
     leave: Quantity,

@@ -17,8 +17,9 @@
 //! - **FOLD-C1** Bytes that do not decode as a command change nothing ([`Change::Malformed`]). A command that
 //!   only a later rules version defines is also malformed. Any other refused command produces a reason, and
 //!   changes only what the rules below specify.
-//! - **FOLD-C2** The signature of a report or tick must verify with the key of the replica that it names, in
-//!   the committee's domain with protocol 0. Otherwise the command changes nothing.
+//! - **FOLD-C2** The signature of a report or tick (a replica's signed clock reading) must verify with the
+//!   key of the replica that it names, in the committee's domain with protocol 0. Otherwise the command
+//!   changes nothing.
 //! - **FOLD-C3** A report is processed in three steps. First its time is recorded (FOLD-T1). Then its body is
 //!   checked: the digest must match the header, and the size and the number of series must be within their
 //!   limits. Then its window is checked (FOLD-W2 to FOLD-W5).
@@ -111,11 +112,11 @@
 //!   the name of the policy, and whether a receipt has reported the plan as applied.
 //! - **FOLD-P6** A plan is refused if other targets are changing and its own target would bring the count
 //!   above the concurrency limit of its policy or of the cluster. Rollbacks and notifications are exempt. A
-//!   target is *changing* while its newest logged plan is applied but not yet judged (FOLD-E1), or may still
-//!   be applied and is not yet due. A plan that waits for approvals does not count, because it changes
-//!   nothing and the approvers make that decision. The fold enforces the limit because the plans of one cycle
-//!   are decided independently of each other, as are plans of the next cycle that are decided before these
-//!   are logged.
+//!   target is *changing* while its newest logged plan is applied but its effect is not yet evaluated
+//!   (FOLD-E1), or may still be applied and is not yet due. A plan that waits for approvals does not count,
+//!   because it changes nothing and the approvers make that decision. The fold enforces the limit because the
+//!   plans of one cycle are decided independently of each other, as are plans of the next cycle that are
+//!   decided before these are logged.
 //!
 //! # Heads
 //!
@@ -126,8 +127,9 @@
 //! - **FOLD-H3** Since rules 2, the number is incremented immediately, but the head is derived from the state
 //!   at the end of the block. A block therefore produces at most one head per shard to sign, the newest.
 //!   Agents never request the others.
-//! - **FOLD-H4** Under rules 3, a head carries `stale_after` and the digest of its shard's roster. Every
-//!   shard gets a new head when policies, targets, timing parameters or agent keys change.
+//! - **FOLD-H4** Under rules 3, a head carries `stale_after` and the digest of its shard's roster (the
+//!   owners, agent keys and labels of its targets). Every shard gets a new head when policies, targets,
+//!   timing parameters or agent keys change.
 //!
 //! # Receipts
 //!
@@ -178,9 +180,9 @@
 //!   minutes. An observation that names a withdrawn plan and finds the previous state proves that the plan
 //!   was not applied. The plan then counts towards no limit, and the backoff ends if the agent was merely
 //!   silent.
-//! - **FOLD-S9** A template has a *setback* on a target if the target's plan was judged worse, or was undone
-//!   before it was judged or within the policy's cooldown. A template halts when, within an hour, it had
-//!   setbacks on at least three targets and on at least a fifth of the targets that it changed.
+//! - **FOLD-S9** A template has a *setback* on a target if the target's plan was evaluated as worse, or was
+//!   undone before it was evaluated or within the policy's cooldown. A template halts when, within an hour,
+//!   it had setbacks on at least three targets and on at least a fifth of the targets that it changed.
 //! - **FOLD-S10** An operator of a target's owner may resume a target that is not stopped if it is contested,
 //!   is in backoff, or is named by a halt. Any resume of the target ends all three conditions. A halt also
 //!   ends when its template changes, or when all targets that it names are removed.
@@ -284,8 +286,8 @@
 //!   different ways (MERGE-17, FOLD-R8) have separate histories.
 //! - **FOLD-F2** A policy's detector keeps its state if the name, indicator and condition are unchanged
 //!   (ANA-W7).
-//! - **FOLD-F3** A plan whose policy is no longer in effect is immediately judged inconclusive. It stays
-//!   logged, and agents may still apply it. To prevent that, stop the target.
+//! - **FOLD-F3** A plan whose policy is no longer in effect is immediately evaluated as inconclusive. It
+//!   stays logged, and agents may still apply it. To prevent that, stop the target.
 //! - **FOLD-F4** The track record, the advice scores and the failed plan of such a policy are cleared,
 //!   because operators have reviewed it. Its plans still count towards the limits of its target, and towards
 //!   those of a policy with the same name (FOLD-P5).
@@ -358,7 +360,7 @@
 //!   the approval deadline, which is measured from the plan's issue time.
 //! - **FOLD-G3** An approval is refused if an operator of the same owner has already approved the plan.
 //! - **FOLD-G4** Any single operator may reject a waiting plan, and it is then never applied. A plan that can
-//!   no longer be applied because of FOLD-G4, FOLD-G5 or FOLD-G7 is immediately judged inconclusive.
+//!   no longer be applied because of FOLD-G4, FOLD-G5 or FOLD-G7 is immediately evaluated as inconclusive.
 //!   Cooldowns start at that time, so that operators are not immediately asked again.
 //! - **FOLD-G5** A stop cancels the wait for approvals, so that a later approval cannot override the stop
 //!   (FOLD-O6).
@@ -370,9 +372,9 @@
 //!
 //! # Effect
 //!
-//! - **FOLD-E1** A logged plan is judged once, with the first closed window that ends at or after the plan's
-//!   `verify.by`. If a newer plan for its target is logged first, it is judged inconclusive. A plan that no
-//!   agent has answered may still be applied, so it is not judged before it expires.
+//! - **FOLD-E1** A logged plan's effect is evaluated once, with the first closed window that ends at or after
+//!   the plan's `verify.by`. If a newer plan for its target is logged first, the effect is inconclusive. A
+//!   plan that no agent has answered may still be applied, so it is not evaluated before it expires.
 //! - **FOLD-E2** The plan is inconclusive unless the window is confirmed, a logged receipt reports that the
 //!   plan was applied (or that the target was already in the desired state), and no later receipt reports
 //!   that it was rolled back. A refusal or a partial change does not count as a rollback: it means that
@@ -387,26 +389,26 @@
 //!   - Expression: the result is better if its series alone show that the expression is false for every
 //!     choice of points. It is never worse, because a symptom that persists may have become weaker.
 //!   - Everything else is inconclusive and is left to operators. This includes every plan from a capacity
-//!     model, whose next recommendation serves as the judgement, and every plan from a policy that turns
-//!     judging off. It also includes a plan whose indicator has had no new value since the plan was logged,
-//!     because a held value does not show the plan's effect.
-//! - **FOLD-E4** Each target keeps a track record of each policy's plans. A rollback is judged and reported
-//!   like any other plan, but is not counted in a track record, because the policy did not choose it. If no
-//!   agent applied a rollback and the target is unchanged, the plan that it was to revert becomes the
-//!   target's failed plan again. This allows up to three consecutive rollbacks, and does not happen if an
+//!     model, whose next recommendation serves as the evaluation, and every plan from a policy that turns
+//!     evaluation off. It also includes a plan whose indicator has had no new value since the plan was
+//!     logged, because a held value does not show the plan's effect.
+//! - **FOLD-E4** Each target keeps a track record of each policy's plans. A rollback is evaluated and
+//!   reported like any other plan, but is not counted in a track record, because the policy did not choose
+//!   it. If no agent applied a rollback and the target is unchanged, the plan that it was to revert becomes
+//!   the target's failed plan again. This allows up to three consecutive rollbacks, and does not happen if an
 //!   operator has resumed the target since.
-//! - **FOLD-E5** A plan that was judged worse is its target's failed plan until another plan is logged.
+//! - **FOLD-E5** A plan that was evaluated as worse is its target's failed plan until another plan is logged.
 //! - **FOLD-E6** Resuming a target clears its failed plan, the consecutive-failure counts of its policies,
 //!   and any dispute of its claim, because an operator has reviewed the target.
-//! - **FOLD-E7** The control cycle passes the advice of a policy in shadow mode to the fold, during the
-//!   command that closed the window from which the advice was derived. It is the only part of the state that
-//!   does not come from a command. Each policy has at most one outstanding advice. Newer advice replaces it,
-//!   and the older advice is scored as unknown.
+//! - **FOLD-E7** The control cycle passes the *advice* of a policy in shadow mode (the plan that it would
+//!   have made) to the fold, during the command that closed the window from which the advice was derived. It
+//!   is the only part of the state that does not come from a command. Each policy has at most one outstanding
+//!   advice. Newer advice replaces it, and the older advice is scored as unknown.
 //! - **FOLD-E8** Advice is scored once, with the first closed window that ends at or after the `verify.by` of
-//!   the advised plan. It is judged like a plan (FOLD-E3): better is scored as needless, worse as regretted,
-//!   and everything else as unknown. The score is also unknown if the target's state has changed, a plan for
-//!   it was logged in the meantime, or its state is contradicted, because the target was then not left
-//!   unchanged.
+//!   the advised plan. It is evaluated like a plan (FOLD-E3): better is scored as needless, worse as
+//!   regretted, and everything else as unknown. The score is also unknown if the target's state has changed,
+//!   a plan for it was logged in the meantime, or its state is contradicted, because the target was then not
+//!   left unchanged.
 //! - **FOLD-E9** A fallback plan is inconclusive and is not counted in a track record, because its policy had
 //!   no data to act on.
 //! - **FOLD-E10** If a plan is applied more than one window too late for its policy's verification period
@@ -414,8 +416,8 @@
 //!   threshold's value has worsened in the meantime, the values at that time become the baseline, because the
 //!   plan did not cause the change. If the value has improved, the baseline is kept, because the plan may
 //!   have taken effect before its agent reported it.
-//! - **FOLD-E11** Under rules 3, a pause by a policy that counts events is never judged worse, because work
-//!   that was already running may still fail.
+//! - **FOLD-E11** Under rules 3, a pause by a policy that counts events is never evaluated as worse, because
+//!   work that was already running may still fail.
 //!
 //! # Evidence
 //!

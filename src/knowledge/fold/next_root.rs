@@ -18,10 +18,11 @@ use quorate_types::{Committee, Digest, KeyId, Millis, PublicKey, UnixMillis};
 /// The minimum time for which a new root must remain valid, measured from agreed time.
 const MIN_REMAINING_VALIDITY: Millis = Millis::from_secs(24 * 3600);
 
-/// Checks that the replicas may order this root. It must not be a recovery root or a standby root, and a
-/// quorum of replicas must have confirmed that their program version supports it. Since rules 2, no
-/// confirmation is needed if the rules are unchanged, because every replica then supports both the rules and
-/// the root command. A program that lacks this support would ignore the command.
+/// Checks that the replicas may order this root. It must not be a recovery root (used after a lost quorum) or
+/// a standby root (signed in advance for a protocol switch). A quorum of replicas must also have confirmed
+/// that their program version supports it, because a program without that support would ignore the root.
+/// Since rules 2, no confirmation is needed if the rules are unchanged, because every replica then supports
+/// both the rules and the root command.
 ///
 /// # Errors
 /// Returns [`RootRefusal::NotClosed`] for a recovery root, [`RootRefusal::Standby`] for a standby root, and

@@ -44,7 +44,7 @@ pub struct ProvenOffence<'a> {
 }
 
 impl EvidenceLog {
-    /// Checks that evidence with this claim would be logged if it verifies (rules FOLD-V2, FOLD-V3).
+    /// Checks that evidence of this alleged offence would be logged if it verifies (rules FOLD-V2, FOLD-V3).
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new.
@@ -91,7 +91,7 @@ impl EvidenceLog {
         })
     }
 
-    /// Returns all proven offences, ordered by replica, kind and slot.
+    /// Returns all proven offences, ordered by replica, kind and subject.
     pub fn iter(&self) -> impl Iterator<Item = ProvenOffence<'_>> {
         self.proofs.iter().flat_map(|((offender, kind), proofs)| {
             proofs.iter().map(|(slot, proof)| ProvenOffence { offender: *offender, kind: *kind, slot, proof })

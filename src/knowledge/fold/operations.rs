@@ -46,7 +46,8 @@ pub struct OperatorState {
     /// receives a clone after every block that contains a plan or a receipt.
     targets: Vec<Arc<TargetControls>>,
     policies: PolicySignatures,
-    /// The indexes of the targets that need a resume although they are not stopped (FOLD-S10). The set is
+    /// The indexes of the targets that an operator may resume although they are not stopped: they are in
+    /// backoff, had plans repeatedly undone by hand, or halted a policy template (FOLD-S10). The set is
     /// derived from the rest of the state.
     #[borsh(skip)]
     pub(super) resumable: BTreeSet<usize>,
@@ -170,8 +171,8 @@ impl OperatorState {
     }
 
     /// Checks whether the request would be accepted now, without applying it. Its expiry time is not checked.
-    /// A motion always passes, because its validity can change with every window, and some replicas would
-    /// otherwise refuse a request that another replica has already submitted.
+    /// A vote for an action on replicas always passes this check. Its validity can change with every window,
+    /// so a replica might otherwise refuse a vote that another replica has already submitted.
     ///
     /// # Errors
     /// Returns an [`OperatorRefusal`] for the first rule that the request breaks.
@@ -216,8 +217,8 @@ impl OperatorState {
         }
     }
 
-    /// Applies a verified request and consumes its counter (FOLD-O2 to FOLD-O18). A motion is only validated,
-    /// with `check`; the caller applies it.
+    /// Applies a verified request and consumes its counter (FOLD-O2 to FOLD-O18). A vote for an action on
+    /// replicas is only validated here, by calling `check`. The caller must apply that vote.
     pub(super) fn apply_request(
         &mut self,
         request: &VerifiedOperatorRequest,
@@ -415,7 +416,7 @@ impl OperatorState {
         self.target_mut(index).is_some_and(|permit| permit.reinstate(seq))
     }
 
-    /// Returns the stops that a resume would lift, by target index (FOLD-O3, FOLD-O5).
+    /// Returns the operator stops that a resume request would remove, by target index (FOLD-O3, FOLD-O5).
     fn stops_to_lift(
         &self,
         targets: &TargetSelection,

@@ -34,7 +34,8 @@ pub struct PolicySignatures {
 /// The record of when, and by which requests, the current policies were adopted.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicyAdoption {
-    /// The agreed time of the last signature, or `None` if there was no agreed time yet.
+    /// The agreed time at which the last required operator signed the policies, or `None` if there was no
+    /// agreed time yet.
     pub at: Option<UnixMillis>,
     /// The digests of the requests that signed the change, by operator key.
     pub requests: BTreeMap<KeyId, Digest>,
@@ -201,7 +202,7 @@ pub(super) fn validate_change(
     if let Some(change) = times {
         changed.parameters = validate_timing_change(change, genesis)?;
     }
-    let missing = || OperatorRefusal::BadPolicies("a policy to keep is not a current policy".to_owned());
+    let missing = || OperatorRefusal::BadPolicies("the request refers to an unchanged policy that is not among the current policies".to_owned());
     let policies = list.policies(&genesis.declared()).ok_or_else(missing)?;
     let checked =
         changed.with_policies(&policies).and_then(|changed| changed.check_policies().map(|()| changed));
@@ -224,8 +225,8 @@ pub(super) fn validate_change(
     Ok(ValidatedChange { genesis: changed, digest, changes_policies, required_owners })
 }
 
-/// Checks that no policy's step exceeds the maximum step of its target. Policy files must pass the same
-/// check, and the current policies are served as a policy file.
+/// Checks that no policy changes its target by more than the target's `max_step`. The current policies are
+/// served as a policy file, and policy files must pass this same check.
 fn check_steps(genesis: &Genesis) -> Result<(), String> {
     for policy in &genesis.policies {
         let Some(action) = &policy.action else { continue };

@@ -17,9 +17,9 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, WindowIndex};
 
-/// The number of distances between windows with samples that are stored. It is large enough that an
-/// occasional late export does not move the median, and small enough that a new export interval is learned
-/// within five exports.
+/// The number of recent intervals between samples that are stored to learn a series' export interval. It is
+/// large enough that an occasional late export does not move the median, and small enough that a new export
+/// interval is learned within five exports.
 const LEARNED_DISTANCES: usize = 8;
 
 /// The number of recent values that are stored. Three steps between four values distinguish a trend from
@@ -54,8 +54,8 @@ pub(super) fn increase_modes(policies: &[Policy]) -> impl Iterator<Item = Increa
     policies.iter().map(of).chain(policies.iter().flat_map(further))
 }
 
-/// How a counter is read: which increases count, and whether a zero increase counts as no samples. It is
-/// `None` if all policies read the indicator in the same way.
+/// How a policy interprets a counter: which increases count, and whether a zero increase means "no samples".
+/// It is `None` if all policies interpret the indicator in the same way.
 pub(super) type CounterSemantics = Option<(IncreaseMode, bool)>;
 
 /// Returns how each indicator's counter is read, in the order of `Genesis::indicators`. Under rules 3,
@@ -76,13 +76,13 @@ pub(super) struct IndicatorHistory {
     values: VecDeque<IndicatorObservation>,
     /// Distances between successive windows with samples, in milliseconds, oldest first.
     distances: VecDeque<u64>,
-    /// The newest uncertain window after the last value: a gap, an unconfirmed window or one with an unknown
-    /// reading.
+    /// The newest window after the last value in which samples may have been missed: it had no reports, fewer
+    /// than a quorum of reports, or an unknown value.
     last_uncertain: Option<WindowIndex>,
 }
 
 impl IndicatorHistory {
-    /// Returns whether the numbers of stored distances and values are within their limits.
+    /// Returns whether the numbers of stored sample intervals and values are within their limits.
     pub(super) fn is_within_limits(&self) -> bool {
         self.distances.len() <= LEARNED_DISTANCES && self.values.len() <= REMEMBERED_VALUES
     }
@@ -98,7 +98,7 @@ impl IndicatorHistory {
         self.last_uncertain = self.last_uncertain.map(resized);
     }
 
-    /// Marks this window as uncertain. Earlier windows may be uncertain too (FOLD-R4).
+    /// Records that samples may have been missed in this window, and possibly in earlier ones (FOLD-R4).
     pub(super) const fn mark_uncertain(&mut self, window: WindowIndex) {
         self.last_uncertain = Some(window);
     }
@@ -135,8 +135,8 @@ impl IndicatorHistory {
         reading
     }
 
-    /// Returns the reading for a window without samples: the last value while it can be held, and `NoSamples`
-    /// after that (FOLD-R2, FOLD-R5).
+    /// Returns the reading for a window without samples: the last value while it is recent enough to reuse,
+    /// and `NoSamples` after that (FOLD-R2, FOLD-R5).
     fn without_samples(&self, window: WindowIndex, genesis: &Genesis) -> IndicatorReading {
         let (learned, parameters) = (self.learned_interval(), &genesis.parameters);
         let learned_interval_ms = learned.as_millis();
@@ -161,7 +161,8 @@ impl IndicatorHistory {
         }
     }
 
-    /// Stores the value of a confirmed window, and its distance from the previous value (FOLD-R3, FOLD-R4).
+    /// Stores the value of a window that had a quorum of reports, and the time since the previous value
+    /// (FOLD-R3, FOLD-R4).
     fn record_value(
         &mut self,
         window: WindowIndex,
@@ -182,7 +183,8 @@ impl IndicatorHistory {
         self.last_uncertain = None;
     }
 
-    /// Returns the distance to learn from a window with samples, if any.
+    /// Returns the interval between samples to learn from a window that has samples, or `None` if the window
+    /// yields no usable interval.
     fn distance_to(
         &self,
         window: WindowIndex,
@@ -200,7 +202,8 @@ impl IndicatorHistory {
         distances.max().filter(|longest| self.values.len() == REMEMBERED_VALUES && is_cadence(longest))
     }
 
-    /// Returns the distances between the windows of the stored values, and from the last one to `next`.
+    /// Returns the time intervals between the windows of the stored values, and from the last of those
+    /// windows to `next`.
     fn recent_distances(
         &self,
         next: Option<WindowIndex>,
@@ -211,7 +214,8 @@ impl IndicatorHistory {
         closes.clone().skip(1).zip(closes).map(|(next, one)| next.since(one))
     }
 
-    /// Returns the learned export interval: the lower median of the stored distances (FOLD-R3).
+    /// Returns the learned export interval: the lower median of the stored intervals between samples
+    /// (FOLD-R3).
     fn learned_interval(&self) -> Millis {
         let mut sorted: Vec<u64> = self.distances.iter().copied().collect();
         sorted.sort_unstable();

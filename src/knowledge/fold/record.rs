@@ -139,8 +139,8 @@ impl TargetRecord {
             && (self.state.failed.is_none() || self.state.failed == newest)
     }
 
-    /// Returns the policy and the deadline of the newest plan, if that plan is applied and waiting to be
-    /// judged by its symptom.
+    /// Returns the policy and the evaluation deadline of the newest plan, if that plan is applied and its
+    /// effect on the symptom is still to be evaluated.
     pub(super) fn judging(&self, genesis: &Genesis) -> Option<PendingEvaluation> {
         let pending =
             self.pending.as_ref().filter(|pending| pending.applied && !self.newest_is_fallback())?;
@@ -148,7 +148,7 @@ impl TargetRecord {
         Some(PendingEvaluation { policy: policy.name.clone(), by: pending.by })
     }
 
-    /// Returns the time at which the newest plan is currently due to be judged (FOLD-E1).
+    /// Returns the time at which the effect of the newest plan is currently due to be evaluated (FOLD-E1).
     pub(super) fn judgement_due_at(&self, permit: Option<&TargetControls>) -> Option<UnixMillis> {
         let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
         let expires = newest.document().expires_at;
@@ -156,9 +156,9 @@ impl TargetRecord {
         Some(if pending.may_be_applied(permit) { by.max(expires) } else { by })
     }
 
-    /// Returns the time until which the target counts as changing (FOLD-P6). Notifications and plans that
-    /// wait for approvals do not count. An agent that is down does not block other targets for the whole
-    /// lifetime of its plan; see FOLD-S7.
+    /// Returns the time until which the target counts towards the limit on concurrent changes (FOLD-P6).
+    /// Notifications and plans that wait for approvals do not count. An agent that is down does not block
+    /// other targets for the whole lifetime of its plan; see FOLD-S7.
     pub(super) fn changing_until(
         &self,
         target: &Target,
@@ -193,13 +193,14 @@ impl TargetRecord {
         }
     }
 
-    /// Returns whether the newest plan is a policy's fallback (FOLD-E9).
+    /// Returns whether the newest plan applies a policy's fallback state, which is used when the policy has
+    /// no reliable input (FOLD-E9).
     pub(super) fn newest_is_fallback(&self) -> bool {
         self.newest.as_ref().is_some_and(|newest| newest.document().reason == PlanReason::Fallback)
     }
 
-    /// Updates the track record and the failed plan with the judged effect of the newest plan (FOLD-E4,
-    /// FOLD-E5).
+    /// Records the evaluated effect of the newest plan in its policy's results, and marks the plan as failed
+    /// if it made things worse (FOLD-E4, FOLD-E5).
     pub(super) fn record_effect(&mut self, pending: &UnjudgedPlan, effect: PlanEffect, genesis: &Genesis) {
         let (Some(newest), Some(policy)) = (&self.newest, genesis.policies.get(pending.policy)) else {
             return;

@@ -9,7 +9,8 @@ use quorate_documents::{
 };
 use quorate_types::PublicKey;
 
-/// Returns the roster of a shard. The roster is empty if the shard does not exist.
+/// Builds a shard's roster: the owners, agent keys and labels of its targets. The roster is empty if the
+/// shard does not exist.
 #[must_use]
 pub fn roster(shard: usize, genesis: &Genesis, operations: &OperatorState) -> Roster {
     let targets = genesis.targets.iter().enumerate().skip(shard * SHARD_TARGETS).take(SHARD_TARGETS);

@@ -11,8 +11,9 @@ use crate::windows::selection::{EarlierSelection, SeriesSelection};
 use quorate_documents::genesis::Genesis;
 use quorate_types::Digest;
 
-/// The number of earlier selections that are tracked. With the current one, this equals the number of a
-/// replica's open windows, each of which may have started under a different selection.
+/// The number of earlier series selections (the sets of series that reports carry) that are tracked. A
+/// replica has up to eight open windows, and each may have started under a different selection, so seven are
+/// kept besides the current one.
 const MAX_EARLIER: u8 = 7;
 
 #[derive(Clone, Debug)]
@@ -24,7 +25,8 @@ pub(super) struct Selections {
     ages: Vec<u8>,
 }
 
-/// The error for a report that names neither the current selection nor a recent one.
+/// The error for a report whose series selection (the set of series that it carries) is neither the current
+/// one nor a recent one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnknownSelection;
 
@@ -38,7 +40,7 @@ impl Selections {
         &self.current
     }
 
-    /// Recomputes the current selection after the policies or targets have changed.
+    /// Recomputes the set of series that reports must carry, after the policies or targets have changed.
     pub(super) fn update(&mut self, genesis: &Genesis) {
         let next = SeriesSelection::of(genesis);
         if next.digest() == self.current.digest() {
@@ -52,8 +54,8 @@ impl Selections {
         self.current = Arc::new(next);
     }
 
-    /// Looks up the earlier selection that a report names. Returns `None` if the report has all series of the
-    /// current selection.
+    /// Looks up the earlier series selection whose digest a report names. Returns `Ok(None)` if the report
+    /// uses the current selection or carries all series.
     pub(super) fn lookup(
         &self,
         named: Option<Digest>,

@@ -11,14 +11,15 @@ use quorate_documents::{
 };
 use quorate_types::{TargetId, UnixMillis};
 
-/// The minimum number of targets with a setback for a template to halt. One or two setbacks point to a
-/// problem with those targets rather than with the template.
+/// A policy template halts only if its plans failed or were undone on at least this many targets. One or two
+/// such failures point to a problem with those targets rather than with the template.
 const MIN_SETBACKS_TO_HALT: usize = 3;
 
-/// A template halts only if at least one in this many of the targets that it changed had a setback.
+/// A policy template halts only if its plans failed or were undone on at least one in this many of the
+/// targets that it changed.
 const HALT_RATIO_DENOMINATOR: usize = 5;
 
-/// The maximum number of targets that a halt lists.
+/// The maximum number of affected targets that are listed when a policy template is halted.
 const MAX_LISTED_TARGETS: usize = 16;
 
 /// The targets on which each template's plans recently failed or were undone, and the templates that are
@@ -39,8 +40,9 @@ impl Setbacks {
         }
     }
 
-    /// Halts the templates that have enough setbacks, and returns each with its first affected target.
-    /// `changed` returns the number of targets that a template changed recently.
+    /// Halts the policy templates whose plans failed or were undone on too many targets. Returns each newly
+    /// halted template with its first affected target. `changed` returns the number of targets that a
+    /// template changed recently.
     pub(super) fn halt(
         &mut self,
         now: UnixMillis,
@@ -63,7 +65,8 @@ impl Setbacks {
         halted
     }
 
-    /// Ends the halts that list this target, and clears the setbacks that caused them.
+    /// Restarts the halted policy templates that list this target, and clears the recorded failures that
+    /// halted them.
     pub(super) fn resume(&mut self, target: &TargetId) {
         for (template, _) in self.halts.extract_if(.., |_, halt| halt.targets.contains(target)) {
             self.recent.remove(&template);

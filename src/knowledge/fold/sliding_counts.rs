@@ -14,7 +14,8 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// The number of buckets per period. It limits a count to 2 KiB of state, however long the period is.
+/// The number of buckets into which a sliding period is divided. It limits the state of one sliding count to
+/// 2 KiB, however long the period is.
 const BUCKETS: u64 = 30;
 
 const NO_EVENTS: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
@@ -90,8 +91,9 @@ impl SlidingCounts {
         }
     }
 
-    /// Returns the policies whose events were already acted on: some events precede the time that `until`
-    /// returns for the policy, and too few have occurred since then to reach the threshold (FOLD-S6).
+    /// Returns the policies whose counted events have already been acted on (FOLD-S6). `until` returns the
+    /// time up to which a policy's events were handled. A policy qualifies if some of its events precede that
+    /// time, and the later events alone are below its threshold.
     pub(super) fn answered_policies(
         &self,
         genesis: &Genesis,
@@ -110,8 +112,8 @@ impl SlidingCounts {
         })
     }
 
-    /// Keeps each count whose policy still has the same indicator, period and side, and drops the others
-    /// (FOLD-F1).
+    /// Updates the sliding counts after a policy change. Keeps a count if its policy still has the same
+    /// indicator, period and threshold direction, and drops it otherwise (FOLD-F1).
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
         let moved = std::mem::take(&mut self.0).into_iter().filter_map(|(index, count)| {
             let old = before.get(index)?;

@@ -173,7 +173,8 @@ impl ReplicatedState {
         })
     }
 
-    /// Applies a block that contains a single command, given as the head and the body that consensus carried.
+    /// Applies a block that contains a single command. `head` and `body` are the two parts of the encoded
+    /// command.
     pub fn apply(&mut self, head: &[u8], body: &SharedBody<'_>) -> AppliedChanges {
         let mut applied = self.apply_in_block(head, body);
         applied.changes.extend(self.end_block());
@@ -238,8 +239,8 @@ impl ReplicatedState {
         AppliedChanges { changes }
     }
 
-    /// Records the advice that a policy in shadow mode gave in the control cycle that just ran (FOLD-E7).
-    /// Returns the score of the advice that it replaces, if any.
+    /// Records the shadow-mode plan that a policy produced in the control cycle that just ran (FOLD-E7). If
+    /// it replaces an earlier shadow-mode plan, returns the score of that plan.
     pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
         let index = self.genesis.target_index(&advice.plan().target)?;
         let indicator = self.genesis.policy_index(policy)?;
@@ -306,8 +307,9 @@ impl ReplicatedState {
         awaiting.collect()
     }
 
-    /// Returns whether the replica should submit a tick now (rule FOLD-W10). `clock` is its local time, and
-    /// `reported` is the newest time that it has submitted.
+    /// Returns whether the replica should submit a tick (its signed clock reading) now, to advance agreed
+    /// time (rule FOLD-W10). `clock` is its local time, and `reported` is the newest time that it has
+    /// submitted.
     #[must_use]
     pub fn wants_tick(&self, replica: ReplicaIndex, reported: UnixMillis, clock: UnixMillis) -> bool {
         let (size, parameters) = (self.committee.size(), &self.genesis.parameters);

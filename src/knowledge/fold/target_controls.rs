@@ -19,8 +19,9 @@ use quorate_types::{CycleNumber, KeyId, PublicKey, UnixMillis};
 /// several machines.
 pub const MAX_BOUND_KEYS: usize = 8;
 
-/// The maximum number of distinct keys ever bound to one target. It bounds the stored counters: those of
-/// unbound keys are kept, so that old receipts cannot be replayed if a key is bound again.
+/// The maximum number of distinct agent keys that may ever be bound to one target. It limits the stored
+/// receipt counters. A key's counter is kept after the key is unbound, so that old receipts cannot be
+/// replayed if the key is bound again.
 pub const MAX_KEYS_EVER_BOUND: usize = 256;
 
 /// The state that operators control for one target: its mode, stops, plan approvals and bound agent keys.
@@ -292,8 +293,8 @@ impl TargetControls {
         self.agents.get_mut(&key).filter(|agent| agent.bound)?.consume_counter(counter)
     }
 
-    /// Returns a copy with `bind` bound and `unbind` unbound. Steps that would change nothing are skipped
-    /// (FOLD-O19).
+    /// Returns a copy in which the agent key `bind` is bound to the target and the key `unbind` is not. A key
+    /// that is already in the requested state is left as it is (FOLD-O19).
     pub(super) fn with_agents(
         &self,
         bind: Option<PublicKey>,

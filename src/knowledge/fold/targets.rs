@@ -55,13 +55,14 @@ pub(super) struct TargetTable {
     log: MerkleTree,
     /// The number of each shard's newest head.
     numbers: Vec<HeadNumber>,
-    /// The head slot (time interval) that contained agreed time when it last advanced.
+    /// The number of the time slot that contained agreed time when it last advanced. Every shard gets a new
+    /// head in each slot.
     slot: Option<u64>,
     /// A cache of which targets have a change in progress (FOLD-P6), reused between plans. It is derived from
     /// the rest of the state and is not encoded.
     changing: Option<ChangingTargets>,
-    /// A cache of each shard's roster digest, filled when a head first needs it. It is derived from the rest
-    /// of the state and is not encoded.
+    /// A cache of the digest of each shard's roster (its targets' owners, agent keys and labels), filled when
+    /// a head first needs it. It is derived from the rest of the state and is not encoded.
     rosters: Vec<OnceLock<Digest>>,
     setbacks: Setbacks,
 }
@@ -111,7 +112,7 @@ impl TargetTable {
         record.newest.is_some()
     }
 
-    /// Clears all state of the target that previously used this slot (FOLD-F9).
+    /// Clears all state of the target that previously had this index (FOLD-F9).
     pub(super) fn reset(&mut self, index: usize, target: &Target) {
         if let Some(record) = self.records.get_mut(index) {
             *record = TargetRecord::initial(target);
@@ -206,8 +207,8 @@ impl TargetTable {
         }
     }
 
-    /// Updates the head slot after agreed time has advanced, and returns the shards that need a new head
-    /// (FOLD-H2).
+    /// Updates the current time slot after agreed time has advanced, and returns the shards that need a new
+    /// head. Every shard needs one when a new slot starts (FOLD-H2).
     pub(super) fn enter_slot(&mut self, genesis: &Genesis, now: UnixMillis) -> Range<usize> {
         let slot = slot_of(now, genesis.parameters.head_slot);
         if self.slot.replace(slot) == Some(slot) { 0..0 } else { 0..self.numbers.len() }
@@ -258,7 +259,8 @@ impl TargetTable {
         })
     }
 
-    /// Clears the cached roster digests, because the rosters may have changed (FOLD-H4). Returns all shards.
+    /// Clears the cached digests of the shards' rosters (their targets' owners, agent keys and labels),
+    /// because these may have changed (FOLD-H4). Returns the indexes of all shards.
     pub(super) fn invalidate_rosters(&mut self) -> Range<usize> {
         self.rosters = vec![OnceLock::new(); self.numbers.len()];
         0..self.numbers.len()
@@ -409,8 +411,9 @@ impl TargetTable {
         self.records.get(index).is_some_and(|record| record.receipt_digests.contains(&body))
     }
 
-    /// Records a receipt that has passed FOLD-A1 to FOLD-A3 (FOLD-A4). `body` is the digest of its body.
-    /// Returns `true` if this receipt changes the newest plan from not applied to applied.
+    /// Records a receipt that has passed validation (FOLD-A1 to FOLD-A3), and updates its target's state
+    /// (FOLD-A4). `body` is the digest of the receipt's body. Returns `true` if this receipt changes the
+    /// newest plan from not applied to applied.
     pub(super) fn log_receipt(
         &mut self,
         index: usize,
@@ -552,8 +555,8 @@ impl TargetTable {
         changes
     }
 
-    /// Records the advice of a policy in shadow mode (FOLD-E7). `seen` holds the newest values of the
-    /// policy's indicator. Returns the score of the advice that it replaces, if any.
+    /// Records a policy's shadow-mode plan (FOLD-E7). `seen` holds the newest values of the policy's
+    /// indicator. If the plan replaces an earlier shadow-mode plan, returns the score of the earlier one.
     pub(super) fn advise(
         &mut self,
         index: usize,
@@ -577,7 +580,8 @@ impl TargetTable {
         Some(advice_scored(policy, &plan.target, superseded, AdviceOutcome::Unknown))
     }
 
-    /// Scores the shadow-mode advice that is due in this closed window (FOLD-E8).
+    /// Scores each shadow-mode plan whose deadline falls in this closed window, by what happened to its
+    /// symptom without the plan (FOLD-E8).
     pub(super) fn score_advice(&mut self, closed: &MergedWindow, genesis: &Genesis) -> Vec<FoldChange> {
         let end = closed.window.close(genesis.parameters.window);
         let mut changes = Vec::new();
@@ -667,7 +671,8 @@ impl TargetTable {
         }
     }
 
-    /// Clears the target's failures and contradictions after an operator resumes it (FOLD-E6).
+    /// Clears the target's failed plans, and any disagreement between its reported state and its metrics,
+    /// after an operator resumes it (FOLD-E6).
     pub(super) fn clear_on_resume(&mut self, index: usize) {
         let Some(record) = self.records.get_mut(index) else { return };
         record.state.failed = None;

@@ -81,7 +81,7 @@ impl FoldHarness {
         }
     }
 
-    /// Creates a committee of `n` replicas that have all ticked at [`START_SECS`].
+    /// Creates a committee of `n` replicas that have all submitted the clock reading [`START_SECS`].
     fn started(n: u8) -> Self {
         let mut replicas = Self::new(n);
         replicas.all_tick(START_SECS);

@@ -16,7 +16,7 @@ use quorate_types::{CycleNumber, Millis, UnixMillis};
 /// The maximum backoff. A repaired target waits at most this long for its next plan.
 const LONGEST_BACKOFF: Millis = Millis::from_secs(600);
 
-/// The part of a target's record that exists only under rules 3.
+/// The data about one target that only rules 3 keep: its observed states, manual changes and unapplied plans.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct TargetTrackingState {
     /// The time of the newest accepted observation or receipt, by the agent's clock.
@@ -25,7 +25,8 @@ pub(super) struct TargetTrackingState {
     pub(super) is_observed: bool,
     pub(super) unreadable_since: Option<UnixMillis>,
     pub(super) restraints: TargetRestraints,
-    /// For each policy that has changed the target, the time up to which its events count as handled.
+    /// For each policy that has changed the target, the time up to which the events that the policy counts
+    /// have already been acted on.
     pub(super) answered: BTreeMap<String, UnixMillis>,
     /// The time at which a plan without a receipt is withdrawn. A newer plan does not postpone it.
     pub(super) withdraw_at: Option<UnixMillis>,
@@ -35,10 +36,11 @@ pub(super) struct TargetTrackingState {
     pub(super) undone: Option<UnixMillis>,
 }
 
-/// The record of a withdrawn newest plan, which may have been applied nevertheless.
+/// A record that a target's newest plan was withdrawn because it had no receipt. An agent may still have
+/// applied the plan.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct Withdrawal {
-    /// The time until which the target still counts as changing.
+    /// The time until which the target still counts towards the limit on concurrent changes.
     pub(super) until: UnixMillis,
     pub(super) was_unreadable: bool,
     /// Whether an agent has observed the target in the plan's desired state since the withdrawal.
@@ -99,19 +101,22 @@ impl ObservationTime {
         }
     }
 
-    /// Returns the best estimate of the real time. Agreed time lags, and an observation may be old.
+    /// Returns the later of agreed time and the agent's timestamp. This is the best estimate of the real
+    /// time, because agreed time lags and an observation may be old.
     pub(super) fn latest(self) -> UnixMillis {
         self.agreed.max(self.stated)
     }
 }
 
 impl TargetTrackingState {
-    /// Returns the time until which a target with a withdrawn plan counts as changing.
+    /// Returns the time until which a target with a withdrawn plan counts towards the limit on concurrent
+    /// changes.
     pub(super) fn withdrawn_until(&self) -> Option<UnixMillis> {
         self.withdrawal.map(|withdrawal| withdrawal.until)
     }
 
-    /// Returns whether the target is in backoff or contested by repeated manual changes (FOLD-S10).
+    /// Returns whether the target gets no plans because it is in backoff, or because its plans were
+    /// repeatedly undone by hand (FOLD-S10).
     pub(super) const fn needs_resume(&self) -> bool {
         self.restraints.is_contested() || self.restraints.backoff_until.is_some()
     }

@@ -156,9 +156,9 @@ impl OpenWindows {
         closings
     }
 
-    /// Returns whether `replica` should submit a tick, because a window with a quorum of reports is only
-    /// waiting for agreed time to advance (FOLD-W10). `reported` is the newest time that the replica has
-    /// already submitted.
+    /// Returns whether `replica` should submit a tick (its signed clock reading), because a window with a
+    /// quorum of reports is only waiting for agreed time to advance (FOLD-W10). `reported` is the newest time
+    /// that the replica has already submitted.
     pub(super) fn wants_tick(
         &self,
         replica: ReplicaIndex,
@@ -240,8 +240,9 @@ fn window_deadline(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
     window.close(parameters.window).plus(parameters.deadline)
 }
 
-/// Returns the distinct summaries of the reports that count for at least one source (MERGE-1, MERGE-9,
-/// MERGE-12). Each is weighted by the number of reports with the same body, missed sources and selection.
+/// Groups the reports that have the same body, missed sources and series selection, and returns each group's
+/// summary with its number of reports. Skips reports that are not usable for any source (MERGE-1, MERGE-9,
+/// MERGE-12).
 pub(super) fn weighted_summaries<'a>(
     reports: &'a Reports,
     genesis: &Genesis,
@@ -263,8 +264,9 @@ pub(super) fn weighted_summaries<'a>(
     distinct.into_values().collect()
 }
 
-/// Returns whether a selector is so new that the window may contain only the part of its series that older
-/// selectors also match (MERGE-12).
+/// Returns whether a selector was added so recently that too few of the window's reports include it. The
+/// other reports may contain only some of the selector's series: those that older selectors also match
+/// (MERGE-12).
 pub(super) fn is_too_new(
     selector: &Selector,
     reports: &Reports,

@@ -49,7 +49,7 @@ pub struct MergedWindow {
     /// One reading for each indicator of the current policies, in order. The policies' main indicators come
     /// first.
     pub readings: Vec<IndicatorReading>,
-    /// Every series in the counted reports, with each statistic merged separately.
+    /// Every series in the reports that were merged, with each statistic merged separately.
     pub series: BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>,
     /// The per-report values for each policy that compares several series, keyed by policy index. Present
     /// only if the reports differ.
@@ -127,15 +127,15 @@ pub struct PolicyChange {
     pub signed_by: BTreeMap<String, Digest>,
 }
 
-/// The outcome of a symptom after a shadow-mode policy gave advice that was not followed.
+/// What happened to a symptom after a policy in shadow mode proposed a plan that was not applied.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, IntoStaticStr,
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum AdviceOutcome {
-    /// The symptom ended without intervention, so the advised action was unnecessary.
+    /// The symptom ended without intervention, so the shadow-mode plan was unnecessary.
     Needless,
-    /// The symptom is no weaker than when the advice was given, so not acting counts as a mistake.
+    /// The symptom is no weaker than when the shadow-mode plan was made, so not acting counts as a mistake.
     Regretted,
     /// The symptom is weaker but persists, the metrics are unclear, or the target changed in the meantime.
     Unknown,
@@ -179,7 +179,7 @@ pub enum TargetFact {
     Readable,
     /// No agent responded to the plan with this sequence number, so the plan is on hold.
     PlanWithdrawn(CycleNumber),
-    /// A bad outcome on this target contributed to halting the named policy template.
+    /// A plan failed or was undone on this target, which contributed to halting the named policy template.
     HaltedTemplate(String),
 }
 
@@ -245,18 +245,18 @@ pub enum FoldChange {
         /// The plan's effect on the symptom.
         effect: PlanEffect,
     },
-    /// Advice that was not followed reached the verification deadline of the advised plan, and was scored.
+    /// A shadow-mode plan reached its verification deadline, and was scored by what happened without it.
     AdviceScored {
-        /// The name of the shadow-mode policy that gave the advice.
+        /// The name of the policy that produced the shadow-mode plan.
         policy: String,
-        /// The target that the advice was for.
+        /// The target of the shadow-mode plan.
         target: TargetId,
-        /// The advice that was scored.
+        /// The shadow-mode plan that was scored.
         advice: Box<PendingAdvice>,
-        /// The outcome of not following the advice.
+        /// What happened to the symptom without the shadow-mode plan.
         regret: AdviceOutcome,
     },
-    /// A report, tick or conduct statement was refused.
+    /// A replica's report, signed clock reading or conduct statement was refused.
     ReportRefused {
         /// The replica named as the signer.
         replica: ReplicaIndex,
@@ -278,8 +278,8 @@ pub enum FoldChange {
         /// The update about the target.
         fact: Box<TargetFact>,
     },
-    /// The policies were replaced. This follows the change for the request that supplied the last required
-    /// signature.
+    /// The policies were replaced. This entry comes after the `OperatorRequestLogged` entry of the request
+    /// that supplied the last required signature.
     PoliciesChanged(Box<PolicyChange>),
     /// An operator's request was refused.
     OperatorRequestRefused {

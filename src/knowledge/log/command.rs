@@ -59,8 +59,8 @@ pub enum ControlCommand {
     },
 }
 
-/// A command as consensus carries it: a per-command head, and a body that is shared by all commands in a
-/// block with identical bodies.
+/// A command as consensus carries it, in two parts. The `head` is specific to the command. The `body` is
+/// stored once per block for all commands that have the same body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedCommand {
     /// The part that is specific to this command.

@@ -18,7 +18,7 @@ pub enum PlanRefusal {
     UnknownPolicy,
     /// The plan's `prev` is no longer the target's newest logged plan.
     Superseded,
-    /// Agreed time has passed the plan's activation limit.
+    /// The plan was committed too long after it was issued: agreed time has passed its activation limit.
     Late,
     /// The same plan is already logged.
     Duplicate,
@@ -40,7 +40,8 @@ impl PlanRefusal {
     }
 }
 
-/// The reason that a report or tick was refused. A refused command may still advance agreed time.
+/// The reason that a replica's report or signed clock reading was refused. A refused command may still
+/// advance agreed time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum ReportRefusal {
@@ -91,7 +92,7 @@ impl ReceiptRefusal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum OperatorRefusal {
-    /// The motion cannot be applied in the current state.
+    /// The action on replicas that the operator voted for cannot be applied in the current state.
     #[error("{0}")]
     Motion(String),
     /// The request is malformed, or is not signed for this cluster and epoch by an operator in the root.
@@ -148,7 +149,7 @@ pub enum OperatorRefusal {
         operator: String,
     },
     /// There is no stopped target that the operator may resume.
-    #[error("no target is stopped that operator {0} may resume")]
+    #[error("there is no stopped target that operator {0} may resume")]
     NothingToResume(String),
     /// The operator is not permitted to perform this action on the target.
     #[error("operator {operator} acts for {acts_for}, but target {target} belongs to {owner}{also}")]
@@ -288,7 +289,7 @@ pub enum ApprovalRefusal {
     #[error("no plan is awaiting approval")]
     NoneNeeded,
     /// The request names a plan other than the newest one.
-    #[error("a different plan, {0}, is the newest one that requested approval")]
+    #[error("the request names the wrong plan: the newest plan that needed approval is {0}")]
     OtherPlan(Digest),
     /// Enough operators have already approved the plan.
     #[error("the plan is already fully approved; use `quorate stop --revoke` to withdraw it")]
@@ -297,7 +298,8 @@ pub enum ApprovalRefusal {
     #[error("an operator has rejected the plan")]
     Refused,
     /// The target was stopped after the plan was logged.
-    #[error("the target was stopped after the plan was made: only its next plan may be applied")]
+    #[error("the target was stopped after the plan was made, so the plan can no longer be approved; only a \
+         later plan may be applied")]
     Stopped,
     /// The policies or the target's limits changed after the plan was logged.
     #[error("the plan's policy or its target's limits have changed since the plan was made")]
@@ -350,10 +352,10 @@ pub enum RootRefusal {
         needed: usize,
     },
     /// The root is incompatible with the current policies, targets or sources.
-    #[error("{0}; change that first, with `quorate policy apply`")]
+    #[error("{0}; change the current policies, targets or sources first, with `quorate policy apply`")]
     InForce(String),
-    /// The root assigns another role to a key that an agent uses.
-    #[error("the root assigns another role to an agent key of target {0}")]
+    /// The root lists an agent's key as a replica, owner or operator key.
+    #[error("the root lists an agent key of target {0} as a replica, owner or operator key")]
     AgentKeyTaken(TargetId),
     /// The root expires within 24 hours.
     #[error("the root expires at {}: it must remain valid for at least 24 more hours", Utc(*.0))]
@@ -364,19 +366,21 @@ pub enum RootRefusal {
          checkpoint_interval out of this draft, and change them in the next one"
     )]
     ParametersTooSoon,
-    /// The root is for recovery after a lost quorum, but this replica has not closed the previous epoch.
+    /// The root restarts the cluster after a lost quorum, but this replica has not closed the previous epoch
+    /// with `quorate cluster close`.
     #[error(
         "this recovery root continues from the state of closed replicas, but this replica has not \
          closed epoch {0}: see `quorate cluster close --help`"
     )]
     NotClosed(Epoch),
-    /// The root is a standby root that cannot be queued.
-    #[error("the root cannot be put on standby: {0}")]
+    /// The root is signed in advance for a protocol switch (a standby root), but cannot be queued.
+    #[error("the root cannot be queued for a later protocol switch: {0}")]
     Standby(&'static str),
 }
 
 impl RootRefusal {
-    /// The refusal for a standby root submitted under rules 1.
+    /// The refusal for a standby root (signed in advance for a protocol switch) under rules 1, which do not
+    /// support such roots.
     pub const STANDBY_TOO_SOON: Self =
         Self::Standby("standby roots require rules 2; start an epoch with rules 2 first");
 

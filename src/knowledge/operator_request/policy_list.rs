@@ -31,7 +31,7 @@ enum PolicyListEntry {
 pub struct PolicyListError(String);
 
 impl PolicyList {
-    /// Returns a setting in the list that programs limited to these rules cannot decode, if there is one.
+    /// Returns an error message if a new or changed policy has a setting that needs newer rules than `rules`.
     pub(crate) fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
         self.0.iter().find_map(|item| {
             if let PolicyListEntry::New(policy) = item { policy.newer_setting(rules) } else { None }

@@ -102,8 +102,8 @@ impl TargetList {
         Ok(wanted)
     }
 
-    /// Returns the wanted targets like [`Self::targets`], but new ones take vacant slots first if the rules
-    /// allow it (FOLD-F8).
+    /// Applies the change like [`Self::targets`]. If the rules allow it, new targets first reuse the indexes
+    /// of removed targets (FOLD-F8).
     ///
     /// # Errors
     /// Those of [`Self::targets`].

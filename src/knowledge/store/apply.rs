@@ -72,8 +72,8 @@ impl StoreWriter {
     /// shows a lower view, it has lost data.
     ///
     /// # Errors
-    /// Returns an [`ApplyError`], in which case nothing is stored. Use [`trouble`](ApplyError::failure_kind)
-    /// to decide whether to retry the same blocks on a new connection.
+    /// Returns an [`ApplyError`], in which case nothing is stored. Use [`ApplyError::failure_kind`] to decide
+    /// whether to retry the same blocks on a new connection.
     #[tracing::instrument(
         target = LOG_TARGET,
         name = "store blocks", skip_all, fields(blocks = blocks.len())

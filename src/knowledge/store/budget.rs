@@ -28,14 +28,14 @@ impl StorageBudget {
         Self { may_pack, most_bytes: gb.map(|gb| i64::from(gb) * 1_000_000_000) }
     }
 
-    /// Returns the size above which the oldest day is dropped. This is 90% of the limit, which leaves
-    /// headroom until the next sweep.
+    /// Returns the database size above which the oldest day of data is dropped. This is 90% of the size
+    /// limit, which leaves headroom until the next retention sweep.
     pub(crate) fn drop_threshold(self) -> Option<i64> {
         self.most_bytes.map(|most| most / 10 * 9)
     }
 
-    /// Returns the limit on the total size of stored heads, in bytes. It is small because each head lists its
-    /// whole shard and is superseded by the next.
+    /// Returns the limit on the total size of stored heads, in bytes. The limit is small because old heads
+    /// are redundant: each head lists every target of its shard and supersedes the previous head.
     pub(crate) fn max_head_bytes(self) -> i64 {
         self.most_bytes.map_or(i64::MAX, |most| most / 100)
     }

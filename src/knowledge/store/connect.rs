@@ -56,8 +56,8 @@ pub(crate) const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
     SET tcp_keepalives_count = 3;
     SET jit = off";
 
-/// The timeout for the second connection that detects transaction pooling. If a pooler has no capacity for a
-/// second connection, it is in session mode.
+/// The timeout for opening a second connection, which tests for a pooler in transaction mode. A timeout means
+/// that the pooler has no capacity for another session, so it is in session mode.
 const POOLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The supported URL parameters. Unknown ones are rejected, because sqlx would log them with their values,
@@ -92,8 +92,8 @@ const WRITER_LOCK: i64 = 0x0071_756f_7261_7465;
 /// other migration, so this set must never grow.
 static MIGRATIONS: Migrator = sqlx::migrate!("../../../migrations");
 
-/// All later migrations. They only add objects that older programs do not need, and are tracked in a separate
-/// table in which unknown entries are ignored. This keeps downgrades possible.
+/// The migrations added after [`MIGRATIONS`]. They only add objects that older programs do not need, and are
+/// tracked in a separate table in which unknown entries are ignored. This keeps downgrades possible.
 static ADDITIONS: LazyLock<Migrator> = LazyLock::new(|| {
     let mut additions = sqlx::migrate!("../../../migrations/additions");
     additions.dangerous_set_table_name(ADDITIONS_TABLE);
@@ -238,8 +238,8 @@ impl StoreWriter {
         self.signed = self.signed.max((view, height));
     }
 
-    /// Returns the stored row, updated with the view and height signed since it was written. These never
-    /// decrease within an epoch.
+    /// Returns the stored log position, updated with any newer view and height that the replica has signed
+    /// since. The signed view and height never decrease within an epoch.
     pub(crate) fn applied_with_signed_view(&self, signed: View) -> AppliedHeight {
         let stored = Some(self.applied).filter(|stored| stored.signed_epoch == self.epoch);
         let stored = stored.map(|it| (it.signed_view, it.signed_height)).unwrap_or_default();
@@ -509,8 +509,8 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     Ok(())
 }
 
-/// Sets the stored digest to the new epoch's genesis block. That block is never committed, but it replaces
-/// the previous epoch's last block as the parent of the first new block.
+/// Stores the digest of a new epoch's genesis block as the digest of the last applied block. That block is
+/// never committed, but it replaces the previous epoch's last block as the parent of the first new block.
 async fn link_epoch_genesis(
     connection: &mut PgConnection,
     identity: StoreIdentity,

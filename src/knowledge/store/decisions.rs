@@ -118,7 +118,8 @@ pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Res
     Ok(stored.fetch_one(connection).await.map_err(StatementError::for_table("plans"))?)
 }
 
-/// Stores a derived head. If its certificate was stored first, the existing row must have the same digest.
+/// Stores a head that this replica derived from the log. If the head's certificate was stored first, the
+/// existing row must have the same digest.
 pub(crate) async fn insert_head(
     connection: &mut PgConnection,
     position: ChangePosition,
@@ -199,8 +200,9 @@ impl StoreWriter {
     }
 }
 
-/// Stores a receipt and updates its plan's state. As in the fold, a refusal does not override a plan that is
-/// already applied or rolled back, because it comes from another agent or a later attempt.
+/// Stores a receipt and updates its plan's state. As in the fold, a receipt that refuses the plan does not
+/// override the states applied and rolled back, because such a receipt comes from another agent or a later
+/// attempt.
 pub(crate) async fn insert_receipt(
     connection: &mut PgConnection,
     position: ChangePosition,
@@ -403,7 +405,7 @@ pub(crate) async fn update_plan_effect(
     Ok(())
 }
 
-/// Stores the outcome of advice that was not followed.
+/// Stores the evaluated outcome of a shadow-mode plan, which was never applied.
 pub(crate) async fn insert_advice(
     connection: &mut PgConnection,
     position: ChangePosition,

@@ -37,7 +37,8 @@ impl SparseArray {
     }
 }
 
-/// The array columns of one packed row. The last three are used only for readings.
+/// The array columns of one packed row. `kind`, `since_ms` and `learned_interval_ms` are used only for
+/// indicator readings.
 #[derive(Default)]
 struct PackedRow {
     billionths: SparseArray,
@@ -140,8 +141,8 @@ pub(crate) async fn insert_readings(
     Ok(())
 }
 
-/// Creates the table's partition for this day if it is missing. Only days with a large window need these
-/// partitions.
+/// Creates the table's partition for this day if it is missing. Packed tables get partitions only for days on
+/// which a window is large enough to be packed.
 async fn ensure_day_partition(
     connection: &mut PgConnection,
     table: &'static str,

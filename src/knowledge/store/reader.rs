@@ -51,8 +51,9 @@ impl ArchiveReader {
         Self { url: url.to_owned(), session: Mutex::default() }
     }
 
-    /// Reads up to `limit` plan envelopes of a target, newest first. They start with the oldest plan at or
-    /// above `before`, if there is one, so that the caller can follow the `prev` links from there.
+    /// Reads up to `limit` plan envelopes of a target, newest first. The list starts with the oldest plan
+    /// whose sequence number is at least `before`, so that the caller can follow the `prev` links from there.
+    /// Without such a plan, it starts with the newest plan.
     ///
     /// # Errors
     /// [`ConnectError`] if the database fails or is too slow.

@@ -27,8 +27,8 @@ const LOG_TARGET: &str = "quorate::knowledge::store::retention";
 /// midnight.
 pub const AHEAD_DAYS: u32 = 1;
 
-/// The maximum number of tables that one sweep drops. This keeps the delay for blocks to milliseconds, even
-/// after long downtime.
+/// The maximum number of tables that one sweep drops. A sweep then delays the storing of new blocks by only
+/// milliseconds, even after long downtime.
 const TABLES_PER_SWEEP: i64 = 8;
 
 /// The maximum number of rows that one sweep deletes from one table, so that blocks are not delayed.
@@ -49,7 +49,7 @@ const DAY: Millis = Millis::from_secs(86_400);
 pub struct SweepOutcome {
     /// The number of tables dropped.
     pub dropped: u64,
-    /// Whether an immediate further sweep may find more to delete.
+    /// Whether another sweep, run immediately, may find more to delete.
     pub has_more: bool,
 }
 
@@ -69,8 +69,8 @@ impl StoreWriter {
     ///
     /// It creates the next day's partitions. It drops the days that ended at least `keep_days` before the
     /// current day, and then the oldest day if the database is over its budget. It also deletes old heads,
-    /// and the refusals, conduct facts, advice, window gaps, block headers and series that are older than
-    /// every remaining window.
+    /// and the refusals, conduct facts, shadow-mode plans, window gaps, block headers and series that are
+    /// older than every remaining window.
     ///
     /// # Errors
     /// Returns [`ApplyError::Statement`] if the server rejects a statement, for example because a long query
@@ -99,7 +99,8 @@ impl StoreWriter {
         Ok(swept)
     }
 
-    /// Returns the start of the oldest day if the tables are over budget. It never returns the current day.
+    /// Returns the start of the oldest stored day if the database is over its size budget. It never returns
+    /// the current day.
     async fn day_over_budget(&mut self, now: UnixMillis) -> Result<Option<UnixMillis>, StatementError> {
         let Some(most) = self.budget.drop_threshold() else { return Ok(None) };
         let found = sqlx::query!(
@@ -129,8 +130,8 @@ impl StoreWriter {
             tracing::warn!(
                 target: LOG_TARGET,
                 bytes = found.bytes,
-                "the database is near or above database_max_gb and has no old day left to drop: raise it, or archive \
-                 evidence_bundles"
+                "the database is near or above database_max_gb and has no old day left to drop: raise \
+                     that limit, or archive the table evidence_bundles"
             );
         }
         Ok(day)
@@ -157,9 +158,9 @@ impl StoreWriter {
         Ok(removed.rows_affected())
     }
 
-    /// Deletes the rows of blocks below the oldest window, but only if that window is in the oldest retained
-    /// day. In a younger database nothing has expired. Returns the largest number of rows deleted from one
-    /// table.
+    /// Deletes the rows of all blocks that precede the oldest stored window. Deletes nothing unless that
+    /// window starts before `oldest_day_ends`, because otherwise the database is too young for rows to have
+    /// expired. Returns the largest number of rows deleted from one table.
     async fn remove_old_rows(&mut self, oldest_day_ends: UnixMillis) -> Result<i64, StatementError> {
         sqlx::query_scalar!(
             r#"WITH oldest AS (

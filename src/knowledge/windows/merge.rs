@@ -106,8 +106,8 @@ pub struct ReportGroup<'a> {
     pub reports: usize,
     /// The sources from which the reports may have missed samples.
     pub missed: &'a MissedSamples,
-    /// The earlier selection that the reports were built with, or `None` if they cover all series of the
-    /// current selection.
+    /// The outdated selection (set of series to report) that the reports were built with, or `None` if they
+    /// cover all series of the current selection.
     pub earlier: Option<EarlierSelection<'a>>,
 }
 
@@ -117,7 +117,7 @@ pub struct PerReportValues {
     /// For each group of identical reports, the value of each indicator in order (`None` if it has no
     /// samples), and the number of reports in the group.
     pub reports: Vec<(Vec<Option<Quantity>>, usize)>,
-    /// The number of reports that is certain to include an honest one, f + 1.
+    /// The smallest number of reports that must include an honest one: f + 1.
     pub one_honest: usize,
 }
 
@@ -155,8 +155,8 @@ impl<'a> CountedReports<'a> {
         Self { rules, size, counted, indexed, distinct, named }
     }
 
-    /// Returns whether a report with these missed sources is counted for `source`, or for all sources if it
-    /// is `None` (MERGE-9).
+    /// Returns whether a report that may lack the samples in `missed` is counted for `source` (MERGE-9). If
+    /// `source` is `None`, the report must be usable for all sources.
     fn counts_for_source(&self, missed: &MissedSamples, source: Option<&SourceId>) -> bool {
         match (missed, source) {
             (MissedSamples::Nothing, _) => true,
@@ -199,15 +199,16 @@ impl<'a> CountedReports<'a> {
         self.merge(&mut values, silent)
     }
 
-    /// Returns whether enough reports have awaited series that match the selector (MERGE-17).
+    /// Returns whether enough reports for a merge list a series that matches the selector and is active but
+    /// did not export in this window (MERGE-17).
     pub(crate) fn awaits(&self, selector: &Selector) -> bool {
         let awaiting =
             self.distinct.iter().zip(&self.indexed).filter(|(_, indexed)| indexed.awaits(selector));
         has_enough_reports(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
     }
 
-    /// Returns whether these reports are enough to merge (MERGE-2) wherever `all` is, both for the window and
-    /// for each indicator.
+    /// Returns whether these reports can be merged (MERGE-2) in every case in which the reports in `all` can.
+    /// This is checked for the window as a whole and for each indicator.
     pub fn is_as_conclusive_as<'i>(
         &self,
         all: &Self,
@@ -244,8 +245,8 @@ impl<'a> CountedReports<'a> {
         outlying.into_iter().map(|index| self.distinct[index]).collect()
     }
 
-    /// Returns whether uneven telemetry could explain a report's deviation, in which case it is not outlying
-    /// (MERGE-16).
+    /// Returns whether a report may deviate only because its replica receives different telemetry than the
+    /// others. Such a report is not an outlier (MERGE-16).
     fn is_excused(
         &self,
         weighted: &ReportGroup<'_>,
@@ -384,7 +385,7 @@ pub const fn has_enough_reports(size: CommitteeSize, counted: usize) -> bool {
 }
 
 /// Returns whether a value is outside the merged interval by more than the tolerance of MERGE-13. Without a
-/// tolerance, small differences from missed samples would always make two of four replicas outlying.
+/// tolerance, small differences from missed samples would always turn two of four replicas into outliers.
 fn is_far_from(merged: Interval, value: Interval) -> bool {
     let (low, high) =
         if merged.is_open() { (merged.median, merged.median) } else { (merged.low, merged.high) };

@@ -17,8 +17,8 @@ use quorate_documents::{
 };
 use quorate_types::{Quantity, SourceId};
 
-/// The number of series at which an indicator's value is cached. All instances of a policy may read the same
-/// sum over all targets.
+/// The number of candidate series from which an indicator's value is cached. Caching helps because all
+/// instances of a policy may read the same sum over all targets.
 const CACHE_THRESHOLD_SERIES: usize = 16;
 
 /// The series of one report that are still active but did not export in this window.
@@ -50,8 +50,8 @@ impl<'a> AwaitedSeries<'a> {
                 .any(|summary| *summary == SeriesSummary::Awaited(PendingSeries::Unseen))
     }
 
-    /// Returns whether the selector matches an awaited or unseen series, so that the window's samples may be
-    /// incomplete.
+    /// Returns whether the window's samples for the selector may be incomplete. That is the case if it
+    /// matches a series that did not export in this window, or one that the replica may never have received.
     pub(crate) fn includes(&self, selector: &Selector) -> bool {
         self.may_have_unseen(selector) || self.series.selected(selector).next().is_some()
     }
@@ -62,8 +62,8 @@ impl<'a> AwaitedSeries<'a> {
 pub(crate) enum IncreaseMode {
     /// The increases exported in the window, so that a sum over windows counts each once.
     InWindow,
-    /// Like `InWindow`, but the value is only a bound while a series may be unseen. A rate from an incomplete
-    /// round of exports would be too low.
+    /// Like `InWindow`, but the value is only a bound while some series may not have been received yet. A
+    /// rate computed before every worker has exported would be too low.
     Rate,
     /// The increase in each counter's newest export, so that one value covers all workers.
     Newest,
@@ -96,7 +96,8 @@ impl<'a> IndexedReport<'a> {
         !self.unheard.includes(source)
     }
 
-    /// Returns whether the selector matches any awaited series.
+    /// Returns whether the selector matches an awaited series: one that is active but did not export in this
+    /// window.
     pub(super) fn awaits(&self, selector: &Selector) -> bool {
         self.awaited.includes(selector)
     }
@@ -106,7 +107,8 @@ impl<'a> IndexedReport<'a> {
         self.series.entries(selector).map(|(key, _)| key)
     }
 
-    /// Returns the keys of the awaited series that match the selector.
+    /// Returns the keys of the awaited series (active, but without an export in this window) that match the
+    /// selector.
     pub(super) fn awaited_keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
         self.awaited.series.entries(selector).map(|(key, _)| key)
     }
@@ -150,8 +152,8 @@ impl<'a> IndexedReport<'a> {
     }
 }
 
-/// Returns a range that covers the value both without and with the awaited series that may no longer apply
-/// (MERGE-17).
+/// Combines the sampled series with the awaited ones, which did not export in this window (MERGE-17). An
+/// awaited value may be out of date, so the returned range covers the results with and without such values.
 fn with_awaited<'a>(
     rules: Rules,
     indicator: &Indicator,
@@ -166,7 +168,8 @@ fn with_awaited<'a>(
     Some(Interval { low: without.low.min(with.low), median, high: without.high.max(with.high) })
 }
 
-/// Turns a value into a bound by opening the end towards which missing samples could move it (MERGE-14).
+/// Turns a value into a one-sided interval, which is unbounded in the direction in which missing samples
+/// could move the value (MERGE-14).
 fn as_bound(value: Interval, indicator: &Indicator) -> Interval {
     match (indicator.combine, indicator.statistic) {
         (SeriesAggregation::Sum | SeriesAggregation::Max, _) => value.or_more(),

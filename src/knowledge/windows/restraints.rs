@@ -15,8 +15,8 @@ pub struct Restraints {
     pub targets: BTreeMap<TargetId, TargetRestraints>,
     /// The halted policy templates, by name (FOLD-S9).
     pub halts: BTreeMap<String, TemplateHalt>,
-    /// The policies whose count reaches the threshold only if it includes events that a plan or manual change
-    /// has already addressed (FOLD-S6).
+    /// The policies whose event count reaches their threshold only if it includes events that a plan or
+    /// manual change has already addressed (FOLD-S6).
     pub answered: BTreeSet<String>,
 }
 

@@ -145,7 +145,8 @@ impl SeriesSelection {
         self.selectors.binary_search_by(order).is_ok()
     }
 
-    /// Checks a series like [`Self::has`], using only the selectors whose index passes `counts`.
+    /// Returns whether reports include this series, like [`Self::has`], but ignores each selector for whose
+    /// index `counts` returns `false`.
     fn includes_filtered(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         is_heartbeat(key) || self.matches_filtered(key, counts)
     }
@@ -158,7 +159,8 @@ impl SeriesSelection {
     }
 }
 
-/// The part of the current selection that an earlier selection also covered (MERGE-12).
+/// The part of the current selection (the set of series that reports include) that an earlier selection also
+/// covered (MERGE-12).
 #[derive(Clone, Copy, Debug)]
 pub struct EarlierSelection<'a> {
     pub(crate) in_force: &'a SeriesSelection,

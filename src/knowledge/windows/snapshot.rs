@@ -88,7 +88,7 @@ pub struct PendingEvaluation {
 pub struct Contradiction {
     /// The SHA-256 digest of the body of the receipt that reported the target's state.
     pub receipt: Digest,
-    /// The sum of the target's series.
+    /// The state that the metrics show, computed as the sum of the target's series.
     pub seen: Interval,
     /// The agreed time at which the mismatch started.
     pub since: UnixMillis,
@@ -106,39 +106,40 @@ pub struct TrackRecord {
     /// The number of plans with a worse outcome since the last plan with a better one. Inconclusive plans are
     /// ignored.
     pub failures_in_a_row: u32,
-    /// For a notice target, the start time of the symptom for which a notification was last sent (FOLD-A5).
+    /// For a target that sends notifications, the start time of the last symptom that was notified (FOLD-A5).
     pub told: Option<UnixMillis>,
 }
 
-/// A policy's newest advice for a target, kept until it is scored.
+/// A policy's newest shadow-mode plan (advice) for a target, kept until its outcome is evaluated.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PendingAdvice {
-    /// The control cycle in which the advice was given.
+    /// The control cycle in which the shadow-mode plan was made.
     pub seq: CycleNumber,
-    /// The SHA-256 digest of the advice's body.
+    /// The SHA-256 digest of the shadow-mode plan's body.
     pub digest: Digest,
-    /// The scoring deadline. The advice is scored after the first window that ends at or after this time.
+    /// The evaluation deadline. The shadow-mode plan is evaluated after the first window that ends at or
+    /// after this time.
     pub by: UnixMillis,
-    /// The target's state when the advice was given.
+    /// The target's state when the shadow-mode plan was made.
     pub from: DesiredState,
-    /// The advised state.
+    /// The state that the shadow-mode plan would have set.
     pub to: DesiredState,
-    /// The digest of the target's newest logged plan when the advice was given.
+    /// The digest of the target's newest logged plan when the shadow-mode plan was made.
     pub newest_plan: Digest,
-    /// The most recent values of the policy's indicator when the advice was given, oldest first.
+    /// The most recent values of the policy's indicator when the shadow-mode plan was made, oldest first.
     pub seen: Vec<IndicatorObservation>,
 }
 
-/// The outcomes of one policy's advice for one target (FOLD-E7 and FOLD-E8).
+/// The outcomes of one policy's shadow-mode plans for one target (FOLD-E7 and FOLD-E8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct AdviceRecord {
-    /// The newest advice, if it has not been scored yet.
+    /// The newest shadow-mode plan, if its outcome has not been evaluated yet.
     pub standing: Option<PendingAdvice>,
-    /// The number of times that the symptom ended without intervention after the advice.
+    /// The number of shadow-mode plans after which the symptom ended without intervention.
     pub needless: u32,
-    /// The number of times that the symptom was as bad as before, or worse, after the advice.
+    /// The number of shadow-mode plans after which the symptom was as bad as before, or worse.
     pub regretted: u32,
-    /// The number of times that the outcome was inconclusive.
+    /// The number of shadow-mode plans whose outcome was inconclusive.
     pub unknown: u32,
 }
 
@@ -164,7 +165,7 @@ pub struct TargetState {
     pub failed: Option<FailedPlan>,
     /// The outcomes of each policy's plans, keyed by policy name.
     pub records: BTreeMap<String, TrackRecord>,
-    /// The outcomes of each shadow-mode policy's advice, keyed by policy name.
+    /// The outcomes of each policy's shadow-mode plans, keyed by policy name.
     pub advice: BTreeMap<String, AdviceRecord>,
     /// The ongoing mismatch between the target's metrics and [`Self::state`], if there is one.
     pub contradiction: Option<Contradiction>,

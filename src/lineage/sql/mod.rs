@@ -92,7 +92,7 @@ pub(crate) struct SqlEffects {
 }
 
 impl SqlEffects {
-    /// Returns a script that touches no table.
+    /// Returns the effects of SQL that touches no table.
     pub(crate) const fn empty() -> Self {
         Self { is_fully_parsed: true, tables: Vec::new() }
     }
@@ -184,7 +184,7 @@ struct StatementAnalyzer {
     tables: Vec<TableState>,
     /// The unqualified table names that several of the run's data sets share.
     ambiguous_names: BTreeSet<NameHash>,
-    /// The number of the open transaction.
+    /// The sequence number of the open transaction, if there is one.
     transaction: Option<usize>,
     transactions: usize,
     /// Whether the open transaction is serializable or holds an advisory lock.

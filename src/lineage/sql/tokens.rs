@@ -7,12 +7,13 @@ use sqlparser::{keywords::Keyword, tokenizer::Token};
 
 use crate::rows::NameHash;
 
-/// The maximum number of tokens in a statement, excluding subqueries. A chain of operators parses to a tree
-/// half that deep, which is dropped recursively.
+/// The maximum number of tokens in a statement, excluding subqueries. The limit bounds stack use: a chain of
+/// operators parses to a tree that is half as deep as the chain is long, and that tree is dropped
+/// recursively.
 const MAX_TOKENS: usize = 4_096;
 
-/// The maximum parenthesis depth. This limit and the join limits are needed because the parser's recursion
-/// limit misses some parentheses and joins.
+/// The maximum parenthesis depth. This limit and the limits on joins are needed because the parser's
+/// recursion limit misses some parentheses and joins.
 const MAX_DEPTH: usize = 16;
 const MAX_JOINS: usize = 32;
 const MAX_NESTED_JOINS: usize = 4;
@@ -88,7 +89,7 @@ fn name_at(tokens: &[Token]) -> Vec<NameHash> {
 }
 
 /// Simplifies a statement for the parser by emptying its subqueries and, if it is too long, its value lists.
-/// Neither changes how it writes.
+/// Neither step changes what the statement writes.
 pub(super) fn for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     let is_long = statement.len() > MAX_TOKENS;
     let (mut kept, mut rest, mut depth) = (Vec::new(), statement, 0_usize);

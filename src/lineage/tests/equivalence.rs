@@ -26,13 +26,13 @@ enum WorkflowShape {
     Tasks,
     /// A task whose first attempt reports its end after the second has started.
     Retried,
-    /// A task, and a Spark job in it that has the SQL.
+    /// A task that runs a Spark job. Only the job reports the SQL.
     Wrapped,
     /// Two dbt models whose events are sent when the command ends.
     Dbt,
     /// Like `Dbt`, but the command's own START is also sent at the end.
     DbtAtEnd,
-    /// A model with its SQL in two children.
+    /// A dbt model whose SQL is reported by two child runs.
     DbtStatements,
 }
 
@@ -57,7 +57,8 @@ enum DeliveryFault {
 }
 
 impl Workflow {
-    /// Returns its events, each with the second at which it is sent. One step lasts `scale` seconds.
+    /// Returns the workflow's events, each with the second at which it is sent. One step lasts `scale`
+    /// seconds.
     fn events(&self, name: &str, scale: u64) -> Vec<(u64, Value)> {
         let [t0, t1, t2, t3] = [0, 1, 2, 3].map(|step| (self.begin + step * self.length) * scale + 1);
         let ([first, second], [a, b]) = (self.sql, ["a", "b"].map(|run| format!("{name}.{run}")));

@@ -115,8 +115,8 @@ fn replacements_race_unless_their_rows_are_certainly_disjoint() {
 fn a_hazard_notes_unparsable_sql_and_never_quotes_it() {
     let examined = analyze_events(&overlapping("FROBNICATE 'Ada Private'", ""));
     let notes = [
-        "A has SQL that cannot be read, so this may be harmless",
-        "B reports no SQL, so this may be harmless",
+        "A has SQL that cannot be parsed, so this race may be harmless",
+        "B reports no SQL, so this race may be harmless",
     ];
     assert_eq!(examined.hazards[0].notes, notes);
     assert!(!format!("{examined:?}").contains("Private"));

@@ -431,8 +431,8 @@ impl IngestEndpoint {
         }
     }
 
-    /// Returns whether refusing a request makes lineage partial. A relay reports its own losses in its
-    /// heartbeats.
+    /// Returns whether refusing a request must be recorded as a loss of lineage events. This is never the
+    /// case for a relay, which reports its own losses in its heartbeats.
     fn loses_events(
         &self,
         protocol: IngestProtocol,

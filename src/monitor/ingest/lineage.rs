@@ -82,13 +82,14 @@ pub(crate) fn decode(
     Ok(batch)
 }
 
-/// Returns whether a request that could not be read may have held lineage events that its sender may post.
+/// Returns whether an unreadable request may have contained lineage events: it was posted to a lineage path
+/// by a client that is allowed to post them.
 #[must_use]
 pub fn may_hold_events(protocol: IngestProtocol, client: Option<&AllowedSources>) -> bool {
     protocol == IngestProtocol::Lineage && client.is_none_or(|AllowedSources(own)| own.contains(&source()))
 }
 
-/// Appends the effect on lineage to the error message of an unreadable request.
+/// Appends to an unreadable request's error message that hazards are now unknown for all data sets.
 pub fn explain_unreadable(why: &mut String) {
     let mut losses = LossSummary::default();
     losses.add(&LineageEvent::gap());
@@ -140,7 +141,8 @@ struct Analysis {
     tracker: Tracker,
     /// The time up to which relays have confirmed delivery of all events.
     delivered_until: Option<UnixMillis>,
-    /// The event flaws seen in the previous window, so that only new ones are logged.
+    /// The data quality problems found in the previous window's events, kept so that only new ones are
+    /// logged.
     #[borsh(skip)]
     flaws: Flaws,
     #[borsh(skip)]
@@ -255,8 +257,8 @@ impl Lineage {
         lock(&self.arrivals).last_unavailable_at = Some(now);
     }
 
-    /// Adds the lineage gauges to a window that is about to close. Returns whether lineage is partial in that
-    /// window.
+    /// Adds the lineage gauges to a window that is about to close. Returns whether they may be incomplete
+    /// because events were missed.
     pub(crate) fn feed(&self, monitor: &mut Monitor, window: WindowIndex, origins: &SharedOrigins) -> bool {
         if window < monitor.oldest_open() {
             return false;
@@ -338,7 +340,8 @@ impl Analysis {
         until < close
     }
 
-    /// Marks the gauges of unknown data sets as lower bounds, and logs those that have become unknown.
+    /// Marks the gauges of data sets on which a race may have been missed as lower bounds, and logs the newly
+    /// affected data sets.
     fn mark_unknown(&mut self, gauges: &[Gauge], monitor: &mut Monitor) {
         let flags = gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value > 0);
         let unknown: BTreeSet<_> = flags.map(|gauge| gauge.attributes.clone()).collect();

@@ -46,7 +46,8 @@ impl SharedOrigins {
             }
             tracing::warn!(
                 target: LOG_TARGET,
-                path = %path.display(), %error, "cannot read which relays and clients send each source; they are learned again"
+                path = %path.display(), %error, "cannot read the saved list of relays and clients that send each source; it will be \
+                     rebuilt from incoming requests"
             );
             Origins::damaged()
         });
@@ -86,8 +87,8 @@ impl SharedOrigins {
         }
     }
 
-    /// Returns the sources that an unreadable request may contain: those that its token permits, or otherwise
-    /// those that its client sent earlier.
+    /// Returns the sources that an unreadable request may contain. These are the sources that its token
+    /// lists. If there is no such list, they are the sources that its client sent earlier.
     #[must_use]
     pub fn suspects(&self, client: &RequestOrigin, tenant: Option<&AllowedSources>) -> BTreeSet<SourceId> {
         self.with(|origins| origins.suspects(client, tenant.map(|AllowedSources(sources)| &**sources)))

@@ -35,8 +35,8 @@ use crate::body::{
 use quorate_monitor::{Batch, MAX_POINTS, MetricKind, Temporality};
 use quorate_types::{Quantity, SourceId};
 
-/// The maximum number of colons in a body, which bounds its object members: ten for each allowed sample. A
-/// member can be as short as four bytes, yet needs about 60 bytes of memory besides its text.
+/// The maximum number of colons in a body, which limits its number of JSON object members to ten per allowed
+/// sample. A member can be as short as four bytes, yet needs about 60 bytes of memory besides its text.
 const MAX_COLONS: usize = 10 * MAX_POINTS;
 
 /// The maximum length of an error message. Only messages that quote client input reach it.
@@ -45,7 +45,7 @@ const MAX_ERROR_CHARACTERS: usize = 240;
 const MEDIA_TYPE: &str = "application/json";
 const EXPECTED: &str = "a list of samples in JSON";
 
-/// A sample's times are in milliseconds, a point's in nanoseconds.
+/// The factor that converts a sample's time in milliseconds to a data point's time in nanoseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Checks that a `Content-Type` is JSON, ignoring case and parameters.

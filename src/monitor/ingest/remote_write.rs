@@ -61,7 +61,7 @@ const MEDIA_TYPE: &str = "application/x-protobuf";
 const MESSAGE: &str = "prometheus.WriteRequest";
 const EXPECTED: &str = "a prometheus.WriteRequest of remote write 1.0";
 
-/// A sample's time is in milliseconds, a point's in nanoseconds.
+/// The factor that converts a sample's time in milliseconds to a data point's time in nanoseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Checks that a `Content-Type` denotes remote write 1.0. The media type is case-insensitive.

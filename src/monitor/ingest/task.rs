@@ -48,8 +48,8 @@ const MAX_QUEUED_CLOSINGS: usize = 64;
 /// The minimum interval between repeated log warnings about rejected or dropped telemetry.
 const LOG_INTERVAL: Millis = Millis::from_secs(60);
 
-/// The number of relay heartbeats requested per window, within the interval limits below. Several heartbeats
-/// arrive between the end of a window and its report, so losing one is harmless.
+/// The number of relay heartbeats requested per window, subject to a minimum and a maximum interval. Several
+/// heartbeats arrive between the end of a window and its report, so losing one is harmless.
 const HEARTBEATS_PER_WINDOW: u64 = 20;
 const MIN_HEARTBEAT_INTERVAL_MS: u64 = 20;
 const MAX_HEARTBEAT_INTERVAL_MS: u64 = 500;

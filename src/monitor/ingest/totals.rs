@@ -17,8 +17,8 @@ use quorate_monitor::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// How long before a recording's first sample a stream may have started and still have its first value
-/// counted. Such a process is assumed to have been started for the recording.
+/// How long before a recording's first sample a cumulative stream may have started for its first value to
+/// count in full. A process that started this recently is assumed to have been started for the recording.
 pub const LEAD: Millis = Millis::from_secs(60);
 
 /// The totals of all requests in a recording.

@@ -325,8 +325,8 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
     assert_eq!(check(&good_plan(), &snapshot), Ok(()), "an hour has passed");
 }
 
-/// Starts from a high-risk plan that its witness supports and that leaves time for approvals. Each row breaks
-/// one condition.
+/// Starts from a high-risk plan that its witness policy's finding supports and that leaves time for
+/// approvals. Each row breaks one condition.
 #[test]
 fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
     type Alter = fn(&mut Genesis, &mut Plan, &mut Vec<Finding>);

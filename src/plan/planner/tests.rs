@@ -393,7 +393,8 @@ fn advised(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>
     PolicyDecision::Advised { target: id("pool"), from, to, limited_by, why: ShadowReason::Mode }
 }
 
-/// Each row has the pending advice and whether new advice is issued. The policy would go from 3 slots to 6.
+/// Each row has the shadow-mode plan that awaits evaluation, and whether a new one is issued. The policy
+/// would go from 3 slots to 6.
 #[test]
 fn new_advice_is_issued_only_if_it_differs_from_the_pending_advice() {
     let mut genesis = backlog();

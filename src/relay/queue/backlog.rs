@@ -16,13 +16,14 @@ use super::{
 };
 use quorate_types::UnixMillis;
 
-/// A body that was handed to a sender and is not yet settled.
+/// A request body that was handed to a sender, which has not yet reported a final delivery outcome for it.
 #[derive(Clone, Debug)]
 struct UnsettledBody {
     client: QueueClient,
     bytes: u64,
     at: UnixMillis,
-    /// The body's new location, if it was rewritten because its segment was deleted while the sender held it.
+    /// The body's new location, if it was copied to the end of the queue because its segment was deleted
+    /// while the sender held it.
     rewritten: Option<BodyLocation>,
 }
 
@@ -33,13 +34,14 @@ pub(super) struct ClientBacklog {
     from: u64,
     bodies: u64,
     bytes: u64,
-    /// The sequence numbers of requeued or rewritten bodies. They are handed out before the other pending
-    /// bodies.
+    /// The sequence numbers of bodies that a sender requeued, or that were copied to the end of a full queue.
+    /// They are handed out before the client's other pending bodies.
     returned: BTreeSet<u64>,
-    /// The sequence number of the last requeued body. The next probe uses a different body, in case this one
-    /// caused the failure.
+    /// The sequence number of the last requeued body. The sender's next retry uses a different body, in case
+    /// this one caused the failure.
     last_requeued: u64,
-    /// The number of bodies that the replica never received, or that are pending under a new sequence number.
+    /// The number of the client's bodies that the replica will never receive under their original sequence
+    /// number, because they were lost or copied to the end of the queue.
     lost: u64,
 }
 
@@ -49,12 +51,13 @@ impl ClientBacklog {
     }
 }
 
-/// The bodies that were handed out and are not yet settled, by sequence number.
+/// The bodies that were handed to a sender and have no final delivery outcome yet, by sequence number.
 #[derive(Debug, Default)]
 struct UnsettledBodies {
     bodies: BTreeMap<u64, UnsettledBody>,
     bytes: u64,
-    /// A map from the new sequence number of each rewritten body to its original one.
+    /// For each body that was copied to the end of the queue, a map from its new sequence number to its
+    /// original one.
     rewritten: BTreeMap<u64, u64>,
 }
 
@@ -135,8 +138,9 @@ impl ReplicaBacklog {
         Some((client.clone(), next.or_else(|| returned.first().copied())?))
     }
 
-    /// Advances past a client's next body. The body is tracked as unsettled if `in_hand` holds its arrival
-    /// time, and otherwise counted as lost.
+    /// Removes a client's next body from its backlog. If `in_hand` is `Some(arrival time)`, a sender has
+    /// taken the body, and it is tracked until its delivery outcome is known. If `in_hand` is `None`, the
+    /// body counts as lost.
     pub(super) fn advance(
         &mut self,
         segments: &VecDeque<Segment>,
@@ -165,7 +169,8 @@ impl ReplicaBacklog {
         }
     }
 
-    /// Settles a body that was handed out, as delivered or lost. Returns whether the body was unsettled.
+    /// Records that a body held by the sender was delivered or lost. Returns `false` if the body was not
+    /// waiting for an outcome.
     pub(super) fn settle(&mut self, sequence: u64, is_lost: bool) -> bool {
         let settled = self.unsettled.remove(sequence);
         if let Some(backlog) = settled.as_ref().and_then(|body| self.backlogs.get_mut(&body.client)) {
@@ -175,8 +180,8 @@ impl ReplicaBacklog {
         settled.is_some()
     }
 
-    /// Requeues a body that was handed out. Returns 1 if the body has since been deleted from disk, and
-    /// otherwise 0.
+    /// Requeues a body that was handed to the sender. Returns the number of bodies lost: 1 if this one has
+    /// since been deleted from disk, and otherwise 0.
     pub(super) fn requeue(&mut self, segments: &VecDeque<Segment>, sequence: u64) -> u64 {
         let Some(body) = self.unsettled.bodies.get(&sequence) else { return 0 };
         let client = body.client.clone();
@@ -200,8 +205,8 @@ impl ReplicaBacklog {
         0
     }
 
-    /// Returns whether this replica still needs a body. A rewritten body is only needed by the replicas that
-    /// track its new sequence number.
+    /// Returns whether this replica still needs a body. A body that was copied to the end of the queue
+    /// (`is_again`) is needed only by the replicas that track its new sequence number.
     pub(super) fn needs(&self, client: &QueueClient, sequence: u64, is_again: bool) -> bool {
         let backlog = self.backlogs.get(client);
         let waits = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
@@ -258,18 +263,20 @@ impl ReplicaBacklog {
         lost
     }
 
-    /// Removes the clients that have no pending bodies and no longer have a slot.
+    /// Removes the clients that have no pending bodies and for which `is_known` returns false.
     pub(super) fn remove_idle_clients(&mut self, is_known: impl Fn(&QueueClient) -> bool) {
         self.backlogs.retain(|client, backlog| !backlog.is_empty() || is_known(client));
     }
 
-    /// Returns the sequence number of the first unsettled body, or `end` if all are settled.
+    /// Returns the sequence number of the first body without a final delivery outcome, or `end` if every body
+    /// has one.
     pub(super) fn cursor(&self, end: u64) -> u64 {
         let waiting = self.backlogs.values().filter(|backlog| backlog.bodies > 0).map(|backlog| backlog.from);
         waiting.chain(self.unsettled.bodies.keys().next().copied()).min().unwrap_or(end)
     }
 
-    /// Returns the first unsettled body and the number of lost bodies for each client.
+    /// Returns, for each client, its first body without a final delivery outcome and its number of lost
+    /// bodies.
     pub(super) fn progress(&self, end: u64) -> Vec<ClientProgress> {
         let from = |backlog: &ClientBacklog| if backlog.bodies > 0 { backlog.from } else { end };
         let mut all: BTreeMap<&QueueClient, (u64, u64)> =
@@ -286,7 +293,8 @@ impl ReplicaBacklog {
         all.into_iter().map(progress).collect()
     }
 
-    /// Returns the number, size and oldest arrival time of the unsettled bodies.
+    /// Returns the number, total size and oldest arrival time of the bodies that have no final delivery
+    /// outcome yet.
     pub(super) fn lag(&self, segments: &VecDeque<Segment>) -> Lag {
         let mut lag = Lag {
             bodies: self.unsettled.bodies.len() as u64,

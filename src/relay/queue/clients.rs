@@ -9,15 +9,17 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use quorate_types::{Millis, UnixMillis};
 
-/// The maximum number of clients with a dedicated slot. It exceeds the number of engines that post to one
-/// relay, and is small enough to keep round-robin delays short.
+/// The maximum number of clients that the queue schedules separately. Further clients share one slot. The
+/// limit exceeds the number of engines that post to one relay, and is small enough to keep round-robin delays
+/// short.
 pub const MAX_QUEUE_CLIENTS: usize = 64;
 
-/// The minimum time for which an idle client keeps its slot. Idle engines post about once a minute.
+/// The minimum time for which an idle client keeps its own slot in the queue's round-robin schedule. Idle
+/// engines post about once a minute.
 const MIN_IDLE_TIMEOUT: Millis = Millis::from_secs(600);
 
-/// The name of the client that sent a body. The default value is shared by all clients without a dedicated
-/// slot.
+/// The name of the client that sent a body. The default value is shared by all clients that have no slot of
+/// their own in the queue's round-robin schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct QueueClient(pub(super) Option<Arc<str>>);
 
@@ -29,7 +31,8 @@ impl QueueClient {
     }
 }
 
-/// The clients that have a dedicated slot, with the time each was last seen.
+/// The clients that have their own slot in the queue's round-robin schedule, with the time each was last
+/// seen.
 #[derive(Debug)]
 pub(super) struct ClientSlots {
     last_seen: BTreeMap<QueueClient, UnixMillis>,
@@ -42,8 +45,8 @@ impl ClientSlots {
         Self { last_seen: BTreeMap::new(), idle_timeout: max_age.max(MIN_IDLE_TIMEOUT) }
     }
 
-    /// Marks a client as seen, and returns the name to queue it under: its own if a slot is available, and
-    /// otherwise the shared one.
+    /// Records that a client was seen, and returns the name to queue its bodies under: its own name if a
+    /// scheduling slot is available, and otherwise the default name that all excess clients share.
     pub(super) fn assign_slot(&mut self, client: &QueueClient, now: UnixMillis) -> QueueClient {
         if client.0.is_none() {
             return QueueClient::default();

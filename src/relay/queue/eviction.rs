@@ -20,8 +20,9 @@ struct PreservedBody {
 }
 
 impl<D: Disk> RelayQueue<D> {
-    /// Drops segments until there is space for `bodies` plus one segment for rewriting preserved bodies. If
-    /// no client qualifies for preservation, `append` frees the space instead.
+    /// Drops segments until the queue has space for `bodies` plus one spare segment. The spare segment
+    /// receives the bodies of small clients, which are copied rather than dropped. If there is no small
+    /// client, `append` frees the space instead.
     pub(super) fn free_space_for(&mut self, bodies: &[QueuedRequest]) -> Result<(), DiskError> {
         let bytes =
             |body: &QueuedRequest| (body.body.len() + 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES) as u64;

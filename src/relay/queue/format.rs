@@ -76,7 +76,7 @@ pub(super) enum RecordKind {
 /// A queued request body, with the headers needed to decode it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct QueuedRequest {
-    /// The client that sent the body. It is stored in a separate note record.
+    /// The client that sent the body. It is stored in a separate metadata record.
     #[borsh(skip)]
     pub speaker: QueueClient,
     /// The protocol, which determines the replica path that the body is sent to.
@@ -94,11 +94,13 @@ pub struct QueuedRequest {
 pub(super) struct ReplicaCursor {
     /// The name of the replica.
     pub(super) replica: String,
-    /// The sequence number of the replica's first unsettled body. All earlier bodies are settled.
+    /// The sequence number of the replica's first body without a final delivery outcome. All earlier bodies
+    /// have one.
     pub(super) next: u64,
 }
 
-/// The marker at the start of a note. It cannot be mistaken for the length of a cursor list.
+/// The first four bytes of a [`Note`] record's payload. A list of cursors starts with its length, which is
+/// never this large.
 const NOTE_MARK: u32 = u32::MAX;
 
 /// A metadata record that supplements cursors and bodies (RELAY-14).
@@ -106,21 +108,24 @@ const NOTE_MARK: u32 = u32::MAX;
 pub(super) enum Note {
     /// The client that sent the following bodies in the segment.
     Speaker(QueueClient),
-    /// Delivery progress that cursors cannot express.
+    /// Per-client delivery progress, which the single cursor of each replica cannot express.
     Progress(ProgressNote),
 }
 
-/// The per-client progress beyond the cursors, and the sequence numbers that are in no segment.
+/// A metadata record with each client's delivery progress beyond the replicas' cursors, and with the sequence
+/// numbers whose segments were deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ProgressNote {
-    /// The first unsettled sequence number for each replica and client that is ahead of the replica's cursor.
+    /// Entries of (replica, client, sequence number of the client's first undelivered body), listed only
+    /// where that number is ahead of the replica's cursor.
     pub(super) ahead: Vec<(String, QueueClient, u64)>,
     /// The ranges of missing sequence numbers, each with an exclusive end.
     pub(super) missing: Vec<(u64, u64)>,
 }
 
 impl Note {
-    /// Decodes the payload of a cursor record as a note. Returns `None` if it is not a note.
+    /// Decodes the payload of a cursor record as a [`Note`] (a metadata record). Returns `None` if it holds
+    /// anything else.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (mark, note) = borsh::from_slice::<(u32, Self)>(payload).ok()?;
         (mark == NOTE_MARK).then_some(note)

@@ -27,8 +27,8 @@
 //!   one sync makes them durable. Only then are they acknowledged and visible to senders.
 //! - **RELAY-6** *A failed write* closes its segment at the last byte known to be durable, because a
 //!   successful sync after a failed one proves nothing. The sequence numbers of its bodies are not reused. No
-//!   body is accepted until a new segment can be created with spare disk space, which is retried at every
-//!   tick.
+//!   body is accepted until a new segment can be created with spare disk space, which is retried during
+//!   periodic maintenance.
 //! - **RELAY-7** *Recovery* reads every record. Anything after the last complete record of the newest segment
 //!   is a torn write, and is truncated. Any other invalid data is damage: it is reported, and skipped up to
 //!   the next valid record header or the next segment. Gaps in the sequence numbers show how many bodies are
@@ -41,7 +41,7 @@
 //!   a power failure could still lose, or its sequence number would be reused for another body.
 //! - **RELAY-9** *Cursors.* The newest readable cursor record determines where delivery to a replica resumes.
 //!   A replica without a cursor starts at the oldest body. A cursor becomes durable at the next commit or
-//!   tick. After a crash, bodies settled since then are sent again.
+//!   periodic maintenance. After a crash, bodies settled since then are sent again.
 //! - **RELAY-10** *Age.* A closed segment is deleted when all of its bodies exceed the maximum age. A single
 //!   expired body is dropped when a sender would take it. A segment that every replica has passed is deleted
 //!   once those cursors are durable. While the queue is unwritable, it is deleted without waiting, to free

@@ -24,7 +24,8 @@ const CHUNK_BYTES: u64 = 256 * 1024;
 /// some seconds, which gives a busy or reconnecting disk time to recover.
 const MAX_READ_ATTEMPTS: u32 = 3;
 
-/// A body that a sender has taken from the queue and must settle or requeue.
+/// A request body that a sender has taken from the queue. The sender must report its delivery outcome or
+/// requeue it.
 #[derive(Clone, Debug)]
 pub struct QueueEntry {
     /// The body's sequence number in the queue.

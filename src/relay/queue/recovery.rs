@@ -71,10 +71,10 @@ pub enum QueueOpenError {
 pub(super) struct Contents {
     /// The segments, oldest first.
     pub(super) segments: Vec<Segment>,
-    /// The sequence number of each replica's first unsettled body.
+    /// The sequence number of each replica's first body without a final delivery outcome.
     pub(super) cursors: BTreeMap<String, u64>,
-    /// The first unsettled sequence number per replica and client, where it is known to be past the replica's
-    /// cursor.
+    /// For each replica and client, the sequence number of the client's first undelivered body, if that is
+    /// known to be past the replica's cursor.
     ahead: BTreeMap<(String, QueueClient), u64>,
     /// The sequence number of the next body.
     pub(super) next: u64,
@@ -86,7 +86,8 @@ pub(super) struct Contents {
     pub(super) newest: u64,
     /// The ranges of lost sequence numbers, each with an exclusive end.
     lost: Vec<(u64, u64)>,
-    /// The ranges of sequence numbers that a note lists as missing. Their loss was already counted.
+    /// The ranges of sequence numbers that a metadata record lists as missing. Their loss was already
+    /// counted.
     missing: Vec<(u64, u64)>,
     /// The queue's salt, if any segment header is readable.
     pub(super) salt: Option<Salt>,
@@ -254,7 +255,7 @@ impl Contents {
         }
     }
 
-    /// Applies a note to the recovered state (RELAY-14).
+    /// Applies a metadata record to the recovered state (RELAY-14).
     fn apply_note(&mut self, note: Note, segment: &mut Segment) {
         match note {
             Note::Speaker(client) => segment.current_client = client,
@@ -267,14 +268,15 @@ impl Contents {
         }
     }
 
-    /// Returns the sequence number of a client's first unsettled body for a replica with the given cursor.
+    /// Returns the sequence number of the first body of `client` that `replica` still needs, given that
+    /// replica's overall `cursor`.
     pub(super) fn cursor_of(&self, replica: &str, client: &QueueClient, cursor: u64) -> u64 {
         let ahead = self.ahead.get(&(replica.to_owned(), client.clone()));
         ahead.copied().unwrap_or(cursor).max(cursor)
     }
 
     /// Advances to `sequence`, and records any skipped bodies as lost. Bodies before the oldest file are not
-    /// lost, because they were settled or dropped.
+    /// lost, because they were already delivered or dropped.
     fn advance_to(&mut self, sequence: u64) {
         if self.has_sequence && sequence > self.next {
             self.lost.push((self.next, sequence));

@@ -27,7 +27,8 @@ pub(super) struct Segment {
     pub(super) newest_at: UnixMillis,
     /// The number of failed reads of the file.
     pub(super) read_failures: u32,
-    /// The client of the next body, unless a note names another one.
+    /// The client to which the segment's next body belongs, unless a metadata record names another client
+    /// first.
     pub(super) current_client: QueueClient,
     pub(super) parts: BTreeMap<QueueClient, ClientIndex>,
 }
@@ -38,8 +39,8 @@ pub(super) struct ClientIndex {
     /// The total size of the client's records in bytes.
     pub(super) bytes: u64,
     entries: Vec<BodyIndexEntry>,
-    /// The rewritten bodies (RELAY-13). The replicas that need them track their sequence numbers
-    /// individually.
+    /// The bodies that were copied here from an evicted segment (RELAY-13). The replicas that need them track
+    /// their sequence numbers individually.
     rewritten: Vec<BodyIndexEntry>,
 }
 
@@ -101,8 +102,8 @@ impl Segment {
         Some(self.oldest_at.plus(Millis::new(spot.after.into())))
     }
 
-    /// Adds a body after all others to the index. A body that is out of order, or whose position does not fit
-    /// in 32 bits, is ignored.
+    /// Appends a body to the index. The body is ignored if it is out of order, or if its position does not
+    /// fit in 32 bits.
     pub(super) fn add(&mut self, client: &QueueClient, body: BodyLocation, is_again: bool) {
         let number = |number: u64| u32::try_from(number).ok();
         let first_at = if self.bodies == 0 { body.at } else { self.oldest_at };
@@ -128,7 +129,8 @@ impl Segment {
         if is_again { part.rewritten.push(spot) } else { part.entries.push(spot) }
     }
 
-    /// Returns the sequence number of a client's first body at or after `from`, excluding rewritten bodies.
+    /// Returns the sequence number of a client's first body at or after `from`, excluding bodies copied from
+    /// an evicted segment.
     fn first_of(&self, client: &QueueClient, from: u64) -> Option<u64> {
         self.from(client, from).next().map(|spot| self.first + u64::from(spot.number))
     }
@@ -139,7 +141,8 @@ impl Segment {
         spots[spots.partition_point(|spot| u64::from(spot.number) < from)..].iter()
     }
 
-    /// Returns the number and total size of a client's bodies at or after `from`, excluding rewritten bodies.
+    /// Returns the number and total size of a client's bodies at or after `from`, excluding bodies copied
+    /// from an evicted segment.
     pub(super) fn count_from(&self, client: &QueueClient, from: u64) -> (u64, u64) {
         self.from(client, from)
             .fold((0, 0), |(bodies, bytes), spot| (bodies + 1, bytes + u64::from(spot.bytes)))
@@ -152,7 +155,7 @@ impl Segment {
         Some((u64::from(spot.offset), u64::from(spot.bytes)))
     }
 
-    /// Removes the index entries of bodies that were rewritten elsewhere.
+    /// Removes the index entries of bodies that were copied to another segment.
     pub(super) fn forget(&mut self, moved: &BTreeSet<u64>) {
         let stays = |spot: &BodyIndexEntry| !moved.contains(&(self.first + u64::from(spot.number)));
         for part in self.parts.values_mut() {
@@ -169,7 +172,8 @@ impl Segment {
         }
     }
 
-    /// Returns the sorted sequence numbers of a client's bodies, each with whether the body was rewritten.
+    /// Returns the sorted sequence numbers of a client's bodies, each with whether the body was copied from
+    /// an evicted segment.
     pub(super) fn numbers_of(&self, client: &QueueClient) -> Vec<(u64, bool)> {
         let Some(part) = self.parts.get(client) else { return Vec::new() };
         let numbered =

@@ -69,8 +69,8 @@ pub struct ReplicaQueueStatus {
 pub struct ClientProgress {
     /// The client that sent the bodies.
     pub speaker: QueueClient,
-    /// The sequence number of the client's first unsettled body, or one past the newest durable body if all
-    /// are settled.
+    /// The sequence number of the client's first body without a final delivery outcome. If every body has
+    /// one, this is the newest durable sequence number plus one.
     pub next: u64,
     /// The number of the client's bodies that were rejected, dropped or rewritten under a new sequence number
     /// since startup.

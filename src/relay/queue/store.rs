@@ -70,9 +70,11 @@ pub struct RelayQueue<D> {
     /// The number of the newest segment file that the queue tried to create.
     newest: u64,
     cursors_moved: bool,
-    /// Whether per-client progress has changed. The next tick writes it as a note.
+    /// Whether per-client progress has changed. The next [`Self::tick`] writes it to disk as a metadata
+    /// record.
     progress_moved: bool,
-    /// Whether a segment was deleted from the middle of the queue. The next commit records the gap in a note.
+    /// Whether a segment was deleted from the middle of the queue. The next commit records the gap in a
+    /// metadata record.
     pub(super) is_gap_new: bool,
     broken: Option<DiskError>,
     committed: u64,
@@ -83,7 +85,7 @@ pub struct RelayQueue<D> {
 
 impl<D: Disk> RelayQueue<D> {
     /// Recovers a queue from disk, or creates a new one. If the disk is readable but not writable, the queue
-    /// opens with [`QueueStatus::broken`] set and retries at each tick.
+    /// opens with [`QueueStatus::broken`] set and retries at each call to [`Self::tick`].
     ///
     /// # Errors
     /// Returns [`QueueOpenError`] if the disk fails during recovery or the format version is unknown.
@@ -403,7 +405,8 @@ impl<D: Disk> RelayQueue<D> {
         self.replicas.iter().map(cursor).collect()
     }
 
-    /// Appends a progress note to `bytes` (RELAY-14), unless the cursors already capture all progress.
+    /// Appends a record of per-client delivery progress to `bytes` (RELAY-14), unless the replicas' cursors
+    /// already capture all progress.
     fn note_progress(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
         let end = self.durable + 1;
         let ahead = |sender: &ReplicaBacklog| {

@@ -1,5 +1,5 @@
 //! `GET /v1/advice`: the actions that policies in shadow mode would have taken. Serves each policy's newest
-//! advice, signed by a quorum.
+//! advice (shadow-mode plan), signed by a quorum.
 //!
 //! Operators use it to decide whether to activate a policy. Agents never request advice and would not accept
 //! it as a plan.
@@ -18,13 +18,13 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation = document.get("/v1/advice", "The actions that policies in shadow mode would have taken");
-    operation.json::<AllAdvice>(200, "The newest advice of each policy, certified by a quorum");
+    operation.json::<AllAdvice>(200, "The newest advice (shadow-mode plan) of each policy, certified by a quorum");
 }
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 struct AllAdvice {
-    /// The newest advice of each policy, sorted by policy name.
+    /// The newest advice (shadow-mode plan) of each policy, sorted by policy name.
     advice: Vec<PolicyAdviceResponse>,
 }
 

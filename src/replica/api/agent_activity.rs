@@ -28,8 +28,8 @@ const MAX_NAMES: usize = 32_768;
 /// the head staleness limit, and a response takes at most 30 s.
 pub(super) const SILENT_AFTER: Millis = Millis::from_secs(60);
 
-/// The minimum interval between lookups of a key's targets. While plans are being logged, an agent sends a
-/// request after every block.
+/// The minimum interval between lookups of the targets that an agent key is bound to. While plans are being
+/// logged, an agent sends a request after every block.
 const LOOK_UP_EVERY: Millis = Millis::from_secs(5);
 
 /// The time of the last request from each target's agent, by this replica's clock.
@@ -47,7 +47,8 @@ impl Default for AgentActivity {
 pub(super) enum AgentName {
     Target(TargetId),
     Key(KeyId),
-    /// An agent of the first release, or one whose name did not fit into the table.
+    /// An agent without a recorded name: either it is from the first release, which sends none, or the limit
+    /// on stored names was reached.
     Unnamed,
 }
 
@@ -56,7 +57,7 @@ struct AgentActivityState {
     named: BTreeMap<TargetId, UnixMillis>,
     /// For each target, the key that last reported being able to read it, and the time of that report.
     reported: BTreeMap<TargetId, (KeyId, UnixMillis)>,
-    /// For each bound key, the time when its targets were last looked up.
+    /// For each agent key that is bound to a target, the time when its targets were last looked up.
     keys: BTreeMap<KeyId, UnixMillis>,
     /// The time of the last anonymous request, which may have come from any target's agent.
     unnamed: Option<UnixMillis>,
@@ -64,7 +65,7 @@ struct AgentActivityState {
     /// declared rules version (0 if none). Current agents never clear an entry, because an old and a new
     /// agent can serve one target at once.
     outdated: BTreeMap<(AgentName, u32), UnixMillis>,
-    /// The time when recording started.
+    /// The time when this replica started to record agents' requests.
     started: UnixMillis,
 }
 
@@ -80,7 +81,7 @@ pub(super) fn stated_rules(headers: &HeaderMap) -> u32 {
 }
 
 impl AgentActivity {
-    /// Creates an empty record that covers the time since `started`.
+    /// Creates an empty record of agent activity that starts at `started`.
     pub(super) fn started_at(started: UnixMillis) -> Self {
         Self(Arc::new(Mutex::new(AgentActivityState { started, ..AgentActivityState::default() })))
     }
@@ -112,7 +113,8 @@ impl AgentActivity {
         active.filter(|((_, known), _)| *known < rules.number()).map(|((name, _), _)| name.clone()).collect()
     }
 
-    /// Returns whether recording has run long enough for every active agent to have sent a request.
+    /// Returns whether agent activity has been recorded for long enough for every active agent to have sent a
+    /// request.
     pub(super) fn is_complete(&self, now: UnixMillis) -> bool {
         now.since(self.0.lock().unwrap_or_else(PoisonError::into_inner).started) >= SILENT_AFTER
     }
@@ -150,8 +152,8 @@ impl AgentActivity {
         }
     }
 
-    /// Records that a bound key has reported on a target. Returns false if that agent cannot read the target
-    /// while another agent can.
+    /// Records that the agent with this `key` has sent a state report for a target. Returns false if this
+    /// agent cannot read the target while another agent can.
     pub(super) fn record_report(
         &self,
         target: &TargetId,

@@ -54,9 +54,9 @@ async fn bundle(
             Ok(stored) => {
                 stored.map(Bytes::from).ok_or_else(|| "the bundle is not in its database".to_owned())
             }
-            Err(error) => Err(format!("cannot read its database: {}", with_causes(&error))),
+            Err(error) => Err(format!("cannot read the replica's database: {}", with_causes(&error))),
         },
-        (None, None) => Err("it has no database".to_owned()),
+        (None, None) => Err("the replica has no database".to_owned()),
     };
     let bundle = found.map_err(|reason| {
         ApiError::NotFound(format!(

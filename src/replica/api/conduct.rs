@@ -1,8 +1,8 @@
 //! `GET /v1/replicas`: the agreed conduct of all replicas. `GET /v1/replicas/{replica}/case`: one replica's
 //! case (its conduct record), signed by this replica.
 //!
-//! Each response is only this replica's claim. Combining f + 1 identical cases gives a verifiable document.
-//! Invariant: only data derived from the log is served.
+//! Each response is only this replica's own view. Combining f + 1 identical cases gives a verifiable
+//! document. Invariant: only data derived from the log is served.
 
 use axum::{
     Json, Router,
@@ -25,17 +25,18 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get(
             "/v1/replicas",
-            "The standing, misbehaviour patterns and responses of all replicas, the connectivity \
-             between them, and the threat level",
+            "Each replica's standing, its misbehaviour patterns and the measures taken against it, the \
+                 connectivity between replicas, and the cluster-wide threat level",
         )
-        .json::<ConductOverview>(200, "The overview as of the newest closed window")
+        .json::<ConductOverview>(200, "The conduct of all replicas as of the newest closed window")
         .error_responses(&[(404, "The cluster runs rules 1, which do not track conduct")]);
     document
         .get("/v1/replicas/{replica}/case", "All observed and proven misbehaviour of one replica")
         .path_parameter::<ReplicaIndex>("replica", "The replica's name, such as `r2`")
         .json::<Envelope>(
             200,
-            "The case, signed by this replica. `quorate replica show --out` collects f+1 signatures",
+            "The named replica's conduct record, signed by the responding replica. `quorate replica \
+                 show --out` collects f+1 signatures",
         )
         .error_responses(&[
             (400, "The name is malformed"),

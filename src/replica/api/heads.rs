@@ -84,8 +84,8 @@ fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>
     known.collect::<Option<_>>().ok_or_else(wrong)
 }
 
-/// Records the request as proof that its agent is alive. Skips agents that send state reports instead, and
-/// agents too old for the cluster's rules.
+/// Records a request for heads as proof that the requesting agent is alive. Does nothing if the agent's rules
+/// version or the cluster's uses state reports for that purpose.
 fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
     let reports = Rules::numbered(stated_rules(headers)).is_some_and(Rules::observes_targets);
     if reports || api.in_force.borrow().genesis.rules.observes_targets() {

@@ -1,5 +1,6 @@
-//! The HTTP API for agents and operators, with one file per endpoint. It serves the contents of the feed and
-//! forwards receipts and requests to consensus. It makes no decisions, and clients verify its responses.
+//! The HTTP API for agents and operators, with one file per endpoint. It serves the feed (certified plans and
+//! heads) and forwards receipts and requests to consensus. It makes no decisions, and clients verify its
+//! responses.
 //!
 //! Invariant: every error response is JSON with an `error` field that describes the problem.
 
@@ -64,8 +65,8 @@ pub struct AgentApi {
     pub members: Arc<EpochMembers>,
     /// The current targets, their owners and the policies in force.
     pub in_force: watch::Receiver<Arc<ActivePolicies>>,
-    /// The state set by operator requests: which agent keys may send receipts, and which counters have been
-    /// used.
+    /// The replicated state that operator requests set: which agent keys may send receipts, and which
+    /// replay-protection counters have been used.
     pub operations: watch::Receiver<Arc<OperatorState>>,
     /// The cluster's agreed view of each target's state, indexed by the target's position in the genesis.
     pub beliefs: watch::Receiver<Arc<Vec<Belief>>>,

@@ -1,8 +1,8 @@
 //! `GET /v1/evidence`: the list of proven offences. `GET /v1/evidence/{digest}`: the document that proves one
 //! offence.
 //!
-//! The list is only this replica's claim, but each document can be verified against the root. Invariant: only
-//! evidence that was ordered and then verified by the fold is served.
+//! The list is only this replica's own view, but each document can be verified against the root. Invariant:
+//! only evidence that was ordered and then verified by the fold is served.
 
 use axum::{
     Json, Router,
@@ -32,7 +32,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json::<ProvenOffences>(200, "One entry for each proof");
     document
         .get("/v1/evidence/{digest}", "The proof of one offence")
-        .path_parameter::<Digest>("digest", "The proof's `digest` in the list")
+        .path_parameter::<Digest>("digest", "The proof's `digest` from `GET /v1/evidence`")
         .json_as::<quorate_knowledge::evidence::EvidenceDocument>(
             EVIDENCE_TYPE,
             200,

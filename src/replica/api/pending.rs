@@ -25,7 +25,7 @@ pub(super) const MAX_PENDING_PER_SIGNER: usize = 512;
 /// all replicas arrives within seconds, and a replica orders far fewer commands than this per minute.
 const ORDERED_KEPT: usize = 4_096;
 
-/// The key that quotas are tracked by: a document's kind and its signer.
+/// The unit to which a quota of pending documents applies: a document kind and a signer's key ID.
 type SignerQuotaKey = (SubmissionKind, KeyId);
 
 /// The set of documents waiting to be ordered. Clones share the same set.
@@ -102,7 +102,8 @@ impl PendingDocuments {
         }
     }
 
-    /// Releases all slots. Call it after skipping blocks, since the commands in them are unknown.
+    /// Releases all quota slots. Call this after the replica skips blocks, because it cannot know which
+    /// pending commands they contained.
     pub fn clear(&self) {
         let mut table = self.table();
         table.waiting.clear();

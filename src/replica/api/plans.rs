@@ -35,9 +35,11 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/plans", "A target's logged plans")
         .description(
-            "Without `before`, the range is the newest 64 plans, and a page has the oldest 16 of them above `after`. With \
-             `before`, a page has the newest 16 plans below it. Older plans come from the database. If plans of the range \
-             may be missing, the response has the header `quorate-plans-unavailable: true`.",
+            "Without `before`, only the newest 64 plans are considered, and the response has the \
+                 oldest 16 of those whose sequence number is above `after`. With `before`, the response has \
+                 the newest 16 plans whose sequence number is below `before`. Older plans come from the \
+                 database. If some requested plans may be missing, the response has the header \
+                 `quorate-plans-unavailable: true`.",
         )
         .query::<PlansQuery>()
         .json::<PlanPage>(200, "The plans, oldest first. Empty if there is no newer plan. For the next page, set `after` to \
@@ -146,7 +148,7 @@ impl PlanRange {
         }
     }
 
-    /// Returns the oldest known plans of the range that fit in one response.
+    /// Returns one page of plans: the oldest plans in `known` that lie in this range and fit in one response.
     fn page(self, known: &KnownPlans) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
         let newest_first = known.range(..self.before).rev().take_while(|(seq, _)| **seq > self.after);
         let plans: Vec<_> = newest_first.take(self.limit).map(|(_, plan)| plan).collect();

@@ -1,7 +1,7 @@
 //! `GET /v1/policies`: the policies in force, who signed them, and who has signed proposed changes.
 //! `/v1/policies/text` serves the same data in pages.
 //!
-//! The response is only this replica's claim. A client that signs a change therefore queries f+1 replicas,
+//! The response is only this replica's own view. A client that signs a change therefore queries f+1 replicas,
 //! and the change includes the digest of the policies that it saw. Invariant: parsing the served text gives
 //! exactly the genesis with the policies in force.
 

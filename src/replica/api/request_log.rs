@@ -34,13 +34,14 @@ impl RequestLog {
         self.outcomes.get(&digest)
     }
 
-    /// Records the request outcome in a committed change, if any. Returns whether it was new.
+    /// Records the outcome of an operator request, if `change` contains one. Returns whether the outcome was
+    /// new.
     pub fn note(&mut self, change: &FoldChange, height: Height) -> bool {
         outcome_of(change, height).is_some_and(|outcome| self.insert(outcome))
     }
 
-    /// Records the outcome of each operator's newest request from a restored state, whose blocks this replica
-    /// did not all apply. Returns whether any outcome was new.
+    /// Records the outcome of each operator's newest request from a restored state, because this replica may
+    /// have skipped the blocks with those requests. Returns whether any outcome was new.
     pub fn restore(&mut self, operations: &OperatorState, operators: &Operators) -> bool {
         let mut is_news = false;
         for (key, NewestOperatorRequest { digest, took_effect, .. }) in operations.newest() {

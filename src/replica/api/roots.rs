@@ -59,12 +59,12 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json::<QueuedRootResponse>(
             200,
             "This replica has accepted and co-signed the root, or the root is already committed as the \
-             current or a standby root",
+                 current root or as a standby root (a pre-signed next root that replaces a faulty replica)",
         )
         .json::<QueuedRootResponse>(
             202,
-            "The root is queued for ordering, or it recovers from a closed epoch. Its epoch has \
-             started once the replica serves the root",
+            "The root is queued for ordering, or it is a recovery root that ends a closed epoch. The \
+                 new epoch has started once `GET /v1/roots/EPOCH` returns the root",
         )
         .error_responses(&[
             (400, "A parameter is malformed"),
@@ -105,7 +105,8 @@ struct QueuedRootResponse {
     envelope: Option<Envelope>,
 }
 
-/// The handle for leaving an epoch that this replica has closed (rule CONS-E4).
+/// The handle with which the API moves this replica out of an epoch that it has closed after the quorum was
+/// lost (rule CONS-E4).
 #[derive(Clone, Debug)]
 pub struct ClosedEpoch {
     /// The consensus status, which shows whether this replica has closed the epoch.
@@ -183,8 +184,8 @@ async fn receive(
 /// Rejects an upgrade to `rules` while an agent that does not support them is or may be active.
 ///
 /// One replica that has not seen the agent cannot approve the upgrade alone: new rules must be accepted by a
-/// quorum, and every quorum includes one of the f + 1 replicas that a working agent polls. Standby roots need
-/// no check, because they cannot change the rules.
+/// quorum, and every quorum includes one of the f + 1 replicas that a working agent polls. Standby roots
+/// (pre-signed next roots that replace a faulty replica) need no check, because they cannot change the rules.
 fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
     if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
         return Ok(());
@@ -196,7 +197,8 @@ fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), A
     }
     let why = if !targets.is_empty() {
         format!(
-            "agents that are too old for {rules} are active for {}, and could roll plans back. Upgrade or stop them",
+            "agents that are too old for {rules} are serving {}, and could roll plans back. Upgrade or \
+                 stop them",
             some_names(&targets)
         )
     } else if outdated.complete {
@@ -213,7 +215,8 @@ fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), A
     )))
 }
 
-/// Validates a standby root and queues it for ordering (rule COND-T3).
+/// Validates a standby root (a pre-signed next root that replaces a faulty replica) and queues it for
+/// ordering (rule COND-T3).
 async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
     let conduct = api.conduct().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;
     let digest = Envelope::from_json(envelope).map(|it| Digest::of(it.unverified_body())).ok();

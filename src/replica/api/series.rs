@@ -31,7 +31,8 @@ use quorate_knowledge::log::change::MergedWindow;
 use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_types::{Millis, SourceId, WindowIndex};
 
-/// The number of unselected series serialized per response chunk. This bounds the memory used by a request.
+/// The number of unselected series (those that no policy or target reads) serialized per response chunk. This
+/// bounds the memory used by a request.
 const SERIES_PER_CHUNK: usize = 512;
 
 /// The most recent series seen in closed windows since this replica started.
@@ -47,14 +48,15 @@ pub struct KnownSeries {
 #[derive(Clone, Debug)]
 struct SeriesActivity {
     last: WindowIndex,
-    /// The last window with samples before `last`.
+    /// The most recent window before `last` in which the series had samples.
     before: Option<WindowIndex>,
     /// All statistics that the series had in any window.
     statistics: BTreeSet<Statistic>,
 }
 
 impl SeriesActivity {
-    /// Builds the entry that an unselected series would have if it were reported.
+    /// Builds the activity record of a series that no policy or target selects, as if the series had been
+    /// reported.
     fn unselected(series: &UnselectedSeries, window: Millis) -> Self {
         let statistics = series.kind.statistics().iter().copied().collect();
         let before = (series.apart > Millis::ZERO).then(|| series.last.minus(series.apart.max(window)));

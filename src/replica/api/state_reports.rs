@@ -37,7 +37,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         )
         .json::<StateReportResponse>(
             202,
-            "Every entry is a change, and the report is queued for ordering on this replica",
+            "Every target in the report has changed, so the report is queued for ordering on this \
+                 replica",
         )
         .error_responses(&[
             (400, "The report is malformed"),

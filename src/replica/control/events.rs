@@ -294,7 +294,7 @@ fn log_fact(target: &quorate_types::TargetId, fact: &TargetFact) {
             tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has sent a receipt for a plan, so the plan is on hold");
         }
         TargetFact::HaltedTemplate(template) => tracing::warn!(
-            target: LOG_TARGET, %target, template, "a template has halted: its plans made things worse or were undone"
+            target: LOG_TARGET, %target, template, "a policy template was halted because its plans made things worse or were undone"
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! Updates the feed served to agents: logged plans, certified heads, advice and evidence bundles.
+//! Updates the feed served to agents: logged plans, certified heads, shadow-mode plans and evidence bundles.
 //!
 //! This module does not verify or filter anything. Invariant: all plans of a block become visible to clients
 //! atomically.
@@ -19,7 +19,7 @@ impl FeedPublisher {
         Self(published)
     }
 
-    /// Resets the feed's targets, plans and advice to match a restored state.
+    /// Resets the feed's targets, logged plans and shadow-mode plans to match a restored state.
     pub(super) fn restore_from(&self, state: &ReplicatedState) {
         self.publish(|feed| {
             feed.set_targets(present_targets(state));

@@ -1,7 +1,7 @@
-//! Passes conduct-based precautions against suspect replicas to consensus, runs drills, and measures health.
+//! Asks consensus to shorten view timeouts when replicas misbehave, runs fault drills, and measures health.
 //!
-//! Conduct itself is judged by the fold. Invariant: this replica injects no faults for a drill that started
-//! before this process did, or while the replica was catching up.
+//! Conduct itself is evaluated by the fold. Invariant: this replica injects no faults for a drill that
+//! started before this process did, or while the replica was catching up.
 
 use std::path::PathBuf;
 use tokio::sync::watch;
@@ -31,7 +31,7 @@ const LOG_TARGET: &str = "quorate::replica::control::oversight";
 
 pub(super) struct Oversight {
     me: ReplicaIndex,
-    /// The precautions last sent to consensus.
+    /// The adjustment of view timeouts that was last sent to consensus. It depends on the replicas' conduct.
     caution: TimerAdjustment,
     pub(super) pace: PaceLog,
     drill: Option<(LocalDrill, Stopwatch)>,
@@ -83,8 +83,8 @@ impl Oversight {
         }
     }
 
-    /// Sends changed precautions to consensus, and changed drill faults to consensus, the store and the
-    /// ingest endpoint.
+    /// Sends the view timeout adjustment to consensus if it has changed. If a drill's injected fault has
+    /// changed, sends it to consensus, the store and the ingest endpoint.
     pub(super) async fn sync_precautions_and_faults(
         &mut self,
         cycle: &Cycle,
@@ -108,7 +108,7 @@ impl Oversight {
         if self.injected_fault.borrow().as_ref() != fault {
             tracing::warn!(
                 target: LOG_TARGET,
-                trouble = ?fault, ended_for = ?drill.report().ended_for, "a drill's fault injection starts or stops on this replica"
+                trouble = ?fault, ended_for = ?drill.report().ended_for, "this replica started or stopped injecting a fault for a drill"
             );
             self.injected_fault.send_replace(fault.cloned());
             consensus

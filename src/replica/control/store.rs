@@ -10,7 +10,8 @@ use quorate_types::Height;
 pub(super) struct StoreHandle(pub(super) Option<StoreChannels>);
 
 impl StoreHandle {
-    /// Restarts the queue above `height`, because the state at that height was not folded by this process.
+    /// Resets the queue of blocks to store so that it continues above `height`. This is needed after the
+    /// replica installs a state that it did not compute itself.
     pub(super) fn restart_above(&self, height: Height) {
         if let Some(store) = &self.0 {
             store.queue.restart_above(height);

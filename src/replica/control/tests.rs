@@ -202,8 +202,8 @@ impl ControlFixture {
         self.events.send(event).await.expect("the task runs");
     }
 
-    /// Advances time by one slot and commits a block with a tick. Returns the outcome and the number of heads
-    /// that the reference cycle derived.
+    /// Advances time by one slot and commits a block with a signed clock reading. Returns the outcome and the
+    /// number of heads that the reference cycle derived.
     async fn advance_slot(&mut self) -> (FoldOutcome, usize) {
         self.seconds += 10;
         let tick = Tick { replica: ME, signed_at: UnixMillis::new(self.seconds * 1_000) };

@@ -17,8 +17,8 @@ pub(super) struct WindowCloser {
     /// The windows that the monitor is still aggregating, oldest first. Other work does not block on the
     /// monitor.
     closings: VecDeque<PendingClose>,
-    /// The number of `closings` that started under earlier policies. The set of sources that those policies
-    /// left unnamed is no longer known.
+    /// The number of entries in `closings` that started before the policies last changed. For these windows,
+    /// it is no longer known which sources the policies named.
     closings_under_old_policies: usize,
 }
 

@@ -90,13 +90,14 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductOverview)
     gauge(
         encoder,
         "response",
-        "1 while a conduct response applies to a replica, whether enforced or only displayed",
+        "1 while a response to misbehaviour, such as a quarantine, applies to a replica, whether \
+             enforced or only displayed",
         responses,
     )?;
     unlabelled_gauge(
         encoder,
         "responses_on",
-        "1 while the owners have enabled conduct responses",
+        "1 while the owners have enabled automatic responses to replica misbehaviour",
         conduct.settings.respond.into(),
     )?;
     let links = conduct.reach.bad_links().into_iter();
@@ -105,7 +106,7 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductOverview)
     unlabelled_gauge(
         encoder,
         "threat_level",
-        "The threat level: 0 low, 1 medium, 2 high, 3 critical",
+        "The cluster-wide threat level: 0 low, 1 medium, 2 high, 3 critical",
         conduct.threat.level as i64,
     )?;
     let runs = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());

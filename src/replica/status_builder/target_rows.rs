@@ -22,8 +22,8 @@ use quorate_knowledge::{
 };
 use quorate_types::{KeyId, Millis, PublicKey, TargetId, UnixMillis};
 
-/// The time after a plan is issued within which an agent must send a receipt. It allows for an actuator
-/// waiting on an engine that reflects changes late.
+/// The time after a plan is issued within which an agent must send a receipt. It is long enough for an agent
+/// to wait for an engine that is slow to show a change.
 const RECEIPT_TIMEOUT: Millis = Millis::from_secs(60);
 
 /// The number of targets whose agent liveness is checked per poll. This covers 5,000 targets within one

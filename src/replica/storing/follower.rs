@@ -86,7 +86,7 @@ pub(super) struct JournalReplayer {
 }
 
 impl JournalReplayer {
-    /// Starts a replay that reaches the block above `stored`.
+    /// Starts replaying the journal early enough to include the first block above height `stored`.
     ///
     /// If the journal no longer has that block, the replay starts at the earliest available checkpoint, which
     /// is also returned. The heights up to that checkpoint are missing.

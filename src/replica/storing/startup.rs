@@ -54,16 +54,17 @@ pub enum StoreStartError {
     Refused(ConnectError),
     /// The database proves that the journal was lost or is stale.
     #[error(
-        "the journal in {} was lost or is an older copy, so this replica does not vote: its database has reached \
-         view {database} and height {height}, and the journal view {journal} and height {journal_height}", folder.display()
+        "the journal in {} was lost or is an older copy, so this replica does not vote: its database \
+             has reached view {database} and height {height}, but the journal has only reached view \
+             {journal} and height {journal_height}", folder.display()
     )]
     JournalLost {
         /// The journal's directory.
         folder: PathBuf,
         /// The newest signed view recorded in the database.
         database: View,
-        /// The newest height stored in the database, or its newest signed height if that is what proves the
-        /// journal stale.
+        /// The height that the database has reached. This is its newest stored height, unless its newest
+        /// signed height is what proves the journal stale.
         height: Height,
         /// The newest view in which the journal holds a signature.
         journal: View,

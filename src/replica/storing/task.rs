@@ -54,7 +54,7 @@ const RESTORE_WAIT: Millis = Millis::from_secs(30);
 /// The interval between pings on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The interval between retention sweeps, in agreed time.
+/// The interval between runs that drop expired daily tables, in agreed time.
 const SWEEP_INTERVAL: Millis = Millis::from_secs(3600);
 
 /// The channels through which the control task communicates with the store task.
@@ -89,7 +89,7 @@ pub(crate) struct StoreTask {
     budget: StorageBudget,
     breaker: SharedCircuitBreaker,
     source: BlockSource,
-    /// The stored height that was last sent to the journal.
+    /// The stored height that was last reported to the journal, which keeps the blocks above it.
     kept_above: Height,
     interval: u64,
     heads: mpsc::Receiver<Box<Certified<Head>>>,
@@ -97,11 +97,11 @@ pub(crate) struct StoreTask {
     progress: watch::Sender<StoreProgress>,
     injected_fault: watch::Receiver<Option<DrillFault>>,
     stop: watch::Receiver<bool>,
-    /// Whether the journal was compared with the database.
+    /// Whether the journal has been checked against the database for being stale.
     is_checked: bool,
     /// The hour of agreed time in which the last retention sweep ran.
     last_sweep_hour: Option<u64>,
-    /// Whether this process has stored something.
+    /// Whether this process has written to the database.
     has_stored: bool,
     /// The time since the database was first found empty after this process had written to it.
     emptied: Option<Stopwatch>,
@@ -389,7 +389,8 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Records the result of a sweep and returns whether more tables remain to be dropped.
+    /// Records the result of dropping expired daily tables, and returns whether more tables remain to be
+    /// dropped.
     fn record_sweep(&self, swept: Result<SweepOutcome, ApplyError>) -> Result<bool, ConnectionFailure> {
         match swept {
             Ok(SweepOutcome { dropped, has_more }) => {

@@ -161,7 +161,7 @@ impl<'a> SchemaValidator<'a> {
             "description" | "title" | "default" | "format" | "pattern" | "uniqueItems" => true,
             other => return Err(format!("this validator does not support the keyword {other}")),
         };
-        if is_so { Ok(BTreeSet::new()) } else { Err(format!("{keyword} is {rule}, got {value}")) }
+        if is_so { Ok(BTreeSet::new()) } else { Err(format!("the schema keyword {keyword} requires {rule}, but the value is {value}")) }
     }
 }
 

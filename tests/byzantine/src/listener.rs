@@ -1,6 +1,6 @@
 //! The listener: a replica that records its traffic. It votes according to the protocol and writes every
-//! frame that it receives to a file, in the form needed to search for contradictions: with signatures, and
-//! with complete proposals.
+//! frame that it receives to a file, in the form needed to search for equivocation: with signatures, and with
+//! complete proposals.
 //!
 //! It sends no reports and no endorsements. Invariant: a frame is written to the file before it is processed.
 
@@ -114,8 +114,8 @@ impl RecordingReplica {
         Ok(Self { core, batches: Batches::new(me, MIN_REFERENCED_BATCH_BYTES), history, links })
     }
 
-    /// Records and returns the messages that are complete. Missing batches are requested from the leader
-    /// immediately, without waiting.
+    /// Writes the consensus messages whose command batches have all arrived to `wire`, and returns them.
+    /// Missing batches are requested from the leader immediately.
     fn record_messages(&mut self, now: Millis, wire: &mut BufWriter<File>) -> anyhow::Result<Vec<Input>> {
         self.batches.handle_timer(self.batches.next_timeout().unwrap_or(now));
         let mut inputs = Vec::new();

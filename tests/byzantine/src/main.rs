@@ -24,7 +24,7 @@ struct AdversaryArgs {
     /// Configuration file of the replica to replace
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// File in which the listener records the frames that it receives
+    /// File in which the `listener` adversary records the frames that it receives
     #[arg(long, value_name = "FILE", required_if_eq("behaviour", "listener"))]
     wire: Option<PathBuf>,
 }

@@ -16,8 +16,8 @@ use quorate_types::{
     Digest, Evidence, Protocol, SecretKey, SignedStatement, StatementKind, View, statement_bytes,
 };
 
-/// Verifies a JSON document, encoded evidence, or statements signed by one replica. The first byte selects
-/// which.
+/// Fuzzes evidence verification. The first byte selects how the rest is used: as a JSON document, as encoded
+/// evidence, or as statements that one replica signs.
 pub fn evidence(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     assert!(

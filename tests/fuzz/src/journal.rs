@@ -27,7 +27,8 @@ const SEGMENT_BYTES: u64 = 512;
 /// The maximum number of entries that a script appends.
 const MAX_ENTRIES: usize = 32;
 
-/// Decodes a sequence of length-prefixed consensus records and notes, as a replica does during recovery.
+/// Decodes a sequence of length-prefixed consensus records and application records, as a replica does during
+/// recovery.
 pub fn records(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let config = Config {

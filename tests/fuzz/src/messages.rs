@@ -83,12 +83,13 @@ pub fn messages(bytes: &[u8]) {
     }
 }
 
-/// Returns the batch that the receiver of a proposal outline already has.
+/// Returns the command batch that the replica under test already has when it receives the proposal from
+/// `outline`.
 fn batch() -> Vec<Command> {
     (0..4).map(|number| Command::new([number], []).expect("the command is within the size limit")).collect()
 }
 
-/// Returns a proposal outline that refers to the result of `batch` instead of carrying its commands.
+/// Returns a proposal outline: a proposal that refers to the commands from `batch` instead of carrying them.
 pub(crate) fn outline() -> task::PeerPayload {
     let genesis = QuorumCertificate::genesis(CLUSTER.committee());
     let block = Arc::new(Block::new(View::new(1), replica_index(1), genesis, Payload::new(batch())));

@@ -40,13 +40,14 @@ use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 /// A seed input: the fuzz target's name, the seed's name and the input bytes.
 pub type Seed = (&'static str, String, Vec<u8>);
 
-/// The number of messages kept as seeds for each message kind. The first ones differ the most.
+/// The number of messages of each kind that are kept as seeds. The earliest messages of a kind are kept,
+/// because they differ the most from each other.
 const SEEDS_PER_KIND: usize = 2;
 
 /// The maximum size of an OTLP body that is used as a seed.
 const MAX_BODY_BYTES: usize = 5_000;
 
-/// Returns the seeds of all targets.
+/// Returns the seeds of all fuzz targets.
 #[must_use]
 pub fn all() -> Vec<Seed> {
     let parts = [
@@ -70,7 +71,8 @@ fn encoded(value: &impl borsh::BorshSerialize) -> Vec<u8> {
     borsh::to_vec(value).expect("writing to memory does not fail")
 }
 
-/// Prefixes `bytes` with their length, which is the form that a script reads.
+/// Prefixes `bytes` with their length, which is how script-driven fuzz targets read a byte string from their
+/// input.
 fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("seeds are small");
     [length.to_le_bytes().as_slice(), bytes].concat()
@@ -459,7 +461,8 @@ fn files() -> Vec<Seed> {
     ]
 }
 
-/// Returns the seeds of the script-driven targets. Each target defines which choices the bytes select.
+/// Returns the seeds of the fuzz targets that interpret their input as a script: a sequence of choices, whose
+/// meaning each target defines.
 fn scripts() -> Vec<Seed> {
     let begin: &[u8] = &[5, 1, 1, 1, 1];
     // Windows with one series each: `queue` from source `engine`, without attributes, at a level of 100.

@@ -9,11 +9,12 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The maximum number of commands before the snapshot, and again after it.
+/// The maximum number of commands that a fuzz run commits before it takes a snapshot. The same limit applies
+/// afterwards.
 const MAX_COMMANDS: usize = 24;
 
-/// Runs a log through one cycle, installs its snapshot in a second cycle, and runs the rest of the log
-/// through both.
+/// Runs a generated log through one control cycle, installs that cycle's snapshot in a second cycle, and runs
+/// the rest of the log through both.
 pub fn snapshots(bytes: &[u8]) {
     let (mut log, mut other, mut script) = (LogGenerator::new(), LogGenerator::new(), FuzzScript::new(bytes));
     let mut cycle = new_cycle(0);

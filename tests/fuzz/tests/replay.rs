@@ -78,7 +78,7 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
     assert!(bytes <= MAX_CORPUS_BYTES, "the corpora total {bytes} bytes, which exceeds the limit");
 }
 
-/// Returns pseudo-random bytes that depend only on the input and the round.
+/// Returns pseudo-random bytes that depend only on `round` and `input`.
 fn noise(round: u64, input: &[u8]) -> Vec<u8> {
     let mut state = input
         .iter()

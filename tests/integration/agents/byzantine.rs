@@ -89,7 +89,7 @@ fn settings(replicas: &[&MockReplica], directory: &Path) -> AgentSettings {
 enum WithheldData {
     /// Only one honest replica responds, but f + 1 = 2 responses are needed.
     Answers,
-    /// The quorum's head names a plan that the honest replicas do not have yet.
+    /// The certified head references a plan that the honest replicas do not have yet.
     Plan,
 }
 

@@ -82,7 +82,7 @@ impl MockQuorum {
         self.0.agreed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies `change` and certifies a new head.
+    /// Applies `change` to the mock quorum's state, and certifies a new head.
     fn change(&self, change: impl FnOnce(&mut MockQuorumState)) {
         let mut agreed = self.lock_state();
         change(&mut agreed);
@@ -351,8 +351,8 @@ impl MockReplicaHandler {
         }
     }
 
-    /// Sends the faulty response of a behaviour that acts at the HTTP or TCP level, whatever the request.
-    /// Returns `None` for other behaviours.
+    /// Sends a faulty response if this mock replica misbehaves at the HTTP or TCP level, whatever the
+    /// request. Returns `None` if it does not.
     fn inject_transport_fault(&self, stream: &mut TcpStream) -> Option<io::Result<()>> {
         let chunked =
             "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ntransfer-encoding: chunked\r\n\r\n";

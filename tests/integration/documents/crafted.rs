@@ -34,7 +34,7 @@ const NON_CANONICAL_ENCODINGS: [[u8; 32]; 6] = [
     bytes(0xee, 0xff, 0xff),
 ];
 
-/// The group order, least significant byte first.
+/// The order of the Ed25519 prime-order group, least significant byte first.
 const ORDER: [u8; 32] = [
     0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde, 0x14, 0, 0, 0,
     0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
@@ -93,8 +93,8 @@ fn text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
-/// Returns vectors in which R encodes a small-order point and s = k * a. If R is the identity, the equation
-/// that OpenSSL checks holds.
+/// Returns test vectors with Ed25519 signatures (R, s) in which R encodes a small-order point and s is the
+/// challenge times the secret scalar. If R is the identity, the equation that OpenSSL checks holds.
 fn small_nonces() -> Vec<CraftedVector> {
     let (key, message) = (replica_keys()[0].public(), pae(PLAN_TYPE, &plan().to_bytes()));
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
@@ -150,7 +150,8 @@ fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
         .collect()
 }
 
-/// Returns vectors that replace s in a valid signature with an unreduced value.
+/// Returns test vectors in which the scalar s of a valid Ed25519 signature is replaced with a value that is
+/// not reduced modulo the group order.
 fn large_scalars() -> Vec<CraftedVector> {
     let key = &replica_keys()[0];
     let good = *key.sign(&pae(PLAN_TYPE, &plan().to_bytes())).as_bytes();

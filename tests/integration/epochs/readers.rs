@@ -16,14 +16,15 @@ use quorate_knowledge::evidence::VerifiedEvidence;
 use quorate_replica::Membership;
 use quorate_types::{Digest, Evidence, SecretKey, SignedStatement, TargetId, UnixMillis, WindowIndex};
 
-/// Arguments that pin each of the three roots in turn and pass the other two in varying order.
+/// Three sets of command-line arguments for a chain of three roots. Each set pins a different root as
+/// trusted, and passes the other two in a different order.
 const CHAINS: [&str; 3] = [
     "root.json --next-root root-2.json --next-root root-3.json",
     "root-2.json --next-root root-3.json --next-root root.json",
     "root-3.json --next-root root.json --next-root root-2.json",
 ];
 
-/// Saves the newest plan, a conduct case and a piece of evidence from the current epoch.
+/// Saves the newest plan, a replica's conduct record and a piece of evidence from the current epoch.
 fn save_documents(cluster: &ManualCluster, epoch: u64, before: Option<&Value>) -> Value {
     let home = cluster.directory.path();
     let plan =

@@ -38,11 +38,11 @@ pub(crate) const TARGET: &str = "airflow/extract_pool";
 /// The process name of the agent for [`TARGET`].
 pub(crate) const AGENT: &str = "agent-airflow_extract_pool";
 
-/// The time speed-up, which turns ten seconds into half a second. With shorter windows, results would depend
-/// on machine speed.
+/// The factor by which time is sped up in a test cluster: a 10 s window takes 0.5 s. With shorter windows,
+/// results would depend on machine speed.
 const SPEED: &str = "20";
 
-/// The number of additional clusters that may start.
+/// The number of test clusters that may still start before the limit on concurrent clusters is reached.
 static FREE_PERMITS: Mutex<usize> = Mutex::new(3);
 static PERMIT_RELEASED: Condvar = Condvar::new();
 

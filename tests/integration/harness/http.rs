@@ -13,7 +13,8 @@ use std::{
 /// cause failures.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The timeout for best-effort requests, whose caller has other replicas to serve.
+/// The timeout for best-effort requests. It is short because the caller also has to post to the other
+/// replicas.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a GET request and returns the body if the status is 2xx.

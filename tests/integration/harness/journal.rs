@@ -36,10 +36,11 @@ pub(crate) struct JournalAudit {
     pub(crate) votes: BTreeMap<View, BlockId>,
     /// The digest of the proposed block and its certificates, by view.
     pub(crate) proposals: BTreeMap<View, Digest>,
-    /// For each view that timed out, the view of the highest certificate signed with the timeout.
+    /// For each view that timed out, the view of the highest quorum certificate that the replica's signed
+    /// timeout reported.
     pub(crate) timeouts: BTreeMap<View, View>,
     pub(crate) endorsed: BTreeMap<EndorsementSubject, Digest>,
-    /// The head of each report command, by window.
+    /// The header bytes of each report command, by window.
     pub(crate) reports: BTreeMap<WindowIndex, Vec<u8>>,
     /// The digest of each signed checkpoint, by height.
     pub(crate) checkpoints: BTreeMap<Height, Digest>,

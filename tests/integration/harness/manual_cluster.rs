@@ -95,7 +95,7 @@ impl ManualCluster {
     }
 
     /// Creates a cluster as four parties, each in a separate directory. The parties exchange only the draft
-    /// and the root.
+    /// of the root and the signed root.
     pub(crate) fn create_by_parties() -> Self {
         let (turn, directory) = (acquire_cluster_permit(), temp_directory());
         let layout = Layout::of(directory.path().join("cluster"));

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::http;
 use quorate_runtime::clock::wall_clock;
 
-/// The interval between posts. A half-second window contains several.
+/// The interval between telemetry posts. A test cluster's 0.5 s window contains several posts.
 const POST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A mock engine that posts the number of tasks waiting for a slot in the pool.

@@ -178,8 +178,8 @@ fn committing(block: &Block) -> JournalAudit {
     rules
 }
 
-/// Runs the checker under HotStuff-2. Returns its message for the first conflict, or `None` if there is no
-/// conflict.
+/// Runs the equivocation checker under HotStuff-2. Returns its message for the first conflict, or `None` if
+/// there is no conflict.
 fn first_conflict(shown: &CheckerInput) -> Option<String> {
     first_conflict_under(Protocol::HotStuff2, shown)
 }

@@ -79,7 +79,8 @@ fn stop() -> OperatorAction {
     OperatorAction::Stop { targets: targets(), mode: StopMode::Hold }
 }
 
-/// Returns an action that lifts the operator's own stops up to and including counter `stopped`.
+/// Returns a resume action that lifts the operator's own stop requests, up to and including the one with
+/// counter `stopped`.
 fn resume(key: &SecretKey, stopped: u64) -> OperatorAction {
     OperatorAction::Resume { targets: targets(), seen: [(key.public().id(), stopped)].into() }
 }

@@ -302,7 +302,7 @@ fn restarts_with_a_history() -> Vec<Millis> {
     (0..SLOW_REPETITIONS).map(measure).collect()
 }
 
-/// Measures how long a replica with an empty journal takes to fetch the same history from its peers.
+/// Measures how long a replica with an empty journal takes to fetch a long history of blocks from its peers.
 fn joins_a_history() -> Vec<Millis> {
     let measure = |_| {
         // Each run needs a new cluster. Peers that had seen the replica before would prove that this is not

@@ -1,5 +1,5 @@
-//! Collects every statement that replicas signed, from the listener's recording and from the journals, and
-//! checks for conflicts. A replica that signed two different statements for one slot has equivocated. Two
+//! Collects every statement that replicas signed, from the recorded network traffic and from the journals,
+//! and checks for conflicts. A replica that signed two different statements for one slot has equivocated. Two
 //! different blocks committed at one height are a conflict too.
 //!
 //! The rules for signing, certifying and committing are reimplemented here, independently of the replicas'
@@ -42,7 +42,7 @@ mod kind {
     pub(super) const ENDORSEMENT: u8 = 7;
 }
 
-/// Statements that are not consensus messages belong to no protocol.
+/// The protocol code of signed statements that are not consensus messages.
 const NO_PROTOCOL: u8 = 0;
 
 /// A position, such as a view or a window, for which a replica may sign only one statement.
@@ -59,7 +59,8 @@ enum SigningPosition {
 }
 
 impl SigningPosition {
-    /// Returns whether both slots belong to the same sequence, so that the smaller one was signed first.
+    /// Returns whether both positions are for the same kind of statement, in which case the lower position
+    /// was signed first.
     fn is_in_same_sequence(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Endorsement(one), Self::Endorsement(two)) => one.kind == two.kind,
@@ -174,7 +175,7 @@ impl Statements {
         assert!(verified.is_ok(), "{}: a statement of kind {kind} that {who} did not sign", self.source);
     }
 
-    /// Checks the frames that a listener recorded in `file`.
+    /// Checks the network frames that are recorded in `file`.
     pub(crate) fn wire(&mut self, file: &Path) {
         self.check_recorded_frames(&fs::read(file).expect("the listener wrote it"));
     }

@@ -214,8 +214,8 @@ fn event_time(at: ScenarioWindow) -> String {
     Timestamp::from_millisecond(millis).expect("the time is valid").to_string()
 }
 
-/// Returns the events of a task that reads a table and then updates it. One run is alone, and two overlap in
-/// the incident.
+/// Returns the lineage events of a task that reads a table and then updates it. Its first run overlaps no
+/// other run. Two more runs overlap each other during the incident.
 pub(super) fn race(at: ScenarioWindow, table: &str, pool: &str) -> Vec<EngineRequest> {
     let task = json!({"task_id": "recount", "pool": pool, "upstream_task_ids": "[]"});
     let dataset = json!([{"namespace": "postgres://db:5432", "name": format!("warehouse.public.{table}")}]);
@@ -239,8 +239,8 @@ pub(super) fn race(at: ScenarioWindow, table: &str, pool: &str) -> Vec<EngineReq
     bodies
 }
 
-/// Returns the events of a sensor that fills its pool while it waits for a task in the same pool, and those
-/// of `airflow_pools.py`.
+/// Returns the lineage events of an Airflow sensor that fills its pool while it waits for a task in the same
+/// pool. Also returns the events that `airflow_pools.py` sends.
 pub(super) fn pool_deadlock(at: ScenarioWindow) -> Vec<EngineRequest> {
     let sensor = json!([{"job": "needs_prices.wait", "slots": 2, "downstream": []}]);
     let awaited = json!([{"job": "prices.fetch", "slots": 1, "downstream": ["prices.publish"]}]);
@@ -262,8 +262,8 @@ pub(super) fn pool_deadlock(at: ScenarioWindow) -> Vec<EngineRequest> {
     events.iter().map(|event| EngineRequest::json(IngestProtocol::Lineage, event)).collect()
 }
 
-/// Builds the export of an application with an OpenTelemetry SDK, for the files whose series belong to no
-/// particular engine.
+/// Builds the export of an application with an OpenTelemetry SDK, for the policy files whose series belong to
+/// no particular engine.
 fn application(metrics: Vec<Metric>) -> Vec<EngineRequest> {
     vec![EngineRequest::otlp(
         &[("service.name", "app"), ("telemetry.sdk.name", "opentelemetry")],
@@ -305,7 +305,8 @@ pub(super) fn rate_limited_source(at: ScenarioWindow) -> Vec<EngineRequest> {
     ])
 }
 
-/// Returns a queue of 4.5 s jobs. They need 5 slots, and three times as many jobs arrive in the incident.
+/// Returns the metrics of a queue of 4.5 s jobs. The jobs normally need 5 slots, and three times as many
+/// arrive during the incident.
 pub(super) fn job_queue(at: ScenarioWindow) -> Vec<EngineRequest> {
     application(vec![
         counter(at, "queue.arrivals", &[], 10, 30),
@@ -315,7 +316,8 @@ pub(super) fn job_queue(at: ScenarioWindow) -> Vec<EngineRequest> {
     ])
 }
 
-/// Returns a service with 0.2 s requests. Four times as many arrive in the incident.
+/// Returns the metrics of a service whose requests take 0.2 s. Four times as many requests arrive during the
+/// incident.
 pub(super) fn service(at: ScenarioWindow) -> Vec<EngineRequest> {
     let export = ExportTimes::new(at);
     application(vec![

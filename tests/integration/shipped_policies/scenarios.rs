@@ -18,7 +18,8 @@ pub(super) struct PolicyScenario {
     /// The lengths of the healthy phase, the incident and the recovery.
     pub(super) minutes: [u32; 3],
     pub(super) engine: fn(ScenarioWindow) -> Vec<EngineRequest>,
-    /// The policies or instances that must react. The other policies in the file must not.
+    /// The policies or template instances that must react to the incident. The other policies in the file
+    /// must not.
     pub(super) expected: &'static [(&'static str, ExpectedReaction)],
 }
 
@@ -35,8 +36,8 @@ pub(super) enum ExpectedReaction {
     Finding,
     /// Like `Finding`, and the policy also makes a plan in the incident.
     Plan(Goal),
-    /// No plan until the incident is over, and then one that undoes the response. Its condition also holds
-    /// when healthy.
+    /// The policy makes no plan until the incident is over, and then one that undoes the response to the
+    /// incident. Its condition also holds while the system is healthy.
     Restore(Goal),
     /// A capacity model, which has a finding in every window, adds slots in the incident.
     ScaleUp,

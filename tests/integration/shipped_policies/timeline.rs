@@ -7,8 +7,8 @@ pub(super) const START: UnixMillis = UnixMillis::new(1_800_000_000_000);
 /// The default window length, and the export interval that docs/engines.md recommends.
 pub(super) const WINDOW: Millis = Millis::from_secs(10);
 const WINDOWS_PER_MINUTE: u32 = 6;
-/// When in a window the engines export. It is after the grace of the previous window, so the monitor's clock
-/// never goes back.
+/// The time within a window at which the engines export. It is after the previous window's grace period has
+/// ended, so the monitor's clock never goes backwards.
 const EXPORT_OFFSET: Millis = Millis::from_secs(8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl ScenarioWindow {
         START.plus(WINDOW.times(u64::from(self.incident_start)))
     }
 
-    /// Returns the second value during the incident, and the first otherwise.
+    /// Returns `incident` if this window is part of the incident, and `normal` otherwise.
     pub(super) fn pick<T>(self, normal: T, incident: T) -> T {
         if self.phase() == ScenarioPhase::Incident { incident } else { normal }
     }

@@ -1,5 +1,5 @@
-//! Checks that the API serves plans and bundles from Postgres after the feed has evicted them, and reports
-//! those that it cannot serve.
+//! Checks that the API serves plans and bundles from Postgres after they were evicted from memory, and
+//! reports those that it cannot serve.
 
 use super::*;
 use axum::Extension;
@@ -33,7 +33,8 @@ async fn store(plans: &[Certified<Plan>]) -> (StoreWriter, String) {
     (writer, url)
 }
 
-/// Serves the API with these plans in memory. If there are none, the target is treated as removed.
+/// Serves the API with these plans in memory. If `in_memory` is empty, the plans' target is treated as
+/// removed from the cluster.
 async fn serve(in_memory: &[Certified<Plan>], database: &str) -> ReplicaClient {
     let mut feed = Feed::new(fixtures::verified_root(), in_memory.first().map(|_| target()));
     in_memory.iter().for_each(|plan| assert!(feed.log_plan(plan.clone())));

@@ -7,8 +7,8 @@ use quorate_store::StorageBudget;
 pub(super) const PACKING: StorageBudget = StorageBudget { may_pack: true, most_bytes: None };
 const DAY: Millis = Millis::from_secs(86_400);
 
-/// Returns the standard test window with enough extra series and readings to be packed. The set of series
-/// varies with the cycle.
+/// Returns the standard test window with so many extra series and readings that the store packs them into
+/// arrays. The set of series varies with `cycle`.
 pub(super) fn large_window(start: UnixMillis, cycle: u64) -> MergedWindow {
     let mut window = closed_window(start, cycle);
     window.readings = window.readings.iter().cycle().take(1_100).copied().collect();

@@ -170,7 +170,8 @@ async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
     }
 }
 
-/// Releases with rules 1 refuse a database whose migration table lists an unknown migration.
+/// Releases that support only rules version 1 refuse a database whose migration table lists an unknown
+/// migration.
 #[tokio::test]
 async fn additive_migrations_are_recorded_in_a_table_that_rules_1_releases_ignore() {
     let (writer, _, url) = fresh_store().await;

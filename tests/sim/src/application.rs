@@ -62,8 +62,8 @@ impl DigestApplication {
     }
 }
 
-/// Returns whether a command body holds the root of the next epoch, in the format that starts an epoch's
-/// final state.
+/// Returns whether a command body holds the root of the next epoch, encoded as in the first chunk of an
+/// epoch's final snapshot.
 fn ends_epoch(body: &[u8], epoch: Epoch) -> bool {
     next_root(body).is_some_and(|root| root.epoch == epoch.next())
 }

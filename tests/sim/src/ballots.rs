@@ -1,8 +1,8 @@
 //! An independent model of policy voting, written from the documentation: which signatures count, and which
 //! policies are in force.
 //!
-//! It stores full policy lists where the fold stores digests. Invariant: a list takes effect if and only if
-//! enough owners vote for it.
+//! It stores full policy lists, whereas the fold stores only their digests. Invariant: a list takes effect if
+//! and only if enough owners vote for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

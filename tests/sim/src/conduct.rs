@@ -1,8 +1,8 @@
 //! Generates the table in `docs/conduct.md`, which shows how the committee responds to each adversary and to
 //! honest replicas with faults.
 //!
-//! Each row is one run of four replicas with no other faults, 10 s windows and responses enabled. Invariant:
-//! the faulty or Byzantine replica is r1.
+//! Each row is one run of four replicas with no other faults, 10 s windows and conduct responses (penalties
+//! for misbehaviour) enabled. Invariant: the faulty or Byzantine replica is r1.
 
 use clap::ValueEnum as _;
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -40,14 +40,14 @@ pub fn fault_free(replicas: usize, protocol: Protocol) -> Scenario {
 /// One row of the conduct table: the result of one run.
 #[derive(Debug)]
 pub struct ConductRow {
-    /// The fault or adversary kind of r1.
+    /// The fault that replica r1 has in this run, or the kind of adversary that it is.
     pub name: String,
     /// The outcome of the run.
     pub outcome: SeedOutcome,
     is_honest: bool,
 }
 
-/// Runs the scenario of every row with the given protocol.
+/// Runs the scenario of every row of the conduct table with the given protocol.
 pub fn rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
     let (other, for_ms) = (ReplicaIndex::new(2), FAULT_DURATION_MS);
     let crash = |away_ms| {
@@ -78,8 +78,8 @@ pub fn rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
 }
 
 impl ConductRow {
-    /// Returns the patterns, evidence and failed links recorded for r1, each with the time by which all
-    /// replicas had applied it.
+    /// Returns the misbehaviour patterns, evidence and failed links recorded for replica r1, each with the
+    /// time by which all replicas had applied that record.
     #[must_use]
     pub fn detections(&self) -> Vec<(String, u64)> {
         let mut seen: Vec<(String, u64)> = Vec::new();
@@ -101,7 +101,7 @@ impl ConductRow {
         seen
     }
 
-    /// Returns the honest replicas for which a pattern was recorded.
+    /// Returns the honest replicas for which the cluster recorded a misbehaviour pattern.
     #[must_use]
     pub fn flagged_honest_replicas(&self) -> BTreeSet<ReplicaIndex> {
         let noted = self
@@ -119,8 +119,8 @@ impl ConductRow {
         logged.known_ms.checked_sub(self.outcome.chronicle.witnessed_ms?)
     }
 
-    /// Returns the longest delay, in milliseconds, from the end of a window until all replicas had recorded
-    /// an adversary's pattern in it.
+    /// Returns the longest delay, in milliseconds, from the end of a window until all replicas had recorded a
+    /// misbehaviour pattern that an adversary showed in that window.
     #[must_use]
     pub fn patterns_took_ms(&self) -> Option<u64> {
         let began = self
@@ -161,7 +161,7 @@ impl fmt::Display for ConductRow {
     }
 }
 
-/// Renders the table, followed by a summary of detection latencies.
+/// Renders the conduct table, followed by a summary of detection latencies.
 #[must_use]
 pub fn table(rows: &[ConductRow]) -> String {
     let lines: Vec<String> = rows.iter().map(ConductRow::to_string).collect();

@@ -20,7 +20,7 @@ use quorate_types::{Height, ReplicaIndex};
 pub struct BlockConduct {
     /// The offender and kind of each piece of evidence that the block logged.
     pub proven: Vec<(ReplicaIndex, EvidenceKind)>,
-    /// The conduct facts that the block produced.
+    /// The conduct facts (changes in the cluster's assessment of its replicas) that the block produced.
     pub facts: Vec<ConductFact>,
     /// The end time of the window that the block closed, if any.
     pub window_end_ms: Option<u64>,
@@ -32,7 +32,7 @@ pub struct BlockConduct {
 /// All blocks of a run that produced evidence or conduct facts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConductHistory {
-    /// The record of each such block, keyed by height.
+    /// The record of each block that produced evidence or conduct facts, keyed by height.
     pub entries: BTreeMap<Height, BlockConduct>,
     /// The time at which any replica first detected evidence.
     pub witnessed_ms: Option<u64>,

@@ -22,7 +22,7 @@ pub(crate) struct ControlDriver {
     skew_ms: i64,
     reporting: ReportSchedule,
     next_tick_ms: u64,
-    /// The caution settings last passed to the consensus core.
+    /// The view timeout adjustment that was last passed to the consensus core.
     caution: TimerAdjustment,
     /// The cached state root of the cycle. Only commands change it.
     root: Digest,
@@ -127,7 +127,8 @@ impl ControlDriver {
         self.cycle.max_endorsements_per_peer()
     }
 
-    /// Returns the caution settings derived from conduct, if they changed since the last call.
+    /// Returns the view timeout adjustment that follows from the replicas' conduct, if it changed since the
+    /// last call.
     pub(crate) fn new_caution(&mut self) -> Option<TimerAdjustment> {
         let caution = self.cycle.caution();
         (std::mem::replace(&mut self.caution, caution.clone()) != caution).then_some(caution)
@@ -142,14 +143,15 @@ impl ControlDriver {
         wall_clock(now_ms, self.skew_ms)
     }
 
-    /// Returns the time of the next tick, or `None` once all windows are reported and settled. The cutoff is
-    /// the same for all replicas. Otherwise a replica whose clock was set back would keep reporting
-    /// long-closed windows and prevent the cluster from becoming idle.
+    /// Returns when the control cycle's periodic timer next fires, or `None` once all windows are reported
+    /// and settled. That cutoff is the same for all replicas. Otherwise a replica whose clock was set back
+    /// would keep reporting long-closed windows and prevent the cluster from becoming idle.
     pub(crate) fn next_tick_ms(&self) -> Option<u64> {
         (self.next_tick_ms < self.telemetry.end_ms()).then_some(self.next_tick_ms)
     }
 
-    /// Reports the windows that are due and ticks the cycle, if the next tick is due.
+    /// Reports the windows that are due and advances the control cycle's clock, if its periodic timer has
+    /// expired.
     pub(crate) fn tick(&mut self, now_ms: u64, observed: &ConductCounts) {
         if now_ms < self.next_tick_ms {
             return;

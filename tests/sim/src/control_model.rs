@@ -88,8 +88,8 @@ struct TargetModel {
     stopped_by: BTreeMap<KeyId, u64>,
     /// The newest control cycle at the time when the last stop was lifted.
     resumed_cycle: u64,
-    /// Whether a plan has failed, or was withdrawn or undone, so that the owner may have to resume it without
-    /// a stop.
+    /// Whether a plan has failed, or was withdrawn or undone. The owner may then have to resume the target
+    /// even though no operator stopped it.
     had_setback: bool,
     /// The newest logged plan's sequence number.
     newest: u64,
@@ -215,8 +215,9 @@ impl ControlModel {
         stops
     }
 
-    /// Returns the sequence number of a target's newest logged plan, and whether the target is stopped or
-    /// that plan was decided after the last resume.
+    /// Returns the sequence number of a target's newest logged plan, and whether no further plan is required.
+    /// None is required if the target is stopped, or if that plan was decided after the target was last
+    /// resumed.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
         self.targets.get(target).map_or((0, false), |book| {
@@ -586,7 +587,8 @@ impl ControlModel {
 
 impl TargetModel {
     /// Returns the operators whose stops are lifted when operator `by` resumes the target. An operator lifts
-    /// its own stop, or all stops if it acts for the owner. Stops newer than those in `seen` remain.
+    /// its own stop, or all stops if it acts for the target's owner. `seen` holds each operator's newest stop
+    /// counter that `by` has seen, and newer stops remain.
     fn lifted_by(&self, by: u8, seen: &BTreeMap<KeyId, u64>) -> BTreeSet<KeyId> {
         let own = operator_key(by).public().id();
         let may_all = self.owner == acts_for(by);
@@ -611,7 +613,7 @@ enum RequestVerdict {
     Accepted,
     /// The request has expired, or its counter did not increase.
     Stale,
-    /// The request consumes its counter but has no other effect.
+    /// The request uses up its counter value, so it cannot be replayed, but has no other effect.
     NotPermitted,
 }
 

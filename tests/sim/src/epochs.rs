@@ -50,15 +50,15 @@ const COMMITTEES: [&[u8]; 4] = [&[0, 1, 2, 3], &[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4
 /// epoch or, if another member is Byzantine, while the committee is largest.
 const OFFLINE_MEMBER: u8 = 0;
 
-/// The members that remain after the third epoch, besides the offline member. One may be Byzantine. In some
-/// runs the other has slow links in both directions, so all the fast replicas that hold the state are about
-/// to leave.
+/// The members that stay in the committee after the third epoch, besides `OFFLINE_MEMBER`. One of the two may
+/// be Byzantine. In some runs the other has slow links in both directions, so all the fast replicas that hold
+/// the state are about to leave.
 const REMAINING_MEMBERS: [u8; 2] = [4, 5];
 
 /// The members that may be Byzantine. One leaves in the last change but keeps signing, and the others stay.
 const BYZANTINE_CANDIDATES: [u8; 3] = [3, 4, 5];
 
-/// How long an epoch lasts before its end is ordered, in milliseconds.
+/// How long an epoch lasts before the command that ends it is submitted, in milliseconds.
 const EPOCH_MS: u64 = 6_000;
 
 /// The deadline by which a run must finish, in milliseconds.
@@ -78,7 +78,7 @@ pub struct EpochRunStats {
     pub transfers: u64,
     /// The number of times a replica learned from a peer that its epoch had ended.
     pub overtaken: u64,
-    /// The number of forged epoch endings that replicas received.
+    /// The number of forged end-of-epoch proofs that replicas received.
     pub lies: u64,
     /// The number of times a replica rejected a recovery root that would have rolled it back.
     pub refused_recoveries: u64,
@@ -300,7 +300,8 @@ impl EpochSimulation {
         })
     }
 
-    /// Starts a member in the latest epoch it has learned of, from that epoch's initial state if it has it.
+    /// Starts a member in the latest epoch that it has learned of. The member starts from that epoch's
+    /// initial state if the state is available.
     fn enter(&mut self, who: u8, state: Option<StateSnapshot>) -> Result<(), String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
         let (root, epoch, now_ms) = (Arc::clone(member.root()), member.epoch(), self.now_ms);
@@ -330,7 +331,8 @@ impl EpochSimulation {
         self.members.get_mut(&who)?.node.as_mut()
     }
 
-    /// Passes a member the ending of its current epoch. Returns whether the member accepted it.
+    /// Passes a member the proof of how its current epoch ended. Returns whether the member accepted the
+    /// proof.
     fn deliver_ending(
         &mut self,
         who: u8,

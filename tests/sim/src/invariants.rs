@@ -254,8 +254,9 @@ impl Invariants {
         self.orders.newest_plans()
     }
 
-    /// Returns the sequence number of a target's latest logged plan, and whether the target is stopped or
-    /// that plan was decided after the last resume.
+    /// Returns the sequence number of a target's latest logged plan, and whether no further plan is required.
+    /// None is required if the target is stopped, or if that plan was decided after the target was last
+    /// resumed.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
         self.orders.newest_plan(target)
@@ -320,8 +321,8 @@ impl Invariants {
         *newest = timeout.view.max(*newest);
     }
 
-    /// Checks that a replica times out its view, without waiting for its timer, once a third of the committee
-    /// has done so.
+    /// Checks that a replica times out its view, without waiting for its own timer, once a third of the
+    /// committee has timed out that view.
     pub fn invariant_joins_peer_timeouts(&mut self, replica: ReplicaIndex, view: View) {
         let received = self.received_timeouts.entry(replica).or_default();
         // In the view in which it crashed, its timeout may be in the journal but not yet sent.

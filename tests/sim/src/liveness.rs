@@ -229,7 +229,7 @@ fn partition(left: [usize; 2], for_ms: u64) -> ScenarioFault {
     ScenarioFault::Partition { part: left.map(replica).to_vec(), for_ms }
 }
 
-/// Adds commands on both sides before and during the partition.
+/// Adds client commands on both sides of a scenario's partition, before and during it.
 fn with_client_load(mut scenario: Scenario) -> Scenario {
     for at_ms in (10..scenario.heal_ms).step_by(700) {
         let index = usize::try_from(at_ms / 700).map_or(0, |number| number % scenario.replicas);
@@ -238,7 +238,8 @@ fn with_client_load(mut scenario: Scenario) -> Scenario {
     scenario
 }
 
-/// Builds the case of every 2|2 partition, with durations from less than one view to many views.
+/// Builds the liveness case of every partition of four replicas into two pairs, with durations from less than
+/// one view to many views.
 fn even_partitions() -> LivenessCase {
     let lengths = [300, 900, 1_100, 2_600, 5_000, 9_000, 20_000, 60_000];
     let scenario = |(left, for_ms): ([usize; 2], u64)| {
@@ -251,7 +252,8 @@ fn even_partitions() -> LivenessCase {
     LivenessCase { name: "2\\|2 partition", replicas: 4, scenarios: variants.map(scenario).collect() }
 }
 
-/// Builds the case of consecutive 2|2 partitions, each with a different split.
+/// Builds the liveness case of consecutive partitions of four replicas into two pairs, each with different
+/// pairs.
 fn changing_partitions() -> LivenessCase {
     let scenario = |each_ms: u64| {
         let mut scenario = with_client_load(baseline_scenario(4, 12 * each_ms + 1_000));

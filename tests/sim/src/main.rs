@@ -1,8 +1,8 @@
 //! `quorate-sim` runs simulation seeds and reports those that violate an invariant. The library runs the
 //! simulations. This file parses arguments and prints results.
 //!
-//! Exit codes: 0 if every seed kept every invariant and the runs had enough activity, 1 otherwise, and 2 for
-//! invalid arguments.
+//! Exit codes: 0 if every seed kept every invariant and the runs committed enough non-empty blocks, 1
+//! otherwise, and 2 for invalid arguments.
 
 use clap::{
     Parser,
@@ -144,7 +144,7 @@ fn run_conduct_table() -> io::Result<bool> {
     Ok(all)
 }
 
-/// Runs the selected seeds. Returns whether they kept every invariant and had enough activity.
+/// Runs the selected seeds. Returns whether they kept every invariant and committed enough non-empty blocks.
 fn simulate(arguments: &SimArgs) -> io::Result<bool> {
     let report = match arguments.run.seed {
         Some(seed) => one_seed(seed, arguments)?,

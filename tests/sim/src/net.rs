@@ -83,11 +83,11 @@ pub struct TrafficStats {
     pub lost: u64,
     /// The number of messages delivered twice.
     pub doubled: u64,
-    /// The number of copies given an extra delay to reorder them.
+    /// The number of message copies that were given an extra delay to reorder them.
     pub held_back: u64,
-    /// The number of copies that arrived before an earlier one on the same link.
+    /// The number of message copies that arrived before an earlier message on the same link.
     pub overtaking: u64,
-    /// The number of copies that took one second or longer.
+    /// The number of message copies that took one second or longer to arrive.
     pub late: u64,
 }
 

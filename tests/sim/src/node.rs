@@ -142,7 +142,8 @@ pub struct SimNode {
     disk: SimDisk,
     salts: Stream,
     segment_bytes: u64,
-    /// Whether PBFT sends suspicion messages, as it does under rules version 3.
+    /// Whether PBFT sends suspicions (non-binding requests for a later view), as it does under rules
+    /// version 3.
     pub(crate) uses_suspicions: bool,
     plant: Option<InjectedBug>,
     telemetry: Option<Arc<SimulatedTelemetry>>,
@@ -297,7 +298,7 @@ impl SimNode {
         running.core.handle(now, Input::PeerConnected(peer))
     }
 
-    /// Runs the core's timer and the driver's periodic tick, if they are due.
+    /// Runs the consensus core's timer and the control cycle's periodic timer, if they are due.
     ///
     /// # Errors
     /// Fails if the core rejects the input.
@@ -557,8 +558,8 @@ impl RunningNode {
         StateSnapshot::of_chunks(chunks.collect()).map_err(|error| error.to_string())
     }
 
-    /// Takes a snapshot and passes its ID to the core, if a checkpoint is due at this block or the block ends
-    /// the epoch with the command `end`.
+    /// Takes a snapshot and passes its ID to the consensus core, if a checkpoint is due at this block or the
+    /// block ends the epoch. `end` is the command that ends the epoch, if any.
     fn checkpoint_if_due(
         &mut self,
         committed: &CommittedBlock,

@@ -155,8 +155,8 @@ impl SimulationReport {
         }
     }
 
-    /// Returns whether the runs had enough non-empty commits per hour, so that idle time does not count as
-    /// test coverage.
+    /// Returns whether the runs had at least [`BUSY_COMMITS_PER_HOUR`] non-empty commits per hour of virtual
+    /// time. The minimum keeps idle time from counting as test coverage.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
         self.busy_commits_per_hour() >= BUSY_COMMITS_PER_HOUR

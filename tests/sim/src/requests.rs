@@ -58,7 +58,7 @@ pub enum RequestKind {
         request: OperatorAction,
         /// The time until the request expires.
         lasts: Millis,
-        /// The operator whose stops the signer has not seen, if the request is a resume.
+        /// For a resume request, an operator whose stop requests the signer has not seen.
         overlooks: Option<u8>,
     },
     /// A replay of an earlier request or receipt. The value is its index, modulo the number signed so far.
@@ -84,7 +84,7 @@ pub fn operator_name(index: u8) -> String {
 }
 
 /// Curve points that are invalid as keys: points of order 1, 4 and 8, and non-canonical encodings of the
-/// first two.
+/// points of order 1 and 4.
 pub const BAD_KEYS: [&str; 5] = [
     "0100000000000000000000000000000000000000000000000000000000000000",
     "0000000000000000000000000000000000000000000000000000000000000000",
@@ -105,7 +105,7 @@ pub fn is_admissible(key: Digest) -> bool {
     BAD_KEYS.iter().all(|bad| bad.parse() != Ok(key))
 }
 
-/// Schedules the requests with which operators of both owners sign a motion at `at_ms`.
+/// Schedules the requests with which operators of both owners vote for a conduct proposal at `at_ms`.
 #[must_use]
 pub fn pass_motion(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
     [0, 1].map(|by| {
@@ -115,8 +115,8 @@ pub fn pass_motion(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [
     })
 }
 
-/// Schedules a motion that enables conduct responses at the start, with quarantines short enough to end
-/// within a run.
+/// Schedules an operator vote at the start of a run that enables conduct responses (penalties for
+/// misbehaviour), with quarantines short enough to end within the run.
 #[must_use]
 pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
     let settings = ConductSettings {
@@ -320,8 +320,9 @@ impl CommandSigner {
         *counter
     }
 
-    /// Signs a request as operator `by`. First fills in the stops seen for a resume, the policies in force
-    /// for a policy change, and the newest plan for an approval or rejection.
+    /// Signs a request as operator `by`, after filling in the fields that depend on the cluster's state. A
+    /// resume gets the active stops, a policy change gets the digest of the policies in force, and an
+    /// approval or rejection gets the target's newest plan.
     pub fn request(
         &mut self,
         committee: &Committee,

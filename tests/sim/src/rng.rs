@@ -32,8 +32,8 @@ pub enum Cause {
     Links = 11,
     /// The network's loss rate and delay distribution.
     Weather = 12,
-    /// The choice of Byzantine replicas and their behaviour, and of the twin instance that each replica is
-    /// connected to.
+    /// The choice of Byzantine replicas and their behaviour. For an adversary that runs two instances with
+    /// one key, also the instance that each replica is connected to.
     Casting = 13,
     /// Operator requests and agent receipts.
     Requests = 14,

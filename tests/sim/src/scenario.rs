@@ -156,12 +156,13 @@ pub enum BatchAttack {
     Withholds,
     /// Adversaries send two different versions of their batches.
     TwoForms,
-    /// The adversaries' block outlines reference commands other than those that they signed.
+    /// The adversaries' block outlines (proposals that refer to commands by batch) reference commands other
+    /// than those that they signed.
     OtherCommands,
-    /// The adversaries' batches and block outlines exceed the size limits.
+    /// The adversaries' batches, and their proposals that reference batches, exceed the size limits.
     TooLarge,
-    /// The adversaries' block outlines reference a batch that was never sent in this epoch, and they ignore
-    /// requests for it.
+    /// The adversaries' proposals reference a batch that was never sent in this epoch, and the adversaries
+    /// ignore requests for it.
     NeverDelivers,
 }
 
@@ -200,8 +201,8 @@ pub struct Scenario {
     pub batches: Option<BatchAttack>,
     /// The replicas whose disks will be damaged. Together with the adversaries they number at most f.
     pub damaged: Vec<(ReplicaIndex, DiskDamage)>,
-    /// The schedule of which twin instance each replica is connected to, by replica index. The entry of an
-    /// adversary is `None`.
+    /// For an adversary that runs two instances with one key, the schedule of which instance each replica is
+    /// connected to, by replica index. The entry of an adversary is `None`.
     pub sides: TwinSchedule,
     /// The deliberate bugs to inject, each with its replica.
     pub plants: Vec<(ReplicaIndex, InjectedBug)>,
@@ -231,7 +232,8 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Returns whether PBFT sends suspicions. A fifth of the random seeds change views as earlier rules do.
+    /// Returns whether PBFT sends suspicions (non-binding requests for a later view). A fifth of the random
+    /// scenarios do not, and change views as under earlier versions of the rules.
     #[must_use]
     pub const fn uses_suspicions(&self) -> bool {
         self.stress.is_some() || !self.seed.is_multiple_of(5)

@@ -143,8 +143,8 @@ impl StressBuilder {
             .push((at_ms, ScenarioFault::Crash { replica, after_outputs: 0, crash, away_ms }));
     }
 
-    /// Briefly isolates single replicas. The faults end early, so that the resulting conduct patterns have
-    /// time to clear.
+    /// Briefly isolates single replicas. The faults end early, so that the misbehaviour patterns that the
+    /// cluster records for those replicas have time to clear.
     fn pauses(&mut self) {
         self.scenario.heal_ms = 120_000;
         self.scenario.telemetry = Some(Arc::new(SimulatedTelemetry::of_seed(1, self.scenario.heal_ms, true)));
@@ -197,8 +197,9 @@ impl StressBuilder {
         self.scenario.faults.push((at_ms, ScenarioFault::Partition { part, for_ms: 2_000 }));
     }
 
-    /// Sets up slow links. The simulated world submits the load itself. Under PBFT, one replica's occasional
-    /// commands may reach the primary only behind the other replicas' backlogs.
+    /// Sets up the slow links of an overload scenario. The load is submitted later, while the simulation
+    /// runs. Under PBFT, one replica's link to the primary may be cut, so its occasional commands arrive only
+    /// behind the other replicas' backlogs.
     fn overload(&mut self) {
         self.keep_journals_short();
         let delay = Delay::Steady { ms: self.random.between(150, 220), jitter_ms: 10 };

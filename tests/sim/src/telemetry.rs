@@ -84,8 +84,8 @@ impl SimulatedTelemetry {
         WindowIndex::containing(wall_clock(last_ms, 0), self.window)
     }
 
-    /// Returns the time after which the control cycle no longer needs clock ticks, in milliseconds since the
-    /// start of the run.
+    /// Returns the time after which the control cycle's periodic timer no longer needs to fire, in
+    /// milliseconds since the start of the run.
     #[must_use]
     pub fn end_ms(&self) -> u64 {
         let end = self.last_window().close(self.window).plus(self.window.times(WINDOWS_TO_SETTLE));
@@ -161,9 +161,9 @@ pub fn genesis(window: Millis) -> Genesis {
 /// The number of policy lists that operators can choose from.
 pub const POLICIES: u8 = 4;
 
-/// Returns one of four policy lists: those of the genesis, the same in reverse order, with one policy
-/// modified, or with one added. Every list reacts to a long queue, so plans are expected whichever list is in
-/// force.
+/// Returns one of four policy lists: the genesis policies, the genesis policies in reverse order, with one
+/// policy modified, or with one policy added. Every list reacts to a long queue, so plans are expected
+/// whichever list is in force.
 #[must_use]
 pub fn policies(window: Millis, choice: u8) -> Vec<Policy> {
     let mut policies = genesis(window).policies;
@@ -224,8 +224,8 @@ fn policy(index: usize, window: Millis) -> Policy {
     }
 }
 
-/// Returns the approvals that a pool's plans need. Plans for the second pool wait for its owner's approval,
-/// for up to ten short or two long windows.
+/// Returns the approvals that a pool's plans need. Plans for the second pool wait for its owner's approval
+/// for up to 20 s, which is ten windows of a short run or two of a long run.
 #[must_use]
 pub const fn approvals(index: usize) -> Approvals {
     match index {

@@ -107,6 +107,7 @@ pub struct SimMessage {
     pub to: ReplicaIndex,
     /// The content of the message.
     pub words: WirePayload,
-    /// The twin side that sent the message. Only other adversaries can read it.
+    /// If the sender is a twin (two instances with one key), the instance that sent the message. Only other
+    /// adversaries can read this field.
     pub mark: Option<TwinSide>,
 }

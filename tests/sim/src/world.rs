@@ -46,7 +46,8 @@ use quorate_types::{Committee, Digest, Epoch, Evidence, ReplicaIndex, SecretKey}
 /// message delays.
 const LONGEST_VIEW_MS: u64 = 8_500;
 
-/// The number of events after all faults end at which a run is considered never to become idle.
+/// The maximum number of events after all faults end. A run that reaches it is considered never to become
+/// idle.
 const MAX_EVENTS: u64 = 2_000_000;
 
 /// Returns the time after all faults end within which every honest replica must commit all earlier commands.
@@ -148,7 +149,8 @@ struct ConsensusWorld<'a> {
     databases: database::Databases,
     /// The size of the largest message that the links deliver, while such a limit applies.
     max_message_bytes: Option<usize>,
-    /// The last slot that each non-faulty replica had signed before the probe commands at the end of the run.
+    /// The last consensus slot that each non-faulty replica had signed before the probe commands. Those
+    /// commands are submitted at the end of a run to check that every replica still votes.
     before_probes: Option<BTreeMap<ReplicaIndex, Slot>>,
     finished: bool,
     trace: Trace<'a>,

@@ -75,7 +75,8 @@ fn a_double_vote_is_detected() {
     assert_detected("signed two votes", 4, |scenario| plant(scenario, InjectedBug::VotesTwice));
 }
 
-/// Sets up f + 1 twins and partitions the honest replicas between the twins' two instances for the whole run.
+/// Sets up f + 1 twins (adversaries that run two instances with one key), and partitions the honest replicas
+/// between those instances for the whole run.
 fn too_many_twins(scenario: &mut Scenario, twins: usize) {
     assign_adversaries(scenario, &vec![AdversaryKind::Twin; twins]);
     let honest =

@@ -1,5 +1,5 @@
-//! Posts Prometheus remote write 1.0 requests to a receiver that `run` has started, and prints the number of
-//! samples sent.
+//! Posts Prometheus remote write 1.0 requests to a receiver that the `run` script has started, and prints the
+//! number of samples sent.
 //!
 //! Every receiver gets the same series and values. Only the timestamps differ. Invariant: any non-success
 //! response makes the program exit with an error.
@@ -19,8 +19,8 @@ const SERIES_PER_TARGET: usize = 1_000;
 const SERIES_PER_METRIC: usize = 20;
 const CONNECTIONS: usize = 2;
 
-/// How far in the future samples are dated. This is needed because `quorate bench door` closes a window
-/// without a grace period.
+/// How far in the future samples are dated. This is needed because the ingest benchmark
+/// (`quorate bench door`) closes a window without a grace period.
 const AHEAD: Duration = Duration::from_secs(2);
 
 /// Post 10,000 series, half gauges and half counters, over two connections

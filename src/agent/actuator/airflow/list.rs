@@ -22,7 +22,8 @@ use quorate_types::{Millis, UnixMillis};
 /// Airflow's default `maximum_page_limit`.
 const PAGE_SIZE: usize = 100;
 
-/// The maximum number of entries to read: five times the largest fleet.
+/// The maximum number of DAGs or pools to read from Airflow: five times the number of targets in the largest
+/// supported fleet.
 const MAX_ENTRIES: usize = 100_000;
 
 /// The number of attempts per page before the scan fails. One lost request must not mark thousands of targets
@@ -53,7 +54,8 @@ struct ListScan {
     states: BTreeMap<String, Option<DesiredState>>,
     offset: usize,
     total: Option<usize>,
-    /// Whether entries were added or removed between two pages, in which case others may have been skipped.
+    /// Whether entries were added or removed between two page requests. If so, the scan may have skipped some
+    /// entries.
     has_shifted: bool,
     /// The number of failed attempts to fetch the next page.
     failures: u8,

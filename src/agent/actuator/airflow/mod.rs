@@ -64,13 +64,13 @@ const DEFAULT_POOL: &str = "default_pool";
 /// The maximum delay between a task reporting its failure and Airflow recording it. On a loaded machine, 5 s
 /// has been observed.
 const MAX_RECORDING_DELAY: Millis = Millis::from_secs(10);
-/// The prefixes of the Airflow versions that these calls were reviewed or tested against.
+/// The prefixes of the Airflow versions that the actuator's API calls were reviewed or tested against.
 const SUPPORTED_VERSIONS: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
 /// The maximum name length. Airflow's name columns hold 250 characters for DAGs and 256 for pools.
 const MAX_NAME_LENGTH: usize = 256;
 
-/// The number of targets on one Airflow at which routine reads switch to the list endpoints. Fewer targets
-/// are cheaper to read individually if the Airflow has many DAGs.
+/// The number of targets on one Airflow from which periodic state reads use the list endpoints. Below this
+/// number, one request per target is cheaper than listing an Airflow with many DAGs.
 const MIN_TARGETS_FOR_LISTING: usize = 32;
 
 /// The settings of an Airflow actuator.
@@ -220,8 +220,8 @@ impl AirflowActuator {
                     tracing::info!(
                         target: LOG_TARGET,
                         pool = name,
-                        "this pool counts deferred tasks: if the target in the policy file sets \
-                         `seen`, include airflow.pool.deferred_slots there"
+                        "deferred tasks occupy slots in this pool: if the target in the policy file \
+                             lists its series in `seen`, add airflow.pool.deferred_slots to that list"
                     );
                 }
                 Ok(())
@@ -231,8 +231,9 @@ impl AirflowActuator {
     }
 
     /// Logs in and checks that this Airflow version supports this kind of target. An untested version may
-    /// handle the calls differently. It is accepted for slots and pausing, which are verified by reading
-    /// back, but not for retries, which cannot be.
+    /// handle the calls differently. Such a version is accepted for setting slots and pausing, because the
+    /// agent reads the result back. It is rejected for task retries, because their result cannot be read
+    /// back.
     ///
     /// # Errors
     /// See [`Self::check`].
@@ -304,9 +305,9 @@ impl AirflowActuator {
         self.api.call::<AirflowDagResponse>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
 
-    /// Extends the plan's period by Airflow's recording delay, waits until it has ended, and returns it. The
-    /// extension overlaps the next plan's period. That is harmless, because a retried task is no longer in
-    /// the failed state.
+    /// Shifts the end of a retry plan's failure period by the time that Airflow may take to record a failure,
+    /// waits until that end, and returns the extended period. It overlaps the next plan's period. That is
+    /// harmless, because a retried task is no longer in the failed state.
     async fn await_recorded_period(&self, after: UnixMillis, until: UnixMillis) -> TaskFailurePeriod {
         let until = until.plus(self.recording_delay);
         let left = until.since(clock::wall_clock()).min(self.recording_delay);
@@ -314,7 +315,7 @@ impl AirflowActuator {
         TaskFailurePeriod { after, until }
     }
 
-    /// Returns the first page of tasks that failed in the period, oldest first, and their total count.
+    /// Returns the first page of tasks that failed in the period `span`, oldest first, and their total count.
     async fn list_failed_tasks(
         &self,
         id: &str,
@@ -330,9 +331,9 @@ impl AirflowActuator {
         self.api.call(&format!("read the failed tasks of Airflow DAG {id}"), Method::GET, &path, None).await
     }
 
-    /// Clears the tasks that failed in the period and their downstream tasks. Clears nothing if there are
-    /// more than `most` in total. Only tasks returned by a dry run are cleared, because a run may contain
-    /// older failures that this plan does not cover.
+    /// Clears the tasks that failed in the period `span` and their downstream tasks, so that Airflow runs
+    /// them again. Clears nothing if there are more than `most` in total. Only tasks returned by a dry run
+    /// are cleared, because a run may contain older failures that this plan does not cover.
     async fn retry(&self, id: &str, span: TaskFailurePeriod, most: u32) -> Result<(), ActuatorError> {
         let doing = format!("retry the failed tasks of Airflow DAG {id}");
         let failed = self.list_failed_tasks(id, span).await?.into_all_tasks(&doing, most)?;
@@ -370,8 +371,8 @@ impl AirflowActuator {
         Ok(())
     }
 
-    /// Uses a dry run to reject a request that would clear more tasks than it lists. That only happens if it
-    /// includes a map index.
+    /// Sends the request to clear `tasks` as a dry run, and fails if Airflow would also clear other tasks.
+    /// That can only happen if one of `tasks` is a mapped task.
     async fn check_clear_request(
         &self,
         id: &str,
@@ -398,9 +399,9 @@ impl AirflowActuator {
         }
     }
 
-    /// Adds the number of tasks already retried to the error from clearing one run. A request that got no
-    /// response may still have been executed, so the count comes from Airflow. If that query fails too, only
-    /// the requests that succeeded earlier are counted.
+    /// Adds the number of tasks that were already retried to `error`, which occurred while clearing the DAG
+    /// run `run`. The number is queried from Airflow, because a request that got no response may still have
+    /// been executed. If that query fails too, only the tasks of the runs cleared earlier are counted.
     async fn partial_retry_error(
         &self,
         id: &str,
@@ -445,7 +446,8 @@ fn task_selectors(tasks: &[FailedTask]) -> Vec<Value> {
     tasks.iter().map(FailedTask::selector).collect()
 }
 
-/// Builds the body of a request that clears these tasks of a run if they or an upstream task failed.
+/// Builds the body of a request that clears `tasks` in the DAG run `run`. A task is cleared only if it failed
+/// or one of its upstream tasks did.
 fn clear_request_body(run: &str, tasks: &[Value]) -> Value {
     json!({
         "dry_run": false, "only_failed": true, "dag_run_id": run, "reset_dag_runs": true, "task_ids": tasks

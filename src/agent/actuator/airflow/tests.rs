@@ -36,7 +36,8 @@ fn pause_plan() -> Plan {
     }
 }
 
-/// Returns a plan that retries up to `most` tasks, with a period that covers all recorded failures.
+/// Returns a plan that retries up to `most` tasks, with a failure period that covers all failed tasks in the
+/// recorded responses.
 fn retry_plan(most: u32) -> Plan {
     let until = UnixMillis::new(4_000_000_000_000);
     let before = DesiredState::Retried { after: UnixMillis::ZERO, until: UnixMillis::new(1) };

@@ -47,8 +47,8 @@ const SWITCH_PLACEHOLDERS: [Placeholder; 6] = [
     Placeholder::State,
 ];
 
-/// The default request timeout. An engine on the same network responds within seconds, and a plan's time
-/// windows do not allow for longer.
+/// The default request timeout. An engine on the same network responds within seconds, and a plan's deadlines
+/// do not allow for a longer wait.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum request timeout. The agent is blocked during a request, so a longer timeout would delay an
 /// operator's stop.
@@ -115,8 +115,8 @@ impl HttpFile {
         self.templates().flat_map(TextTemplate::labels)
     }
 
-    /// Returns whether the file can serve several targets without `{target.NAME}` placeholders, because it
-    /// uses `{target}` or only sends notifications.
+    /// Returns whether several targets can share this request file even if it has no `{target.NAME}`
+    /// placeholder. That is the case if it uses `{target}` or only sends notifications.
     #[must_use]
     pub fn suits_any_target(&self) -> bool {
         matches!(self.target, HttpTargetSpec::Notice { .. })
@@ -285,8 +285,8 @@ impl HttpFileText {
                 requests.into_target_spec(checking, &names, &state, read)?
             }
             (_, _, _) => {
-                let message = "the file must have either [read], [state] and the requests that set the state, or \
-                     [tell] alone for a notification";
+                let message = "the file is incomplete: to control a target, it needs [read], [state] and the \
+                     requests that set the state; to send notifications, it needs only [tell]";
                 return Err(ConfigError::of_file(source.file, message));
             }
         };

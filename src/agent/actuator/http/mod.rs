@@ -70,8 +70,8 @@ impl HttpActuator {
         ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator }
     }
 
-    /// Sends a request and fails unless the file defines its status as a success. Returns the response and
-    /// the secrets used, which the caller must redact if it quotes the response.
+    /// Sends a request and fails unless the request file lists the response's status as a success. Returns
+    /// the response and the secrets used, which the caller must redact if it quotes the response.
     async fn send(
         &self,
         verb: &'static str,
@@ -124,15 +124,15 @@ impl HttpActuator {
     }
 }
 
-/// Builds the error for a response that does not match the file's description.
+/// Builds the error for a response that lacks the content that the request file specifies.
 fn unexpected_response(problem: String) -> ActuatorError {
     ActuatorError::WrongAnswer { doing: "read the target's state".to_owned(), problem }
 }
 
-/// Secrets, keyed by their names in the file.
+/// Secrets, keyed by their names in the request file.
 type Secrets = BTreeMap<String, Secret>;
 
-/// The value in a response that the file's JSON pointer selects.
+/// The value in a response that the request file's JSON pointer selects.
 struct ResponseValue<'a> {
     value: &'a Value,
     pointer: &'a str,
@@ -143,7 +143,7 @@ struct ResponseValue<'a> {
 impl ResponseValue<'_> {
     fn invalid_value_error(&self, what: &str) -> ActuatorError {
         let value = redacted_excerpt(self.value.to_string(), self.secrets.values());
-        unexpected_response(format!("{value} at {:?} is {what}", self.pointer))
+        unexpected_response(format!("the value {value} at {:?} is {what}", self.pointer))
     }
 
     fn as_number(&self, what: &str) -> Result<u32, ActuatorError> {

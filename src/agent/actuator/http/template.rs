@@ -59,9 +59,9 @@ impl Placeholder {
     }
 }
 
-/// Secrets are written `{secret.NAME}`.
+/// The prefix of a `{secret.NAME}` placeholder, which stands for a secret.
 const SECRET_PREFIX: &str = "secret.";
-/// Parts of the target's name are written `{target.NAME}`.
+/// The prefix of a `{target.NAME}` placeholder, which stands for a part of the target's name.
 const LABEL_PREFIX: &str = "target.";
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -69,7 +69,7 @@ impl Actuator for ScriptedTarget {
     }
 }
 
-/// Four replicas that share one feed.
+/// Four mock replicas that serve the same heads and plans.
 pub(super) struct FeedCluster {
     pub(super) feed: Option<watch::Sender<Arc<Feed>>>,
     pub(super) receipts: mpsc::Receiver<ControlCommand>,
@@ -218,7 +218,7 @@ impl AgentUnderTest {
     }
 }
 
-/// Waits until the agent exits because of this contradiction.
+/// Waits until the agent exits because of `proof`, which shows that the quorum signed conflicting documents.
 pub(super) async fn expect_stop_on_contradiction(agent: AgentUnderTest, proof: &Equivocation) {
     let AgentUnderTest { mut events, stop: _stop, task } = agent;
     let reported = loop {

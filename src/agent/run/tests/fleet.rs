@@ -88,8 +88,8 @@ struct FleetTestCluster {
     addresses: Vec<String>,
     plan: Plan,
     pools: MockPools,
-    /// The roster that the replicas serve for every shard. If `None`, they act like a release without roster
-    /// support.
+    /// The roster (targets with their owners and agent keys) that the replicas serve for every shard. If
+    /// `None`, they act like a release that serves no rosters.
     roster: watch::Sender<Option<Roster>>,
     roster_request_count: watch::Sender<usize>,
 }
@@ -155,8 +155,8 @@ impl FleetTestCluster {
         });
     }
 
-    /// Publishes a head with a plan for each of these targets, given by number, owner and whether the agent's
-    /// key is bound.
+    /// Publishes a head with a plan for each of `targets`, and the matching list of owners and agent keys.
+    /// Each target is given as its number, its owner, and whether it lists the agent's key.
     fn publish_roster(&self, number: u64, targets: &[(u16, &str, bool)], has_digest: bool) {
         let entry = |(target, owner, is_bound): &(u16, &str, bool)| {
             let agents = Vec::from_iter(is_bound.then(|| agent_key().public().id()));
@@ -353,7 +353,7 @@ async fn only_bound_targets_of_the_pinned_owner_are_served_also_after_a_restart(
         let mut agent = site.agent("state", Millis::from_secs(60));
         agent.wait_for_events(1, "not served: this agent's key is not bound").await;
         agent.wait_for_events(1, "receipt sent").await;
-        agent.wait_for_events(1, "warning: `stale_after` is 60 s, but the cluster's is 300 s").await;
+        agent.wait_for_events(1, "warning: the agent's `stale_after` (60 s) is shorter than the cluster's (300 s)").await;
         agent.stop().await.expect("the agent exits cleanly");
         site.publish_roster(9, &[(0, "ours", true), (2, "theirs", true), (3, "ours", true)], has_digest);
         let mut agent = site.agent("state", LONG_STALE_AFTER);

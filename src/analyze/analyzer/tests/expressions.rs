@@ -106,8 +106,8 @@ fn the_series_that_started_a_symptom_must_be_measured_again() {
     }
 }
 
-/// Each series lies between honest values, but without the faulty replica's report too few reports have both
-/// series high.
+/// The merged value of each series lies between honest values. However, without the faulty replica's report,
+/// too few reports show both series as high.
 #[test]
 fn a_combination_of_values_that_too_few_reports_contain_is_disputed() {
     let steps = [

@@ -1,4 +1,5 @@
-//! Tests for rules ANA-F1 and ANA-F2: which missing series make a policy blind.
+//! Tests for rules ANA-F1 and ANA-F2: which missing series make a policy blind, that is, leave it without
+//! usable readings.
 
 use super::*;
 use quorate_documents::{
@@ -7,7 +8,7 @@ use quorate_documents::{
 };
 use quorate_types::TargetId;
 
-/// Returns a genesis with one policy that falls back after it has been blind for 20 s.
+/// Returns a genesis with one policy that falls back after 20 s without usable readings.
 fn genesis_with_fallback(condition: Condition, statistic: Statistic) -> Genesis {
     let mut genesis = genesis(&[condition]);
     let fallback = Some(Fallback { change: ActionKind::Pause, after: Millis::from_secs(20) });

@@ -149,9 +149,11 @@ impl fmt::Display for MembershipReport {
     }
 }
 
-/// Returns a warning about targets whose agent has not identified itself to any replica, if there are any.
+/// Returns a warning about targets whose agent has not identified itself to any replica, or `None` if there
+/// are no such targets.
 ///
-/// Agents from the first release do not identify themselves, and support only one root.
+/// Such an agent may be from quorate's first release, whose agents do not identify themselves and cannot
+/// follow a change of root.
 pub(super) fn unseen_agents_warning(unheard: &[TargetId]) -> Option<String> {
     (!unheard.is_empty()).then(|| {
         format!(

@@ -1,4 +1,5 @@
-//! Reads the epoch that a draft follows, from the replicas or from a root file.
+//! Reads the current epoch, which a draft of the next root would replace, from the replicas or from a root
+//! file.
 
 use std::{path::Path, time::Duration};
 
@@ -19,7 +20,7 @@ use quorate_documents::{root::VerifiedRoot, rules::Rules};
 /// `--timeout`.
 const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The epoch that a draft follows.
+/// The current epoch, which a draft of the next root would replace.
 pub(super) struct CurrentEpoch {
     pub(super) root: VerifiedRoot,
     pub(super) around: ClusterTopology,
@@ -31,7 +32,8 @@ pub(super) struct CurrentEpoch {
     pub(super) outdated: Option<OutdatedAgents>,
 }
 
-/// Fetches the current root, the replicas' peer addresses and the targets whose agents have not been seen.
+/// Fetches the current root, the replicas' peer addresses, and the targets whose agents have not identified
+/// themselves to any replica.
 pub(super) async fn fetch_root_and_peers(
     arguments: ReplicaQueryArgs,
     output: CliOutput,

@@ -71,8 +71,8 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
     Ok(ExitCode::Done)
 }
 
-/// Returns a warning if the number of owners changes and the draft's signature threshold differs from the
-/// default for the new number.
+/// Returns a warning if the next root changes the number of owners but does not require the default number of
+/// owner signatures for that many owners.
 fn unusual_threshold(before: &Root, next: &Root) -> Option<String> {
     let (owners, needed) = (next.owners.len(), next.owner_threshold);
     let usual = Draft::default_threshold(owners);
@@ -92,8 +92,8 @@ struct RootProposal {
     fingerprint: String,
     before: CommitteeSummary,
     after: CommitteeSummary,
-    /// The highest surviving height, from which the new epoch starts. Set only if the previous epoch has lost
-    /// its quorum.
+    /// The highest block height that a surviving replica has, from which the new epoch starts. Set only if
+    /// the previous epoch has lost its quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     begins_at: Option<Height>,
     /// A human-readable description of each change.
@@ -135,7 +135,8 @@ impl RootProposal {
         let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
         changes.extend(
             next.standby
-                .then(|| "stays on standby until the threat level recommends its protocol".to_owned()),
+                .then(|| "standby root: takes effect only when the cluster-wide threat level recommends its \
+                     consensus protocol".to_owned()),
         );
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let (file, unheard) = (file.display().to_string(), Vec::new());
@@ -219,8 +220,8 @@ impl fmt::Display for RootProposal {
             writeln!(
                 f,
                 "epoch {} has lost its quorum: everything it committed after height {height} is lost, \
-                 and every target is on hold until an operator of its owner resumes it. Do not sign \
-                 this while a quorum of that epoch is still running",
+                     and every target is on hold until an operator of its owner resumes it. Do not sign \
+                     this root while a quorum of that epoch is still running",
                 before.epoch
             )?;
         }
@@ -251,8 +252,8 @@ impl fmt::Display for RootProposal {
         if rules_in_force.is_none() {
             writeln!(
                 f,
-                "the rules in force are unknown, because a first root does not state them: if `rules` in genesis.toml is above \
-                 {rules}, pass it as --rules"
+                "the rules in force are unknown, because a cluster's first root does not record them: \
+                     if `rules` in genesis.toml is above {rules}, pass that value as --rules"
             )?;
         }
         if let Some(newer) = newer_rules {
@@ -283,8 +284,8 @@ fn write_outdated(f: &mut fmt::Formatter<'_>, outdated: &OutdatedAgents, rules: 
     if !complete {
         writeln!(
             f,
-            "warning: too few replicas could check for agents that are too old for rules {rules}. The others are down, not upgraded, or \
-             started less than 60 s ago"
+            "warning: too few replicas could check for agents that are too old for rules {rules}. The \
+                 other replicas are down, not upgraded, or started less than 60 s ago"
         )?;
     }
     Ok(())

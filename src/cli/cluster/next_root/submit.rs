@@ -67,7 +67,8 @@ pub(super) async fn submit(
     Ok(ExitCode::Done)
 }
 
-/// Submits a standby root, and waits until it is on standby or its epoch has started.
+/// Submits a standby root (a pre-signed next root that takes effect later). Waits until the replicas have
+/// stored it or its epoch has started.
 async fn submit_standby_root(
     envelope: &Envelope,
     replicas: &ClusterConnection,
@@ -85,8 +86,8 @@ async fn submit_standby_root(
     Ok(ExitCode::Done)
 }
 
-/// Buffered refusals from individual replicas. They are printed only on success, because on failure the error
-/// already lists them.
+/// A buffer for the refusals that individual replicas return for a submitted root. They are printed only if
+/// the submission succeeds, because otherwise the error already lists them.
 struct RefusalBuffer {
     held: Vec<(String, SubmitResponse)>,
     output: CliOutput,

@@ -2,8 +2,8 @@
 //!
 //! A key's request counters must increase in log order (FOLD-O2), so some concurrent requests are refused for
 //! a stale counter. Such a request can never take effect, so a stop or a resume is signed again with a higher
-//! counter. Other requests are not retried, because the request that overtook them may have been meant to
-//! cancel them. A counter given with `--counter` is never replaced.
+//! counter. Other requests are not retried, because the concurrent request that was committed first may have
+//! been meant to cancel them. A counter given with `--counter` is never replaced.
 
 use std::time::Duration;
 
@@ -21,11 +21,12 @@ use quorate_types::{Digest, Envelope, Millis, UnixMillis};
 /// enough that an attacker gains nothing by delaying the request.
 const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
 
-/// How long a signature on a policy change or a motion stays valid. It gives the other owners' operators a
-/// working day to review.
+/// How long an operator's signature on a policy change or another proposal stays valid. It gives the other
+/// owners' operators a working day to review.
 const POLICIES_LIFETIME: Millis = Millis::from_secs(86_400);
 
-/// The upper bound of the first backoff. It doubles after each refusal, up to [`MAX_BACKOFF`].
+/// The upper bound of the backoff before the first retry of a refused request. It doubles after each refusal,
+/// up to [`MAX_BACKOFF`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The maximum backoff: long enough to spread out hundreds of concurrent commands, and short enough for an
@@ -68,8 +69,8 @@ impl OperatorSession {
         }
     }
 
-    /// Signs the request. Unless `--counter` was given, its counter is above the key's newest one and above
-    /// `refused_counter`.
+    /// Signs the request. Unless `--counter` was given, the request's counter is higher than both the newest
+    /// counter that this key has used and `refused_counter`.
     async fn sign(
         &self,
         request: OperatorAction,
@@ -126,8 +127,8 @@ impl OperatorSession {
 /// telemetry.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 
-/// Returns the time from which a request's expiry is computed: the local time, or the agreed time if the two
-/// are far apart.
+/// Returns the time from which a request's expiry is computed. This is the local time, unless it is far from
+/// the cluster's agreed time, which is then used instead.
 fn request_time(agreed: UnixMillis, wall: UnixMillis, output: CliOutput) -> Result<UnixMillis, Failure> {
     let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
     if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
@@ -172,8 +173,8 @@ mod tests {
     const STOP: OperatorAction =
         OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold };
 
-    /// Commits a stop at a replica that refuses it twice: on receipt, and then in the fold. Returns the
-    /// counters that were sent.
+    /// Submits a stop request to a mock replica that refuses it twice: once on receipt, and once in the fold.
+    /// Returns the request counter of each attempt.
     async fn commit_stop_with_refusals(
         why: &OperatorRefusal,
         counter: Option<u64>,

@@ -123,7 +123,7 @@ impl fmt::Display for PendingPlanEvent<'_> {
         write!(f, "  approvals  {}", ApprovalProgress(awaits))?;
         if awaits.missing() > 1 {
             let others: Vec<&str> = others.iter().copied().collect();
-            write!(f, "; after yours, operators of these owners can approve: {}", others.join(", "))?;
+            write!(f, "; after your approval, operators of these owners can also approve: {}", others.join(", "))?;
         }
         Ok(())
     }

@@ -135,7 +135,7 @@ impl fmt::Display for CycleExplanation {
             write!(f, "; incomplete and not counted: {}", self.partial.join(" "))?;
         }
         for (replica, sources) in &self.missed {
-            write!(f, "; {replica} not counted for {}", sources.join(", "))?;
+            write!(f, "; the report of {replica} is not counted for the sources {}", sources.join(", "))?;
         }
         for finding in &self.findings {
             write!(f, "\n  found      {finding}")?;
@@ -152,7 +152,8 @@ struct PolicyExplanation {
     reads: String,
     condition: String,
     saw: String,
-    /// For an expression, the result of each comparison and of each finding that it refers to.
+    /// If the policy's condition is an expression: the result of each comparison in it, and of each reference
+    /// to another policy's finding.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     parts: Vec<String>,
     findings: Vec<String>,
@@ -204,7 +205,8 @@ impl fmt::Display for PolicyExplanation {
     }
 }
 
-/// A plan from this cycle, or the plan that an advice proposes, with the limits that apply to it.
+/// A plan from this control cycle, or a plan that a shadow-mode policy would have made, with the limits that
+/// apply to it.
 #[derive(Debug, Serialize)]
 struct PlanExplanation {
     event: &'static str,
@@ -353,8 +355,8 @@ fn describe_expression_parts(
     parts
 }
 
-/// Returns the policies that lost their target to another policy in this cycle, keyed by the winning policy's
-/// name.
+/// Returns the policies that tried to change a target in this cycle but were overridden by another policy,
+/// keyed by the name of the overriding policy.
 fn overridden_policies(report: &PlanningReport) -> BTreeMap<&String, Vec<String>> {
     let mut passed: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for PolicyReport { policy, decision } in &report.policies {
@@ -413,7 +415,8 @@ fn describe_condition(condition: &Condition) -> String {
             format!("silent for {whole}.{thousandths:03} times the learned interval")
         }
         Condition::Conservation { outflow, stock, tolerance, over } => format!(
-            "balances with the outflow {} and the stock {}, within {tolerance}, over {}",
+            "the inflow minus the outflow {} must match the change in the stock {}, within \
+                 {tolerance}, over {}",
             outflow.name,
             stock.name,
             format_duration(*over)
@@ -444,7 +447,7 @@ fn describe_condition(condition: &Condition) -> String {
 fn describe_detector(detection: &DetectorSpec) -> String {
     match detection {
         DetectorSpec::Novelty | DetectorSpec::Tuned { unusual: TunableDetector::Novelty, .. } => {
-            "unlike every earlier value, on its own or combined with the mean of the last 300".to_owned()
+            "unlike every earlier value, on its own or combined with the mean of the last 300 values".to_owned()
         }
         // Rules 1 and 2 compute the expected value with different methods.
         DetectorSpec::Holt | DetectorSpec::Range => "far from the expected value".to_owned(),
@@ -506,7 +509,7 @@ fn describe_limits(limits: &Limits) -> String {
             let values: Vec<&str> = values.iter().map(ShortName::as_str).collect();
             format!("one of {}", values.join(", "))
         }
-        Limits::Notice {} => "none (the target is a notice)".to_owned(),
+        Limits::Notice {} => "none (the target only sends notifications)".to_owned(),
     }
 }
 
@@ -534,7 +537,8 @@ fn describe_history(state: &TargetState) -> String {
     }
     for (policy, AdviceRecord { needless, regretted, unknown, .. }) in &state.advice {
         words += &format!(
-            "; advice of {policy}, not followed: {regretted} regretted, {needless} needless, {unknown} unknown"
+            "; shadow-mode plans of {policy}, not applied: {regretted} regretted (the symptom \
+                 persisted), {needless} needless (it ended by itself), {unknown} unknown"
         );
     }
     if let Some(failed) = &state.failed {

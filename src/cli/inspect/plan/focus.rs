@@ -22,10 +22,12 @@ pub(super) struct OmittedInstances {
     quiet: usize,
 }
 
-/// Returns the indices of the instances to omit, and a count of them for each template.
+/// Returns the indices of the policy instances to omit from an explanation, and their number for each policy
+/// template.
 ///
-/// An instance is shown if its target matches `pattern`. Without a pattern, the instances for the target of
-/// the policy `meant` are shown. Without either, the instances that have a finding are shown.
+/// An instance is shown if its target matches `pattern`. Without a pattern, an instance is shown if it has
+/// the same target as the policy named by `meant`. If neither is given, the instances that have a finding are
+/// shown.
 pub(super) fn omitted_instances(
     genesis: &Genesis,
     report: &PlanningReport,
@@ -60,8 +62,8 @@ impl fmt::Display for OmittedInstances {
         let Self { policy, left_out, quiet } = self;
         write!(
             f,
-            "policy {policy}: {left_out} more instances, {quiet} of them without a symptom; --target \
-             PATTERN shows them"
+            "policy {policy}: {left_out} more instances are not shown, {quiet} of them without a \
+                 symptom; --target PATTERN shows them"
         )
     }
 }

@@ -20,7 +20,8 @@ use quorate_knowledge::conduct::ThreatLevel;
 use quorate_replica::finding_details;
 use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
-/// How long before an expiry the warning starts. This leaves enough time to get new certificates and keys.
+/// How long before a certificate or key expires the status starts to warn about it. This leaves enough time
+/// to get a new one.
 const EXPIRES_SOON: Millis = Millis::from_secs(21 * 86_400);
 
 /// Displays the status of all replicas as a table.
@@ -120,7 +121,7 @@ fn write_problems(f: &mut fmt::Formatter<'_>, status: &StatusSnapshot) -> fmt::R
         let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
         writeln!(
             f,
-            "alarm at {}: {kind} by {}, {} {times}, last at {}: {}",
+            "alarm at {}: {kind} caused by {}, raised {} {times}, most recently at {}: {}",
             status.replica,
             alarm.replica,
             alarm.count,
@@ -208,8 +209,8 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     Ok(())
 }
 
-/// Writes the fault tolerance margin, the threat level, the measures taken against replicas, and any running
-/// drill.
+/// Writes how many more faults the cluster can tolerate, the cluster-wide threat level, the measures taken
+/// against misbehaving replicas, and any running fault drill.
 fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reported_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
@@ -218,7 +219,7 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             let level = conduct.threat.level;
             facts.extend(
                 (level > ThreatLevel::Low)
-                    .then(|| format!("threat level {level}; see `quorate replica list`")),
+                    .then(|| format!("cluster-wide threat level {level}; see `quorate replica list`")),
             );
             facts.extend(conduct.reach.problems());
             let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
@@ -303,7 +304,8 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     Ok(())
 }
 
-/// Writes the policies that are idle or imprecise and the reason, according to the most up-to-date replica.
+/// Writes each policy that cannot act or has imprecise input, with the reason, according to the most
+/// up-to-date replica.
 fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
     for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_LISTED) {
@@ -317,8 +319,8 @@ fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResu
     Ok(())
 }
 
-/// Writes the sources that exceed their quota, whose points are mostly rejected, or whose silence cannot be
-/// confirmed, as each replica reports them.
+/// Writes each replica's warnings about sources: a source exceeds its quota, most of its points are rejected,
+/// or it is unknown whether the source has stopped sending or its data is delayed.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut unknown: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for reported in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
@@ -341,7 +343,7 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         writeln!(f, "{stopped}{}", only_suffix(replicas, lines))?;
     }
     if let more @ 1.. = unknown.len().saturating_sub(MAX_LISTED) {
-        writeln!(f, "{more} more lines about sources whose silence is unknown; `-o jsonl` lists them")?;
+        writeln!(f, "{more} more lines about sources that may have stopped sending; `-o jsonl` lists them")?;
     }
     Ok(())
 }
@@ -389,8 +391,8 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fm
         if let Some(since) = target.unreadable_since_ms {
             writeln!(
                 f,
-                "target {name}: its agent has been unable to read it since {}; the agent's log has the \
-                 error",
+                "target {name}: its agent has been unable to read the target's state since {}; the \
+                     agent's log has the error",
                 Utc(since)
             )?;
         } else if let Some(since) = target.agent_silent_since_ms {
@@ -401,8 +403,8 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fm
         if let Some(times) = target.contested {
             writeln!(
                 f,
-                "target {name}: something else reset it after {times} plans in a row; it gets no plan until \
-                 `quorate resume --target {name}`"
+                "target {name}: another system or a person reset the target after each of {times} \
+                     consecutive plans; it gets no plan until `quorate resume --target {name}`"
             )?;
         } else if let Some(until) = target.backoff_until_ms {
             writeln!(
@@ -421,12 +423,13 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fm
         }
     }
     if let more @ 1.. = targets.count() {
-        writeln!(f, "{more} more targets have such problems; `-o jsonl` lists them")?;
+        writeln!(f, "{more} more targets have problems with their agents or plans; `-o jsonl` lists them")?;
     }
     Ok(())
 }
 
-/// Writes the outcomes of plans and advice, according to the most up-to-date replica.
+/// Writes the evaluated outcomes of applied plans and of shadow-mode plans, according to the most up-to-date
+/// replica.
 fn write_records(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
     for target in &newest.targets {
@@ -440,11 +443,12 @@ fn write_records(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             )?;
         }
         for AdviceStatus { policy, standing, needless, regretted, unknown } in &target.advice {
-            write!(f, "advice of {policy} for {}: ", target.target)?;
+            write!(f, "shadow-mode plans of {policy} for {}: ", target.target)?;
             if let Some(PendingAdviceStatus { seq, from, to, .. }) = standing {
                 write!(f, "{from} -> {to} since cycle {seq}; ")?;
             }
-            writeln!(f, "not followed, {regretted} regretted, {needless} needless, {unknown} unknown")?;
+            writeln!(f, "not applied: {regretted} regretted (the symptom persisted), {needless} needless (it ended \
+                 by itself), {unknown} unknown")?;
         }
     }
     Ok(())

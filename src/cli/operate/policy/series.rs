@@ -28,7 +28,8 @@ use quorate_knowledge::windows::selection::SeriesLookup;
 use quorate_runtime::config_file::did_you_mean;
 use quorate_types::Millis;
 
-/// The maximum number of series listed per instance. A DAG has one series for each of its tasks.
+/// The maximum number of series listed per policy instance. An Airflow DAG has one series for each of its
+/// tasks.
 const MAX_SERIES_LISTED: usize = 20;
 /// The maximum number of targets for which the reason for missing series is printed.
 const MAX_REASONS_LISTED: usize = 10;
@@ -39,7 +40,7 @@ pub(super) struct PolicyCheckArgs {
     /// The policy file
     file: PathBuf,
     /// A replica's address; each policy instance is listed with the series that it matches there [default:
-    /// the first of QUORATE_REPLICAS that responds, or a warning if none does]
+    /// the first replica in QUORATE_REPLICAS that responds; if none responds, a warning is printed]
     #[arg(long, value_name = "URL")]
     replica: Option<String>,
     #[command(flatten)]
@@ -136,7 +137,7 @@ fn policy_warnings(name: &str, policies: &[Policy], known: &ReportedSeriesIndex<
         let what = match (blind.len(), policies.len()) {
             (1, _) => format!("policy {}", first.name),
             (count, all) => {
-                format!("each of {count} of the {all} instances of policy {name}, such as {},", first.name)
+                format!("in {count} of the {all} instances of policy {name}, such as {}, a selector", first.name)
             }
         };
         doubts.extend(unmatched_selector_warnings(&what, first.selectors(), known));
@@ -330,7 +331,7 @@ fn no_match_reason(selector: &Selector, known: &ReportedSeriesIndex<'_>) -> Stri
     let attributes: Vec<String> =
         first.attributes.iter().map(|(name, value)| format!("{name} = {}", attribute_text(value))).collect();
     let attributes = if attributes.is_empty() { "none".to_owned() } else { attributes.join(", ") };
-    format!("{} has other attributes, such as {attributes}", selector.name)
+    format!("{} was reported only with attributes that the selector does not match, such as {attributes}", selector.name)
 }
 
 #[derive(Debug, Serialize)]

@@ -1,6 +1,7 @@
-//! Formats the ranking of all replicas and the case of a single replica for display.
+//! Formats the ranking of all replicas and the conduct record (case) of a single replica for display.
 //!
-//! Invariant: a response that is reported but not enforced is marked as such wherever it appears.
+//! Invariant: a response to misbehaviour that is reported but not enforced is marked as such wherever it
+//! appears.
 
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt};
@@ -13,7 +14,7 @@ use quorate_knowledge::conduct::{
 };
 use quorate_types::{Millis, ReplicaIndex, UnixMillis, Utc, format_duration};
 
-/// The number of recent threat level changes in human-readable output.
+/// The number of recent changes of the cluster-wide threat level that human-readable output shows.
 const SHOWN_CHANGES: usize = 8;
 
 #[derive(Debug, Serialize)]
@@ -85,7 +86,7 @@ impl fmt::Display for Ranking {
         let timer = if threat.level.halves_timer() { "half the timeout" } else { "the normal timeout" };
         writeln!(
             f,
-            "threat level {}, which recommends {} with {timer}",
+            "cluster-wide threat level {}, which recommends the protocol {} with {timer}",
             threat.level,
             threat.level.protocol().name()
         )?;
@@ -194,8 +195,8 @@ impl fmt::Display for CaseReport<'_> {
             let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
             writeln!(
                 f,
-                "  quarantine {quarantines} ends in {}, or in half that time if the replica votes \
-                 correctly",
+                "  quarantine number {quarantines} ends in {}, or in half that time if the replica \
+                     votes correctly",
                 format_duration(left)
             )?;
         }

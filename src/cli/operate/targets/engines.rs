@@ -27,8 +27,8 @@ const MAX_PAGES: usize = 1000;
 const LIST_CHANGED_MESSAGE: &str = "the list changed while it was read; run the command again";
 const DAGSTER_POOLS: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
-/// Without this label, `{target.pool_name}` is the part of a target's name after `pool`, so most pools need
-/// none.
+/// The `pool_name` label, which holds an Airflow pool's name as it appears in metrics. Most pools do not need
+/// it, because `{target.pool_name}` defaults to the part of the target's name after `pool`.
 const AIRFLOW_POOL_NAME: MetricLabel = MetricLabel { key: "pool_name", value: airflow_metric_name };
 
 type DiscoveredItems = BTreeMap<Vec<String>, DiscoveredState>;

@@ -1,8 +1,8 @@
 //! `quorate agent clear`: lets an agent continue after it stopped because a quorum signed conflicting
 //! documents.
 //!
-//! It contacts no replica and changes no target. Invariant: it clears only the contradiction that the caller
-//! names, and keeps every high-water mark and both documents.
+//! It contacts no replica and changes no target. Invariant: it clears only the contradiction (the pair of
+//! conflicting documents) whose digest the caller gives, and keeps every high-water mark and both documents.
 
 use serde::Serialize;
 use std::{fmt, path::PathBuf};
@@ -44,12 +44,14 @@ pub(super) struct AgentClearArgs {
     /// The agent's state directory
     #[arg(long, value_name = "DIR")]
     state_dir: PathBuf,
-    /// Digest of the contradiction that you have investigated, as reported by the agent
+    /// The digest that the agent reported for the two conflicting documents (the contradiction) that you have
+    /// investigated
     #[arg(long, value_name = "DIGEST")]
     contradiction: Digest,
 }
 
-/// Clears the given contradiction from the agent's state.
+/// Clears a contradiction (two conflicting documents that a quorum signed) from the agent's state, so that
+/// the agent can run again.
 ///
 /// # Errors
 /// Returns a [`Failure`] if the state is unusable or does not contain that contradiction.
@@ -59,7 +61,7 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
     let check = |kept: Option<&Equivocation>| {
         let found = match kept.map(Equivocation::digest) {
             Some(kept) if kept == *contradiction => return Ok(()),
-            Some(kept) => format!("it stopped because of {kept}"),
+            Some(kept) => format!("it stopped because of a different contradiction, {kept}"),
             None => "the agent is not halted, so there is nothing to clear".to_owned(),
         };
         Err(Failure::refused(anyhow::anyhow!(

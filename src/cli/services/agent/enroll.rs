@@ -144,7 +144,7 @@ impl AgentKeyChange {
             let left =
                 Self { bind: bind.filter(|_| !is_bound(new)), unbind: unbind.filter(|_| is_bound(unbind)) };
             let is_last = bind.is_none() && is_bound(unbind) && keys.len() == 1;
-            anyhow::ensure!(!is_last, "it is the only key of {target}; bind another first, or replace it");
+            anyhow::ensure!(!is_last, "cannot unbind the only agent key of {target}; bind another key first, or replace this one");
             single.extend(left.request(target.clone()).map(|request| (target, request)));
         }
         if !rules.changes_agents_in_bulk() {

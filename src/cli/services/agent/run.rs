@@ -73,10 +73,12 @@ const ONE_TARGET_FLAGS: [&str; 8] = [
     "PoolArguments",
 ];
 
-/// The capacity of the event queue. When it is full, a blocked terminal applies backpressure to the agent.
+/// The capacity of the queue of events that wait to be printed. If the terminal blocks and the queue fills,
+/// the agent waits too.
 const EVENT_QUEUE_CAPACITY: usize = 64;
 
-/// The default for `--clock-tolerance`, and for `--stale-after` until the cluster's value is known.
+/// The default for `--clock-tolerance`. It is also the default for `--stale-after` until the agent has
+/// learned the cluster's `stale_after`.
 const DEFAULT_TOLERANCE: Millis = Millis::from_secs(30);
 
 /// Run an agent for many targets (with --config) or for one target (with flags)

@@ -15,7 +15,7 @@ use quorate_agent::{AgentEvent, AgentTrace, TargetEvent};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::TargetId;
 
-/// How long idle events are batched before they are printed.
+/// How long events about targets that became idle are batched before they are printed as one line.
 const IDLE_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn show(

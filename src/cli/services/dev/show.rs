@@ -27,7 +27,7 @@ pub(super) struct DevEventPrinter {
     output: CliOutput,
     events: File,
     printed: BTreeSet<String>,
-    /// The reason in the most recent idle event of the multi-target agent.
+    /// The reason for being idle that the multi-target agent reported most recently.
     idle: Option<String>,
 }
 

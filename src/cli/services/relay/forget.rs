@@ -45,7 +45,8 @@ pub(super) async fn run(
     }
     if !was_known {
         let error =
-            anyhow::anyhow!("no replica waits for relay {relay:?} (with a token, only its sources count)");
+            anyhow::anyhow!("no replica waits for relay {relay:?} (if you pass a token, only the sources that the \
+                 token allows are checked)");
         return Err(
             Failure::failed(error).next("`quorate status` shows the identifier of each relay that is down")
         );
@@ -85,7 +86,7 @@ impl fmt::Display for RelayForgottenEvent<'_> {
         if sources.is_empty() {
             write!(f, "{replica}: was not waiting for relay {relay}")
         } else {
-            write!(f, "{replica}: no longer waits for relay {relay}, which carried {}", some_names(sources))
+            write!(f, "{replica}: no longer waits for relay {relay}, which forwarded the sources {}", some_names(sources))
         }
     }
 }

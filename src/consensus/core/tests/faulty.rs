@@ -44,7 +44,7 @@ fn after_a_silent_turn() -> InMemoryCoreCluster {
     cluster
 }
 
-/// Tests when a leader stops counting as silent (rule HS-P5).
+/// Tests when a leader that failed to propose in its turn is no longer marked as silent (rule HS-P5).
 #[test]
 fn a_leader_stays_silent_until_a_proposal_or_certificate_of_its_current_view_arrives() {
     let certified = |view| {
@@ -176,7 +176,8 @@ impl ClusterWithLatency {
     }
 }
 
-/// Tests that a silent leader occasionally gets a full timeout (rule HS-P5).
+/// Tests that a leader with a shortened timeout, because it missed its turn, occasionally gets a full timeout
+/// (rule HS-P5).
 #[test]
 fn a_leader_whose_round_trip_exceeds_the_short_timeout_recovers() {
     let mut distant =

@@ -50,7 +50,7 @@ fn the_primary_pipelines_proposals_up_to_the_high_watermark() {
     );
 }
 
-/// Tests rule PBFT-V5. Only replica 0 sees the first block decided, and then it and the primary are
+/// Tests rule PBFT-V5. Only replica 0 sees the first block decided. Replica 0 and the primary are then
 /// disconnected.
 #[test]
 fn a_block_decided_at_one_replica_is_also_decided_in_the_next_view() {
@@ -353,7 +353,8 @@ fn cluster_with_suspicions() -> InMemoryCoreCluster {
     cluster
 }
 
-/// Tests that a suspicion does not stop its sender from voting (rule PBFT-V7).
+/// Tests that a replica can still vote after it has sent a suspicion, a non-binding request for a later view
+/// (rule PBFT-V7).
 #[test]
 fn a_replica_votes_again_after_its_links_have_paused() {
     let mut cluster = cluster_with_suspicions();
@@ -375,7 +376,8 @@ fn a_replica_votes_again_after_its_links_have_paused() {
     }
 }
 
-/// Tests that a suspicion certificate survives a restart (rule PBFT-V7).
+/// Tests that a certificate of suspicions (non-binding requests for a later view) survives a restart (rule
+/// PBFT-V7).
 #[test]
 fn the_only_replica_with_a_suspicion_certificate_spreads_it_after_a_restart() {
     let mut cluster = cluster_with_suspicions();
@@ -395,7 +397,7 @@ fn the_only_replica_with_a_suspicion_certificate_spreads_it_after_a_restart() {
     assert_eq!((cluster.cores[0].view(), cluster.cores[0].pending_commands()), (View::new(2), 0));
 }
 
-/// Tests the validation of suspicions (rule PBFT-V7).
+/// Tests the validation of suspicions, which are non-binding requests for a later view (rule PBFT-V7).
 #[test]
 fn forged_or_too_few_suspicions_cause_no_view_change() {
     let (mut cluster, view) = (cluster_with_suspicions(), View::new(2));

@@ -17,9 +17,9 @@ use quorate_types::ReplicaIndex;
 /// cycle produces plans for a whole fleet.
 const MAX_WAITING_ENDORSEMENTS: usize = 8_192;
 
-/// The maximum number of endorsements that may overtake one event. Verifying that many takes about as long as
-/// applying a block, so peers that flood the replica with endorsements can halve the application's speed but
-/// cannot stall it.
+/// The maximum number of endorsements that may be delivered ahead of one earlier queued event. Verifying that
+/// many takes about as long as applying a block, so peers that flood the replica with endorsements can halve
+/// the application's speed but cannot stall it.
 const MAX_OVERTAKING_ENDORSEMENTS: usize = 64;
 
 #[derive(Debug, Default)]

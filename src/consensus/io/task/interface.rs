@@ -34,19 +34,21 @@ pub enum ConsensusRequest {
         answer: Option<oneshot::Sender<Result<(), InputRejection>>>,
     },
     /// Submits several of this replica's own commands for ordering. A command that does not fit in the
-    /// mempool is counted and retried.
+    /// mempool is counted in [`ConsensusStatus::without_room`] and retried later.
     SubmitAll(Vec<Command>),
-    /// Writes notes to the journal and, once they are durable, broadcasts endorsements.
+    /// Writes the application's records (`notes`) to the journal and, once they are durable, broadcasts
+    /// endorsements.
     Endorse {
         /// The application's records to write to the journal, in order.
         notes: Vec<Vec<u8>>,
-        /// The endorsements to broadcast once the notes are durable.
+        /// The endorsements to broadcast once the records in `notes` are durable.
         then: Vec<Endorsement>,
-        /// This replica's own commands, which may be sent once the notes are durable. A command that does not
-        /// fit in the mempool is counted and retried.
+        /// This replica's own commands, which may be sent once the records in `notes` are durable. A command
+        /// that does not fit in the mempool is counted in [`ConsensusStatus::without_room`] and retried
+        /// later.
         submit: Vec<Command>,
-        /// The channel that signals when the notes are durable, for data that the application sends by other
-        /// means.
+        /// The channel that signals when the records in `notes` are durable. The application waits for it
+        /// before it sends dependent data outside consensus.
         durable: Option<oneshot::Sender<()>>,
     },
     /// Resends endorsements to a peer that has just reconnected.
@@ -56,15 +58,15 @@ pub enum ConsensusRequest {
         /// The endorsements that the peer may have missed.
         endorsements: Vec<Endorsement>,
     },
-    /// Provides the application's state for a checkpoint, with a copy of the notes that it still needs.
-    /// Earlier notes are discarded once the checkpoint is stable.
+    /// Provides the application's state for a checkpoint, with a copy of the application's journal records
+    /// (notes) that it still needs. Earlier notes are discarded once the checkpoint is stable.
     Checkpoint {
         /// The checkpoint's height, a multiple of
         /// [`Config::checkpoint_interval`](quorate_consensus::Config::checkpoint_interval).
         height: Height,
         /// The application's state after applying the block at `height`.
         snapshot: StateSnapshot,
-        /// The notes that the application still needs after this checkpoint.
+        /// The application's journal records that it still needs after this checkpoint.
         notes: Vec<Vec<u8>>,
         /// The height of the latest [`ConsensusEvent::Installed`] that the application had processed when it
         /// took the snapshot, or zero if there was none. The request is dropped as stale if a newer
@@ -83,9 +85,10 @@ pub enum ConsensusRequest {
     /// Retains the blocks above this height in the journal, for up to
     /// [`MAX_KEPT_CHECKPOINTS`](quorate_consensus::limits::MAX_KEPT_CHECKPOINTS) checkpoints.
     KeepAbove(Height),
-    /// Reads a checkpoint and its snapshot from the journal: the newest one at or below a height, or else the
-    /// oldest one. The result is `None` if no checkpoint is at or below the height and the journal still
-    /// holds every block from the first.
+    /// Reads the newest checkpoint at or below `for_height` from the journal, with its snapshot.
+    ///
+    /// If there is no such checkpoint, the result depends on pruning. It is the oldest checkpoint if blocks
+    /// have been pruned, and `None` if the journal still holds every block.
     ReadBase {
         /// The height for which a checkpoint is wanted.
         for_height: Height,
@@ -134,7 +137,7 @@ pub enum ConsensusEvent {
         /// The application state at the checkpoint.
         snapshot: StateSnapshot,
     },
-    /// Signed proof that a replica broke a protocol rule.
+    /// Consensus found signed proof that a replica broke a protocol rule.
     Evidence(Box<Evidence>),
 }
 

@@ -24,7 +24,7 @@ impl Overflow {
         self.0.push_back(command);
     }
 
-    /// Resubmits the commands, oldest first, until one is rejected again.
+    /// Resubmits the buffered commands, oldest first, until the mempool rejects one again.
     pub(crate) fn retry(&mut self, mut had_capacity: impl FnMut(Command) -> bool) {
         while let Some(command) = self.0.front().cloned()
             && had_capacity(command)

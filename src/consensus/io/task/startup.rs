@@ -139,14 +139,15 @@ pub fn init_journal(
 }
 
 impl OpenedConsensus {
-    /// Restricts messages and journal records to the formats that every release can read: no
-    /// [outlines](quorate_consensus::batches), and no checksums in the journal.
+    /// Restricts messages and journal records to the formats that every release can read. Proposals then
+    /// carry full blocks instead of [references to batches](quorate_consensus::batches), and the journal does
+    /// not use its fast hash.
     #[must_use]
     pub fn keeping_formats_1(self) -> Self {
         Self { keeps_formats_1: true, ..self }
     }
 
-    /// Calls [`Core::enable_suspicions`] on the recovered core.
+    /// Enables suspicions (non-binding requests for a PBFT view change). See [`Core::enable_suspicions`].
     pub fn enable_suspicions(&mut self) {
         self.core.enable_suspicions();
     }

@@ -40,7 +40,7 @@ pub(super) enum LinkError {
     Closed,
     #[error("the peer sent an invalid frame: {0}")]
     Frame(#[from] FrameError),
-    #[error("handshake mismatch: the peer is on {theirs}, but this replica is on {ours}")]
+    #[error("handshake mismatch: the peer uses {theirs}, but this replica uses {ours}")]
     Hello { ours: String, theirs: String },
     #[error("timed out waiting for the peer")]
     Silent,

@@ -17,8 +17,8 @@ use quorate_types::{Committee, Digest, Epoch, UnixMillis};
 /// The maximum size of a data frame: enough for the largest block and its certificates.
 pub const MAX_FRAME_BYTES: usize = 16 * 1024 * 1024;
 
-/// The maximum size of an epoch ending: enough for a root signed by all owners and two certificates from 100
-/// replicas.
+/// The maximum size of an encoded end-of-epoch proof: enough for a root signed by all owners and two
+/// certificates from 100 replicas.
 pub const MAX_ENDING_BYTES: usize = 256 * 1024;
 
 /// The size of a frame header.
@@ -64,7 +64,7 @@ pub enum LinkFrame {
         /// The responder's wall-clock time.
         time: UnixMillis,
     },
-    /// The encoded ending of the recipient's epoch, sent by a peer in a later epoch.
+    /// The encoded proof that the recipient's epoch has ended, sent by a peer in a later epoch.
     Ended(Bytes),
 }
 
@@ -98,13 +98,14 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Returns the hello that members of this committee send.
+    /// Returns the handshake fields (protocol version, cluster and epoch) that members of this committee
+    /// send.
     #[must_use]
     pub const fn of(committee: &Committee) -> Self {
         Self::in_epoch(committee.cluster(), committee.epoch())
     }
 
-    /// Returns the hello for the given cluster and epoch.
+    /// Returns the handshake fields for the given cluster and epoch.
     pub(super) const fn in_epoch(cluster: Digest, epoch: Epoch) -> Self {
         Self { version: VERSION, cluster, epoch }
     }
@@ -131,8 +132,8 @@ impl ProcessId {
         getrandom::fill(&mut bytes).map(|()| Self(bytes))
     }
 
-    /// Generates a process ID for a probe connection. Peers on earlier releases record it like any other ID,
-    /// so it must be recognisable when they send it back.
+    /// Generates a process ID for a probe: a connection that only queries a peer. The ID has a fixed prefix,
+    /// because peers on earlier releases record it like any other ID and may report it back.
     pub(super) fn random_probe() -> Result<Self, getrandom::Error> {
         let mut process = Self::random()?;
         process.0[..PROBE_PREFIX.len()].copy_from_slice(PROBE_PREFIX);
@@ -158,7 +159,8 @@ pub struct Greeting {
     pub hello: Hello,
     /// The sender's process ID.
     pub process: ProcessId,
-    /// The previous process that connected with the dialler's key. Only the acceptor's response sets it.
+    /// The ID of the previous process that connected with the dialling replica's key. Only the accepting side
+    /// sets it, in its response.
     pub met: Option<ProcessId>,
 }
 

@@ -209,8 +209,8 @@ impl InboxState {
         None
     }
 
-    /// Returns the earliest end of a cooldown among the non-empty queues, or `None` if none of them is
-    /// paused.
+    /// Returns the earliest time at which a paused peer with queued frames resumes, or `None` if there is no
+    /// such peer.
     fn next_pause_end(&self) -> Option<Instant> {
         let waiting = self.peers.iter().filter(|queue| queue.len() > 0);
         waiting.filter_map(|queue| queue.paused_until).min()

@@ -53,7 +53,7 @@ pub enum LinksError {
         me: ReplicaIndex,
     },
     /// The number of addresses differs from the number of replicas.
-    #[error("{got} addresses were given for a committee of {replicas}")]
+    #[error("{got} addresses were given for a committee of {replicas} replicas")]
     Addresses {
         /// The committee's size.
         replicas: usize,
@@ -158,8 +158,9 @@ impl PeerLinks {
         self.sender.clone()
     }
 
-    /// Returns the channel that holds the ending of this replica's epoch, once one is reported. A peer in a
-    /// later epoch can set it, and so can any holder of the returned sender. The value is not verified.
+    /// Returns the channel that holds the encoded proof that this replica's epoch has ended, once one is
+    /// reported. A peer in a later epoch can set it, and so can any holder of the returned sender. The proof
+    /// is not verified.
     #[must_use]
     pub fn epoch_ending_channel(&self) -> watch::Sender<Option<Bytes>> {
         self.sender.0.epoch_ending.clone()
@@ -176,8 +177,9 @@ impl PeerLinks {
     }
 }
 
-/// Serves the endings of earlier epochs to their members and to the members of `committee` (TRANSPORT-8). A
-/// replica runs this after it has left the committee. It returns only if it cannot start.
+/// Serves the end-of-epoch proofs of earlier epochs to those epochs' members and to the members of
+/// `committee` (TRANSPORT-8). A replica runs this after it has left the committee. It returns only if it
+/// cannot start.
 pub async fn serve_endings(
     committee: Committee,
     secret: &SecretKey,

@@ -33,9 +33,9 @@
 //! - **TRANSPORT-7** *Liveness.* The dialler sends pings, and the pongs give the round-trip time and the
 //!   clock offset. If a peer does not respond, or does not accept written data, for [`SILENCE`], the dialler
 //!   reconnects with jittered exponential backoff.
-//! - **TRANSPORT-8** *Epochs.* If only the epochs differ, the side in the later epoch sends the ending of the
-//!   other side's epoch before the connection is closed. Former committee members are admitted only for this
-//!   purpose.
+//! - **TRANSPORT-8** *Epochs.* If only the epochs differ, the side in the later epoch sends the end-of-epoch
+//!   proof for the other side's epoch before the connection is closed. Former committee members are admitted
+//!   only for this purpose.
 //! - **TRANSPORT-9** *Probes.* A connection whose process ID starts with `\0probe\0\0` only requests the
 //!   responses of TRANSPORT-3 and TRANSPORT-8. Its ID is not recorded, and it does not replace an existing
 //!   connection.

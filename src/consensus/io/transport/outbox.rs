@@ -34,7 +34,8 @@ pub(super) struct Outbox {
     expedited: FrameQueue,
     urgent: FrameQueue,
     bulk: FrameQueue,
-    /// Whether the previous batch filled up before any queued bulk frame could be added.
+    /// Whether the next batch must include a bulk frame, because the previous batch filled up before any
+    /// could be added.
     bulk_is_next: bool,
 }
 
@@ -66,8 +67,8 @@ impl Outbox {
     /// any is queued.
     ///
     /// The size limit means that a newly queued expedited frame waits for at most one large frame. To prevent
-    /// starvation, expedited frames use only half of the batch, and a bulk frame goes ahead of the urgent
-    /// frames if none fit in the previous batch.
+    /// starvation, expedited frames use only half of the batch, and one bulk frame goes ahead of the urgent
+    /// frames if the previous batch had no space for bulk frames.
     pub(super) fn take_batch(&mut self, bytes: usize) -> Vec<Bytes> {
         let mut batch = Vec::new();
         let mut capacity = bytes / 2;

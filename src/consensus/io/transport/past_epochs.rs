@@ -1,5 +1,5 @@
-//! The exchange between replicas in different epochs (TRANSPORT-8): the replica in the later epoch sends the
-//! ending of the earlier one. The ending is opaque to this module, and the recipient verifies it.
+//! The exchange between replicas in different epochs (TRANSPORT-8): the replica in the later epoch sends
+//! proof that the earlier epoch has ended. The proof is opaque to this module, and the recipient verifies it.
 //!
 //! Invariant: no other data is exchanged across epochs.
 
@@ -28,8 +28,9 @@ pub struct ProbeError {
 }
 
 impl SharedLinkState {
-    /// Handles a hello mismatch. If only the epochs differ, the side in the later epoch sends the ending of
-    /// the other side's epoch. Returns an error that describes the mismatch.
+    /// Handles a handshake in which the two sides' protocol version, cluster or epoch differ. If only the
+    /// epochs differ, the side in the later epoch sends proof that the other side's epoch has ended. Returns
+    /// an error that describes the mismatch.
     pub(super) async fn handle_hello_mismatch<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         theirs: Hello,
@@ -48,7 +49,7 @@ impl SharedLinkState {
     }
 }
 
-/// Sends an epoch ending. Errors are ignored, because the remote side retries.
+/// Sends an end-of-epoch proof. Errors are ignored, because the remote side retries.
 async fn send_ending<S: AsyncRead + AsyncWrite + Unpin>(
     ending: &Bytes,
     stream: &mut S,
@@ -65,11 +66,12 @@ async fn send_ending<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// Fetches the ending of an epoch from a peer. Returns `None` if the peer has not seen the epoch end.
+/// Fetches the end-of-epoch proof for `epoch` from a peer. Returns `None` if the peer has not seen the epoch
+/// end.
 ///
 /// # Errors
-/// Returns [`ProbeError`] if the peer does not respond or rejects this key, which may not belong to the
-/// peer's own epoch.
+/// Returns [`ProbeError`] if the peer does not respond or rejects this replica's key. That can happen if the
+/// key is not in the committee of the peer's current epoch.
 pub async fn ask_how_it_ended(
     cluster: Digest,
     epoch: Epoch,

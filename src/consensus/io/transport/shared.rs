@@ -25,10 +25,10 @@ use quorate_types::{Committee, Epoch, PublicKey, ReplicaIndex, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::consensus::transport::shared";
 
-/// The endings and former members of earlier epochs.
+/// The end-of-epoch proofs and former members of earlier epochs.
 #[derive(Clone, Debug, Default)]
 pub struct PastEpochs {
-    /// The encoded ending of each earlier epoch.
+    /// The encoded end-of-epoch proof of each earlier epoch.
     pub endings: BTreeMap<Epoch, Bytes>,
     /// The keys of replicas that were members in an earlier epoch but are not in the current one.
     pub members: Vec<PublicKey>,
@@ -48,7 +48,7 @@ pub(super) struct SharedLinkState {
     /// The number of rejected connections, and the reason for the last rejection.
     pub(super) refused: Mutex<(u64, Option<String>)>,
     pub(super) past: PastEpochs,
-    /// The ending of this replica's epoch, as reported by a peer. It is not verified.
+    /// The proof that this replica's epoch has ended, as received from a peer. It is not verified.
     pub(super) epoch_ending: watch::Sender<Option<Bytes>>,
 }
 
@@ -75,8 +75,8 @@ impl SharedLinkState {
         self.peers.get(&index)
     }
 
-    /// Returns this process's greeting. In a response, `met` is the previous process that connected with the
-    /// dialler's key.
+    /// Returns the body of this process's handshake frame. When it responds to a peer, `met` is the previous
+    /// process that connected with that peer's key.
     pub(super) const fn greeting(&self, met: Option<ProcessId>) -> Greeting {
         Greeting { hello: self.hello, process: self.process, met }
     }

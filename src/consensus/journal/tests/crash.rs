@@ -255,8 +255,8 @@ fn a_missing_segment_is_refused() {
     assert_eq!(error, JournalOpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
 }
 
-/// Appends entries, and removes old segments before every eighth. Returns the number of durable entries and
-/// the lowest entry that must still exist.
+/// Appends entries, and removes old segments before every eighth entry. Returns the number of durable entries
+/// and the lowest entry that must still exist.
 fn append_and_remove_segments(disk: &MemoryDisk) -> (usize, usize) {
     let (mut durable, mut kept) = (0, 1);
     let Ok((mut journal, ..)) = open(disk.clone(), config(400)) else { return (durable, kept) };

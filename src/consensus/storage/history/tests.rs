@@ -18,7 +18,7 @@ const INTERVAL: u64 = 4;
 /// A segment size small enough that a checkpoint record spans several segments.
 const SEGMENT_BYTES: u64 = 2_000;
 
-/// How many of its newest notes the application keeps at a checkpoint.
+/// How many of its newest journal records the application keeps at a checkpoint.
 const NOTES_PER_CHECKPOINT: usize = 3;
 
 fn config() -> Config {
@@ -54,7 +54,7 @@ struct SoloReplica {
     needs_sync: bool,
 }
 
-/// The disk failed.
+/// The error returned when the simulated disk fails.
 #[derive(Debug)]
 struct SimulatedDiskFailure;
 
@@ -549,7 +549,8 @@ fn a_checkpoint_record_never_lowers_the_signed_view_and_later_records_override_i
     assert_eq!(core.lost_journal_view(), Some(later), "the forgotten view survives a restart");
 }
 
-/// The `Forgotten` record is pruned with the old segments, so the checkpoint record must preserve it.
+/// A `Forgotten` record marks a view in which a signed message is missing from the journal. It is pruned with
+/// the old segments, so the checkpoint record must preserve it.
 #[test]
 fn a_checkpoint_record_preserves_the_forgotten_view() {
     let disk = MemoryDisk::default();

@@ -55,7 +55,8 @@ impl DagFleetFixture {
         }
     }
 
-    /// Commits a state report and returns the names of the resulting facts.
+    /// Commits an agent's state report. Returns the name of each target event that the fold records for it,
+    /// or "refused".
     fn report(&mut self, dag: &str, observation: TargetObservation, key: &SecretKey) -> Vec<&'static str> {
         let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.outputs[0].changes.len());
         let report =

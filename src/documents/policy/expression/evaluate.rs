@@ -26,8 +26,8 @@ pub enum StepValue {
     Number(ValueRange),
     /// The result of a condition.
     Condition(Truth),
-    /// The result is unknown, because the step at this index has no value. That step lacks samples or
-    /// reports, may divide by zero, or overflows.
+    /// The result is unknown, because the step at this index has no value: its series lacks samples or
+    /// reports, its divisor may be zero, or its arithmetic overflows.
     Unknown(usize),
 }
 

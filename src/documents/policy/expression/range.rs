@@ -120,8 +120,8 @@ impl ValueRange {
         Self { low: self.low.min(other.low), high: self.high.max(other.high) }
     }
 
-    /// Applies an operation whose extremes occur at the ends of its operands. `of` returns the result for one
-    /// pair of ends, rounded down and up.
+    /// Applies a binary operation whose minimum and maximum occur at the endpoints of the two ranges. `of`
+    /// takes one endpoint of each range, and returns the result rounded down and rounded up.
     fn apply_at_corners(self, other: Self, of: impl Fn(i128, i128) -> Option<(i128, i128)>) -> Option<Self> {
         let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
         let mut range: Option<(i128, i128)> = None;

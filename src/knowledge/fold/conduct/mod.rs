@@ -145,19 +145,21 @@ use quorate_types::{
 
 pub use standby::is_standby;
 
-/// The maximum distance, in windows, between a statement's window and agreed time. Reports are normally
-/// within the same distance.
+/// The maximum distance, in windows, between agreed time and the window that a conduct statement covers.
+/// Reports are normally within the same distance.
 const MAX_STATEMENT_DISTANCE_WINDOWS: u64 = 3;
 
-/// The number of evaluations after a drill during which its replicas stay exempt, so that they can catch up.
+/// The number of conduct evaluations (one per window) after a fault-injection drill during which the drill's
+/// replicas are not penalized, so that they can catch up.
 const EXEMPT_EVALUATIONS_AFTER_DRILL: u8 = 3;
 
-/// The minimum number of evaluations between two drills. Without it, an owner could keep a replica in a drill
-/// forever to hide its patterns.
+/// The minimum number of conduct evaluations (one per window) between two fault-injection drills. Replicas in
+/// a drill are not penalized, so without this gap an owner could hide a replica's misbehaviour by running
+/// drills continuously.
 const EVALUATIONS_BETWEEN_DRILLS: u8 = 9;
 
-/// The agreed conduct state of the committee: each replica's record, the threat level, standby roots, motions
-/// and drills.
+/// The agreed conduct state of the committee: each replica's record, the cluster-wide threat level,
+/// pre-signed roots for protocol switches, pending operator votes and fault-injection drills.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ConductState {
     size: CommitteeSize,
@@ -166,14 +168,14 @@ pub struct ConductState {
     observers: Vec<ObserverRecord>,
     /// The conduct record of each replica, indexed by replica.
     records: Vec<ReplicaRecord>,
-    /// The agreed time of the latest evaluation.
+    /// The agreed time at which conduct was last evaluated.
     evaluated_at: Option<UnixMillis>,
     threat: ThreatGauge,
     standby: StandbyRoots,
     motions: Motions,
     /// The running drill, or the most recent one.
     drill: Option<DrillRecord>,
-    /// The number of evaluations that must pass before the next drill may start.
+    /// The number of conduct evaluations that must pass before the next fault-injection drill may start.
     drill_cooldown: u8,
 }
 
@@ -219,13 +221,13 @@ impl ConductState {
         &self.settings
     }
 
-    /// Returns the current threat level.
+    /// Returns the current cluster-wide threat level.
     #[must_use]
     pub const fn threat_level(&self) -> ThreatLevel {
         self.threat.level()
     }
 
-    /// Returns the replicas on which this response is enforced (COND-R6).
+    /// Returns the replicas on which this measure, such as a quarantine, is currently enforced (COND-R6).
     #[must_use]
     pub fn in_force(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
         let counts = self.settings.respond || !response.needs_consent();
@@ -241,7 +243,7 @@ impl ConductState {
         self.drill.as_ref().filter(|drill| drill.end.is_none())
     }
 
-    /// Returns the queued standby roots, in order.
+    /// Returns the queued standby roots (roots signed in advance to switch the consensus protocol), in order.
     pub fn standby(&self) -> impl Iterator<Item = StandbyRootSummary> {
         self.standby.iter()
     }
@@ -259,8 +261,8 @@ impl ConductState {
         drill.map(|record| record.drill.replicas.clone()).unwrap_or_default()
     }
 
-    /// Validates and records a conduct statement (COND-S2 to COND-S5). Returns a fact for each link whose
-    /// status changed.
+    /// Validates and records a replica's signed counters about its peers (COND-S2 to COND-S5). Returns an
+    /// event for each link between replicas that went up or down.
     pub(super) fn apply_statement(
         &mut self,
         statement: &ConductStatement,
@@ -302,13 +304,13 @@ impl ConductState {
         })
     }
 
-    /// Checks that evidence with this claim would count against the offender (COND-G2).
+    /// Checks that evidence of this alleged offence would count against the offender (COND-G2).
     pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.check_admissible(claim))
     }
 
-    /// Records logged evidence against its offender, and updates the responses and the threat level (COND-G2,
-    /// COND-R3).
+    /// Records logged evidence against its offender, and updates the measures against replicas and the
+    /// cluster-wide threat level (COND-G2, COND-R3).
     pub(super) fn record_offence(
         &mut self,
         evidence: &VerifiedEvidence,
@@ -324,7 +326,8 @@ impl ConductState {
         facts
     }
 
-    /// Evaluates the conduct of all replicas after a window has closed. Returns the resulting facts.
+    /// Evaluates the conduct of all replicas after a window has closed. Returns the resulting changes to the
+    /// conduct state.
     pub(super) fn evaluate(&mut self, attendance: &WindowParticipation) -> Vec<ConductFact> {
         let (now, excused, mut facts) = (attendance.now, self.exempt_replicas(), Vec::new());
         let elapsed = self.evaluated_at.replace(now).map_or(Millis::ZERO, |before| now.since(before));
@@ -350,7 +353,8 @@ impl ConductState {
         facts
     }
 
-    /// Recomputes the responses to every replica, and appends a fact for each change (COND-R1 to COND-R5).
+    /// Recomputes the measures against each replica, such as quarantine, and appends an entry to `facts` for
+    /// each change (COND-R1 to COND-R5).
     fn update_responses(&mut self, facts: &mut Vec<ConductFact>) {
         let first = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {
             let ranked: BTreeSet<_> = self
@@ -373,7 +377,8 @@ impl ConductState {
         self.indexed_records().filter(|(_, record)| record.is_suspect())
     }
 
-    /// Returns the threat level that the current suspects indicate, before hysteresis is applied (COND-T1).
+    /// Returns the cluster-wide threat level that the currently suspect replicas indicate, before hysteresis
+    /// is applied (COND-T1).
     fn indicated_threat_level(&self) -> ThreatLevel {
         match self.suspects().count() {
             0 => ThreatLevel::Low,
@@ -389,7 +394,7 @@ impl ConductState {
             .collect()
     }
 
-    /// Checks that the motion could be applied in the current state.
+    /// Checks that an action on replicas that an operator votes for could be applied in the current state.
     pub(super) fn check_motion(
         &self,
         motion: &Motion,
@@ -411,7 +416,7 @@ impl ConductState {
                 )?;
                 require(
                     record.has_anything_to_lift(),
-                    format!("{replica} has full standing and no responses to lift"),
+                    format!("{replica} has full standing and no restrictions to lift"),
                 )
             }),
             Motion::Quarantine { replica } => record(replica).and_then(|record| {
@@ -450,8 +455,8 @@ impl ConductState {
         }
     }
 
-    /// Records an operator's signature for a motion that has passed [`Self::check`], and applies the motion
-    /// if it now has enough signatures (COND-M1).
+    /// Records an operator's signature for a proposed action that has passed [`Self::check_motion`], and
+    /// applies the action if it now has enough signatures (COND-M1).
     pub(super) fn sign_motion(
         &mut self,
         motion: &Motion,
@@ -518,7 +523,8 @@ impl ConductState {
         Some(ConductFact::DrillEnded { end })
     }
 
-    /// Checks that a standby root can be queued (COND-T3).
+    /// Checks that a standby root (a root signed in advance to switch the consensus protocol) can be queued
+    /// (COND-T3).
     ///
     /// # Errors
     /// Returns a [`RootRefusal`] with the reason if it cannot.
@@ -532,13 +538,15 @@ impl ConductState {
         self.standby.check(parties, |before| judge_root(envelope, before, bootstrap, operations, now))
     }
 
-    /// Adds a checked standby root to the queue (COND-T3).
+    /// Queues a validated standby root, which is signed in advance to switch the consensus protocol
+    /// (COND-T3).
     pub(super) fn queue_standby(&mut self, root: StandbyRootSummary, envelope: &[u8]) -> ConductFact {
         self.standby.push(root, envelope);
         ConductFact::Standby { root }
     }
 
-    /// Returns the envelope of the standby root that should end the epoch now, if any (COND-T4).
+    /// Returns the envelope of the queued, pre-signed root that should end the epoch and switch the consensus
+    /// protocol now, if there is one (COND-T4).
     pub(super) fn due_standby(&self, now: UnixMillis) -> Option<&[u8]> {
         let has_offender = self
             .records
@@ -551,13 +559,15 @@ impl ConductState {
             .filter(|_| may_switch)
     }
 
-    /// Records that a standby root has ended the epoch. `next` is the committee of the next epoch (COND-T4).
+    /// Records that a pre-signed root has ended the epoch to switch the consensus protocol. `next` is the
+    /// committee of the next epoch (COND-T4).
     pub(super) fn record_switch(&mut self, next: &Committee, now: UnixMillis) -> ConductFact {
         self.standby.record_switch(now);
         self.threat.record_switch((next.epoch(), next.protocol()), now, self.reasons())
     }
 
-    /// Clears the queue of standby roots after the first one was refused (COND-T4).
+    /// Clears the queue of pre-signed roots for protocol switches, after the first root in the queue was
+    /// refused (COND-T4).
     pub(super) fn clear_standby(&mut self) {
         self.standby.clear();
     }

@@ -13,12 +13,13 @@ use crate::{
 use quorate_documents::root::Operators;
 use quorate_types::{KeyId, UnixMillis};
 
-/// The motion that each operator has signed, with the expiry time of the signature.
+/// The proposed action on replicas that each operator has signed, with the expiry time of the signature.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Motions(BTreeMap<KeyId, (Motion, UnixMillis)>);
 
 impl Motions {
-    /// Records an operator's signature. Returns whether the motion now has enough signatures.
+    /// Records an operator's signature for a proposed action. Returns whether the action now has enough
+    /// signatures.
     pub(super) fn sign(
         &mut self,
         motion: &Motion,
@@ -41,7 +42,7 @@ impl Motions {
         self.0.retain(|_, (_, until)| now <= *until);
     }
 
-    /// Returns the motions that still need signatures, without duplicates.
+    /// Returns the proposed actions that still need signatures, without duplicates.
     pub(super) fn open(&self, operators: &Operators) -> Vec<OpenMotion> {
         let mut open: Vec<OpenMotion> = Vec::new();
         for (motion, _) in self.0.values() {

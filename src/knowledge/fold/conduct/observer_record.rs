@@ -11,14 +11,15 @@ use quorate_types::{CommitteeSize, ConductCounter, ConductCounts, ReplicaIndex};
 /// The fixed-point value of one incident. Recent counts are fractional because they decay.
 pub(super) const ONE_INCIDENT: u64 = 256;
 
-/// The number of evaluations for which a statement stays fresh. One or two statements may be ordered after
-/// their windows have closed.
+/// The number of conduct evaluations (one per window) for which a replica's latest statement about its peers
+/// counts as recent. It allows for one or two statements being committed after their windows have closed.
 const FRESH_EVALUATIONS: u8 = 3;
 
-/// The silence bits of a peer from which the last two statements both counted no message.
+/// The bit mask that marks a peer as silent: neither of an observer's last two statements counted a message
+/// from that peer.
 const SILENT_IN_LAST_TWO: u8 = 0b11;
 
-/// Returns a recent count after the 25% decay of one evaluation (COND-S4).
+/// Applies the 25% decay of one conduct evaluation to an incident count, and returns the result (COND-S4).
 pub(super) const fn decayed(recent: u64) -> u64 {
     recent - recent.div_ceil(4)
 }
@@ -32,7 +33,8 @@ pub(super) struct ObserverRecord {
     /// For each peer, one bit for each of the last two statements that counted no message from it. The lowest
     /// bit is the newest statement. A peer has no entry if both statements counted messages.
     silences: BTreeMap<ReplicaIndex, u8>,
-    /// The number of further evaluations for which the observer stays fresh.
+    /// The number of further conduct evaluations in which this observer's counts are recent enough to be
+    /// used.
     fresh_for: u8,
 }
 
@@ -55,8 +57,8 @@ impl ObserverRecord {
         !self.silences.contains_key(&peer)
     }
 
-    /// Records the observer's next statement. Returns a fact for each link whose status changed, or `None` if
-    /// the totals are invalid or have decreased.
+    /// Records the observer's next conduct statement. Returns an event for each link to a peer that went up
+    /// or down, or `None` if the statement's totals are invalid or have decreased.
     pub(super) fn apply_statement(
         &mut self,
         signed: SignedConduct,
@@ -87,8 +89,9 @@ impl ObserverRecord {
         Some(before.symmetric_difference(&after).map(link).collect())
     }
 
-    /// Updates the silence bits of each peer (COND-S5). A statement that counts no messages at all is
-    /// ignored, because a replica that reports several windows at once receives nothing between them.
+    /// Records, for each peer, whether the newest statement counted no message from it (COND-S5). A statement
+    /// that counts no messages at all is ignored, because a replica that reports several windows at once
+    /// receives nothing between them.
     fn update_silences(&mut self, risen: &ConductCounts, peers: impl Iterator<Item = ReplicaIndex> + Clone) {
         let is_received = |peer| {
             [ConductCounter::Messages, ConductCounter::Batches].iter().any(|it| risen.get(peer, *it) > 0)
@@ -101,8 +104,8 @@ impl ObserverRecord {
         }
     }
 
-    /// Applies the decay of one evaluation to the recent counts, and counts down the observer's freshness
-    /// (COND-S4).
+    /// Decays the recent counts by 25%, and decrements the number of conduct evaluations for which they may
+    /// still be used (COND-S4).
     pub(super) fn decay(&mut self) {
         self.fresh_for = self.fresh_for.saturating_sub(1);
         self.recent =

@@ -33,7 +33,8 @@ impl ConductState {
         }
     }
 
-    /// Returns the case document for a replica, or `None` if the replica is not in the committee.
+    /// Returns the signable document about one replica's conduct, or `None` if the replica is not in the
+    /// committee.
     #[must_use]
     pub fn case(
         &self,
@@ -77,7 +78,7 @@ impl ConductState {
         })
     }
 
-    /// Returns whether the offender's case still lists this evidence (COND-G6).
+    /// Returns whether this evidence is still retained in the offender's conduct record (COND-G6).
     pub(in crate::fold) fn retains(&self, proven: &ProvenOffence<'_>) -> bool {
         self.records
             .get(proven.offender.as_usize())

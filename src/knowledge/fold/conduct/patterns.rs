@@ -16,7 +16,7 @@ const FLOOD_FACTOR: u64 = 4;
 /// The number of messages above the flooding threshold that count as one incident.
 const FLOOD_MESSAGES_PER_INCIDENT: u64 = 16;
 
-/// A replica's active patterns, by kind.
+/// The kinds of repeated misbehaviour that a replica currently shows, each with its details.
 pub(super) type Patterns = BTreeMap<ConductPattern, ActivePattern>;
 
 /// Decaying counts of the incidents that the log shows for one replica, in fixed point with unit
@@ -40,14 +40,15 @@ impl LoggedIncidents {
     }
 }
 
-/// The recent incidents of one pattern and the total number of opportunities, in fixed point with unit
-/// [`ONE_INCIDENT`].
+/// The recent incidents of one kind of misbehaviour, and the total number of opportunities for it, in fixed
+/// point with unit [`ONE_INCIDENT`].
 #[derive(Clone, Copy)]
 enum IncidentCount {
-    /// Incidents and total. Both the count and the percentage must reach a threshold, because honest replicas
-    /// cause some of these incidents too.
+    /// The number of incidents and the number of opportunities. Both the incident count and its percentage
+    /// must reach a threshold, because honest replicas cause some of these incidents too.
     Ratio(u64, u64),
-    /// Incidents and total. Only the count must reach a threshold.
+    /// The number of incidents and the number of opportunities. Only the incident count must reach a
+    /// threshold.
     Absolute(u64, u64),
 }
 
@@ -80,7 +81,8 @@ pub(super) struct FreshObservers<'a> {
 }
 
 impl<'a> FreshObservers<'a> {
-    /// Collects the fresh observers. Returns `None` if there are fewer than f + 1 (rule COND-P5).
+    /// Collects the observers whose conduct statements are recent enough to count. Returns `None` if there
+    /// are fewer than f + 1 (rule COND-P5).
     pub(super) fn new(
         testimonies: &'a [ObserverRecord],
         size: CommitteeSize,
@@ -92,7 +94,7 @@ impl<'a> FreshObservers<'a> {
         (fresh.len() >= size.one_honest()).then_some(Self { fresh, size, settings })
     }
 
-    /// Returns the patterns that a replica currently shows.
+    /// Returns the kinds of repeated misbehaviour that a replica currently shows.
     pub(super) fn patterns(
         &self,
         replica: ReplicaIndex,
@@ -159,7 +161,8 @@ fn median_messages(testimony: &ObserverRecord) -> u64 {
     messages.get(messages.len().saturating_sub(1) / 2).copied().unwrap_or(0)
 }
 
-/// Returns the incident count of each pattern according to one observer's recent counts (COND-P1).
+/// Returns the incident count for each kind of misbehaviour, according to one observer's recent counts
+/// (COND-P1).
 fn observed_incidents(
     testimony: &ObserverRecord,
     replica: ReplicaIndex,

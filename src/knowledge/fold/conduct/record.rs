@@ -18,19 +18,20 @@ use crate::{
 };
 use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
-/// One point of standing in fixed point. The resolution is high because a 10 s window recovers less than
-/// 0.01% of a loss.
+/// One point of standing, in fixed point. The resolution is high because a replica regains less than 0.01% of
+/// its lost standing in one 10 s window.
 const POINT: u64 = 1_000_000_000;
 
 const FULL_STANDING: u8 = 100;
 const OFFENCE_COST: u64 = 60 * POINT;
 const MAX_PATTERN_COST: u64 = 40 * POINT;
 
-/// The standing lost to patterns at which a quarantine is proposed.
+/// The amount of standing that a replica must lose through repeated misbehaviour before a quarantine is
+/// proposed.
 const QUARANTINE_PROPOSAL_COST: u64 = 20 * POINT;
 
-/// The standing below which a replica has less influence. Patterns alone can lower the standing to exactly
-/// this value, but not below it.
+/// The standing below which a replica gets a shorter view timeout as leader. Misbehaviour without proof can
+/// lower the standing to exactly this value, but not below it.
 const MIN_TRUSTED_STANDING: u8 = 60;
 
 /// The time constant for recovering standing: 24 hours divided by ln 2, in milliseconds. Each window recovers
@@ -40,7 +41,7 @@ const RECOVERY_MS: u128 = 124_648_852;
 /// The number of quarantines after which the replica's removal is proposed.
 const QUARANTINES_BEFORE_REMOVAL: u32 = 3;
 
-/// The maximum number of offences that a case lists. The oldest are dropped first.
+/// The maximum number of offences that a replica's conduct record lists. The oldest are dropped first.
 const MAX_OFFENCES: usize = 32;
 
 /// The maximum number of proofs counted against one replica in an epoch. Reaching it takes hours of
@@ -57,18 +58,20 @@ pub(super) struct ReplicaRecord {
     pub(super) patterns: Patterns,
     /// The proven offences, oldest first.
     offences: Vec<LoggedOffence>,
-    /// The number of entries in `offences` that precede the latest lift.
+    /// The number of entries in `offences` that were recorded before operators last restored the replica's
+    /// standing.
     lifted: u32,
-    /// The remaining time during which further evidence counts as part of the newest offence. `proofs` counts
-    /// that offence's proofs by kind.
+    /// How much longer new evidence counts as part of the newest offence, instead of starting another one.
+    /// `proofs` counts the newest offence's proofs by kind.
     offence_left: Millis,
     proofs: BTreeMap<EvidenceKind, u32>,
-    /// The digest of the kind and slot of everything proven against the replica in this epoch.
+    /// One digest for each offence proven against the replica in this epoch, computed from the offence's kind
+    /// and subject.
     counted: BTreeSet<Digest>,
     quarantines: u32,
     /// The start time and the remaining duration of the current quarantine.
     quarantine: Option<(UnixMillis, Millis)>,
-    /// The responses that were last emitted as facts.
+    /// The measures against the replica, such as quarantine, as they were last reported.
     pub(super) responses: BTreeSet<ConductResponse>,
     last_emitted_loss: u8,
 }
@@ -93,8 +96,8 @@ impl ReplicaRecord {
         self.quarantine.is_some() || !self.patterns.is_empty()
     }
 
-    /// Returns whether the replica is quarantined with a proven offence, or shows a pattern that being down
-    /// or slow does not explain (COND-T1).
+    /// Returns whether the replica appears malicious (COND-T1). That is the case if it is quarantined with a
+    /// proven offence, or if it misbehaves in a way that being down or slow does not explain.
     pub(super) fn is_hostile(&self) -> bool {
         self.quarantine.is_some() && !self.offence_kinds().is_empty()
             || self.patterns.keys().any(|pattern| !pattern.is_passive())
@@ -110,12 +113,13 @@ impl ReplicaRecord {
         self.counted.len() >= MAX_COUNTED_PROOFS
     }
 
-    /// Returns the kinds of offence that were proven since the latest lift.
+    /// Returns the kinds of offence that were proven since operators last restored the replica's standing.
     fn offence_kinds(&self) -> BTreeSet<EvidenceKind> {
         self.offences.iter().skip(self.lifted as usize).map(|offence| offence.kind).collect()
     }
 
-    /// Checks that evidence with this claim is new and within the proof limits (COND-G2).
+    /// Checks that evidence of this alleged offence is new and within the limits on the number of proofs
+    /// (COND-G2).
     pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         let has_enough = self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS);
         match self.counted.contains(&claim_digest(claim)) {
@@ -184,12 +188,13 @@ impl ReplicaRecord {
         self.forget_offences(self.offences.partition_point(|it| now.since(it.at_ms) > settings.retention_ms));
     }
 
-    /// Returns whether the replica's case lists the evidence with this digest.
+    /// Returns whether the replica's conduct record lists the evidence with this digest.
     pub(super) fn lists_evidence(&self, digest: Digest) -> bool {
         self.offences.iter().any(|offence| offence.digest == digest)
     }
 
-    /// Counts a false statement, weighted so that one is enough for a pattern at every sensitivity (COND-S3).
+    /// Counts an invalid conduct statement against the replica. It is weighted so that a single one is
+    /// reported as misbehaviour at every sensitivity setting (COND-S3).
     pub(super) const fn count_false_statement(&mut self) {
         self.logged.false_statements = self.logged.false_statements.saturating_add(4 * ONE_INCIDENT);
     }
@@ -204,7 +209,8 @@ impl ReplicaRecord {
         self.logged.outlying += ONE_INCIDENT * u64::from(is_outlying);
     }
 
-    /// Replaces the replica's active patterns. Returns a fact for each pattern that started or ended.
+    /// Replaces the patterns of misbehaviour that the replica shows. Returns an event for each pattern that
+    /// started or ended.
     pub(super) fn set_patterns(&mut self, replica: ReplicaIndex, found: Patterns) -> Vec<ConductFact> {
         let before = std::mem::replace(&mut self.patterns, found);
         if self.patterns.contains_key(&ConductPattern::Absent) {
@@ -216,8 +222,8 @@ impl ReplicaRecord {
         ended.chain(began.map(|noted| ConductFact::PatternBegan { replica, noted: noted.clone() })).collect()
     }
 
-    /// Updates the standing for one window: a pattern costs a point, and good votes recover part of the loss
-    /// (COND-G3, COND-G4).
+    /// Updates the replica's standing for one window. Misbehaviour costs one point, and voting without
+    /// misbehaving restores part of the lost standing (COND-G3, COND-G4).
     pub(super) fn update_standing(&mut self, has_voted: bool, window: Millis) {
         if !self.patterns.is_empty() {
             self.lost_to_patterns = self.lost_to_patterns.saturating_add(POINT).min(MAX_PATTERN_COST);
@@ -230,7 +236,8 @@ impl ReplicaRecord {
         }
     }
 
-    /// Returns the responses that do not depend on other replicas (COND-R1, COND-R5).
+    /// Returns the measures against this replica that follow from its own record alone, regardless of other
+    /// replicas (COND-R1, COND-R5).
     pub(super) fn independent_responses(&self) -> BTreeSet<ConductResponse> {
         let is_noted = !self.patterns.is_empty();
         let is_lasting =
@@ -244,8 +251,8 @@ impl ReplicaRecord {
         responses.into_iter().filter_map(|(holds, response)| holds.then_some(response)).collect()
     }
 
-    /// Replaces the responses to the replica. Returns a fact for each change to its responses or its
-    /// standing.
+    /// Replaces the measures against the replica, such as quarantine. Returns an event for each change to
+    /// these measures or to the replica's standing.
     pub(super) fn set_responses(
         &mut self,
         replica: ReplicaIndex,
@@ -273,7 +280,7 @@ impl ReplicaRecord {
             .collect()
     }
 
-    /// Returns human-readable reasons for the responses to the replica.
+    /// Returns human-readable reasons for the measures against the replica.
     pub(super) fn reasons(&self) -> Vec<String> {
         let proven = self.offence_kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
         let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(ConductPattern::to_string)).collect();
@@ -284,8 +291,8 @@ impl ReplicaRecord {
         reasons
     }
 
-    /// Restores full standing, and clears the patterns and quarantines (COND-M2). Proven offences stay in the
-    /// case, and do not count again.
+    /// Restores the replica's full standing, and clears its patterns of misbehaviour and its quarantines
+    /// (COND-M2). Proven offences stay in its record, but do not count again.
     pub(super) fn lift(&mut self, replica: ReplicaIndex) -> Vec<ConductFact> {
         let ended = self.set_patterns(replica, Patterns::new());
         (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, LoggedIncidents::default());

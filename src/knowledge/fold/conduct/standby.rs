@@ -10,10 +10,12 @@ use crate::{conduct::StandbyRootSummary, fold::epoch_context::EpochContext, log:
 use quorate_documents::root::{Root, RootError, VerifiedRoot};
 use quorate_types::{Committee, Digest, Envelope, Millis, Protocol, UnixMillis};
 
-/// The maximum number of queued standby roots: enough to switch protocols and back four times.
+/// The maximum number of queued standby roots, which are signed in advance to switch the consensus protocol.
+/// It is enough to switch and switch back four times.
 const MAX_STANDBY_ROOTS: usize = 8;
 
-/// Returns whether the envelope contains a root marked as standby. Signatures are not verified.
+/// Returns whether the envelope contains a standby root: one that is signed in advance to switch the
+/// consensus protocol later. Signatures are not verified.
 #[must_use]
 pub fn is_standby(envelope: &[u8]) -> bool {
     let root = |envelope: Envelope| serde_json::from_slice::<Root>(envelope.unverified_body()).ok();
@@ -24,7 +26,7 @@ pub fn is_standby(envelope: &[u8]) -> bool {
 pub(super) struct StandbyRoots {
     /// The queued roots, each with its envelope.
     waiting: Vec<(StandbyRootSummary, Vec<u8>)>,
-    /// The time at which a standby root last ended an epoch.
+    /// The time at which a queued root last ended an epoch and switched the consensus protocol.
     last_switch: Option<UnixMillis>,
 }
 
@@ -33,8 +35,9 @@ impl StandbyRoots {
         self.waiting.iter().map(|(root, _)| *root)
     }
 
-    /// Checks that a new standby root can be queued. `judge` verifies the new root against its predecessor:
-    /// the last queued root, or the current root if the queue is empty.
+    /// Checks that a new standby root (signed in advance to switch the consensus protocol) can be queued.
+    /// `judge` verifies the new root against its predecessor: the last queued root, or the current root if
+    /// the queue is empty.
     pub(super) fn check(
         &self,
         in_force: EpochContext<'_>,
@@ -70,7 +73,8 @@ impl StandbyRoots {
             return Err(RootRefusal::Standby("it must use a different protocol from the previous root"));
         }
         if committee.protocol() == Protocol::ChainedHotStuff {
-            return Err(RootRefusal::Standby("no threat level recommends its protocol"));
+            return Err(RootRefusal::Standby("the root would never take effect, because no threat level recommends its consensus \
+                 protocol"));
         }
         Ok(StandbyRootSummary {
             epoch: committee.epoch(),

@@ -8,12 +8,12 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::conduct::{ConductFact, Threat, ThreatChange, ThreatLevel};
 use quorate_types::{Epoch, Protocol, UnixMillis};
 
-/// The number of consecutive evaluations with a higher danger after which the threat level rises. A
-/// restarting replica is back up by then.
+/// The cluster-wide threat level rises after this many consecutive conduct evaluations indicate a higher
+/// level. A restarting replica is back up by then.
 const RISES_AFTER: usize = 3;
 
-/// The number of consecutive evaluations with a lower danger after which the threat level falls. It is large
-/// so that an attacker gains little by pausing.
+/// The cluster-wide threat level falls after this many consecutive conduct evaluations indicate a lower
+/// level. The number is large so that an attacker gains little by pausing.
 const FALLS_AFTER: usize = 30;
 
 /// The number of threat level changes kept in the state. Postgres stores the full history.
@@ -31,7 +31,8 @@ impl ThreatGauge {
         self.threat.level
     }
 
-    /// Records the level that an evaluation indicates. Returns a fact if the threat level changes.
+    /// Records the threat level that one conduct evaluation indicates. Returns an event if the cluster-wide
+    /// threat level changes as a result.
     pub(super) fn update(
         &mut self,
         danger: ThreatLevel,
@@ -48,7 +49,8 @@ impl ThreatGauge {
         Some(self.record(ThreatChange { at_ms: now, level: higher.or(lower)?, reasons, switch: None }))
     }
 
-    /// Raises the threat level immediately after an offence, if `danger` is higher than the current level.
+    /// Raises the cluster-wide threat level to `danger` immediately after a proven offence, if `danger` is
+    /// higher than the current level.
     pub(super) fn raise_immediately(
         &mut self,
         danger: ThreatLevel,
@@ -61,7 +63,8 @@ impl ThreatGauge {
         })
     }
 
-    /// Records in the history that a standby root has ended the epoch.
+    /// Records in the threat history that a pre-signed root has ended the epoch to switch the consensus
+    /// protocol.
     pub(super) fn record_switch(
         &mut self,
         switch: (Epoch, Protocol),

@@ -22,7 +22,8 @@ use quorate_types::UnixMillis;
 #[derive(Clone, Debug)]
 pub(in crate::fold) struct ManualChange {
     pub(in crate::fold) fact: TargetFact,
-    /// The policy for which this change counts as a setback, if any (FOLD-S9).
+    /// The policy whose plan this manual change undid, if that counts towards halting the policy's template
+    /// (FOLD-S9).
     pub(in crate::fold) setback_for: Option<String>,
 }
 
@@ -56,8 +57,8 @@ impl TargetRecord {
         self.reported < self.state.newest_seq
     }
 
-    /// Prepares the record for a new plan: clears the withdrawal and the backoff, and resets the count of
-    /// undone plans if it has expired (FOLD-S5).
+    /// Prepares the record for a new plan. Clears any withdrawal of the previous plan and any backoff, and
+    /// resets the count of manually undone plans if that count has expired (FOLD-S5).
     pub(in crate::fold) fn track_plan(&mut self, now: UnixMillis) {
         if self.tracking.undone.is_none_or(|at| now.since(at) >= PLAN_HISTORY_RETENTION) {
             self.tracking.restraints.resets = 0;
@@ -131,8 +132,8 @@ impl TargetRecord {
         manual
     }
 
-    /// Moves the time of the newest plan to when it was applied, if that was more than two windows after it
-    /// was logged (FOLD-S11).
+    /// Changes the recorded time of the newest plan to the time at which it was applied, if it was applied
+    /// more than two windows after it was logged (FOLD-S11).
     fn update_late_plan_time(&mut self, when: ObservationTime, genesis: &Genesis) {
         let Some((plan, newest)) = self.state.recent_plans.last_mut().zip(self.newest.as_ref()) else {
             return;
@@ -201,8 +202,8 @@ impl TargetRecord {
         Some(ManualChange { fact: TargetFact::ChangedByHand { from, to }, setback_for })
     }
 
-    /// Updates the withdrawal deadline of an unanswered plan when a window closes (FOLD-S7). Returns whether
-    /// the plan is withdrawn now.
+    /// Updates the deadline for withdrawing a plan that has no receipt, when a window closes (FOLD-S7).
+    /// Returns whether the plan is withdrawn now.
     pub(in crate::fold) fn track_unanswered(
         &mut self,
         permit: Option<&TargetControls>,

@@ -52,7 +52,7 @@ impl ReplicatedState {
         (names, limited)
     }
 
-    /// Resets the slot of every target that was just added (FOLD-F9).
+    /// Resets the per-target state at the index of every target that was just added (FOLD-F9).
     fn init_added_targets(&mut self, before: &[Target]) {
         for (index, target) in self.genesis.present_targets() {
             let former = before.get(index);

@@ -62,8 +62,8 @@ impl ReplicatedState {
         if trusted.len() == reports.len() || is_enough() { trusted } else { reports.clone() }
     }
 
-    /// Evaluates conduct after a window with these reports has closed, and ends the epoch if a standby root
-    /// is due.
+    /// Evaluates conduct after a window with these reports has closed. Also ends the epoch if a pre-signed
+    /// root should now switch the consensus protocol.
     pub(super) fn evaluate_conduct(
         &mut self,
         reports: &Reports,
@@ -112,7 +112,8 @@ impl ReplicatedState {
         outlying.map(|(replica, _)| *replica).collect()
     }
 
-    /// Queues a standby root, or refuses it (COND-T3).
+    /// Queues or refuses a standby root, which is signed in advance to switch the consensus protocol
+    /// (COND-T3).
     pub(super) fn apply_standby_root(&mut self, envelope: &[u8]) -> FoldChange {
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };

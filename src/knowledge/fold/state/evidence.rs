@@ -26,7 +26,7 @@ impl ReplicatedState {
         }
     }
 
-    /// Checks that evidence with this claim would be logged if it verifies.
+    /// Checks that evidence of this alleged offence would be logged if it verifies.
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new (rules FOLD-V2, FOLD-V3).
@@ -34,8 +34,8 @@ impl ReplicatedState {
         if self.has_conduct() { self.conduct.check_admissible(claim) } else { self.evidence.check(claim) }
     }
 
-    /// Verifies evidence and checks that it would be logged. No signature is verified if the claim alone is
-    /// enough to refuse it.
+    /// Verifies evidence and checks that it would be logged. No signature is verified if the alleged offence
+    /// is enough to refuse it, as for a duplicate.
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence fails one of the rules FOLD-V1 to FOLD-V4.

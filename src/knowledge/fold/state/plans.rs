@@ -57,7 +57,7 @@ impl ReplicatedState {
     }
 
     /// Checks and logs a certified plan (FOLD-P1 to FOLD-P5, FOLD-O7). Returns the target's index, agreed
-    /// time, and the effect of the superseded plan if that plan was not yet judged.
+    /// time, and the effect of the superseded plan if that effect was not yet evaluated.
     fn log_plan(
         &mut self,
         certified: &Certified<Plan>,

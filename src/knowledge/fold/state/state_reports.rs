@@ -23,7 +23,7 @@ impl ReplicatedState {
         self.targets.belief(index)
     }
 
-    /// Returns the halted templates, by name.
+    /// Returns the policy templates that were halted because their plans failed or were undone, by name.
     #[must_use]
     pub const fn halts(&self) -> &BTreeMap<String, TemplateHalt> {
         self.targets.halts()
@@ -72,7 +72,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Withdraws unanswered plans and halts failing templates after a window has closed (FOLD-S7, FOLD-S9).
+    /// Withdraws plans that have had no receipt for too long, and halts failing policy templates, after a
+    /// window has closed (FOLD-S7, FOLD-S9).
     pub(super) fn review_targets(&mut self, now: UnixMillis, changes: &mut Vec<FoldChange>) {
         if !self.genesis.rules.withdraws_unanswered_plans() {
             return;
@@ -87,8 +88,8 @@ impl ReplicatedState {
         self.operations.resumable = self.targets.resumable(&self.genesis);
     }
 
-    /// Clears the failures and halts of the targets at these indexes after an operator has resumed them
-    /// (FOLD-E6, FOLD-S10).
+    /// Clears the recorded failures of the targets at these indexes, and restarts the policy templates that
+    /// those failures halted, after an operator has resumed the targets (FOLD-E6, FOLD-S10).
     pub(super) fn resume(&mut self, indices: &BTreeSet<usize>) {
         for index in indices {
             self.targets.clear_on_resume(*index);
@@ -108,8 +109,9 @@ impl ReplicatedState {
         }
     }
 
-    /// Invalidates the rosters after policies, targets, timing parameters or agent keys have changed. Under
-    /// rules 3, also starts a new head for every shard (FOLD-H4).
+    /// Invalidates each shard's roster (its targets' owners, agent keys and labels) after policies, targets,
+    /// timing parameters or agent keys have changed. Under rules 3, also starts a new head for every shard
+    /// (FOLD-H4).
     pub(super) fn renew_rosters(&mut self, changes: &mut Vec<FoldChange>) {
         let shards = self.targets.invalidate_rosters();
         if self.genesis.rules.heads_carry_rosters() {

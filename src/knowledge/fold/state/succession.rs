@@ -13,8 +13,8 @@ use quorate_documents::root::{EpochParameters, Operators, PredecessorRoot, Verif
 use quorate_types::{Committee, CycleNumber, Digest, WindowIndex};
 
 impl ReplicatedState {
-    /// Applies a `Root` command, which ends the epoch if the root is valid (FOLD-N6). A standby root is
-    /// stored for later instead.
+    /// Applies a `Root` command, which ends the epoch if the root is valid (FOLD-N6). A standby root, which
+    /// is signed in advance for a protocol switch, is queued instead.
     pub(super) fn apply_root(&mut self, envelope: &[u8]) -> FoldChange {
         if self.next_root.is_some() {
             return FoldChange::RootRefused(RootRefusal::AlreadyEnded);

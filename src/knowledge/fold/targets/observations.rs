@@ -28,7 +28,8 @@ fn change(target: &TargetId, fact: TargetFact) -> FoldChange {
 }
 
 impl TargetTable {
-    /// Encodes the tracking state and the template setbacks, which exist only under rules 3.
+    /// Encodes the parts of the state that exist only under rules 3: each target's observations and manual
+    /// changes, and the recent failures of policy templates.
     pub(in crate::fold) fn write_tracking<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         self.records.iter().try_for_each(|record| record.tracking.serialize(writer))?;
         self.setbacks.serialize(writer)
@@ -136,7 +137,8 @@ impl TargetTable {
         halted.map(|(template, target)| change(&target, TargetFact::HaltedTemplate(template))).collect()
     }
 
-    /// Clears the template halts that name `target`, after an operator resumes it (FOLD-S10).
+    /// Restarts the policy templates that were halted because of `target`, after an operator resumes it
+    /// (FOLD-S10).
     pub(in crate::fold) fn clear_halts(&mut self, target: &TargetId) {
         self.setbacks.resume(target);
     }
@@ -154,8 +156,8 @@ impl TargetTable {
         own.map(|(index, _)| index).chain(named.filter_map(|target| genesis.target_index(target))).collect()
     }
 
-    /// Returns whether the target at index `index` is in backoff or contested by repeated manual changes
-    /// (FOLD-S10).
+    /// Returns whether the target at index `index` gets no plans because it is in backoff, or because its
+    /// plans were repeatedly undone by hand (FOLD-S10).
     pub(in crate::fold) fn needs_resume(&self, index: usize) -> bool {
         self.records.get(index).is_some_and(|record| record.tracking.needs_resume())
     }

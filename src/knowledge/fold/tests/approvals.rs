@@ -215,7 +215,7 @@ fn a_plan_stops_awaiting_approval_when_its_policy_changes() {
     assert_eq!(replicas.state.snapshot(&closed).awaiting.len(), 0);
 }
 
-/// Returns the first plan effect that these commands settled, if any.
+/// Returns the first plan effect that was evaluated in these changes, if any.
 fn settled_effect(applied: &[AppliedChanges]) -> Option<PlanEffect> {
     applied.iter().flat_map(|applied| &applied.changes).find_map(|change| {
         let FoldChange::EffectSettled { effect, .. } = change else { return None };

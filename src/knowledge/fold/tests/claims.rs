@@ -30,7 +30,8 @@ impl FoldHarness {
         (replicas, plan)
     }
 
-    /// Closes a window with these series values and returns the finding about the agent's claim, if any.
+    /// Closes a window with these series values. Returns the finding that they contradict the agent's
+    /// reported state, if there is one.
     fn finding_for_window(&mut self, window: u64, values: &[(&str, i64)]) -> Option<Finding> {
         let mut changes = Vec::new();
         for replica in 0..self.keys.len() {
@@ -107,8 +108,8 @@ fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
     }
 }
 
-/// FOLD-D2 and FOLD-E6. Each row: an event halfway through the detection period, and whether the claim is
-/// contradicted at the end of that period.
+/// FOLD-D2 and FOLD-E6. Each row: an event halfway through the detection period, and whether the metrics
+/// contradict the agent's reported state at the end of that period.
 #[test]
 fn a_match_a_new_state_or_a_resume_resets_a_contradiction_but_a_repeated_receipt_does_not() {
     type Step = fn(&mut FoldHarness, &Plan);

@@ -168,8 +168,8 @@ impl ConductHarness {
         self.apply(ControlCommand::Evidence(self.double_report(offender, self.counter)))
     }
 
-    /// Signs a motion and returns the refusal message, if any. Operator 0 (Ana) acts for the owner of r0, and
-    /// operators 1 and 2 (Bea and Bob) for the owner of r1.
+    /// Signs a vote for an action on replicas and returns the refusal message, if any. Operator 0 (Ana) acts
+    /// for the owner of r0, and operators 1 and 2 (Bea and Bob) for the owner of r1.
     fn sign(&mut self, operator: usize, motion: &Motion) -> Option<String> {
         self.counter += 1;
         let applied = self.replicas.submit_request(

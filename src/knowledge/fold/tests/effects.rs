@@ -19,7 +19,7 @@ fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
-/// Returns the settled effects among these changes, each with its plan's sequence number.
+/// Returns the evaluated plan effects among these changes, each with its plan's sequence number.
 fn settled_effects(changes: &[FoldChange]) -> Vec<(CycleNumber, PlanEffect)> {
     let effect = |change: &FoldChange| {
         let FoldChange::EffectSettled { effect, seq, .. } = change else { return None };
@@ -138,8 +138,8 @@ fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
     }
 }
 
-/// FOLD-E7 and FOLD-E8. Each row: a name, an event after the advice, the final reported value, and the
-/// expected score. The queue was 60 to 70 when the advice was given, and the `leave` threshold is 50.
+/// FOLD-E7 and FOLD-E8. Each row: a name, an event after the shadow-mode plan, the final reported value, and
+/// the expected score. The queue was 60 to 70 when that plan was made, and the `leave` threshold is 50.
 #[test]
 fn advice_is_scored_once_by_what_happened_without_a_plan() {
     type Step = fn(&mut FoldHarness, &Plan);
@@ -254,7 +254,7 @@ fn a_value_from_before_the_plan_is_inconclusive() {
     }
 }
 
-/// FOLD-E3. The policy allows one and a half intervals.
+/// FOLD-E3. The policy tolerates a silence of one and a half sampling intervals.
 #[test]
 fn a_sample_that_is_not_due_yet_is_not_absent() {
     let mut replicas = FoldHarness::started(4);

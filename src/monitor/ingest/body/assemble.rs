@@ -164,7 +164,8 @@ impl<'a> Assembler<'a> {
         self.has_invalid_attribute = true;
     }
 
-    /// Adds an attribute. Stores one more than the limit, so that exceeding the limit can be detected.
+    /// Adds an attribute. Stores at most one attribute more than [`MAX_ATTRIBUTES`], so that exceeding the
+    /// limit can be detected.
     #[inline]
     pub(crate) fn attribute(&mut self, key: &'a str, value: &DecodedAttribute<'_>) {
         if self.attributes.len() > MAX_ATTRIBUTES {

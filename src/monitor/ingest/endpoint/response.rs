@@ -18,8 +18,8 @@ use quorate_monitor::IngestOutcome;
 /// timeout, so that none blocks waiting to retry.
 pub const RETRY_AFTER_SECONDS: &str = "30";
 
-/// The `Retry-After` value for other clients, which hold no engine slot while they wait. It is within a
-/// window's grace period, so that retried samples are still counted.
+/// The `Retry-After` value for clients that do not use OTLP, in seconds. Waiting does not block an engine's
+/// worker for them. The delay is within a window's grace period, so that retried samples are still counted.
 pub const RETRY_SOON_SECONDS: &str = "1";
 
 pub(super) const OVERLOADED: &str = "ingest is overloaded: too much telemetry is waiting to be processed";

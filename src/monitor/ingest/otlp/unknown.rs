@@ -139,8 +139,8 @@ impl OtlpMessage {
         }
     }
 
-    /// Returns whether data points are nested in this message. An unknown field there is the likelier cause
-    /// of their loss.
+    /// Returns whether data points are nested in this message. An unknown field in such a message is more
+    /// likely to be the reason why a request has no points.
     const fn contains_points(self) -> bool {
         matches!(
             self,
@@ -177,8 +177,8 @@ struct UnknownFieldSearch {
 }
 
 impl UnknownFieldSearch {
-    /// Records an unknown field of the current message, unless an earlier one is at least as likely to hide
-    /// points.
+    /// Records an unknown field of the current message. Keeps an earlier unknown field instead if that one is
+    /// at least as likely to explain the missing data points.
     fn record(&mut self, message: OtlpMessage, describe: impl FnOnce(&str) -> String) {
         if self
             .found

@@ -72,7 +72,8 @@ impl TypeHints {
         }
     }
 
-    /// Returns whether this job's metric is read only as the type that its name does not suggest.
+    /// Returns whether policies override the type that a metric's name suggests for this job, because they
+    /// read it only as the other type (counter or gauge).
     pub(super) fn overrides_name(&self, job: Option<&str>, name: &str) -> bool {
         self.0.get(name).is_some_and(|readers| {
             let any = readers.any_source;

@@ -78,8 +78,8 @@ impl<'a> SeriesLabels<'a> {
     }
 }
 
-/// Returns the run of [short labels](short_label) at the start of a series, or an empty string if one is not
-/// UTF-8. Their tags and lengths are ASCII, so one UTF-8 check covers all names and values.
+/// Returns the consecutive [short labels](short_label) at the start of a series, or an empty string if one is
+/// not UTF-8. Their tags and lengths are ASCII, so one UTF-8 check covers all names and values.
 fn leading_short_labels(series: &[u8]) -> &str {
     let mut length = 0;
     while let Some((_, end)) = short_label(&series[length..]) {

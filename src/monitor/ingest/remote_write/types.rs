@@ -15,8 +15,9 @@ use crate::permits::AllowedSources;
 /// names.
 const MAX_NAMES: usize = 10_000;
 
-/// One client's metadata. The sets have separate limits, so that the many ordinary metrics cannot displace
-/// the few exceptions.
+/// The metric types that one client's metadata declared. Types that agree with the metric's name and types
+/// that differ from it have separate limits, so that the many ordinary metrics cannot displace the few
+/// exceptions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeclaredTypes {
     /// The metrics whose declared type differs from the one that their name suggests.
@@ -26,7 +27,8 @@ pub(crate) struct DeclaredTypes {
 }
 
 impl DeclaredTypes {
-    /// Returns whether a metric is a counter: by metadata, else by the policies, else by its name.
+    /// Returns whether a metric is a counter. Metadata takes precedence over the policies, and the policies
+    /// take precedence over the metric's name.
     pub(super) fn is_counter(&self, name: &str, policies_override_name: bool) -> bool {
         let is_exception =
             self.exceptions.contains(name) || (policies_override_name && !self.confirmed.contains(name));

@@ -137,8 +137,8 @@ impl Credentials {
     }
 }
 
-/// Builds a bearer header. Returns `None` unless `token` has only the characters of RFC 6750's `b64token`, so
-/// that an address without a token is not mistaken for one.
+/// Builds an `Authorization: Bearer` header value. Returns `None` if `token` has a character outside RFC
+/// 6750's `b64token`. This keeps a token file line that has only an address from being read as a token.
 fn bearer(token: &str) -> Option<HeaderValue> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte);
     if token.contains("://") || !token.bytes().all(is_token) {

@@ -28,8 +28,8 @@ use super::{
     deadlines::ConnectionDeadlines,
 };
 
-/// The paths to which OpenLineage clients post. These clients retry on 429, so timeouts here return that
-/// status.
+/// The paths to which OpenLineage clients post. On these paths the server responds with 429 instead of 503,
+/// because such a client would retry a 503 and block its task in the meantime.
 pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"];
 
 /// The service that handles the requests of one connection.

@@ -98,7 +98,8 @@ impl Statements {
         "view change"
     }
 
-    /// Checks only the signature of a suspicion, because a suspicion cannot conflict with another statement.
+    /// Checks only the signature of a suspicion (a non-binding request for a later view), because it cannot
+    /// conflict with another statement.
     fn suspicion(&self, who: ReplicaIndex, view: View, signature: &Signature) -> &'static str {
         let domain = (self.committee.cluster(), self.committee.epoch(), self.protocol());
         let bytes = borsh::to_vec(&(b"quorate/suspicion/1\0", domain, view))

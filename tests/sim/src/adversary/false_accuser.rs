@@ -22,14 +22,14 @@ use quorate_types::{
 /// The probability, per mille, that a received message triggers an accusation.
 const ACCUSATIONS_PER_MILLE: u64 = 20;
 
-/// The exclusive upper bound on the index of the signature that it claims is invalid. Slightly more than a
-/// simulated certificate holds.
+/// The exclusive upper bound on the index of the signature that the adversary falsely claims is invalid. It
+/// is slightly more than the number of signatures in a simulated certificate.
 const MAX_SIGNATURE_INDEX: u64 = 24;
 
 /// The maximum number of accusations per run.
 const MAX_ACCUSATIONS: u32 = 40;
 
-/// The counters that it falsely reports for every peer, each growing by 100 per window.
+/// The conduct counters that the adversary falsely reports for every peer, each growing by 100 per window.
 const INFLATED_COUNTERS: [ConductCounter; 7] = [
     ConductCounter::Messages,
     ConductCounter::ProposalsAwaited,

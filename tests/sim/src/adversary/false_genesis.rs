@@ -41,8 +41,8 @@ impl FalseGenesis {
         self.signer.proposal(block, honest.entry.clone())
     }
 
-    /// Returns a vote for the adversary's block if it proposed in this view. Otherwise withholds the vote
-    /// until a certificate has been received.
+    /// Returns a vote for the adversary's own block if the adversary proposed one in this view. Otherwise
+    /// returns `None` until it has received a certificate, and the honest vote after that.
     fn vote(&self, honest: Vote) -> Option<Vote> {
         match self.last_proposed.as_ref().filter(|block| block.view() == honest.view) {
             Some(block) => Some(self.signer.vote(block.view(), block.height(), block.id())),

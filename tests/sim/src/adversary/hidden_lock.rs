@@ -1,5 +1,5 @@
 //! An adversary that makes a single honest replica lock on a block. It distributes its proposal and vote so
-//! that only the victim receives a quorum, and omits every certificate from its timeouts.
+//! that only that replica receives a quorum of votes, and omits every certificate from its timeouts.
 //!
 //! It breaks no rule that a receiver could check. Invariant: its timeouts claim genesis as the highest
 //! certificate, which no replica can disprove.

@@ -131,7 +131,8 @@ impl LyingSyncPeer {
         Some(checkpoint)
     }
 
-    /// Replies that the requested data, or the data of the previous request, has been pruned.
+    /// Falsely replies that the requested data has been pruned. The reply may refer to the previous request
+    /// instead of this one.
     fn reply_gone(&mut self, from: ReplicaIndex, asked: CatchUpRequest) {
         let before = self.previous_request.replace(asked).filter(|_| self.stream.chance(300));
         if let Some(checkpoint) = self.checkpoint() {

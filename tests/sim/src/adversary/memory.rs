@@ -48,8 +48,8 @@ impl MessageHistory {
         }
     }
 
-    /// Returns whether to send an extra message now: true with probability `per_mille` until the budget is
-    /// used up.
+    /// Returns whether the adversary should send an extra message now. The result is true with a probability
+    /// of `per_mille` in 1000, until its budget of extra messages for the run is used up.
     pub(super) const fn may_add(&mut self, stream: &mut Stream, per_mille: u64) -> bool {
         let yes = self.remaining_budget > 0 && stream.chance(per_mille);
         if yes {

@@ -1,8 +1,8 @@
 //! Byzantine replicas, one behaviour per file. Each holds a valid replica key.
 //!
 //! An adversary may do anything except forge another replica's signature. Adversaries coordinate through a
-//! mark on their messages. Invariant: an adversary sends a bounded number of dishonest messages and
-//! fabricates a bounded number of commands, so the cluster can become idle.
+//! tag on their messages that honest replicas cannot read. Invariant: an adversary sends a bounded number of
+//! dishonest messages and fabricates a bounded number of commands, so the cluster can become idle.
 
 mod command_generator;
 mod delaying_leader;
@@ -132,8 +132,8 @@ pub enum AdversaryKind {
 }
 
 impl AdversaryKind {
-    /// The kinds that random scenarios choose from. The unfair leaders are excluded because they need client
-    /// load, which only stress scenarios have.
+    /// The kinds that random scenarios choose from. The throttling, censoring and hoarding leaders are
+    /// excluded because they need client load, which only stress scenarios have.
     pub const ALL: [Self; 19] = [
         Self::Silent,
         Self::EquivocatingLeader,
@@ -157,8 +157,8 @@ impl AdversaryKind {
     ];
 }
 
-/// Creates an adversary of the given kind. For a twin, `sides` specifies which side each replica is connected
-/// to over time.
+/// Creates an adversary of the given kind. A twin runs two instances with one key, and `sides` specifies
+/// which instance each replica is connected to over time.
 #[must_use]
 pub fn adversary(
     kind: AdversaryKind,

@@ -26,8 +26,8 @@ const MUTATED_PER_MILLE: u64 = 400;
 const FORWARDED_PER_MILLE: u64 = 50;
 
 /// The maximum number of `Commands` messages to mutate. Each mutation creates new commands, which honest
-/// replicas forward. In a large committee each would return often enough to trigger another mutation, and the
-/// cluster would never become idle.
+/// replicas forward. In a large committee each new command would come back to the adversary often enough to
+/// trigger another mutation, and the cluster would never become idle.
 const MAX_COMMAND_MUTATIONS: usize = 64;
 
 /// An adversary that flips single bits in the messages it sends and forwards.

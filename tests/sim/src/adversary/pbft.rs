@@ -228,7 +228,8 @@ impl PbftAdversary {
         vec![message]
     }
 
-    /// Builds the `NewView` message for a view that it leads from the least up-to-date view changes.
+    /// Builds the `NewView` message for a view that the adversary leads, using the least up-to-date view
+    /// changes.
     fn stale_new_view(&mut self, view: View) -> PbftMessage {
         let mut changes: Vec<_> =
             self.changes.values().filter(|change| change.view == view).cloned().collect();

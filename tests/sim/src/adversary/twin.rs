@@ -18,8 +18,9 @@ pub enum TwinSide {
     Right,
 }
 
-/// The schedule of partitions: a start time, and for each replica index the side it is connected to. `None`
-/// means both sides, which applies to other twins.
+/// The schedule of partitions for a twin (two instances with one key). Each entry has a start time and, for
+/// each replica index, the instance that the replica is connected to. `None` means both instances, which
+/// applies to other twins.
 pub type TwinSchedule = Vec<(u64, Vec<Option<TwinSide>>)>;
 
 /// An adversary that runs two honest replicas with the same key.

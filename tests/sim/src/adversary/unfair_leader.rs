@@ -16,7 +16,8 @@ pub(super) enum UnfairStrategy {
     Throttles,
     /// Never orders commands from the next replica in the committee.
     Censors,
-    /// In each round, sends a tiny and a large command in one batch, and orders only the large one.
+    /// In each round, sends a tiny command and a large command in one batch, and puts only the large one in a
+    /// block.
     Hoards,
 }
 

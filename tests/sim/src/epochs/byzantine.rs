@@ -83,7 +83,7 @@ impl ByzantineMember {
         self.checkpoints.insert(epoch, (checkpoint, state));
     }
 
-    /// Forges a plausible but false ending for the epoch of `before`.
+    /// Forges a plausible but false proof of how the epoch of the root `before` ended.
     pub(super) fn forged_ending(&self, before: &VerifiedRoot, chance: &mut Stream) -> EpochEndProof {
         let epoch = before.committee().epoch();
         let ends = UnixMillis::new(u64::MAX - 7);

@@ -17,8 +17,8 @@ use quorate_types::{Digest, Height, UnixMillis};
 const RECOVERY_OFFER_INTERVAL_MS: u64 = 4_000;
 
 impl EpochSimulation {
-    /// Lets each departing replica serve the epoch's ending, and stops it once enough members of the next
-    /// committee have the ending.
+    /// Lets each departing replica serve the proof of how its epoch ended, and stops the replica once enough
+    /// members of the next committee have that proof.
     pub(super) fn hand_over(&mut self) {
         let is_leaving = |who: &u8| {
             self.members[who].chain.role(public(*who)) == EpochRole::Former && !self.members[who].is_gone

@@ -2,7 +2,8 @@
 //! recover from the latest surviving state (rules CONS-E4 and FOLD-N8).
 //!
 //! One failed member returns before the owners have finished, and the Byzantine member never stops.
-//! Invariant: those two cannot commit anything without the members that closed the epoch.
+//! Invariant: the returned member and the Byzantine member cannot commit anything without the members that
+//! closed the epoch.
 
 use std::sync::Arc;
 
@@ -25,7 +26,8 @@ const REPLACEMENT_MEMBERS: [u8; 2] = [8, 9];
 const CLOSE_MS: [u64; 2] = [2_000, 5_000];
 const RECOVER_MS: u64 = 20_000;
 
-/// The delay until one lost member returns with its disk intact. This falls between the two closings.
+/// The delay until one lost member returns with its disk intact. It returns after the first survivor has
+/// closed the epoch, and before the second does.
 const RETURN_MS: u64 = 3_000;
 
 #[derive(Debug)]
@@ -50,7 +52,8 @@ impl QuorumLoss {
         !self.has_started
     }
 
-    /// Returns whether clients should submit commands, which the epoch without a quorum cannot commit.
+    /// Returns whether the quorum is lost and not yet recovered. Clients submit commands during that time,
+    /// and the old epoch cannot commit them.
     pub(super) const fn awaits_recovery(&self) -> bool {
         self.has_started && self.recovery_start.is_none()
     }
@@ -133,8 +136,8 @@ impl EpochSimulation {
         Ok(())
     }
 
-    /// Returns whether `state` is the application digest at this height, or the initial state of the recovery
-    /// epoch that starts there.
+    /// Returns whether `state` is the expected application digest at this height. It may also be the initial
+    /// state of a recovery epoch that starts at this height.
     pub(super) fn is_state_at(&self, height: u64, state: Digest) -> bool {
         self.applied.get(&height).is_some_and(|(_, known)| *known == state)
             || self.loss.recovery_start == Some((height, state))

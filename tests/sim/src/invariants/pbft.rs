@@ -93,8 +93,8 @@ impl Invariants {
         }
     }
 
-    /// Checks that a quorum requested any view after the first in which a replica votes, and that the vote
-    /// does not conflict with a block decided in an earlier view.
+    /// Checks two properties of a replica's prepare vote. A quorum must have requested the vote's view,
+    /// unless it is the first view. The vote must not conflict with a block decided in an earlier view.
     fn invariant_view_requested_by_quorum(&mut self, replica: ReplicaIndex, prepare: &Vote) {
         let Vote { view, height, block, .. } = prepare;
         let asked = |sent: &SentMessages| sent.pbft.changes.contains_key(view);

@@ -19,7 +19,8 @@ pub(super) struct SentMessages {
     proposals: BTreeMap<View, BlockId>,
     /// For each view that it timed out, the view of the highest certificate in that timeout.
     pub(super) timeouts: BTreeMap<View, View>,
-    /// The locked view: the highest certificate view in the parent of any block that it voted for.
+    /// The view at which the replica is locked. Each block that it voted for has a parent, which carries a
+    /// certificate. The lock is the highest view of those certificates.
     lock: View,
     endorsed: BTreeMap<EndorsementSubject, Digest>,
     reports: BTreeMap<WindowIndex, Digest>,

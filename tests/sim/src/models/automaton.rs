@@ -126,8 +126,8 @@ pub struct Automaton {
 }
 
 impl Automaton {
-    /// Creates an empty automaton in which each replica restarts at most `restarts` times. Until then, its
-    /// journal is part of its state.
+    /// Creates an empty automaton in which each replica restarts at most `restarts` times. While a replica
+    /// may still restart, its journal is part of its state.
     #[must_use]
     pub const fn new(committee: Arc<Committee>, restarts: u8) -> Self {
         Self {
@@ -390,7 +390,7 @@ impl Automaton {
         }
     }
 
-    /// Returns the slot of a block, or of the votes for it.
+    /// Returns the consensus slot of a block, or of the votes for it: its view and, in PBFT, its height.
     #[must_use]
     pub fn slot(&self, view: View, height: Height) -> Slot {
         let votes = match self.committee.protocol() {

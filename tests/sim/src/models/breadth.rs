@@ -48,8 +48,8 @@ pub struct HotStuffBound {
     pub byzantine: Vec<u8>,
     /// The last view in which replicas send messages.
     pub views: u64,
-    /// The number of initial views that must each certify a child of the previous block before the search
-    /// moves on, whether or not replicas receive that certificate.
+    /// The number of initial views that must each certify a child of the previous block. The search leaves
+    /// such a view only once that certificate exists, whether or not any replica has received it.
     pub certified_views: u64,
     /// The maximum number of times each honest replica may crash and restart with its journal.
     pub restarts: u8,
@@ -105,11 +105,11 @@ struct SentMessageIds {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct ReplicaEntry {
     state: ReplicaStateId,
-    /// The ID of the set of messages that it has sent in the open view.
+    /// The ID of the set of messages that the replica has sent in the view that is being explored.
     sent: u32,
 }
 
-/// A global state of the model: the open view and all replicas.
+/// A global state of the model: the view that is being explored, and all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct GlobalState {
     /// The view in which replicas currently send.
@@ -309,8 +309,9 @@ impl HotStuffSearch {
         next
     }
 
-    /// Returns the canonical state for merging: a just-restarted replica with the same lock, which voted for
-    /// an arbitrary block in the closed view and timed it out.
+    /// Returns the canonical state into which the search merges equivalent replica states. It is a
+    /// just-restarted replica with the same lock, which voted for an arbitrary block in `view` and then timed
+    /// that view out.
     fn canonical_state(&mut self, at: u8, view: View, state: ReplicaStateId) -> ReplicaStateId {
         let local = self.automaton.local(state);
         let (high_qc, lock, restarts) = (local.core.high_qc().get().clone(), local.lock(), local.restarts);
@@ -440,8 +441,8 @@ impl HotStuffSearch {
         events
     }
 
-    /// Builds the response to a block request if the target's certificate is deliverable, which holds for any
-    /// replica that sends such a request.
+    /// Builds the response to a block request. Returns `None` unless the requested block's certificate is
+    /// deliverable, which it is for any request that a replica really sends.
     fn answer(&mut self, request: u32, received: &DeliverableMessages) -> Option<u32> {
         let Message::BlockRequest(request_of) = self.automaton.message_by_id(request).clone() else {
             return None;

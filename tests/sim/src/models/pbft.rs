@@ -191,8 +191,8 @@ impl<'a> PbftSearch<'a> {
         reaction
     }
 
-    /// Drops a step's statements above the last height. Returns `None` if the step goes past the last view or
-    /// exceeds the restart limit.
+    /// Removes a step's statements for heights beyond the search bound. Returns `None` if the step goes past
+    /// the bound's last view or exceeds its restart limit.
     fn within_bound(&self, step: &ModelTransition) -> Option<Reaction> {
         let PbftBound { views, heights, restarts, forgets, .. } = *self.bound;
         let statements =

@@ -39,14 +39,14 @@ pub struct TwinsBound {
     pub protocol: Protocol,
     /// The indices of the replicas that run as twins.
     pub twins: Vec<u8>,
-    /// The number of stages for which every partition is tried.
+    /// The number of stages (views, or in PBFT also heights) for which every partition is tried.
     pub stages: u32,
 }
 
 /// The statistics and result of a twins enumeration.
 #[derive(Clone, Debug, Default)]
 pub struct TwinsResult {
-    /// The number of scripts covered.
+    /// The number of scripts (sequences of partitions, one per stage) that were covered.
     pub scripts: u64,
     /// The number of distinct final states. Each was run to completion once.
     pub ends: u64,
@@ -56,11 +56,12 @@ pub struct TwinsResult {
     pub steps: u64,
     /// The number of distinct single-process states.
     pub local_states: usize,
-    /// The number of final states in which a block from the scripted stages was committed.
+    /// The number of final states in which a block from the partitioned part of the run was committed.
     pub with_commits: u64,
     /// The number of partition choices at which two honest replicas were locked on conflicting blocks.
     pub with_forks: u64,
-    /// The number of final states in which one of those conflicting locks had been abandoned.
+    /// The number of final states in which an honest replica's lock on a block had been abandoned after it
+    /// conflicted with another honest replica's lock.
     pub with_unlocks: u64,
     /// The number of final states in which twins had signed conflicting votes.
     pub with_contradictions: u64,
@@ -90,7 +91,7 @@ struct TwinsState {
     /// The highest stage whose partition has healed.
     healed: u64,
     rounds: u8,
-    /// Whether the scripted stages are over.
+    /// Whether the stages with scripted partitions are over, so that all processes are connected.
     script_finished: bool,
     /// The stage of each process when the timers last expired.
     stages_at_last_timeout: Vec<u64>,
@@ -241,8 +242,8 @@ impl Enumeration {
         self.seen.insert(likeness)
     }
 
-    /// Expires all timers. If that made no progress last time, reconnects the links and heals the stage's
-    /// partition instead.
+    /// Expires all timers. If the previous expiry led to no progress, reconnects the links and heals the
+    /// current stage's partition instead.
     fn expire_timers(&mut self, world: &mut TwinsState) {
         world.rounds += 1;
         let stages = self.stages(world);
@@ -288,8 +289,8 @@ impl Enumeration {
         }
     }
 
-    /// Returns the stage whose partition applies to a message: the stage of its statement, or else the
-    /// sender's current stage.
+    /// Returns the stage whose partition applies to a message. A proposal, vote or timeout belongs to the
+    /// stage of its view and height. Any other message belongs to the sender's current stage.
     fn stage_of(&self, world: &TwinsState, from: usize, message: u32) -> u64 {
         match self.automaton.statement(message) {
             ViewStatement::Proposal(proposal) => stage(Slot::view(proposal.block.view())),
@@ -359,7 +360,7 @@ fn now(world: &TwinsState) -> Millis {
     Millis::new(TIMER_EXPIRY.as_millis() * u64::from(world.rounds))
 }
 
-/// Returns the stage of a slot.
+/// Returns the stage of a consensus slot. Each view is a stage, and in PBFT each new height also starts one.
 const fn stage(slot: Slot) -> u64 {
     slot.view.number() + slot.height.number().saturating_sub(1)
 }

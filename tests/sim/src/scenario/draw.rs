@@ -36,10 +36,10 @@ const fn long_per_mille(replicas: usize) -> u64 {
     }
 }
 
-/// The period for which a short run generates one group of faults of each kind.
+/// The period for which a short run draws one random number of faults of each kind.
 const SHORT_FAULT_PERIOD_MS: u64 = 20_000;
 
-/// The period for which a long run generates one group of faults of each kind.
+/// The period for which a long run draws one random number of faults of each kind.
 const LONG_FAULT_PERIOD_MS: u64 = 90_000;
 
 /// The duration of a run, which also determines the density of its faults.
@@ -56,7 +56,8 @@ impl RunLength {
         Self { heal_ms: stream.between(first, last), is_long }
     }
 
-    /// Returns a random total for one kind of fault, with fewer than `most` in each period.
+    /// Returns how many faults of one kind the run has. Each period of the run adds a random number below
+    /// `most`.
     fn count(self, stream: &mut Stream, most: u64) -> u64 {
         let handful_ms = if self.is_long { LONG_FAULT_PERIOD_MS } else { SHORT_FAULT_PERIOD_MS };
         (0..=self.heal_ms / handful_ms).map(|_| stream.below(most)).sum()
@@ -143,8 +144,8 @@ impl Scenario {
         scenario
     }
 
-    /// Assigns each honest replica to a twin instance. In half of the runs the assignment is fixed, and in
-    /// the rest it changes every few seconds.
+    /// Assigns each honest replica to one of the two instances of a twin (an adversary that runs twice with
+    /// one key). In half of the runs the assignment is fixed, and in the rest it changes every few seconds.
     fn draw_sides(&self, stream: &mut Stream, everybody: &[ReplicaIndex]) -> TwinSchedule {
         let mut draw = || {
             let side =
@@ -260,8 +261,8 @@ impl Scenario {
     }
 }
 
-/// Enables batches for a quarter of the seeds only, because attacks on block outlines invalidate the
-/// proposals that other attacks need.
+/// Picks an attack on batches for a quarter of the seeds, and returns `None` for the rest, which use no
+/// batches. Attacks on batches invalidate the proposals that other attacks need.
 fn batches(seed: u64) -> Option<BatchAttack> {
     let mut stream = Stream::new(seed, Cause::Batches, 0);
     (seed % 8 >= 6).then(|| BatchAttack::ALL[stream.index(BatchAttack::ALL.len())])
@@ -381,7 +382,8 @@ fn protocol(seed: u64) -> Protocol {
     }
 }
 
-/// Picks a small interval for almost all seeds, so that checkpoints are frequent and journals are truncated.
+/// Picks a small checkpoint interval for almost all seeds, so that checkpoints are frequent and journals are
+/// truncated.
 fn checkpoint_interval(seed: u64) -> u64 {
     let mut stream = Stream::new(seed, Cause::Join, 1);
     if stream.chance(50) { 0 } else { stream.between(2, 12) }

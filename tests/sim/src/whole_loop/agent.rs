@@ -33,20 +33,21 @@ pub(super) const OBSERVE_EVERY: Seconds = 20;
 /// The delay before all observations are resent after too few replicas accepted a report.
 const RETRY_AFTER: Seconds = 3;
 
-/// The `stale_after` in the agent's configuration file. It suits the initial timing settings of a run that
-/// changes them.
+/// The `stale_after` in the agent's configuration file. In a run that changes the cluster's timing settings,
+/// it suits only the initial settings.
 const OWN_STALE_AFTER: Millis = Millis::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct FleetAgentModel {
-    /// One worker for each of the scenario's watches.
+    /// One worker for each of the scenario's targets.
     workers: Vec<AgentWorkerModel>,
     owners: BTreeSet<String>,
     roots: Roots,
     head: Option<Certified<Head>>,
-    /// The newest confirmed roster and its digest. It is persisted, so it survives a restart.
+    /// The newest confirmed roster (the owners, agent keys and labels of a shard's targets) and its digest.
+    /// It is persisted, so it survives a restart.
     roster: Option<(Roster, Digest)>,
-    /// `None` while the agent is down.
+    /// The agent's tracker of how fresh its heads are, or `None` while the agent is down.
     freshness: Option<Freshness>,
     /// The time at which all observations are next resent.
     full_report_due: Seconds,
@@ -145,8 +146,8 @@ impl FleetAgentModel {
         self.roster.as_ref().is_some_and(|(_, digest)| named.is_none_or(|named| named == *digest))
     }
 
-    /// Fetches the roster that the head references. Under rules 2 a head references none, so the roster is
-    /// fetched with every head.
+    /// Fetches the roster (the owners, agent keys and labels of a shard's targets) that the newest head
+    /// references. Under rules version 2, heads reference no roster, so it is fetched with every head.
     fn fetch_roster(&mut self, cluster: &LoopCluster) {
         let Some(named) = self.head.as_ref().map(|head| head.document().roster) else { return };
         if named.is_some() && self.is_roster_confirmed() {
@@ -163,7 +164,7 @@ impl FleetAgentModel {
         }
     }
 
-    /// Sends the changed observations at once, and all of them regularly.
+    /// Sends the target observations that changed immediately, and resends all observations periodically.
     fn report(&mut self, cluster: &mut LoopCluster, now: Seconds) {
         let is_all_due = now >= self.full_report_due;
         if is_all_due {

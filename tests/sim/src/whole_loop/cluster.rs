@@ -58,8 +58,9 @@ impl LoopCluster {
         self.running().count() >= self.size.one_honest()
     }
 
-    /// Posts the agent's report to all replicas. The report is ordered if all its observations are new to
-    /// some replica. Returns the targets whose observations are new to the other replicas.
+    /// Posts the agent's report of target states to all replicas. The report is submitted to the log if all
+    /// its observations are new to at least one replica. Returns the targets whose observations are new to a
+    /// replica that already has some of the others.
     pub(super) fn post_state_report(&mut self, report: &StateReport, now: Seconds) -> BTreeSet<TargetId> {
         let (mut all_news, mut is_ordered) = (BTreeSet::new(), false);
         for process in self.replicas.iter_mut().filter_map(|replica| replica.process.as_mut()) {

@@ -19,11 +19,11 @@ use quorate_documents::{
 };
 use quorate_types::CycleNumber;
 
-/// The amount by which a time limit may be shorter in true time. Limits are measured in agreed time, which
-/// lags and advances one window at a time.
+/// How much shorter a time limit may be in true time than configured. Limits are measured in the cluster's
+/// agreed time, which lags behind true time and advances one window at a time.
 const AGREED_LAG: Seconds = 2 * WINDOW + 2;
 
-/// The time after a plan's decision within which it must be undone for the cluster to detect that during the
+/// The maximum time from a plan's decision to its manual undo for the cluster to detect the undo during the
 /// policy's cooldown.
 const UNDONE_WITHIN: Seconds = 15;
 
@@ -33,7 +33,7 @@ const UNDO_KNOWN_AFTER: Seconds = 50;
 /// The number of undone plans after which quorate must stop changing a target.
 pub(super) const MAX_UNDONE: usize = 3;
 
-/// The true history of each target's plans, indexed by watch.
+/// The true history of each target's plans, by target index.
 #[derive(Debug)]
 pub(super) struct Containment(Vec<TargetPlanHistory>);
 
@@ -74,7 +74,8 @@ impl Containment {
         Self(vec![TargetPlanHistory::default(); scenario.watches.len()])
     }
 
-    /// Returns the time up to which a target's failures were already handled, by a plan or a manual change.
+    /// Returns the time up to which the failures of a target's DAG were already handled, by a plan or a
+    /// manual change.
     pub(super) fn handled_until(&self, watch: usize, target: &SimulatedTarget) -> Seconds {
         self.0[watch].applied.map(|(_, at)| at).max(target.changed_by_hand).unwrap_or(0)
     }
@@ -118,7 +119,7 @@ impl Containment {
     }
 
     /// Updates one target's history for this second. `forgiven` is the last time at which an operator request
-    /// was in flight.
+    /// was in flight, and plans up to then do not count as undone.
     pub(super) fn track_target(
         &mut self,
         watch: usize,

@@ -34,8 +34,8 @@ pub(super) enum EngineMetric {
     /// The failures of one DAG.
     Failed(usize),
     Latency,
-    /// The extra series that an engine sends to exceed a limit. Its name sorts first, so it displaces the
-    /// other series from a report.
+    /// An extra metric that an engine sends in order to exceed a series limit. Its name sorts first, so it
+    /// displaces the other series from a report.
     Surplus,
 }
 
@@ -167,7 +167,7 @@ impl WorkerExporter {
         batch
     }
 
-    /// Adds the points of a flood, ahead of the real ones.
+    /// Adds the excess points of a fault that floods the replicas, ahead of the real points.
     fn flood(&mut self, kind: LoopFaultKind, batch: &mut Batch, time: UnixMillis) {
         let overfull = SERIES_LIMIT as usize + 2;
         let (name, count, samples) = if kind == LoopFaultKind::ReportFull {

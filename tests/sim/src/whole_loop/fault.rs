@@ -9,7 +9,7 @@ use crate::rng::Stream;
 /// A kind of injected fault or manual intervention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum LoopFaultKind {
-    /// An engine sends more selected series than a report holds.
+    /// An engine sends more series that policies select than fit in a report.
     ReportFull,
     /// An engine fills its series quota once, and its gauges get a new label.
     SeriesQuota,
@@ -41,7 +41,7 @@ pub(super) enum LoopFaultKind {
     RelayBypassed,
     /// A relay cannot reach `amount` replicas, so its queue grows and overflows.
     RelayCut,
-    /// The replica chosen as faulty is down, and then restarts.
+    /// The run's designated faulty replica is down, and then restarts.
     ReplicaDown,
     /// The faulty replica's clock is `amount` seconds ahead if `amount` is even, and behind otherwise.
     ReplicaClock,
@@ -59,7 +59,7 @@ pub(super) enum LoopFaultKind {
     HandChange,
     /// An operator adds or removes a policy.
     PolicyChange,
-    /// An operator adds a target to a template's fleet, and removes another.
+    /// An operator adds a target to those of a policy template, and removes another.
     TargetChange,
     /// The owner signs a root with the same rules.
     NewRoot,
@@ -85,12 +85,13 @@ pub(super) enum LoopFaultKind {
     Unchangeable,
     /// The agent's configuration file does not cover a target.
     NotServed,
-    /// A target's name matches, but it has another owner or key, from the start or after a removal.
+    /// A target's name matches the agent's configuration, but the target has another owner or agent key. That
+    /// is so from the start, or after the target was removed and added again.
     NotEntitled,
     /// An operator removes a target, and adds it again.
     Removal,
-    /// An operator raises `head_slot` and `stale_after` above the agent's own value, while plans have
-    /// `on_stale = "rollback"`.
+    /// An operator raises the cluster's `head_slot` and `stale_after`, so that `stale_after` exceeds the
+    /// value in the agent's configuration. Plans have `on_stale = "rollback"`.
     NewTimes,
     /// The agent is down while all DAGs of a template with `changing_at_once` fail.
     LimitedOutage,
@@ -135,7 +136,7 @@ pub(super) struct LoopFault {
     pub(super) engine: usize,
     /// The only worker that the fault affects, or `None` if it affects all workers.
     pub(super) worker: Option<usize>,
-    /// The index of the watch whose target the fault affects, if it affects a target.
+    /// The index of the target that the fault affects, if it affects a target.
     pub(super) watch: usize,
     /// A number whose meaning depends on the kind.
     pub(super) amount: u64,

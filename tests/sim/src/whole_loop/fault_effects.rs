@@ -102,8 +102,8 @@ impl LoopFault {
         }
     }
 
-    /// Returns whether the fault may prevent a watch's plans from being applied. A plan that was issued
-    /// meanwhile still starts a cooldown, or a backoff if the target failed.
+    /// Returns whether the fault may prevent the plans for the target with index `watch` from being applied.
+    /// A plan that was issued during the fault still starts a cooldown, or a backoff if the target failed.
     pub(super) fn blocks_plans(&self, scenario: &LoopScenario, watch: usize, now: Seconds) -> bool {
         if matches!(self.kind, Kind::Unreadable | Kind::Unchangeable) {
             // An exponential backoff is never longer than the initial backoff plus the time for which the
@@ -114,8 +114,8 @@ impl LoopFault {
         matches!(self.kind, Kind::AgentDown | Kind::Stop) && self.is_recent(COOLDOWN, now)
     }
 
-    /// Returns whether the fault may prevent the state of a watch's target from reaching the log at this
-    /// time.
+    /// Returns whether the fault may prevent the state of the target with index `watch` from reaching the log
+    /// at this time.
     pub(super) fn hides_state(&self, watch: usize, now: Seconds) -> bool {
         let hides = matches!(self.kind, Kind::AgentDown | Kind::LogDelay | Kind::ClusterDown)
             || self.kind == Kind::Unreadable && self.watch == watch;
@@ -123,8 +123,8 @@ impl LoopFault {
     }
 }
 
-/// Returns whether neither a fault nor the replicas' start has disturbed the window that ends at `end`, or
-/// the round of exports before it.
+/// Returns whether an engine's telemetry is undisturbed in the window that ends at `end` and in the round of
+/// exports before it. A fault or the start of the replicas counts as a disturbance.
 pub(super) fn is_undisturbed(scenario: &LoopScenario, ledger: &Ledger, engine: usize, end: Seconds) -> bool {
     // A loss is recorded in the window in which it is detected, and a report is sent after its window ends.
     let Some(start) = end.checked_sub(scenario.engines[engine].longest_gap() + 2 * WINDOW) else {

@@ -16,7 +16,8 @@ use super::{
 };
 use quorate_cycle::health::TargetFault;
 
-/// Checks that a status lists a target as an obstacle if and only if no agent serves it and can read it.
+/// Checks that a replica's status reports a problem with a target if and only if the target has no agent that
+/// both serves it and can read it.
 pub(super) fn check_target(
     target: &SimulatedTarget,
     status: &LoopStatus,
@@ -38,8 +39,9 @@ pub(super) fn check_target(
     }
 }
 
-/// Checks one replica's status. `watched_since` holds, for each engine, the time since which policies under
-/// rules 3 have read it.
+/// Checks that a replica's status is `full` only if no lasting fault prevents the loop from working.
+/// `watched_since` holds, for each engine, the time since which policies under rules version 3 have read its
+/// telemetry.
 pub(super) fn check(
     scenario: &LoopScenario,
     ledger: &Ledger,

@@ -19,8 +19,8 @@ pub(super) struct ExportRecord {
     /// The true time of the measurement.
     pub(super) at: Seconds,
     pub(super) truth: Measurement,
-    /// Whether no replica could detect the request in time, because it was lost or delayed before its first
-    /// hop, or its relay was deregistered.
+    /// Whether no replica could detect in time that the request was missing. That is so if it was lost or
+    /// delayed before its first hop, or if its relay was deregistered.
     pub(super) is_hidden: bool,
     /// The timestamp on the request's points, if the exporter's clock is ahead.
     pub(super) false_time: Option<Seconds>,
@@ -31,8 +31,8 @@ pub(super) struct ExportRecord {
 }
 
 impl ExportRecord {
-    /// Returns whether all replicas accepted the request, except for at most the tolerated number of faulty
-    /// ones.
+    /// Returns whether the number of replicas that did not accept the request is at most the number of faults
+    /// that the committee tolerates.
     pub(super) fn is_delivered(&self, scenario: &LoopScenario) -> bool {
         self.accepted_by.len() + scenario.tolerated() >= scenario.clocks.len()
     }

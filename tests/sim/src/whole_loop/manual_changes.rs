@@ -33,8 +33,8 @@ fn undo(target: &mut SimulatedTarget, delay: Seconds, now: Seconds) {
     }
 }
 
-/// Returns whether a DAG's jobs cannot fail now, because it is paused and has no running tasks, or a person
-/// has fixed it.
+/// Returns whether a DAG's jobs cannot fail now. That is so if a person has fixed the DAG, or if it is paused
+/// and has no running tasks.
 pub(super) fn is_quiet(
     scenario: &LoopScenario,
     index: usize,

@@ -16,8 +16,8 @@ use super::{
 use quorate_monitor::{Batch, RequestOrigin};
 use quorate_types::SourceId;
 
-/// The time after its window's end within which a request must arrive to count at every replica: the grace
-/// period minus the clock tolerance.
+/// The deadline, after the end of its window, by which a request must arrive to count at every replica. It is
+/// the grace period minus the clock tolerance.
 pub(super) const ARRIVAL_DEADLINE: Seconds = 4;
 
 /// A telemetry request.

@@ -117,8 +117,9 @@ impl SimulatedOperator {
     }
 }
 
-/// Returns whether the status calls for a resume, whatever undid the plans has stopped, and enough of the run
-/// remains for the request to take effect.
+/// Returns whether the operator should send a resume request now. A template must have halted or a target
+/// must be contested (its plans keep being undone). The fault that caused this must have ended, and enough of
+/// the run must remain for the request to take effect.
 fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
     let is_contested = |index| state.belief(index).is_some_and(|belief| belief.restraints.is_contested());
     let waits_for = [

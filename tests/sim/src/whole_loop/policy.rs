@@ -35,14 +35,15 @@ pub(super) const FEW_POLLERS: u64 = 5;
 pub(super) const FEW_JOBS: u64 = 150;
 /// The number of failures per `SPAN` at or above which a DAG is paused.
 pub(super) const FAILURES: u64 = 5;
-/// The period of policies that use `over`, and the capacity model's `keep`.
+/// The value of `over` in policies that use it, and of `keep` in the capacity model.
 pub(super) const SPAN: Seconds = 60;
 /// Every policy's cooldown.
 pub(super) const COOLDOWN: Seconds = 60;
 /// The cooldown of every target. It is shorter than the policies' cooldown, so it matters only after a manual
 /// change.
 pub(super) const TARGET_COOLDOWN: Seconds = 30;
-/// The `verify_within` of a template that sets `changing_at_once` or whose plans are judged by their symptom.
+/// The `verify_within` of a template that sets `changing_at_once`, or whose plans are evaluated by their
+/// effect on the symptom.
 pub(super) const VERIFY_FLEET_WITHIN: Seconds = SPAN;
 /// The maximum number of series in a report.
 pub(super) const SERIES_LIMIT: u32 = 40;
@@ -104,21 +105,23 @@ impl PolicyKind {
     }
 }
 
-/// A watch: a policy, or one instance of a template, together with its dedicated target.
+/// A policy, or one instance of a template, together with its dedicated target. The simulator calls this pair
+/// a watch.
 #[derive(Clone, Debug)]
 pub(super) struct PolicyWatch {
     pub(super) kind: PolicyKind,
     pub(super) engine: usize,
     /// The DAG of a template's instance.
     pub(super) dag: usize,
-    /// The hold time of a threshold without `over`.
+    /// How long a threshold must be crossed before the policy fires, if the policy does not use `over`.
     pub(super) hold: Seconds,
     /// Whether the threshold that ends a backlog is lower than the one that starts it.
     pub(super) has_hysteresis: bool,
     /// The number of completed jobs, summed over one export from each worker, at or below which throughput is
     /// too low. A single healthy worker is below this threshold.
     pub(super) few_completions: u64,
-    /// The silence that `absent` and `inactive` allow, in thousandths of an interval.
+    /// How long a series may be silent before an `absent` or `inactive` condition fires, in thousandths of
+    /// its export interval.
     pub(super) milli_intervals: u32,
     /// The threshold on the latency, in milliseconds.
     pub(super) latency: u64,
@@ -152,7 +155,7 @@ impl PolicyWatch {
         if self.kind == PolicyKind::Scale { 24 } else { 100 }
     }
 
-    /// Returns the watch's target as the agent's owner declares it.
+    /// Returns this policy's target as the agent's owner declares it.
     pub(super) fn target(&self) -> Target {
         let (max, is_switch) = (self.max_slots(), self.pauses() || self.setup.resume.is_some());
         let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: self.setup.max_step };
@@ -170,7 +173,7 @@ impl PolicyWatch {
         }
     }
 
-    /// Returns the watch's target with the owner and agent key that it should have at this time.
+    /// Returns this policy's target with the owner and agent key that it should have at this time.
     fn target_at(&self, now: Seconds) -> Target {
         let (own, holder) = (self.target(), self.setup.holder);
         let (owner, agent) = (OTHER_OWNER.to_owned(), other_agent_key().public());

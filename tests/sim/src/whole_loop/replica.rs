@@ -219,7 +219,7 @@ impl LoopReplica {
     }
 
     /// Reports the windows that are due, and runs the control cycle's timers. If `received` is set, also
-    /// signs a conduct statement that lists those replicas as having sent messages.
+    /// signs a conduct statement saying that this replica received messages from those peers.
     pub(super) fn tick(&mut self, received: Option<&[ReplicaIndex]>) {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
         let ReplicaProcess { cycle, monitor, origins, reporting, status, observed, .. } = process;

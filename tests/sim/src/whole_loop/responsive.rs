@@ -40,7 +40,8 @@ pub(super) struct Deadline {
     due: Seconds,
     /// The last time at which a fault prevented a plan.
     obstructed: Seconds,
-    /// The last time at which the status reported an obstacle, or the obstacle was undetectable for replicas.
+    /// The last time at which the status reported a problem that prevents a plan, or at which replicas could
+    /// not detect that problem.
     explained: Seconds,
 }
 
@@ -51,10 +52,10 @@ pub(super) struct PolicyContext<'a> {
     pub(super) ledger: &'a Ledger,
     pub(super) watch: &'a PolicyWatch,
     pub(super) history: &'a [EngineSnapshot],
-    /// The watch's index, which is also its target's.
+    /// The index of the policy in the scenario, which is also the index of its target.
     pub(super) index: usize,
     pub(super) targets: &'a [SimulatedTarget],
-    /// Whether the agent covers the target and is entitled to it.
+    /// Whether the agent's configuration covers the target, and the agent is authorized to change it.
     pub(super) is_served: bool,
     /// Whether the policy is in force under rules 3.
     pub(super) is_in_force: bool,
@@ -134,7 +135,8 @@ impl Deadline {
         Ok(())
     }
 
-    /// Suspends the deadline while the status lists the policy as unprepared. Fails if that status is false.
+    /// Postpones the deadline while a replica's status lists the policy as unprepared (not yet able to
+    /// decide, for example while it is still learning). Fails if that status is false.
     fn check_unprepared(
         &mut self,
         situation: PolicyContext<'_>,
@@ -159,13 +161,15 @@ impl Deadline {
 }
 
 impl PolicyContext<'_> {
-    /// Returns the other watches that compete for the single `changing_at_once` slot.
+    /// Returns the indices of the template's other instances, if `changing_at_once` lets only one instance
+    /// change its target at a time.
     fn competing_watches(&self) -> impl Iterator<Item = usize> {
         self.scenario.fleet_of(self.index).filter(|dag| self.watch.setup.is_limited && *dag != self.index)
     }
 
-    /// Returns how long competing watches whose plans are never applied may hold the slot. Each holds it once
-    /// until its plan can no longer be applied, and once more after each resume, which ends its backoff.
+    /// Returns how long this template instance may have to wait for the single `changing_at_once` slot,
+    /// because other instances hold it with plans that are never applied. Each of them holds it once until
+    /// its plan can no longer be applied, and once more after each resume, which ends its backoff.
     fn wait_for_slot(&self) -> Seconds {
         let scenario = self.scenario;
         let is_stuck = |rival: &usize| {
@@ -250,7 +254,8 @@ impl PolicyContext<'_> {
         own + 2 * gap + PIPELINE + self.wait_for_slot()
     }
 
-    /// Returns the longest time between two exports with completions. A stall is defined relative to that.
+    /// Returns the longest time between two exports with completed jobs. The stall detector defines a stall
+    /// relative to that time.
     fn longest_pause(&self) -> Seconds {
         let (mut totals, mut busy) = ([0; WORKERS], Vec::new());
         let is_cumulative = self.scenario.engines[self.watch.engine].temporality == Temporality::Cumulative;
@@ -272,8 +277,8 @@ impl PolicyContext<'_> {
         newest.any(|export| export.at + SPAN > self.now && export.is_hidden)
     }
 
-    /// Returns whether the policy is really unprepared for the reason `by`, given the exports from `start` to
-    /// `end`.
+    /// Returns whether the policy really cannot decide yet for the reason labelled `by`, given the exports
+    /// from `start` to `end`.
     fn is_unprepared(&self, by: &str, start: Seconds, end: Seconds) -> bool {
         let (scenario, watch) = (self.scenario, self.watch);
         let settings = &scenario.engines[watch.engine];

@@ -86,7 +86,8 @@ pub(super) fn next(before: &VerifiedRoot) -> Vec<u8> {
     sign(&root, root.replicas.len())
 }
 
-/// Returns the envelope of a standby root, which takes effect when the threat level recommends PBFT.
+/// Returns the envelope of a standby root: a pre-signed next root that switches the protocol to PBFT when the
+/// cluster-wide threat level calls for it.
 pub(super) fn standby(before: &VerifiedRoot) -> Vec<u8> {
     sign(&Root { protocol: Protocol::Pbft, standby: true, ..successor(before) }, 0)
 }

@@ -191,7 +191,8 @@ impl LoopScenario {
         self.faults.push(fault);
     }
 
-    /// Returns whether the owners sign a standby root at the start. They do in runs with a replica outage.
+    /// Returns whether the owners sign a standby root (a pre-signed next root that switches the consensus
+    /// protocol) at the start. They do in runs with a replica outage and no other root change.
     pub(super) fn has_standby_root(&self) -> bool {
         let has = |kind| self.faults.iter().any(|fault| fault.kind == kind);
         self.clocks.len() > 1
@@ -209,17 +210,19 @@ impl LoopScenario {
         self.active(now).any(|fault| fault.kind == kind)
     }
 
-    /// Returns the faults of one kind that affect a watch's target, whether or not they are active.
+    /// Returns the faults of one kind that affect the target with index `watch`, whether or not they are
+    /// active.
     pub(super) fn faults_of(&self, watch: usize, kind: LoopFaultKind) -> impl Iterator<Item = &LoopFault> {
         self.faults.iter().filter(move |fault| fault.kind == kind && fault.watch == watch)
     }
 
-    /// Returns whether a fault of this kind is active on a watch's target.
+    /// Returns whether a fault of this kind is active on the target with index `watch`.
     pub(super) fn affects(&self, watch: usize, kind: LoopFaultKind, now: Seconds) -> bool {
         self.faults_of(watch, kind).any(|fault| fault.during.contains(&now))
     }
 
-    /// Returns the watches of all instances of a watch's template, or none if it is not an instance.
+    /// Returns the indices of all instances of the template that the policy at `index` belongs to. The range
+    /// is empty if that policy is not a template instance.
     pub(super) fn fleet_of(&self, index: usize) -> Range<usize> {
         let PolicyWatch { kind, dag, .. } = self.watches[index];
         if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
@@ -253,8 +256,8 @@ impl LoopScenario {
         self.engines[engine].relay.filter(|relay| !self.relay_faults(*relay, now).any(is_bypassed))
     }
 
-    /// Returns whether a fault that affects `count` replicas affects this one. It always affects the replica
-    /// `weak`.
+    /// Returns whether `replica` is affected by a fault that affects `count` replicas. Such a fault affects
+    /// consecutive replicas, starting with the designated faulty replica `weak`.
     pub(super) fn is_among(&self, replica: usize, count: u64) -> bool {
         (((replica + self.clocks.len() - self.weak) % self.clocks.len()) as u64) < count
     }

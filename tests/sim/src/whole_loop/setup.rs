@@ -13,21 +13,21 @@ use super::{
 use crate::rng::Stream;
 use quorate_documents::{genesis::MAX_PLANS_PER_HOUR, plan::OnStale, policy::ActionKind};
 
-/// The settings in which a watch's policy and target may differ from the defaults.
+/// The settings in which a simulated policy and its target may differ from the defaults.
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
-    /// The action of a policy that resumes a switch instead of adding slots.
+    /// The policy's action, if it resumes a paused target instead of adding slots.
     pub(super) resume: Option<ActionKind>,
     pub(super) is_declared_paused: bool,
     /// Whether `changing_at_once` lets only one of the template's targets change at a time.
     pub(super) is_limited: bool,
-    /// Whether the policy's plans are judged by their effect on the symptom.
+    /// Whether the cluster evaluates the effect of the policy's plans on the symptom.
     pub(super) is_judged: bool,
     /// Whether a template adds slots to pools instead of pausing DAGs.
     pub(super) adds_slots: bool,
     pub(super) max_step: u32,
     pub(super) plans_per_hour: u32,
-    /// The `over` of a template.
+    /// The period over which a template sums its series (the policy's `over` setting).
     pub(super) span: Seconds,
     pub(super) on_stale: OnStale,
     /// The period during which the target should be removed.
@@ -149,7 +149,7 @@ impl LoopScenario {
         }
     }
 
-    /// Returns the first watch of this kind on an engine, and adds it if there is none.
+    /// Returns the index of an engine's first policy of this kind. Adds such a policy if there is none.
     fn find_or_add(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) -> usize {
         let found = self.watches.iter().position(|watch| watch.kind == kind && watch.engine == engine);
         found.unwrap_or_else(|| {
@@ -159,15 +159,16 @@ impl LoopScenario {
         })
     }
 
-    /// Adds a loss of pollers, which no plan can fix, and returns the watch that detects it.
+    /// Adds an incident in which an engine loses its pollers, which no plan can fix. Returns the index of the
+    /// policy that detects it.
     fn lose_pollers(&mut self, engine: usize, random: &mut Stream) -> usize {
         let during = random.between(60, 120)..RUN;
         self.incidents.push(EngineIncident { kind: IncidentKind::PollersLost, engine, during });
         self.find_or_add(PolicyKind::FewPollers, engine, random)
     }
 
-    /// Breaks one DAG or all DAGs, and returns the watch of a broken one. It never returns the last DAG's
-    /// watch, because that target must never be removed.
+    /// Makes one DAG or all DAGs fail, and returns the index of the template instance for a failing DAG. It
+    /// never returns the last DAG's instance, because that target must never be removed.
     fn break_dags(&mut self, fault: &LoopFault, random: &mut Stream) -> usize {
         let (engine, own, start) = (fault.engine, random.index(DAGS - 1), random.between(60, 150));
         let are_all = matches!(

@@ -23,7 +23,8 @@ const LONGEST_HOLD: Seconds = 9 * WINDOW;
 /// The maximum difference between two clocks that are both within the tolerance.
 const CLOCK_TOLERANCE: Seconds = 2;
 
-/// A ground for accepting a plan whose reason was false. Each covers a case that no replica could detect.
+/// An exception under which the simulator accepts a plan whose stated reason was false. Each covers a case
+/// that no replica could detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum Exception {
     /// The reason is true if undetectable requests are ignored. Those were lost or delayed before the first
@@ -58,16 +59,16 @@ pub(super) struct PlanClaim<'a> {
     pub(super) answered_until: Seconds,
 }
 
-/// The samples against which a claim is checked, adjusted for at most one exception.
+/// The samples against which a plan's stated reason is checked, adjusted for at most one [`Exception`].
 struct ClaimSamples<'a> {
     claim: PlanClaim<'a>,
     settings: &'a ExportSettings,
     exception: Option<Exception>,
-    /// The exports before the claim's end, oldest first.
+    /// The exports before the end of the window on which the plan was decided, oldest first.
     samples: Vec<ExportSample<'a>>,
 }
 
-/// An export, as it is interpreted under the current exception.
+/// An export, as it is interpreted under the [`Exception`] that the check is trying.
 #[derive(Clone, Copy)]
 struct ExportSample<'a> {
     export: &'a ExportRecord,
@@ -77,7 +78,7 @@ struct ExportSample<'a> {
 }
 
 impl<'a> PlanClaim<'a> {
-    /// Returns whether the reason was true, given this exception.
+    /// Returns whether the plan's stated reason was true, allowing for `exception` if one is given.
     pub(super) fn holds(self, exception: Option<Exception>) -> bool {
         let (watch, view) = (self.watch, self.view(exception));
         let gap = if self.has_interval_of_rules_2() { WINDOW } else { view.settings.usual_silence() };
@@ -113,8 +114,8 @@ impl<'a> PlanClaim<'a> {
         }
     }
 
-    /// Returns whether the loop may still use an export interval that was learned under rules 2. For
-    /// staggered exports that is the shorter gap.
+    /// Returns whether the loop may still use an export interval that it learned under rules version 2. If
+    /// the workers export at different times, that interval is the shorter gap between their exports.
     fn has_interval_of_rules_2(self) -> bool {
         let delivered = |upgraded| {
             let exports = self.ledger.between(self.watch.engine, upgraded, self.end).iter();
@@ -155,9 +156,9 @@ impl<'a> ClaimSamples<'a> {
         self.before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
     }
 
-    /// Returns the samples that can be a worker's current one at the end of a window: those in the window, or
-    /// else its newest. If all of these are optional, earlier samples are included up to the newest required
-    /// one.
+    /// Returns the samples that may be a worker's current value in the window that ends at `end`, newest
+    /// first. These are all its samples in that window, plus earlier ones until the result includes a sample
+    /// that is not optional.
     fn current(&self, worker: usize, end: Seconds) -> Vec<ExportSample<'a>> {
         let mut current: Vec<ExportSample<'a>> = Vec::new();
         for sample in self.of_worker(worker, end) {
@@ -205,15 +206,16 @@ impl<'a> ClaimSamples<'a> {
         carried.map(|sample| &sample.export.truth)
     }
 
-    /// Returns the number of events that were exported in the last `span` seconds of the claim.
+    /// Returns the number of events that were exported in the last `span` seconds before the end of the
+    /// window on which the plan was decided.
     fn count(&self, span: Seconds, events: impl Fn(&Measurement) -> u64) -> u64 {
         let samples = self.before(self.claim.end, span).iter().filter(|sample| !sample.is_optional);
         let earlier = self.carried_over(self.claim.end.saturating_sub(span));
         samples.map(|sample| &sample.export.truth).chain(earlier).map(events).sum()
     }
 
-    /// Returns whether `slots` can serve the true load, measured either over the period for which
-    /// recommendations are kept or by the newest exports.
+    /// Returns whether `slots` can serve the true load. The load may be measured over the capacity model's
+    /// `keep` period or from the newest exports.
     fn fits_into(&self, slots: u32) -> bool {
         let arrived = |window: &[&Measurement]| window.first().map_or(0, |newest| newest.arrived);
         let slots = u64::from(slots);

@@ -39,9 +39,9 @@ pub(super) enum Obstacle {
     SilentAgent(TargetId),
     /// A target's receipt is overdue.
     MissingReceipt(TargetId),
-    /// A target is unreadable, contested or backing off.
+    /// A target is unreadable, is backing off, or is contested (its plans keep being undone).
     Faulty(TargetId, TargetFault),
-    /// A template has halted.
+    /// A policy template has halted, because its plans on several targets were harmful or were undone.
     Halted(String),
     /// A source's data may have been lost, so its silence is inconclusive.
     Source(SourceId),
@@ -49,8 +49,8 @@ pub(super) enum Obstacle {
     UnevenTelemetry,
     /// A policy has no usable reading.
     Undecided(String),
-    /// A policy has not learned enough yet, or its threshold lies inside a bucket. The status can still be
-    /// `full`.
+    /// A policy cannot decide yet, because it has not learned enough or its threshold lies inside a histogram
+    /// bucket. The status can still be `full`.
     Unprepared {
         policy: String,
         /// The reason's label in the status.
@@ -80,8 +80,8 @@ pub(super) struct StatusBuilder {
     pub(super) visibility: TelemetryProblemTracker,
     /// The policies that were blocked in the newest control cycle.
     pub(super) blocked: Vec<BlockedPolicy>,
-    /// For each target, when the agent last reported that it can read it, or else when the target first
-    /// needed an agent.
+    /// For each target, when the agent last reported that the target is readable. Before the first such
+    /// report, it is the time at which the target first needed an agent.
     pub(super) agent_seen: BTreeMap<TargetId, Seconds>,
 }
 

@@ -13,22 +13,22 @@ pub(super) enum CoverageEvent {
     Plan(PolicyKind),
     /// A plan with a true reason that removed slots.
     ScaleDown,
-    /// A plan that rolls back an earlier plan that was judged harmful.
+    /// A plan that rolls back an earlier plan whose effect was evaluated as harmful.
     Rollback,
     /// A plan that the agent applied or found already satisfied.
     Answered,
     /// A plan that the agent rolled back because heads were stale.
     StaleRollback,
-    /// A status that reported a contested target.
+    /// A status that reported a contested target (one whose plans keep being undone).
     Contested,
     /// A status that reported a halted template.
     Halted,
     /// A plan that was withdrawn because no agent sent a receipt for it.
     Withdrawn,
-    /// A plan whose reason was false, but which an exception covers.
+    /// A plan whose stated reason was false, but in a way that no replica could detect.
     Excused(Exception),
     Fault(LoopFaultKind),
-    /// A standby root that took effect.
+    /// A standby root (a pre-signed next root that switches the consensus protocol) that took effect.
     StandbySwitch,
     /// A status that was `full`.
     Full,

@@ -11,7 +11,7 @@ use quorate_documents::plan::DesiredState;
 use quorate_types::TargetId;
 
 /// The time for which a target must be observable before the cluster is sure to have its state. It covers the
-/// wait for the next head or read, and ordering.
+/// agent's wait for its next head or its next read of the target, and the time to commit the result.
 pub(super) const OBSERVED_WITHIN: Seconds = 4 * WINDOW + 5;
 
 /// A pool or a switch in the agent's engine.
@@ -34,7 +34,8 @@ pub(super) struct SimulatedTarget {
     pub(super) changed_by_hand: Option<Seconds>,
     /// The time since which the target has been in a state that the cluster may not have observed yet.
     pub(super) unobserved_since: Option<Seconds>,
-    /// The time since which the agent has been able to read the target, and the cluster to order the result.
+    /// The time since which the agent has been able to read the target and the cluster has been able to
+    /// commit the result.
     pub(super) observable_since: Option<Seconds>,
     /// The time since which no agent has been able to serve and read the target, although it is declared and
     /// not stopped.

@@ -46,7 +46,7 @@ pub(super) struct WorkerContext<'a> {
 /// A change that the agent made to a target.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AgentChange {
-    /// The index of the target's watch.
+    /// The index of the changed target.
     pub(super) watch: usize,
     /// The sequence number of the plan that caused the change.
     pub(super) seq: CycleNumber,
@@ -103,7 +103,8 @@ impl AgentWorkerModel {
         (self.observation, self.next_read) = (None, 0);
     }
 
-    /// Returns the newest observation if it has changed, or if all are due.
+    /// Returns the newest observation of the target if it has changed, or if `is_all_due` requests a periodic
+    /// resend of all observations.
     pub(super) fn observation_to_send(&mut self, is_all_due: bool) -> Option<(TargetId, TargetObservation)> {
         let is_due = std::mem::take(&mut self.is_unsent) || is_all_due;
         self.observation.filter(|_| is_due).map(|observation| (self.trust.target.clone(), observation))

@@ -37,14 +37,15 @@ struct LoopWorld<'a, 't> {
     engines: Vec<SimulatedEngine>,
     network: TelemetryNetwork,
     cluster: LoopCluster,
-    /// One target for each of the scenario's watches.
+    /// The true state of each of the scenario's targets.
     targets: Vec<SimulatedTarget>,
     /// Each target's entry in the cluster's newest state.
     listings: Vec<TargetListing>,
     containment: Containment,
     agent: FleetAgentModel,
     operator: SimulatedOperator,
-    /// For each watch, its deadline and whether its policy is in force under rules 3.
+    /// For each policy, the deadline by which it must produce a plan, and whether it is in force under rules
+    /// version 3.
     deadlines: Vec<(Deadline, bool)>,
     /// For each engine: the last time at which no policy under rules 3 read it.
     watched_since: Vec<Seconds>,
@@ -137,7 +138,8 @@ impl LoopWorld<'_, '_> {
         self.check_status_and_deadlines()
     }
 
-    /// Checks that a standby root takes effect only after a replica was down or had a wrong clock.
+    /// Checks that a standby root (a pre-signed next root that switches the consensus protocol) takes effect
+    /// only after a replica was down or had a wrong clock.
     fn check_standby_root(&mut self) -> Result<(), String> {
         let has_switched = self.cluster.replicas.iter().any(|replica| replica.roots.newest().root().standby);
         if !has_switched || self.counts.contains_key(&CoverageEvent::StandbySwitch) {
@@ -284,8 +286,8 @@ impl LoopWorld<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether a DAG has had more failures in any `SPAN` since its last plan was applied than in the
-    /// `SPAN` before.
+    /// Returns whether a DAG's failures rose after its last plan was applied: some period of length `SPAN`
+    /// since then had more failures than the period of that length before the plan.
     fn have_failures_risen(&self, index: usize) -> bool {
         let (watch, Some(applied)) = (&self.scenario.watches[index], self.targets[index].answered) else {
             return false;

@@ -1,5 +1,5 @@
 //! Runs the production [`Batches`] layer between each replica and the network, and implements the attacks on
-//! batches and block outlines.
+//! batches and block outlines (proposals that refer to commands by batch).
 //!
 //! Outlines reference every batch, however small. Invariant: the invariant checks see each message as the
 //! consensus core emitted it, and adversaries receive full proposals.
@@ -33,7 +33,8 @@ impl ConsensusWorld<'_> {
         self.scenario.batches.filter(|_| !self.scenario.is_honest(replica))
     }
 
-    /// Sends a message, or its outline if it has one.
+    /// Sends a message. A proposal is sent as an outline, which refers to its commands by batch, if it has
+    /// one.
     pub(super) fn send(&mut self, letter: &SimMessage) {
         let SimMessage { from, to, .. } = *letter;
         let Some(mut message) = self.outline(letter) else { return self.post(letter) };

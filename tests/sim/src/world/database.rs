@@ -42,8 +42,9 @@ impl Databases {
         self.newest_vote.get(&replica).copied().unwrap_or_default()
     }
 
-    /// Records the replica's journal position. Blocks before its first vote are skipped, because a journal
-    /// that lost all of them would be refused although it lacks no signature.
+    /// Records the replica's journal position in its simulated database. Does nothing before the replica's
+    /// first vote. Otherwise a journal that lost only such early blocks would be refused, although it lacks
+    /// no signature.
     pub(super) fn store(&mut self, replica: ReplicaIndex, height: Height) {
         if let Some(signed) = self.newest_vote.get(&replica).copied() {
             self.recorded.insert(replica, JournalMark { epoch: EPOCH, signed, height });

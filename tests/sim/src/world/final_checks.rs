@@ -117,8 +117,8 @@ impl ConsensusWorld<'_> {
         }
     }
 
-    /// Checks that each target that is not stopped has a plan that was decided after its last stop. The queue
-    /// is long at the end, so a plan is required.
+    /// Checks that each target that is not stopped has a plan that was decided after its last stop. The
+    /// simulated queue is always long at the end of a run, so a plan is required.
     fn invariant_there_is_a_plan_unless_stopped(&mut self) {
         if self.scenario.telemetry.is_none() {
             return;

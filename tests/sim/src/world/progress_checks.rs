@@ -141,8 +141,8 @@ impl ConsensusWorld<'_> {
         self.finished = true;
     }
 
-    /// Checks that all conduct patterns have cleared after a `Pauses` scenario. Random scenarios end too soon
-    /// after their faults for this check.
+    /// Checks that all recorded misbehaviour patterns have cleared after a `Pauses` scenario. Random
+    /// scenarios end too soon after their faults for this check.
     fn invariant_patterns_clear(&mut self) {
         let mut open = BTreeSet::new();
         for (_, fact) in self.chronicle.facts() {

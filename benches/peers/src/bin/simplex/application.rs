@@ -28,7 +28,7 @@ use crate::{
     store,
 };
 
-/// A task that runs as soon as the blocks or the command that it needs have arrived.
+/// A piece of work that the application defers until its input, either blocks or a command, has arrived.
 enum Job {
     Propose { parent: Digest, answer: Box<dyn FnOnce(Digest) + Send> },
     Vote { block: Digest, answer: Box<dyn FnOnce(Header) + Send> },
@@ -204,8 +204,8 @@ fn broadcast(sender: &mut impl Sender, message: &Bytes, peers: usize) -> Result<
     Ok(())
 }
 
-/// The handle through which the engine calls the application. A response is dropped if the engine no longer
-/// waits for it.
+/// The handle through which the consensus engine calls the application. A response is dropped if the engine
+/// no longer waits for it.
 #[derive(Clone)]
 pub struct Mailbox {
     events: mpsc::UnboundedSender<Event>,

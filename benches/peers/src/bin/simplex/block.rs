@@ -45,7 +45,7 @@ impl Header {
     }
 }
 
-/// Returns the wall-clock time, which all four processes share.
+/// Returns the wall-clock time, which all four replica processes share.
 pub fn now() -> Duration {
     UNIX_EPOCH.elapsed().expect("the clock is past 1970")
 }

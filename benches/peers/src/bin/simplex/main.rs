@@ -1,4 +1,5 @@
-//! One replica of commonware's simplex. `run` starts four and reads the output of the first.
+//! One replica of commonware's simplex. The `run` script starts four replicas and reads the output of the
+//! first.
 //!
 //! This file configures commonware's runtime, network and engine, and `application` supplies the blocks.
 //! Invariant: the process exits when its standard input closes.

@@ -1,6 +1,7 @@
 //! Counts finalised blocks, and prints a line of JSON when the measurement starts and when it stops.
 //!
-//! Invariant: it starts and stops when a block is finalised, so the measured period covers whole blocks.
+//! Invariant: the measurement starts and stops when a block is finalised, so the measured period covers whole
+//! blocks.
 
 use std::time::Duration;
 

@@ -35,7 +35,8 @@ fn the_threat_level_rises_quickly_and_falls_slowly() {
     );
 }
 
-/// Returns a cluster, a standby root that switches it to PBFT, and a standby root that switches it back.
+/// Returns a cluster and two pre-signed (standby) roots: one switches the cluster to PBFT, and the other
+/// switches it back.
 fn with_roots() -> (ConductHarness, Root, Root) {
     let (replicas, next) = bootstrapped();
     let there = Root { protocol: Protocol::Pbft, standby: true, ..next };

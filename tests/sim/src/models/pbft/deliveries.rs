@@ -77,7 +77,8 @@ impl<'a> StatementTally<'a> {
         Self { bound, voters, claims, new_views, prepared, decided }
     }
 
-    /// Returns the ballots that at least one honest replica voted for in this phase.
+    /// Returns the ballots (blocks at a view and height) that at least one honest replica voted for in this
+    /// phase.
     pub(super) fn ballots(&self, phase: VotePhase) -> impl Iterator<Item = PbftBallot> {
         self.voters.keys().filter(move |(of, _)| *of == phase).map(|(_, ballot)| *ballot)
     }
@@ -210,8 +211,8 @@ impl DeliveryCache {
     }
 }
 
-/// Signs the messages for one replica with its peers' keys. If a certificate held its own signature, it might
-/// conclude that it had lost its journal.
+/// A signer that uses a replica's peers' keys to sign the messages delivered to that replica. If a
+/// certificate held the replica's own signature, the replica might conclude that it had lost its journal.
 struct PeerSigner<'a> {
     committee: &'a Committee,
     automaton: &'a Automaton,
